@@ -267,6 +267,20 @@ fn timestamp_datum(micros: i64, ty: &SqlType) -> Result<Datum> {
     })
 }
 
+/// Rejects a user-defined text search configuration or dictionary. Its name could not be read without the catalog.
+fn check_search_objects(value: &Datum) -> Result<()> {
+    match value {
+        Datum::NamedOid(oid, name) if *oid >= atoll_model::FIRST_USER_OID => {
+            Err(Error::unsupported(format!("cannot store a reference to text search object {name}"))
+                .hint("Store its name as text, and cast that where it is used."))
+        }
+        Datum::Array(array) if matches!(array.element_type(), TypeId::REGCONFIG | TypeId::REGDICTIONARY) => {
+            array.elements().iter().try_for_each(check_search_objects)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns a value that is no array in its stored form, unless that would need its text format.
 fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
     let timestamp = |micros: Option<i64>| micros.filter(|micros| text::TIMESTAMPS.contains(micros));
@@ -322,6 +336,7 @@ pub fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
     {
         return Ok(value);
     }
+    check_search_objects(value)?;
     let text = match value {
         Datum::Array(array) if TypeRef::new(array.element_type().oid()).holds_object_ids() => {
             Datum::from(array.map(TypeId::OID, |id| Ok(id.clone().relabel(TypeId::OID)))?).try_to_text(&STORED_FORM)?

@@ -278,6 +278,7 @@ fn telltale_words<'c>(catalog: &'c Catalog, object: &'c ObjectId) -> Vec<&'c str
             .get(id)
             .map_or(vec![], |routine| vec![if routine.kind.is_callable() { routine.name.as_str() } else { "" }]),
         ObjectId::Collation(_) => vec!["collate"],
+        ObjectId::Auxiliary(id) => Vec::from_iter(catalog.auxiliaries().get(id).map(|own| own.name.as_str())),
         ObjectId::Schema(_) | ObjectId::Extension(_) => vec![""],
         _ => vec![],
     }

@@ -1,7 +1,7 @@
 //! The catalog's routines as the binder and the interpreter see them: signatures, and parsed bodies.
 //!
 //! Invariant: the variables of a PL/pgSQL program start with its parameters and FOUND. A trigger function's
-//! [`TRIGGER_VARIABLES`] follow.
+//! [`TRIGGER_VARIABLES`] follow, or `tg_event` and `tg_tag` for an event trigger.
 
 use crate::schema::Definitions;
 use atoll_model::{Error, ErrorKind, Result, RoutineBody, RoutineKind};
@@ -85,12 +85,15 @@ fn program(context: Context<'_>, routine: &Routine, text: &str) -> Result<Code> 
     if routine.result.id == TypeId::TRIGGER {
         supplied.extend(TRIGGER_VARIABLES.map(|(name, ty)| (name.into(), ty.into())));
     }
+    if routine.result.id == TypeId::EVENT_TRIGGER {
+        supplied.extend(["tg_event", "tg_tag"].map(|name| (name.into(), TypeId::TEXT.into())));
+    }
     supplied.push(("$0".into(), routine.result.clone()));
     let (names, mut types): (Vec<_>, Vec<_>) = supplied.into_iter().unzip();
     let returns = match routine.kind {
         RoutineKind::Procedure => Returns::Procedure,
         _ if routine.outputs().next().is_some() => Returns::Outputs,
-        _ if routine.result.id == TypeId::VOID => Returns::Void,
+        _ if matches!(routine.result.id, TypeId::VOID | TypeId::EVENT_TRIGGER) => Returns::Void,
         _ => Returns::Value,
     };
     let name = routine.name.as_str();

@@ -446,6 +446,19 @@ impl Schema for CatalogSchema<'_> {
         Ok(self.catalog().collations().named(&RelationName::new(schema, name)).map(|found| Collation::defined(found)))
     }
 
+    fn has_search_objects(&self) -> bool {
+        self.catalog().auxiliaries().have_text_search(self.path.database())
+    }
+
+    fn search_object(&self, ty: atoll_sql::catalog::TypeId, name: &str) -> Option<atoll_sql::types::Datum> {
+        let path = self.has_search_objects().then(|| self.path().clone())?;
+        system::auxiliaries::search_object(&system::Reader::new(self.definitions, path), ty, name)
+    }
+
+    fn search_definition(&self, oid: u32) -> Option<String> {
+        system::auxiliaries::search_definition(self.catalog(), self.path.database(), oid)
+    }
+
     fn extensions(&self) -> Option<&dyn Extensions> {
         Some(&DataFusionFunctions)
     }

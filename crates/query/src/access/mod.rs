@@ -5,8 +5,8 @@
 mod advice;
 mod advisory;
 mod random;
-mod short_addresses;
 mod settings;
+mod short_addresses;
 mod signals;
 mod slots;
 mod totals;
@@ -16,8 +16,8 @@ pub use advice::FilterColumns;
 pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
-pub use short_addresses::ShortAddresses;
 pub use settings::{SettingDescription, check_reads_setting};
+pub use short_addresses::ShortAddresses;
 pub use signals::send_signal;
 pub use slots::{SlotAccess, SlotRead};
 pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
@@ -114,6 +114,14 @@ pub struct OutdatedIndex {
     pub is_upgradable: bool,
 }
 
+/// What the functions of an event trigger can learn about its event.
+pub struct FiredEvent {
+    /// The event.
+    pub event: atoll_model::DdlEvent,
+    /// The commands that have run, the objects that were dropped, or the table to rewrite with the reason.
+    pub rows: Vec<Vec<Datum>>,
+}
+
 /// The interface through which functions and system views access the current session.
 pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Returns the addresses of the connection, if the session has a wire protocol client.
@@ -158,6 +166,10 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn restricted_to(&self, role: &str) -> Arc<dyn SessionAccess>;
     /// Implements `pg_trigger_depth()`.
     fn trigger_depth(&self) -> usize;
+    /// Returns the event whose event triggers are running.
+    fn fired_event(&self) -> Option<Arc<FiredEvent>>;
+    /// Returns the user-defined objects of text search.
+    fn search_objects(&self) -> &dyn atoll_sql::functions::SearchObjects;
     /// Returns the catalog that has the roles and privileges in force. The statement's own catalog can be older.
     fn latest_catalog(&self) -> Arc<Catalog>;
     /// Returns true if the session's role may read all rows of a table.

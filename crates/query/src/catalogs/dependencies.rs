@@ -9,16 +9,17 @@ use super::declare::{declare, list};
 use super::table::{Context, Declaration, RowGenerator};
 use super::{constraints, large_objects, publications, rules, types};
 use crate::system::addresses::{self, Address, class, domain_checks};
+use crate::system::auxiliaries;
 use crate::system::definitions as def;
 use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry};
 use crate::system::publications::PublishedEntry;
 use crate::system::reader::{type_oid, type_ref};
 use atoll_model::{
-    CollationRef, ColumnId, ObjectId, RelationId, RelationName, RoutineBody, RoutineKind, Table, TriggerFunction,
-    TypeRef,
+    AuxiliaryDefinition, CollationRef, ColumnId, DictionaryTemplate, FIRST_USER_OID, ObjectId, RelationId,
+    RelationName, RoutineBody, RoutineKind, Table, TriggerFunction, TypeRef,
 };
 use atoll_sql::catalog;
-use atoll_sql::types::Datum;
+use atoll_sql::types::{Datum, UNACCENT};
 
 /// The dependent object can be dropped separately.
 const NORMAL: char = 'n';
@@ -97,6 +98,7 @@ fn edges(cx: &Context<'_>) -> Vec<(Address, Address, char)> {
     graph.routines_and_rules();
     graph.extensions();
     graph.publications();
+    graph.auxiliaries();
     graph.texts();
     graph.edges
 }
@@ -264,6 +266,10 @@ impl Graph<'_> {
             let functions = extension.functions().map(|function| Address::new(class::ROUTINE, function.oid));
             let operators = extension.operators().map(|operator| Address::new(class::OPERATOR, operator.oid));
             types.chain(functions).chain(operators).for_each(|member| self.add(member, [own], EXTENSION));
+            if extension.name == "unaccent" {
+                self.add(Address::new(class::DICTIONARY, UNACCENT), [own], EXTENSION);
+                self.add(Address::new(class::TEMPLATE, def::UNACCENT_TEMPLATE), [own], EXTENSION);
+            }
         }
     }
 
@@ -281,6 +287,35 @@ impl Graph<'_> {
         }
     }
 
+    fn auxiliaries(&mut self) {
+        let reader = self.cx.reader;
+        for object in auxiliaries::all(reader) {
+            let Some(own) = Address::of(reader.catalog, &ObjectId::Auxiliary(object.id)) else { continue };
+            self.add(own, object.schema.map(|schema| Address::new(class::SCHEMA, schema.0)), NORMAL);
+            match &object.definition {
+                AuxiliaryDefinition::Statistics(statistics) => {
+                    let columns = statistics.columns.iter().map(|column| ObjectId::Column(statistics.table, *column));
+                    self.add(own, columns.filter_map(|column| Address::of(reader.catalog, &column)), AUTOMATIC);
+                    self.add(own, statistics.columns.is_empty().then(|| relation(statistics.table.0)), AUTOMATIC);
+                }
+                AuxiliaryDefinition::EventTrigger(trigger) => {
+                    self.add(own, [Address::new(class::ROUTINE, trigger.function.0)], NORMAL);
+                }
+                AuxiliaryDefinition::Configuration(mappings) => {
+                    let mut used = list(mappings.values().flatten().copied());
+                    used.retain(|oid| *oid == UNACCENT || *oid >= FIRST_USER_OID);
+                    used.sort_unstable();
+                    used.dedup();
+                    self.add(own, used.into_iter().map(|oid| Address::new(class::DICTIONARY, oid)), NORMAL);
+                }
+                AuxiliaryDefinition::Dictionary(dictionary) => {
+                    let template = Address::new(class::TEMPLATE, def::UNACCENT_TEMPLATE);
+                    self.add(own, (dictionary.template == DictionaryTemplate::Unaccent).then_some(template), NORMAL);
+                }
+            }
+        }
+    }
+
     fn texts(&mut self) {
         let cx = self.cx;
         let catalog = self.cx.reader.catalog;
@@ -294,7 +329,7 @@ impl Graph<'_> {
             let used = list(used.iter().filter_map(|used| Address::of(catalog, used)));
             let has_columns = |whole: &Address| used.iter().any(|own| own.column != 0 && relation(own.oid) == *whole);
             for used in used.iter().copied().filter(|whole| !has_columns(whole)) {
-                let is_indexed = matches!(object, ObjectId::Index(..)) && used.column != 0;
+                let is_indexed = matches!(object, ObjectId::Index(..) | ObjectId::Auxiliary(_)) && used.column != 0;
                 self.add(own, [used], if is_indexed { AUTOMATIC } else { NORMAL });
             }
         }

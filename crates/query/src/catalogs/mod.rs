@@ -7,6 +7,7 @@ mod activity;
 mod atoll;
 mod attributes;
 mod authid;
+mod auxiliaries;
 mod backups;
 mod bounds;
 mod builtins;
@@ -122,12 +123,15 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, sessions::tables()),
         (PG_CATALOG, publications::tables()),
         (PG_CATALOG, vec![subscriptions::definitions()]),
+        (PG_CATALOG, vec![auxiliaries::statistics()]),
         (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
         (PG_CATALOG, vec![role_dependencies::table()]),
         (PG_CATALOG, unsupported::tables(unsupported::INITIAL_PRIVILEGES)),
         (PG_CATALOG, vec![large_objects::pages()]),
         (PG_CATALOG, vec![statistics::columns()]),
-        (PG_CATALOG, unsupported::tables(unsupported::LABELS_AND_RULES)),
+        (PG_CATALOG, unsupported::tables(unsupported::LABELS)),
+        (PG_CATALOG, vec![auxiliaries::event_triggers()]),
+        (PG_CATALOG, unsupported::tables(unsupported::RULES)),
         (PG_CATALOG, vec![transactions::prepared()]),
         (PG_CATALOG, replication::tables()),
         (PG_CATALOG, vec![sessions::ssl()]),

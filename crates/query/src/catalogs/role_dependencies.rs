@@ -81,6 +81,7 @@ fn address(catalog: &Catalog, object: Securable) -> Option<Address> {
         Securable::Relation(id) if catalog.collations().contains_key(&id) => ObjectId::Collation(id),
         Securable::Relation(id) if catalog.extensions().contains_key(&id) => ObjectId::Extension(id),
         Securable::Relation(id) if catalog.publications().contains_key(&id) => ObjectId::Publication(id),
+        Securable::Relation(id) if catalog.auxiliaries().contains_key(&id) => ObjectId::Auxiliary(id),
         Securable::Relation(id) => ObjectId::Relation(id),
     };
     Address::of(catalog, &object)

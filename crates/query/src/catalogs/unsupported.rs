@@ -11,11 +11,6 @@ pub(super) fn tables(group: &[(&'static str, &'static str)]) -> Vec<Declaration>
 
 /// The tables of `pg_catalog` that tools read to describe or dump a database.
 pub(super) const DEFINITIONS: &[(&str, &str)] = &[
-    (
-        "pg_statistic_ext",
-        "oid:oid stxrelid:oid stxname:name stxnamespace:oid stxowner:oid stxstattarget:int4 stxkeys:int2vector \
-         stxkind:char[] stxexprs:pg_node_tree",
-    ),
     ("pg_foreign_table", "ftrelid:oid ftserver:oid ftoptions:text[]"),
     (
         "pg_foreign_server",
@@ -32,16 +27,18 @@ pub(super) const INITIAL_PRIVILEGES: &[(&str, &str)] =
     &[("pg_init_privs", "objoid:oid classoid:oid objsubid:int4 privtype:char initprivs:aclitem[]")];
 
 /// The tables that are numbered after `pg_stats`.
-pub(super) const LABELS_AND_RULES: &[(&str, &str)] = &[
+pub(super) const LABELS: &[(&str, &str)] = &[
     ("pg_shseclabel", "objoid:oid classoid:oid provider:text label:text"),
     (
         "pg_seclabels",
         "objoid:oid classoid:oid objsubid:int4 objtype:text objnamespace:oid objname:text provider:text label:text",
     ),
     ("pg_seclabel", "objoid:oid classoid:oid objsubid:int4 provider:text label:text"),
-    ("pg_event_trigger", "oid:oid evtname:name evtevent:name evtowner:oid evtfoid:oid evtenabled:char evttags:text[]"),
-    ("pg_rules", "schemaname:name tablename:name rulename:name definition:text"),
 ];
+
+/// The table that is numbered after `pg_event_trigger`.
+pub(super) const RULES: &[(&str, &str)] =
+    &[("pg_rules", "schemaname:name tablename:name rulename:name definition:text")];
 
 /// Further tables of `pg_catalog`, whose OIDs follow that of `pg_stat_ssl`.
 pub(super) const AFTER_SSL: &[(&str, &str)] =

@@ -43,6 +43,10 @@ impl Environment for StatementEnvironment {
         self.session.as_ref()?.setting(name)
     }
 
+    fn search_objects(&self) -> Option<&dyn atoll_sql::functions::SearchObjects> {
+        Some(self.session.as_ref()?.search_objects())
+    }
+
     fn statement_time(&self) -> TimestampTz {
         self.started_at
     }

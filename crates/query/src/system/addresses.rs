@@ -5,17 +5,20 @@
 use super::definitions::{column_number, role_by_oid, role_oid};
 use super::members::{ConstraintEntry, IndexEntry, TableEntry};
 use atoll_model::{
-    Catalog, DatabaseId, DomainCheck, ObjectId, PUBLIC_SCHEMA, RelationId, RoutineKind, SchemaId, Tag, Trigger,
-    TypeKind, UserType,
+    AuxiliaryKind, Catalog, DatabaseId, DomainCheck, ObjectId, PUBLIC_SCHEMA, RelationId, RoutineKind, SchemaId, Tag,
+    Trigger, TypeKind, UserType,
 };
 
 /// The OIDs of the system tables that list objects.
 pub(crate) mod class {
     pub const CAST: u32 = 2605;
     pub const COLLATION: u32 = 3456;
+    pub const CONFIGURATION: u32 = 3602;
     pub const CONSTRAINT: u32 = 2606;
     pub const DATABASE: u32 = 1262;
     pub const DEFAULT: u32 = 2604;
+    pub const DICTIONARY: u32 = 3600;
+    pub const EVENT_TRIGGER: u32 = 3466;
     pub const EXTENSION: u32 = 3079;
     pub const LANGUAGE: u32 = 2612;
     pub const OPERATOR: u32 = 2617;
@@ -28,6 +31,8 @@ pub(crate) mod class {
     pub const ROUTINE: u32 = 1255;
     pub const RULE: u32 = 2618;
     pub const SCHEMA: u32 = 2615;
+    pub const STATISTICS: u32 = 3381;
+    pub const TEMPLATE: u32 = 3764;
     pub const TRIGGER: u32 = 2620;
     pub const TYPE: u32 = 1247;
 }
@@ -107,6 +112,12 @@ impl Address {
                 _ => (class::ROUTINE, id.0),
             },
             ObjectId::Collation(id) => (class::COLLATION, id.0),
+            ObjectId::Auxiliary(id) => match catalog.auxiliaries().get(id)?.kind() {
+                AuxiliaryKind::Statistics => (class::STATISTICS, id.0),
+                AuxiliaryKind::EventTrigger => (class::EVENT_TRIGGER, id.0),
+                AuxiliaryKind::Configuration => (class::CONFIGURATION, id.0),
+                AuxiliaryKind::Dictionary => (class::DICTIONARY, id.0),
+            },
             ObjectId::Publication(id) => (class::PUBLICATION, id.0),
             ObjectId::PublicationMember(_, id) => (class::PUBLICATION_MEMBER, id.0),
         };
@@ -147,6 +158,9 @@ impl Address {
             class::TYPE => ObjectId::Type(id),
             class::ROUTINE | class::OPERATOR | class::CAST => ObjectId::Routine(id),
             class::COLLATION => ObjectId::Collation(id),
+            class::STATISTICS | class::EVENT_TRIGGER | class::CONFIGURATION | class::DICTIONARY => {
+                ObjectId::Auxiliary(id)
+            }
             class::PUBLICATION => ObjectId::Publication(id),
             class::PUBLICATION_MEMBER => ObjectId::PublicationMember(*catalog.tags().ids(Tag::Part(oid)).first()?, id),
             _ => return None,

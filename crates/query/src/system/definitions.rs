@@ -24,6 +24,8 @@ pub(crate) const DEFAULT_PARSER: u32 = 3722;
 pub(crate) const SIMPLE_TEMPLATE: u32 = 3727;
 /// OID of the text search template `snowball`.
 pub(crate) const SNOWBALL_TEMPLATE: u32 = 13_150;
+/// The object ID of the template of the extension `unaccent`.
+pub(crate) const UNACCENT_TEMPLATE: u32 = 14_402;
 /// The names and OIDs of the system schemas.
 pub const SCHEMAS: [(&str, u32); 3] =
     [("pg_catalog", PG_CATALOG), ("information_schema", INFORMATION_SCHEMA), ("atoll", ATOLL)];

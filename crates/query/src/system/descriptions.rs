@@ -4,7 +4,7 @@
 
 use super::addresses::{Address, class};
 use super::members::{ConstraintEntry, IndexEntry};
-use super::{Reader, lookup};
+use super::{Reader, auxiliaries, lookup};
 use atoll_model::{ObjectId, RelationId};
 use atoll_sql::catalog::TypeId;
 
@@ -24,6 +24,8 @@ pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> 
         class::CAST => format!("cast from {}", routine_types()?.1.join(" to ")),
         class::SCHEMA => format!("schema {}", lookup::schema_name(catalog, oid)?),
         class::COLLATION => format!("collation {}", lookup::collation_name(reader, oid)?),
+        class::CONFIGURATION => format!("text search configuration {}", lookup::name(reader, TypeId::REGCONFIG, oid)?),
+        class::DICTIONARY => format!("text search dictionary {}", lookup::name(reader, TypeId::REGDICTIONARY, oid)?),
         class::RULE => format!("rule _RETURN on {}", relation(reader, oid)?),
         class::DEFAULT => format!("default value for {}", describe(reader, address.column_of_default())?),
         class::CONSTRAINT if let Some(constraint) = ConstraintEntry::find(catalog, oid) => {
@@ -37,6 +39,10 @@ pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> 
             ObjectId::Trigger(id, name) => format!("trigger {name} on {}", relation(reader, id.0)?),
             ObjectId::Policy(id, name) => format!("policy {name} on {}", relation(reader, id.0)?),
             ObjectId::Extension(id) => format!("extension {}", catalog.extensions().get(&id)?.name),
+            ObjectId::Auxiliary(id) => {
+                let object = catalog.auxiliaries().get(&id)?;
+                format!("{} {}", object.kind().noun(), auxiliaries::name(reader, object))
+            }
             ObjectId::Publication(id) => format!("publication {}", catalog.publications().get(&id)?.name),
             ObjectId::PublicationMember(table, id) => {
                 let name = catalog.publications().name_of(catalog.publishing().member(table, id)?.publication);

@@ -6,7 +6,7 @@ use super::definitions::{self, SCHEMAS};
 use super::identifiers::{self, simple_name};
 use super::members::{TableEntry, may_name_index_copy};
 use super::reader::{Reader, type_oid, type_ref};
-use super::with_context;
+use super::{auxiliaries, with_context};
 use atoll_model::{
     Catalog, CollationRef, Error, ErrorKind, NamedObject, RelationId, RelationName, Result, RoutineKind, SchemaId,
     TypeKind,
@@ -54,6 +54,9 @@ pub(crate) fn find(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
         },
         TypeId::REGOPERATOR => find_operator(reader, text),
         TypeId::REGCOLLATION => find_collation(reader, text),
+        TypeId::REGCONFIG | TypeId::REGDICTIONARY => {
+            auxiliaries::find_search_object(reader, auxiliaries::kind_of_type(ty), &qualified_name(reader, text)?)
+        }
         _ => Err(Error::unsupported(format!("input of names for type {ty} is not supported"))),
     }
 }
@@ -74,6 +77,9 @@ pub(crate) fn name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> 
             Some(format!("{}({})", function_name(reader, oid)?, types.collect::<Vec<_>>().join(",")))
         }
         TypeId::REGCOLLATION => collation_name(reader, oid).map(|name| name.to_string()),
+        TypeId::REGCONFIG | TypeId::REGDICTIONARY => {
+            auxiliaries::search_object_name(reader, auxiliaries::kind_of_type(ty), oid).map(|name| name.to_string())
+        }
         _ => None,
     }
 }

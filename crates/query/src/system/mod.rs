@@ -5,12 +5,16 @@
 
 pub(crate) mod acl;
 pub(crate) mod addresses;
+pub mod auxiliaries;
 pub(crate) mod bounds;
 pub(crate) mod counters;
+pub mod ddl_events;
 pub mod definitions;
 mod descriptions;
+pub(crate) mod extended_statistics;
 pub mod functions;
 mod identifiers;
+mod identities;
 pub(crate) mod lookup;
 pub(crate) mod measures;
 pub(crate) mod members;

@@ -5,7 +5,7 @@
 use super::lookup;
 use super::members::IndexEntry;
 use super::reader::{Reader, type_ref};
-use atoll_model::{CollationRef, ColumnId, ObjectId, RelationId, RelationName, TypeKind, TypeRef};
+use atoll_model::{CollationRef, ColumnId, FIRST_USER_OID, ObjectId, RelationId, RelationName, TypeKind, TypeRef};
 use atoll_sql::algebra::Table;
 use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::definition::Names;
@@ -157,6 +157,12 @@ impl Names for Naming<'_> {
         self.found.extend(type_object(self.source, type_ref(ty.oid())));
         if let Some(element) = ty.element() {
             return self.array_literal(&element, text);
+        }
+        if matches!(ty.id, TypeId::REGCONFIG | TypeId::REGDICTIONARY) {
+            // The names of built-in objects stay as they were written.
+            let oid = lookup::find(self.source, ty.id, text).ok().filter(|oid| *oid >= FIRST_USER_OID)?;
+            self.found.push(ObjectId::Auxiliary(RelationId(oid)));
+            return lookup::name(self.target, ty.id, oid);
         }
         if !matches!(ty.id, TypeId::REGCLASS | TypeId::REGTYPE | TypeId::REGPROC | TypeId::REGPROCEDURE) {
             return self.label(RelationId(ty.oid()), text);

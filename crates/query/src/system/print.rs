@@ -88,11 +88,15 @@ fn included_columns(index: &IndexEntry<'_>) -> String {
 
 /// Returns the column or expression of a key.
 pub(crate) fn index_key(reader: &Reader<'_>, index: &IndexEntry<'_>, key: &IndexKey, pretty: bool) -> String {
+    match &key.source {
+        KeySource::Column(id) => quote_identifier(index.owner.column_name(*id)).into_owned(),
+        KeySource::Expression { text, .. } => key_expression(texts::show(reader, &index.object(), text, pretty)),
+    }
+}
+
+/// Puts an expression into parentheses, unless it looks like a function call.
+pub(crate) fn key_expression(text: String) -> String {
     use ExprKind::{Call, Coalesce, Greatest, Least, NullIf};
-    let text = match &key.source {
-        KeySource::Column(id) => return quote_identifier(index.owner.column_name(*id)).into_owned(),
-        KeySource::Expression { text, .. } => texts::show(reader, &index.object(), text, pretty),
-    };
     let is_call = parse_expression(&text)
         .is_ok_and(|expr| matches!(expr.kind, Call(_) | Coalesce(_) | Greatest(_) | Least(_) | NullIf(..)));
     if is_call { text } else { format!("({text})") }

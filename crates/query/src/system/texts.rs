@@ -43,6 +43,9 @@ pub(crate) fn database_of(catalog: &Catalog, id: RelationId) -> DatabaseId {
     if let Some(publication) = catalog.publications().get(&id) {
         return publication.database;
     }
+    if let Some(auxiliary) = catalog.auxiliaries().get(&id) {
+        return auxiliary.database;
+    }
     let name = catalog.relation_name(id).or_else(|| Some(&catalog.types().get(&id)?.name));
     let name = name.or_else(|| Some(&catalog.routines().get(&id)?.name));
     let name = name.or_else(|| Some(&catalog.collations().get(&id)?.name));
@@ -86,6 +89,10 @@ impl<'a> StoredText<'a> {
                     }
                     None => (self.form, self.routine) = (Form::Return, Some(routine)),
                 }
+            }
+            (ObjectId::Auxiliary(_), _) => {
+                let table = catalog.auxiliaries().get(&id)?.statistics()?.table;
+                self.rows.push(relations.table(catalog.relation_name(table)?)?);
             }
             (ObjectId::Trigger(..), _) => {
                 let row = row()?;

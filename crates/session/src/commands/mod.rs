@@ -12,6 +12,7 @@ mod copy_files;
 mod copy_listing;
 mod data_steps;
 mod deferred;
+mod event_triggers;
 mod index_progress;
 pub(crate) mod large_load;
 mod large_objects;

@@ -22,6 +22,7 @@ pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogC
             | CatalogCommand::CreateCollation { .. }
             | CatalogCommand::Publication(PublicationCommand::Create { .. })
             | CatalogCommand::DefineRoutine { .. }
+            | CatalogCommand::DefineAuxiliary(_)
             | CatalogCommand::Type(_)
             | CatalogCommand::AlterTable { change: TableChange::AddColumn(_) | TableChange::AddIdentity { .. }, .. }
     );

@@ -4,7 +4,8 @@
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
 use super::{
-    computed, data_steps, deferred, index_progress, large_objects, locks, object_ids, ownership, reindex, unreplicated,
+    computed, data_steps, deferred, event_triggers, index_progress, large_objects, locks, object_ids, ownership,
+    reindex, unreplicated,
 };
 use crate::ddl::services::publication;
 use crate::ddl::{Binder, BoundDdl, DdlStep};
@@ -63,6 +64,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     privileges::check_steps(&steps, &initial_catalog, cx.identity())?;
     recheck_privileges(cx, &steps, &initial_catalog)?;
     notices.into_iter().for_each(|notice| cx.notice(notice));
+    Box::pin(event_triggers::before_rewrites(cx, &steps)).await?;
     let enforced = data_steps::enforced_checks(&initial_catalog, &cx.shared.cluster.catalog(), &steps);
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
@@ -76,6 +78,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 let before = cx.catalog();
                 let progress = index_progress::start_step(cx, command);
                 ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
+                if let Some(running) = cx.view.session.running_ddl.lock().last_mut() {
+                    running.record(&before, &cx.catalog());
+                }
                 Box::pin(large_objects::follow_role(cx, command)).await?;
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
                 Box::pin(check_new_repository(cx, command)).await?;

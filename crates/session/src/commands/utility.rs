@@ -2,6 +2,7 @@
 //!
 //! Invariant: the caller has checked the privileges of the statement's plan. Each command checks any others.
 
+use super::event_triggers::{self, Command};
 use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Error, Result, SqlType, Value, effort};
@@ -21,7 +22,7 @@ pub(crate) fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
         Statement::Explain { statement, .. } => {
             let command = match &**statement {
                 Statement::Dml(_) => return dml_of(statement),
-                Statement::Execute(_) => "EXECUTE in a routine",
+                Statement::Execute(_) => "EXECUTE in this context",
                 Statement::DeclareCursor(_) => "DECLARE",
                 Statement::RefreshMaterializedView { .. } => "REFRESH",
                 _ => "CREATE",
@@ -32,7 +33,7 @@ pub(crate) fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
         Statement::CreateTable(create) if let Some(query) = &create.query => match &query.source {
             TableSource::Query(query) => query.clone(),
             TableSource::Execute(_) => {
-                return Err(Error::unsupported("CREATE TABLE AS EXECUTE in a routine is not supported"));
+                return Err(Error::unsupported("CREATE TABLE AS EXECUTE is not supported in this context"));
             }
         },
         _ => return Ok(None),
@@ -42,6 +43,22 @@ pub(crate) fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
 
 /// Runs a statement that was parsed from `text`. `plan` is that of its [query](dml_of).
 pub(crate) async fn run(
+    cx: &StatementContext,
+    statement: &Statement,
+    text: &str,
+    plan: Option<&Arc<RowPlan>>,
+    parameters: Vec<Datum>,
+) -> Result<Execution> {
+    if !event_triggers::exist(cx) {
+        return run_alone(cx, statement, text, plan, parameters).await;
+    }
+    let command = Box::pin(Command::start(cx, statement)).await?;
+    let execution = Box::pin(run_alone(cx, statement, text, plan, parameters)).await.map_err(Error::after_effects)?;
+    Box::pin(command.end(cx, statement)).await.map(|()| execution)
+}
+
+/// Runs a statement without its event triggers.
+async fn run_alone(
     cx: &StatementContext,
     statement: &Statement,
     text: &str,

@@ -1,14 +1,15 @@
 //! The DDL binder. Turns a statement and a catalog into a sequence of steps: catalog changes, and the validation
 //! queries and row copies to run between them.
 //!
-//! From the top, the layers are `services`, `relations`, `rules`, `user_types`, `admin`, `table_parts`, `object`,
-//! `routine` and `clauses`. The remaining modules are below all of them.
+//! From the top, the layers are `auxiliaries`, `services`, `relations`, `rules`, `user_types`, `admin`,
+//! `table_parts`, `object`, `routine` and `clauses`. The remaining modules are below all of them.
 //!
 //! Invariants: binding has no side effects. Names and types are validated as far as the statement allows, and
 //! [`atoll_model::Catalog::apply`] validates the rest. Definitions that Atoll could not enforce later, such as a CHECK
 //! that is not a predicate over the row or an option of an unimplemented protocol, are rejected here with the reason.
 
 mod admin;
+mod auxiliaries;
 mod binder;
 mod clauses;
 mod names;
@@ -20,6 +21,7 @@ mod rules;
 pub(crate) mod services;
 mod steps;
 mod table_parts;
+pub(crate) mod tags;
 #[cfg(test)]
 mod tests;
 mod user_types;
@@ -33,6 +35,7 @@ pub(crate) use clauses::validation::{contains_nulls, stored_path};
 pub(crate) use names::{
     check_schema_create, endpoint_name, own_name, plain_name, public_name, table_name, undefined_table,
 };
+pub(crate) use object::targets;
 pub(crate) use relations::create::create_table;
 pub(crate) use relations::import::{check_import, import_schema};
 pub(crate) use services::consumer::consumer_definition;
@@ -84,6 +87,7 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 
         Statement::Repository(name, action) => Ok(admin::repository::bind(binder, name, action)),
         Statement::Publication(name, action) => services::publication::bind(binder, name, action),
+        Statement::Auxiliary(statement) => auxiliaries::bind(binder, statement),
         Statement::CreateExtension(create) => admin::extension::create(binder, create),
         Statement::UpdateExtension { name, version } => admin::extension::update(binder, name, version.as_deref()),
         Statement::CreateCollation { name, if_not_exists, options } => {

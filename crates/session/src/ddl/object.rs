@@ -7,12 +7,19 @@ use super::names::{split_column, undefined_column, wrong_kind};
 use super::ownership::{name_of, owns};
 use super::{Binder, endpoint_name, plain_name, routine, undefined_table};
 use atoll_model::{
-    Catalog, Error, ErrorKind, NamedObject, ObjectId, RelationId, RelationName, Result, RoutineKind, Securable,
-    TypeKind,
+    AuxiliaryKind, Catalog, Error, ErrorKind, NamedObject, ObjectId, RelationId, RelationName, Result, RoutineKind,
+    Securable, TypeKind,
 };
 use atoll_query::routines;
 use atoll_sql::syntax::quote_identifier;
-use atoll_sql::syntax::tree::{ObjectKind, ObjectName, Phrase, QualifiedName};
+use atoll_sql::syntax::tree::{ObjectAction, ObjectKind, ObjectName, Phrase, QualifiedName, Statement};
+
+const AUXILIARY_KINDS: [(AuxiliaryKind, ObjectKind); 4] = [
+    (AuxiliaryKind::Statistics, ObjectKind::Statistics),
+    (AuxiliaryKind::EventTrigger, ObjectKind::EventTrigger),
+    (AuxiliaryKind::Configuration, ObjectKind::TextSearchConfiguration),
+    (AuxiliaryKind::Dictionary, ObjectKind::TextSearchDictionary),
+];
 
 /// Returns true if IF EXISTS suppresses an error of [`resolve`].
 pub(super) fn is_missing(error: &Error) -> bool {
@@ -22,7 +29,11 @@ pub(super) fn is_missing(error: &Error) -> bool {
 
 /// Returns the name of a kind of object in messages.
 pub(super) fn noun(kind: ObjectKind) -> String {
-    kind.keywords().to_lowercase()
+    if kind == ObjectKind::Statistics {
+        AuxiliaryKind::Statistics.noun().to_owned()
+    } else {
+        kind.keywords().to_lowercase()
+    }
 }
 
 /// Resolves the name of an object of the given kind.
@@ -65,6 +76,14 @@ fn resolve_plain(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) ->
         ObjectKind::Extension => catalog.extension(binder.identity.database, bare).map(|e| ObjectId::Extension(e.id)),
         ObjectKind::Publication => {
             catalog.publications().named(binder.identity.database, bare).map(|own| ObjectId::Publication(own.id))
+        }
+        ObjectKind::EventTrigger => {
+            catalog.auxiliaries().event_trigger(binder.identity.database, bare).map(|own| ObjectId::Auxiliary(own.id))
+        }
+        _ if let Some((own, _)) = AUXILIARY_KINDS.into_iter().find(|(_, syntax)| *syntax == kind) => {
+            (binder.schemas_for(name)?.into_iter())
+                .find_map(|schema| catalog.auxiliaries().named(own, &RelationName::new(schema, bare)))
+                .map(|object| ObjectId::Auxiliary(object.id))
         }
         ObjectKind::Collation => (binder.schemas_for(name)?.into_iter())
             .find_map(|schema| catalog.collations().named(&RelationName::new(schema, bare)))
@@ -117,6 +136,32 @@ fn relation_id(binder: &Binder<'_>, name: &QualifiedName) -> Result<RelationId> 
         ObjectId::Relation(id) | ObjectId::Fragment(id, _) => Ok(id),
         _ => Err(wrong_kind(&name.name, "table")),
     }
+}
+
+/// Returns the existing objects that a statement names, if the catalog alone would not show which it has changed.
+pub(crate) fn targets(binder: &Binder<'_>, statement: &Statement) -> Vec<ObjectId> {
+    let found = match statement {
+        Statement::Drop(drop) => {
+            return drop.names.iter().filter_map(|name| resolve(binder, drop.kind, name).ok()).collect();
+        }
+        Statement::AlterTable(alter) => relation(binder, &alter.table.name),
+        Statement::RefreshMaterializedView { name, .. } => relation(binder, name),
+        Statement::AlterObject(alter) => resolve(binder, alter.object.kind, &alter.object.name),
+        Statement::Comment { object, .. } => resolve(binder, object.kind, &object.name),
+        Statement::AlterPolicy(policy) => {
+            relation_id(binder, &policy.table).map(|table| ObjectId::Policy(table, policy.name.to_string()))
+        }
+        _ => return vec![],
+    };
+    let renamed_part = |object: ObjectId| match (statement, object.root()) {
+        (Statement::AlterObject(alter), Some(id)) => match &alter.action {
+            ObjectAction::RenameColumn { from, .. } => column(binder.catalog, id, from),
+            ObjectAction::RenameConstraint { from, .. } => part(binder.catalog, ObjectKind::Constraint, id, from),
+            _ => Ok(object),
+        },
+        _ => Ok(object),
+    };
+    found.and_then(renamed_part).into_iter().collect()
 }
 
 /// Looks up a column of a table, view or composite type.
@@ -189,6 +234,10 @@ pub(super) fn kind_of(catalog: &Catalog, object: &ObjectId) -> ObjectKind {
             _ => ObjectKind::Function,
         },
         ObjectId::Collation(_) => ObjectKind::Collation,
+        ObjectId::Auxiliary(id) => {
+            let kind = catalog.auxiliaries().get(id).map(|object| object.kind());
+            AUXILIARY_KINDS.into_iter().find(|(own, _)| Some(*own) == kind).map_or(ObjectKind::Statistics, |own| own.1)
+        }
         ObjectId::Publication(_) | ObjectId::PublicationMember(..) => ObjectKind::Publication,
     }
 }
@@ -232,6 +281,10 @@ pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
         ObjectId::Role(name) => name.clone(),
         ObjectId::Extension(id) | ObjectId::Consumer(id) => name_of(catalog, *id).to_string(),
         ObjectId::Publication(id) => name_of(catalog, *id).to_string(),
+        ObjectId::Auxiliary(id) => match catalog.auxiliaries().get(id).and_then(|object| object.schema) {
+            Some(_) => format!("{}{}", qualifier(id), quote_identifier(&name_of(catalog, *id))),
+            None => name_of(catalog, *id).to_string(),
+        },
         ObjectId::PublicationMember(table, id) => {
             let publication = catalog.publishing().member(*table, *id).map_or(*id, |member| member.publication);
             format!("of {} in publication {}", parent(table), name_of(catalog, publication))
@@ -293,6 +346,7 @@ pub(super) fn tags(kind: ObjectKind) -> Result<(&'static str, &'static str)> {
         Schema "SCHEMA", Type "TYPE", Domain "DOMAIN", Function "FUNCTION", Procedure "PROCEDURE", Routine "ROUTINE",
         Aggregate "AGGREGATE", Trigger "TRIGGER", Policy "POLICY", Extension "EXTENSION", Collation "COLLATION",
         Topic "TOPIC", Consumer "CONSUMER", Endpoint "ENDPOINT", Operator "OPERATOR", Cast "CAST",
-        Publication "PUBLICATION"
+        Publication "PUBLICATION", Statistics "STATISTICS", EventTrigger "EVENT TRIGGER",
+        TextSearchConfiguration "TEXT SEARCH CONFIGURATION", TextSearchDictionary "TEXT SEARCH DICTIONARY"
     )
 }

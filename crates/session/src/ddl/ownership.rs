@@ -5,6 +5,9 @@ use atoll_model::{Catalog, RelationId, RelationName, Securable};
 
 /// Returns the name of a member of a schema, or its ID if it does not exist.
 pub(super) fn name_of(catalog: &Catalog, id: RelationId) -> RelationName {
+    if let Some(object) = catalog.auxiliaries().get(&id) {
+        return object.qualified_name().unwrap_or_else(|| RelationName::public(&object.name));
+    }
     let name = (catalog.relation_name(id))
         .or_else(|| catalog.types().get(&id).map(|ty| &ty.name))
         .or_else(|| catalog.routines().get(&id).map(|routine| &routine.name))

@@ -250,6 +250,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         | CatalogCommand::Type(_)
         | CatalogCommand::Rule(..)
         | CatalogCommand::Publication(_)
+        | CatalogCommand::DefineAuxiliary(_)
         | CatalogCommand::DefineRoutine { .. }
         | CatalogCommand::CreateExtension { .. }
         | CatalogCommand::CreateCollation { .. }

@@ -36,6 +36,7 @@ use atoll_sql::bind::Context;
 use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::stack::Recursion;
 use atoll_sql::types::Datum;
+use convert::Typed;
 use frame::Frame;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -90,6 +91,19 @@ impl RoutineRunner for Routines {
             trigger::returned_row(&call, result.first())
         })
     }
+
+    fn event_trigger<'a>(
+        &self,
+        view: SessionView,
+        function: RelationId,
+        variables: [&'a str; 2],
+    ) -> BoxFuture<'a, Result<()>> {
+        let cx = StatementContext::new(view);
+        Box::pin(async move {
+            let routine = trigger_signature(&cx, function)?;
+            invoke(cx, &routine, Vec::new(), Caller::EventTrigger(variables)).await.map(drop)
+        })
+    }
 }
 
 /// What calls a routine.
@@ -99,6 +113,8 @@ enum Caller<'a> {
     /// A CALL that lets the procedure end the transaction.
     NonAtomic(&'a dyn TransactionControl),
     Trigger(&'a TriggerCall<'a>),
+    /// An event trigger, with the values of `tg_event` and `tg_tag`.
+    EventTrigger([&'a str; 2]),
 }
 
 /// Runs a client's CALL, whose plan computes the arguments.
@@ -130,7 +146,7 @@ pub(crate) fn run_block<'a>(
         let definition = atoll_model::Routine::new("inline_code_block".into(), RoutineKind::Function, void, body);
         let routine = routines::signature(&cx.definitions(), &definition)?;
         let compiled = compile(cx, &routine, &definition.body)?;
-        run(Frame::new(cx, control)?, &routine, &compiled, Vec::new(), None).await.map(drop)
+        run(Frame::new(cx, control)?, &routine, &compiled, Vec::new(), Caller::Statement).await.map(drop)
     })
 }
 
@@ -160,12 +176,13 @@ fn invoke<'a>(
         let definition = definition(&cx, RelationId(routine.oid))?;
         let has_own_settings = definition.security_definer || !definition.settings.is_empty();
         let (control, trigger) = match caller {
-            Caller::Statement => (None, None),
+            Caller::Statement | Caller::EventTrigger(_) => (None, None),
             Caller::NonAtomic(control) => (Some(control).filter(|_| !has_own_settings), None),
             Caller::Trigger(call) => (None, Some(call)),
         };
         // CREATE TRIGGER has checked the privilege for a trigger function. Built-in functions need none.
-        if trigger.is_none() && built_in::definition(routine.oid).is_none() {
+        let is_triggered = matches!(caller, Caller::Trigger(_) | Caller::EventTrigger(_));
+        if !is_triggered && built_in::definition(routine.oid).is_none() {
             check_execute(&cx, &definition)?;
         }
         let mut frame = Frame::new(&cx, control)?;
@@ -178,7 +195,7 @@ fn invoke<'a>(
         }
         let compiled = cached(&frame.cx, routine, &definition, trigger)?;
         let timer = CallTimer::start(&frame.cx, &definition);
-        let result = run(frame, routine, &compiled, arguments, trigger).await;
+        let result = run(frame, routine, &compiled, arguments, caller).await;
         if let Some(timer) = timer.filter(|_| result.is_ok()) {
             timer.finish(&cx);
         }
@@ -238,11 +255,17 @@ async fn run<'a>(
     routine: &'a Routine,
     compiled: &'a Compiled,
     arguments: Vec<Datum>,
-    trigger: Option<&TriggerCall<'_>>,
+    caller: Caller<'_>,
 ) -> Result<Vec<Datum>> {
     let is_volatile = frame.is_volatile;
     let plans = compiled.plans.as_slice();
-    let event = trigger.map(trigger::variables).transpose()?.unwrap_or_default();
+    let event = match caller {
+        Caller::Trigger(call) => trigger::variables(call)?,
+        Caller::EventTrigger(variables) => {
+            variables.map(|text| Typed { value: text.into(), ty: TypeId::TEXT.into() }).into()
+        }
+        Caller::Statement | Caller::NonAtomic(_) => Vec::new(),
+    };
     let nesting = frame.run.nesting.clone();
     let scope = is_volatile.then(|| nesting.routine_scope());
     let mut result = match &compiled.code {

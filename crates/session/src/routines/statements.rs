@@ -8,17 +8,18 @@ use super::{Caller, invoke, run_block};
 use crate::commands::utility;
 use crate::ddl;
 use crate::settings::Settings;
+use crate::statement::execute;
 use crate::statement::routines::{CachedPlan, PlanSlot};
 use atoll_model::{Error, ErrorKind, Result, Value, effort};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
-use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
 use atoll_query::access::{SessionAccess, check_reads_setting};
+use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{Program, Scope, VariableConflict};
-use atoll_sql::syntax::tree::{Dml, Expr, ObjectKind, Statement};
+use atoll_sql::syntax::tree::{Dml, Execute, Expr, ObjectKind, Statement};
 use atoll_sql::types::{Collation, Datum, Field, RowType, Type};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -96,6 +97,9 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
     frame.apply_pending_settings();
     frame.note_wait();
     if !matches!(source.statement, Statement::Dml(_)) {
+        if let Some(execute) = execute::find(source.statement) {
+            return run_prepared(frame, source, execute, max_rows).await;
+        }
         let other: BoxFuture<'_, _> = Box::pin(run_utility(frame, source));
         return other.await;
     }
@@ -140,6 +144,50 @@ pub(super) async fn try_postpone(
     }
     let (cached, parameters) = prepare(frame, source)?;
     row::postpone_insert(&cached.plan, &frame.run, &parameters, context).await
+}
+
+/// Runs a statement that is, or contains, the EXECUTE of a prepared statement of the session.
+fn run_prepared<'a>(
+    frame: &'a mut Frame<'_>,
+    outer: &'a Source<'_>,
+    execute: &'a Execute,
+    max_rows: Option<usize>,
+) -> BoxFuture<'a, Result<Output>> {
+    Box::pin(async move {
+        frame.cx.txn.require_own_node()?;
+        let prepared = frame.cx.view.session.statements.lock().source(&execute.name)?;
+        execute::check_arguments(execute, prepared.parameters.len())?;
+        let plan = bind_arguments(frame, outer, execute, &prepared.parameters)?;
+        let variables: Vec<Datum> =
+            plan.algebra.variables.iter().map(|own| value_of(own, outer.values).clone()).collect();
+        let arguments = frame.run_plan(&plan, &variables, None).await?.rows.pop().unwrap_or_default();
+        let values: Vec<Typed> = arguments
+            .into_iter()
+            .zip(&prepared.parameters)
+            .map(|(value, ty)| Typed { value, ty: ty.clone() })
+            .collect();
+        let statement = match outer.statement {
+            Statement::Execute(_) => prepared.statement.clone(),
+            other => execute::substitute(other.clone(), &prepared.statement)?,
+        };
+        let slot = PlanSlot::default();
+        let source = Source {
+            statement: &statement,
+            text: &prepared.text,
+            part: None,
+            slot: &slot,
+            names: Names::Numbers,
+            values: &values,
+            collations: &[],
+            row_ids: RowIds::None,
+        };
+        run(frame, &source, max_rows).await
+    })
+}
+
+fn bind_arguments(frame: &Frame<'_>, outer: &Source<'_>, execute: &Execute, types: &[Type]) -> Result<RowPlan> {
+    let options = BindOptions { variables: Some(outer), ..BindOptions::default() };
+    RowPlan::arguments(&execute.arguments, types, &frame.cx.definitions(), frame.cx.identity(), options)
 }
 
 /// Like [`run`] for a query of one expression that does not wait, which reads the variables in place. Returns `None`
@@ -311,7 +359,6 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
         | S::Show(None)
         | S::ShowCreate(_)
         | S::Prepare(_)
-        | S::Execute(_)
         | S::Deallocate(_)
         | S::DeclareCursor(_)
         | S::Fetch { .. }

@@ -11,7 +11,6 @@ mod caching;
 mod call;
 mod control;
 mod cursor;
-mod execute;
 mod forwarding;
 mod guest;
 mod parse;

@@ -8,12 +8,14 @@
 use super::block::TransactionBlock;
 use super::bound::{Bound, Portal, Syntax, foreign_statement};
 use super::cursor::Cursors;
+use super::show;
 use super::template::Templated;
-use super::{execute, show};
 use crate::commands::{cluster, utility};
 use crate::shared::{MAX_STATEMENT_BYTES, PlanKey};
+use crate::statement::execute;
+use crate::statement::named::PreparedSource;
 use crate::{ddl, routines};
-use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType};
+use atoll_model::{Catalog, Error, Result, SqlType};
 use atoll_ports::session::{ParameterType, Parsed, Prepared, ResultColumn, TypeCodec};
 use atoll_query::datums;
 use atoll_query::read::ExplainOptions;
@@ -79,7 +81,13 @@ impl<'a> Preparer<'a> {
         let declared = declared.collect::<Result<Vec<_>>>()?;
         let syntax = Syntax { statement: Statement::Dml(statement.clone()), text: portal.bound.syntax.text.clone() };
         let prepared = self.bind(statement.to_string().into(), Arc::new(syntax), &declared)?;
-        self.block.state.statements.lock().insert(name, prepared, portal.prepared.sql.clone())
+        let plan = Portal::new(&prepared, &[])?.bound.plan.as_ref().ok_or_else(foreign_statement)?;
+        let source = PreparedSource {
+            statement: Statement::Dml(statement.clone()),
+            text: portal.bound.syntax.text.to_string(),
+            parameters: plan.algebra.parameters.clone(),
+        };
+        self.block.state.statements.lock().insert(name, prepared, source, portal.prepared.sql.clone())
     }
 
     /// Binds the arguments of EXECUTE as a query with one row. Also returns the statement that they are for.
@@ -91,13 +99,7 @@ impl<'a> Preparer<'a> {
     ) -> Result<(Arc<Prepared>, Arc<RowPlan>)> {
         let target = self.block.state.statements.lock().get(&execute.name)?;
         let types = &Portal::new(&target, &[])?.bound.plan.as_ref().ok_or_else(foreign_statement)?.algebra.parameters;
-        let expected = types.len();
-        let given = execute.arguments.len();
-        if expected != given {
-            let message =
-                format!("wrong number of parameters for prepared statement: expected {expected}, got {given}");
-            return Err(Error::new(ErrorKind::Syntax, message));
-        }
+        execute::check_arguments(execute, types.len())?;
         let options = BindOptions { text, declared_types, ..BindOptions::default() };
         let definitions = self.block.shared().definitions(&self.catalog);
         let plan = RowPlan::arguments(&execute.arguments, types, &definitions, self.block.identity(), options)?;

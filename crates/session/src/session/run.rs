@@ -12,11 +12,11 @@ use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
-use super::{caching, call, control, execute, shipping, utility};
+use super::{caching, call, control, shipping, utility};
 use crate::commands::{concurrent, large_load, row_versions};
 use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
-use crate::statement::{StatementContext, cancelled_error};
+use crate::statement::{StatementContext, cancelled_error, execute};
 use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::Execution;
@@ -238,7 +238,7 @@ impl Runner<'_> {
             }
             let syntax = &portal.bound.syntax;
             let is_alone = is_first && !self.block.is_open() && !txn.options().read_only;
-            if is_alone && concurrent::is_requested(&syntax.statement) {
+            if is_alone && concurrent::applies(&cx, &syntax.statement) {
                 // The statement commits transactions of its own, so it cannot be retried as a whole.
                 self.block.current.rollback();
                 return Box::pin(concurrent::run(&cx, &syntax.statement, &syntax.text)).await;

@@ -78,6 +78,8 @@ pub(super) fn set_value(block: &mut TransactionBlock, name: &str, value: Option<
     if let Some(warning) = value.and_then(|value| settings::warning(name, value)) {
         block.warn("01000", &warning);
     }
+    let qualified = settings::qualified(name, value, block.identity(), || block.catalog())?;
+    let value = qualified.as_deref().or(value);
     if name.eq_ignore_ascii_case("role") {
         set_role(block, value.filter(|role| !role.eq_ignore_ascii_case("none")), local)
     } else if name.eq_ignore_ascii_case("session_authorization") {

@@ -14,7 +14,7 @@ const IMPLEMENTED: &[&str] = &[
     "application_name", "bytea_output", "check_function_bodies", "client_encoding", "client_min_messages", "DateStyle",
     "default_text_search_config", "default_transaction_isolation", "default_transaction_read_only", "enable_bitmapscan",
     "enable_hashjoin", "enable_indexonlyscan", "enable_indexscan", "enable_mergejoin", "enable_nestloop",
-    "enable_seqscan", "enable_sort", "extra_float_digits", "idle_in_transaction_session_timeout",
+    "enable_seqscan", "enable_sort", "event_triggers", "extra_float_digits", "idle_in_transaction_session_timeout",
     "idle_session_timeout", "IntervalStyle", "lock_timeout", "log_min_duration_statement", "quote_all_identifiers",
     "restrict_nonsystem_relation_kind", "role", "row_security", "search_path", "session_authorization",
     "session_replication_role", "statement_timeout", "synchronous_commit", "TimeZone", "track_functions",

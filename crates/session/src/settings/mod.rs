@@ -9,12 +9,14 @@ mod describe;
 mod parsed;
 #[cfg(test)]
 mod tests;
+mod text_search;
 mod units;
 mod unlisted;
 mod values;
 
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
+pub(crate) use text_search::qualified;
 pub(crate) use values::{Forwarding, isolation, mode, text_of, warning};
 
 use atoll_model::text::DateStyle;

@@ -91,8 +91,12 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             lower.split(',').all(is_known).then(|| value.to_owned()).ok_or_else(invalid)
         }
         "default_text_search_config" => {
-            let language = atoll_sql::types::Language::of_configuration(value).map_err(|_| invalid())?;
-            Ok(format!("pg_catalog.{}", language.name))
+            match atoll_sql::types::Language::of_configuration(value) {
+                Ok(language) => Ok(format!("pg_catalog.{}", language.name)),
+                // The default of a role or database is read without a catalog.
+                Err(_) if value.contains('.') && !lower.starts_with("pg_catalog.") => Ok(value.to_owned()),
+                Err(_) => Err(invalid()),
+            }
         }
         _ if name.starts_with("pg_trgm.") => {
             let threshold = value.trim().parse::<f64>().ok().filter(|threshold| (0.0..=1.0).contains(threshold));

@@ -24,11 +24,29 @@ use atoll_query::access::{
     AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
     ShortAddresses, SlotAccess, StatementTotals, Totals, TriggerCall,
 };
+use atoll_query::names::SearchPath;
+use atoll_query::system::auxiliaries;
 use atoll_sql::algebra::RoutineCall;
+use atoll_sql::functions::SearchObjects;
+use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::Datum;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+
+impl SearchObjects for SessionView {
+    fn configuration(&self, name: &str) -> Option<Datum> {
+        let catalog = self.txn.catalog();
+        let path = SearchPath::new(&catalog, self.settings.identity());
+        let object = auxiliaries::defined_configuration(&catalog, &path, name)?;
+        let is_visible = object.schema.is_some_and(|schema| path.schemas().contains(&schema));
+        Some(Datum::NamedOid(object.id.0, if is_visible { quote_identifier(&object.name).into() } else { name.into() }))
+    }
+
+    fn definition(&self, oid: u32) -> Option<String> {
+        auxiliaries::search_definition(&self.txn.catalog(), self.settings.identity().database, oid)
+    }
+}
 
 impl SessionAccess for SessionView {
     fn process_id(&self) -> i32 {
@@ -80,6 +98,8 @@ impl SessionAccess for SessionView {
         if name.eq_ignore_ascii_case("role") {
             return self.set_role(value.filter(|role| *role != "none"), local);
         }
+        let qualified = settings::qualified(name, value, self.settings.identity(), || self.txn.catalog())?;
+        let value = qualified.as_deref().or(value);
         let mut validated = self.settings.as_ref().clone();
         self.session.pending_settings.lock().apply_since(self.settings_version, &mut validated);
         validated.set(name, value)?;
@@ -108,6 +128,14 @@ impl SessionAccess for SessionView {
             .all()
             .map(|(name, value)| self.settings.describe(name, &self.effective_setting(name, value)))
             .collect()
+    }
+
+    fn fired_event(&self) -> Option<Arc<atoll_query::access::FiredEvent>> {
+        self.session.running_ddl.lock().last()?.event.clone()
+    }
+
+    fn search_objects(&self) -> &dyn SearchObjects {
+        self
     }
 
     fn latest_catalog(&self) -> Arc<Catalog> {
@@ -256,8 +284,7 @@ impl SessionAccess for SessionView {
             let catalog = self.txn.catalog();
             let table = catalog
                 .table(
-                    atoll_query::names::SearchPath::new(&self.txn.catalog(), self.settings.identity())
-                        .displayed(&self.txn.catalog(), name),
+                    SearchPath::new(&self.txn.catalog(), self.settings.identity()).displayed(&self.txn.catalog(), name),
                 )
                 .filter(|table| self.sees_database_of(&self.authorization_context(), table.id))
                 .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;

@@ -5,14 +5,26 @@
 
 use atoll_model::{Error, ErrorKind, Result, Row, Value, clock};
 use atoll_ports::session::Prepared;
+use atoll_sql::syntax::tree::Statement;
+use atoll_sql::types::Type;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of statements that one session can create with PREPARE.
 const MAX_PREPARED_STATEMENTS: usize = 4096;
 
+/// What a routine needs to bind a statement that PREPARE has created.
+pub(crate) struct PreparedSource {
+    pub(crate) statement: Statement,
+    /// The text that the statement was parsed from.
+    pub(crate) text: String,
+    pub(crate) parameters: Vec<Type>,
+}
+
 struct NamedStatement {
     prepared: Arc<Prepared>,
+    /// Absent for a statement of the client protocol.
+    source: Option<Arc<PreparedSource>>,
     /// The text of the statement that prepared it.
     sql: Arc<str>,
     /// The time of preparation in microseconds since the Unix epoch.
@@ -21,7 +33,7 @@ struct NamedStatement {
 
 impl NamedStatement {
     fn new(prepared: Arc<Prepared>, sql: Arc<str>) -> Self {
-        NamedStatement { prepared, sql, prepared_at: clock::now() }
+        NamedStatement { prepared, source: None, sql, prepared_at: clock::now() }
     }
 
     fn row(&self, name: &str, from_sql: bool) -> Row {
@@ -52,7 +64,13 @@ pub(crate) struct NamedStatements {
 
 impl NamedStatements {
     /// Adds the result of the PREPARE statement `sql`.
-    pub(crate) fn insert(&mut self, name: &str, prepared: Arc<Prepared>, sql: Arc<str>) -> Result<()> {
+    pub(crate) fn insert(
+        &mut self,
+        name: &str,
+        prepared: Arc<Prepared>,
+        source: PreparedSource,
+        sql: Arc<str>,
+    ) -> Result<()> {
         if self.from_sql.contains_key(name) {
             let message = format!("prepared statement \"{name}\" already exists");
             return Err(Error::new(ErrorKind::DuplicatePrepared, message));
@@ -62,13 +80,19 @@ impl NamedStatements {
             return Err(Error::new(ErrorKind::ProgramLimit, message)
                 .hint("Use DEALLOCATE to remove statements that are no longer needed."));
         }
-        self.from_sql.insert(name.to_owned(), NamedStatement::new(prepared, sql));
+        let named = NamedStatement { source: Some(Arc::new(source)), ..NamedStatement::new(prepared, sql) };
+        self.from_sql.insert(name.to_owned(), named);
         Ok(())
     }
 
     /// Returns a statement that PREPARE has created.
     pub(crate) fn get(&self, name: &str) -> Result<Arc<Prepared>> {
         self.from_sql.get(name).map(|named| named.prepared.clone()).ok_or_else(|| undefined(name))
+    }
+
+    /// Returns the source of a statement that PREPARE has created.
+    pub(crate) fn source(&self, name: &str) -> Result<Arc<PreparedSource>> {
+        self.from_sql.get(name).and_then(|named| named.source.clone()).ok_or_else(|| undefined(name))
     }
 
     /// Removes a statement that PREPARE has created.

@@ -6,6 +6,7 @@
 use super::advisory::AdvisoryLocks;
 use super::assumed_roles::AssumedRoles;
 use super::cursors::{Cursor, OpenCursors};
+use super::ddl_events::RunningDdl;
 use super::named::NamedStatements;
 use super::pending::PendingSettings;
 use super::routines::RoutineCache;
@@ -53,6 +54,7 @@ pub(crate) struct SessionState {
     pub(crate) pending_settings: Mutex<PendingSettings>,
     pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
     pub(crate) cursors: Mutex<OpenCursors>,
+    pub(crate) running_ddl: Mutex<Vec<RunningDdl>>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The sum of the self times that `track_functions` has measured.
@@ -88,6 +90,7 @@ impl SessionState {
             pending_settings: Mutex::default(),
             routine_cache: Arc::default(),
             cursors: Mutex::default(),
+            running_ddl: Mutex::default(),
             raised_bytes: AtomicUsize::new(0),
             tracked_micros: AtomicU64::new(0),
             notices: Mutex::new(notices),

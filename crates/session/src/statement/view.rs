@@ -25,6 +25,14 @@ pub(crate) trait RoutineRunner: Sync {
     fn inline(&self, view: SessionView, routine: &Routine) -> Option<InlineFunction>;
 
     fn trigger<'a>(&self, view: SessionView, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>>;
+
+    /// Calls the function of an event trigger with the values of `tg_event` and `tg_tag`.
+    fn event_trigger<'a>(
+        &self,
+        view: SessionView,
+        function: atoll_model::RelationId,
+        variables: [&'a str; 2],
+    ) -> BoxFuture<'a, Result<()>>;
 }
 
 /// One statement's view of its session.

@@ -125,6 +125,18 @@ pub trait Schema {
     fn collation(&self, _schema: &str, _name: &str) -> Result<Option<crate::types::Collation>> {
         Ok(None)
     }
+    /// Returns true if the database has its own text search configurations or dictionaries.
+    fn has_search_objects(&self) -> bool {
+        false
+    }
+    /// In such a database, returns the value of `regconfig` or `regdictionary` that has this name.
+    fn search_object(&self, _ty: TypeId, _name: &str) -> Option<crate::types::Datum> {
+        None
+    }
+    /// Returns the definition of a user-defined text search configuration or dictionary.
+    fn search_definition(&self, _oid: u32) -> Option<String> {
+        None
+    }
     /// Returns true if the evaluator's backend implements the function.
     fn has_session_function(&self, function: &Function) -> bool;
 

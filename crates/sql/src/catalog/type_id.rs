@@ -56,7 +56,7 @@ type_ids! {
     ANYCOMPATIBLEMULTIRANGE = 4538 "anycompatiblemultirange", ANYCOMPATIBLE = 5077 "anycompatible",
     ANYCOMPATIBLEARRAY = 5078 "anycompatiblearray", ANYCOMPATIBLENONARRAY = 5079 "anycompatiblenonarray",
     ANYCOMPATIBLERANGE = 5080 "anycompatiblerange", XID = 28 "xid", XID8 = 5069 "xid8", ACLITEM = 1033 "aclitem",
-    CID = 29 "cid",
+    CID = 29 "cid", EVENT_TRIGGER = 3838 "event_trigger", PG_DDL_COMMAND = 32 "pg_ddl_command",
     PG_NODE_TREE = 194 "pg_node_tree", REGNAMESPACE = 4089 "regnamespace", REGROLE = 4096 "regrole",
     REGPROCEDURE = 2202 "regprocedure", INTERNAL = 2281 "internal", REGOPER = 2203 "regoper",
     REGOPERATOR = 2204 "regoperator", REGCOLLATION = 4191 "regcollation",

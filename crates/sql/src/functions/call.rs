@@ -12,6 +12,10 @@ pub trait Environment: Sync {
     fn parameter(&self, _name: &str) -> Option<String> {
         None
     }
+    /// Returns the user-defined objects of text search, if there is a session.
+    fn search_objects(&self) -> Option<&dyn SearchObjects> {
+        None
+    }
     /// Returns the time at which the statement was received.
     fn statement_time(&self) -> TimestampTz;
     /// Returns the current time.
@@ -27,6 +31,14 @@ pub trait Environment: Sync {
     /// # Errors
     /// 57014 if the statement was cancelled or has timed out.
     fn check_interrupt(&self) -> Result<()>;
+}
+
+/// The user-defined configurations and dictionaries of text search.
+pub trait SearchObjects {
+    /// Returns the configuration with this name as a value of `regconfig`.
+    fn configuration(&self, name: &str) -> Option<Datum>;
+    /// Returns the definition of a configuration or dictionary.
+    fn definition(&self, oid: u32) -> Option<String>;
 }
 
 /// One call of a function.

@@ -29,13 +29,14 @@ mod text_search;
 mod type_io;
 mod xml;
 
-pub use call::{Call, Environment};
+pub use call::{Call, Environment, SearchObjects};
 pub use collation::{collated_string, collation_key};
 pub(crate) use datetime::bound_of_type;
 pub use datetime::{Resolution, list_abbreviations, list_zones};
 pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};
-pub use text_search::token_dictionaries;
+pub(crate) use text_search::listed_definition;
+pub use text_search::{configuration_definition, dictionary_definition, token_dictionaries, token_types};
 
 use crate::catalog::Function;
 use crate::types::Datum;

@@ -28,6 +28,7 @@ const TYPES_WITH_VARIANT: &[TypeId] = &[
     TypeId::TIMESTAMP, TypeId::TIMESTAMPTZ, TypeId::INTERVAL, TypeId::UUID, TypeId::INET, TypeId::CIDR, TypeId::JSON,
     TypeId::JSONB, TypeId::JSONPATH, TypeId::RECORD, TypeId::VOID, TypeId::INT2VECTOR, TypeId::OIDVECTOR, TypeId::XID,
     TypeId::CID, TypeId::XID8, TypeId::ACLITEM, TypeId::PG_NODE_TREE, TypeId::REFCURSOR, TypeId::XML,
+    TypeId::PG_DDL_COMMAND,
 ];
 
 impl Type {

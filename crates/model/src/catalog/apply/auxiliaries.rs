@@ -15,7 +15,11 @@ const MAX_AUXILIARIES: usize = 16_384;
 pub(super) fn define(catalog: &mut Catalog, mut object: Auxiliary) -> Result<()> {
     names::check(&object.name)?;
     if !catalog.auxiliaries.contains_key(&object.id) {
-        limits::check("statistics objects, event triggers and text search objects", catalog.auxiliaries.len(), MAX_AUXILIARIES)?;
+        limits::check(
+            "statistics objects, event triggers and text search objects",
+            catalog.auxiliaries.len(),
+            MAX_AUXILIARIES,
+        )?;
         object.id = RelationId(catalog.fresh_id()?);
     }
     let noun = object.kind().noun();

@@ -20,7 +20,11 @@ const SETTINGS_OF_FORMAT_11: &str = "\
     synchronize_seqscans synchronous_commit temp_buffers track_functions transaction_deferrable \
     transaction_isolation transaction_read_only transaction_timeout work_mem xmloption";
 
-/// Returns true if a reader of catalog format 11 does not know a setting.
-pub(crate) fn is_new_in_format_12(name: &str) -> bool {
+/// Returns true if a reader of catalog format 11 does not know a setting, or rejects its value.
+pub(crate) fn is_new_in_format_12(name: &str, value: &str) -> bool {
+    if name == "default_text_search_config" {
+        // A user-defined configuration is stored with its schema.
+        return value.contains('.') && !value.to_ascii_lowercase().contains("pg_catalog");
+    }
     !name.contains('.') && !SETTINGS_OF_FORMAT_11.split(' ').any(|known| known.eq_ignore_ascii_case(name))
 }

@@ -24,7 +24,9 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
     }
     if let Some(routine) = catalog.routines.get(&id) {
         tags.extend(routine.aggregate_modes().any(|own| own.inverse.is_some()).then_some(Tag::Format(11)));
-        tags.extend(routine.settings.iter().any(|(name, _)| is_new_in_format_12(name)).then_some(Tag::Format(12)));
+        tags.extend(
+            routine.settings.iter().any(|(name, value)| is_new_in_format_12(name, value)).then_some(Tag::Format(12)),
+        );
         tags.extend(routine.types().filter_map(TypeRef::object).map(Tag::UsesType));
     }
     if let Some(ty) = catalog.types.get(&id) {

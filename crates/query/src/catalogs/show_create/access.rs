@@ -11,7 +11,8 @@ use crate::system::print::{clause, commas};
 use atoll_model::{AccessEntry, BOOTSTRAP_ROLE, DefaultKind, ObjectId, RelationId, RelationName, Securable};
 use atoll_sql::syntax::{build, quote_identifier};
 
-pub(super) fn statements(cx: &Context<'_>) -> Vec<String> {
+/// Returns the statements for event triggers, or else those for all other objects.
+pub(super) fn statements(cx: &Context<'_>, of_event_triggers: bool) -> Vec<String> {
     let catalog = cx.catalog;
     let relations = catalog.tables().keys().chain(catalog.views().keys()).chain(catalog.sequences().keys());
     let mut objects = list(catalog.schemas().keys().copied().map(ObjectId::Schema));
@@ -27,12 +28,22 @@ pub(super) fn statements(cx: &Context<'_>) -> Vec<String> {
     objects.extend(relations.chain(catalog.endpoints().keys()).copied().map(ObjectId::Relation));
     objects.extend(catalog.consumers().keys().copied().map(ObjectId::Consumer));
     objects.extend(catalog.publications().keys().copied().map(ObjectId::Publication));
+    objects.extend(catalog.auxiliaries().keys().copied().map(ObjectId::Auxiliary));
+    let is_selected = |object: &ObjectId| {
+        let auxiliary = object.root().and_then(|id| catalog.auxiliaries().get(&id));
+        auxiliary.is_some_and(|own| own.event_trigger().is_some()) == of_event_triggers
+    };
+    objects.retain(is_selected);
     let mut all = list(objects.iter().filter_map(|object| owner_and_grants(cx, object)).flatten());
-    all.extend(default_privileges(cx));
-    all.extend(catalog.objects().all_comments().filter_map(|(object, text)| {
-        let (kind, name) = describe(cx, &object)?;
-        Some(format!("COMMENT ON {kind} {name} IS {}", build::string(text)))
-    }));
+    if !of_event_triggers {
+        all.extend(default_privileges(cx));
+    }
+    all.extend(catalog.objects().all_comments().filter(|(object, _)| is_selected(object)).filter_map(
+        |(object, text)| {
+            let (kind, name) = describe(cx, &object)?;
+            Some(format!("COMMENT ON {kind} {name} IS {}", build::string(text)))
+        },
+    ));
     all
 }
 
@@ -143,6 +154,10 @@ fn describe(cx: &Context<'_>, object: &ObjectId) -> Option<(&'static str, String
         ObjectId::Collation(id) => ("COLLATION", named(&catalog.collations().get(id)?.name)?),
         ObjectId::Extension(id) => ("EXTENSION", quote_identifier(&catalog.extensions().get(id)?.name).into()),
         ObjectId::Publication(id) => ("PUBLICATION", quote_identifier(catalog.publications().name_of(*id)).into()),
+        ObjectId::Auxiliary(id) => {
+            let own = catalog.auxiliaries().get(id)?;
+            (own.kind().keywords(), crate::system::auxiliaries::name(cx.reader, own).to_string())
+        }
         ObjectId::PublicationMember(..) => return None,
         ObjectId::Database(_) | ObjectId::Role(_) | ObjectId::Schema(_) | ObjectId::Default(..) => return None,
     })

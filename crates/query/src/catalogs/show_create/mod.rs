@@ -5,6 +5,7 @@
 //! in a cycle. They reveal no credentials.
 
 mod access;
+mod auxiliaries;
 mod objects;
 mod placement;
 mod publications;
@@ -42,15 +43,19 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
         script.extend(relations::complete(cx, id).into_iter().map(|statement| (Some(id), statement)));
     }
     let mut rest = publications::statements(cx);
+    rest.extend(auxiliaries::statistics(cx));
     if cx.reader.path.database() == DatabaseId::DEFAULT {
         rest.extend(catalog.consumers().values().map(|consumer| consumer_ddl(&consumer.definition)));
         rest.extend(catalog.endpoints().values().map(|endpoint| endpoint.definition.to_string()));
     }
-    script.extend(rest.into_iter().chain(access::statements(cx)).map(|statement| (None, statement)));
+    rest.extend(access::statements(cx, false));
+    rest.extend(auxiliaries::event_triggers(cx));
+    rest.extend(access::statements(cx, true));
+    script.extend(rest.into_iter().map(|statement| (None, statement)));
     script
 }
 
-/// Returns the statements for sites, schemas, extensions and collations.
+/// Returns the statements for sites, schemas, extensions, collations and the objects of text search.
 fn prerequisites(cx: &Context<'_>) -> Vec<String> {
     let catalog = cx.catalog;
     let reader = cx.reader;
@@ -71,6 +76,7 @@ fn prerequisites(cx: &Context<'_>) -> Vec<String> {
     all.extend(
         catalog.collations().values().filter(|own| reader.contains(&own.name)).map(|own| objects::collation(cx, own)),
     );
+    all.extend(auxiliaries::text_search(cx));
     all
 }
 

@@ -12,9 +12,6 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_tablespace_location" => |_, _| Ok("".into()),
         "pg_relation_filenode" => |_, _| Ok(Datum::Oid(0)),
         "pg_jit_available" | "pg_is_in_recovery" => |_, _| Ok(false.into()),
-        "pg_get_statisticsobjdef" | "pg_get_statisticsobjdef_columns" | "pg_get_statisticsobjdef_expressions" => {
-            |_, _| Ok(Datum::Null)
-        }
         // As in PostgreSQL with its default, `track_commit_timestamp = off`.
         "pg_last_committed_xact" | "pg_xact_commit_timestamp" | "pg_xact_commit_timestamp_origin" => |_, _| {
             Err(Error::new(ErrorKind::NotInPrerequisiteState, "could not get commit timestamp data")
@@ -38,8 +35,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_show_replication_origin_status" => |_, call| Ok(call.records(Vec::new())),
         // A transaction does not cache statistics.
         "pg_stat_clear_snapshot" | "pg_stat_force_next_flush" => |_, _| Ok(Datum::Void),
-        // No objects of these kinds exist.
-        "pg_conversion_is_visible" | "pg_statistics_obj_is_visible" => |_, _| Ok(Datum::Null),
+        // No conversion exists.
+        "pg_conversion_is_visible" => |_, _| Ok(Datum::Null),
         _ => return None,
     };
     Some(code)

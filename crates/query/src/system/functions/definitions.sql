@@ -91,12 +91,13 @@ BEGIN
             ('pg_collation', 'collation', 'coll'), ('pg_opclass', 'operator class', 'opc'),
             ('pg_opfamily', 'operator family', 'opf'), ('pg_ts_config', 'text search configuration', 'cfg'),
             ('pg_ts_dict', 'text search dictionary', 'dict'), ('pg_ts_parser', 'text search parser', 'prs'),
+            ('pg_statistic_ext', 'statistics object', 'stx'), ('pg_event_trigger', 'event trigger', 'evt'),
             ('pg_ts_template', 'text search template', 'tmpl')) v (c, k, p) WHERE c = class;
         IF NOT FOUND THEN
             RAISE 'identifying objects of % is not supported', class USING ERRCODE = '0A000';
         END IF;
         EXECUTE format('SELECT %sname, %s, %s FROM %s WHERE oid = $1', prefix,
-                       CASE WHEN class ~ '^pg_(coll|op|ts_)' THEN prefix || 'namespace' ELSE 'NULL' END,
+                       CASE WHEN class ~ '^pg_(coll|op|ts_|stat)' THEN prefix || 'namespace' ELSE 'NULL' END,
                        CASE WHEN class ~ '^pg_op' THEN prefix || 'method' ELSE 'NULL' END, class)
         INTO own, namespace, method USING $2;
     END CASE;
@@ -190,6 +191,10 @@ BEGIN
         ('text search dictionary', 'pg_ts_dict', '[1,3]', '(,)', 'oid = $3::regdictionary'),
         ('text search parser', 'pg_ts_parser', '[1,2]', '(,)', 'prsname = $4 AND $5 = ANY (''{"",pg_catalog}'')'),
         ('text search template', 'pg_ts_template', '[1,2]', '(,)', 'tmplname = $4 AND $5 = ANY (''{"",pg_catalog}'')'),
+        ('statistics object', 'pg_statistic_ext', '[1,2]', '(,)', 'stxname = $4
+         AND CASE WHEN $5 = '''' THEN pg_catalog.pg_statistics_obj_is_visible(oid)
+                  ELSE stxnamespace = $5::regnamespace END'),
+        ('event trigger', 'pg_event_trigger', '[1,1]', '(,)', 'evtname = $4'),
         ('schema', 'pg_namespace', '[1,1]', '(,)', 'oid = $3::regnamespace'),
         ('role', 'pg_roles', '[1,1]', '(,)', 'rolname = $4'),
         ('database', 'pg_database', '[1,1]', '(,)', 'datname = $4'),

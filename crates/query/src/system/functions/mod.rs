@@ -4,6 +4,7 @@
 //! element for each row.
 
 mod acl_items;
+mod auxiliaries;
 mod backends;
 mod constants;
 mod context;
@@ -37,6 +38,7 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| describe::lookup(name))
         .or_else(|| privileges::lookup(name))
         .or_else(|| acl_items::lookup(name))
+        .or_else(|| auxiliaries::lookup(name))
         .or_else(|| reference::lookup(name))
         .or_else(|| sizes::lookup(name))
         .or_else(|| updatable::lookup(name))

@@ -4,15 +4,15 @@
 
 use super::context::{Call, CallContext, Code};
 use crate::names::SearchPath;
-use crate::system::definitions::{DEFAULT_PARSER, SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE};
+use crate::system::definitions::{DEFAULT_PARSER, SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE, UNACCENT_TEMPLATE};
 use crate::system::operator_classes::{CLASSES, FAMILIES};
 use crate::system::reader::type_ref;
-use crate::system::{Reader, lookup as names};
+use crate::system::{Reader, auxiliaries, lookup as names};
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::QualifiedName;
-use atoll_sql::types::{Array, Datum, Language};
+use atoll_sql::types::{Array, Datum};
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
@@ -20,6 +20,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         | "regprocedurein" | "regprocin" | "regrolein" | "regtypein" => input,
         "to_regclass" | "to_regcollation" | "to_regnamespace" | "to_regproc" | "to_regprocedure" | "to_regrole"
         | "to_regtype" | "to_regoper" | "to_regoperator" => find_or_null,
+        "find_regconfig" | "find_regdictionary" => input,
         "format_type" => format_type,
         "oidvectortypes" => type_list,
         "pg_table_is_visible" => |cx, call| Ok(is_visible(reader(cx).relation_by_oid(call.argument(0)?))),
@@ -28,10 +29,14 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_operator_is_visible" => |cx, call| Ok(names::is_operator_visible(&reader(cx), call.argument(0)?).into()),
         "pg_opclass_is_visible" => |_, call| is_built_in(call, CLASSES.iter().map(|class| class.oid)),
         "pg_opfamily_is_visible" => |_, call| is_built_in(call, FAMILIES.iter().map(|family| family.0)),
-        "pg_ts_config_is_visible" => |_, call| is_built_in(call, Language::all().map(|own| own.oid)),
-        "pg_ts_dict_is_visible" => |_, call| is_built_in(call, Language::all().map(|own| own.dictionary_oid)),
         "pg_ts_parser_is_visible" => |_, call| is_built_in(call, [DEFAULT_PARSER]),
-        "pg_ts_template_is_visible" => |_, call| is_built_in(call, [SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE]),
+        "pg_ts_template_is_visible" => |cx, call| match call.argument::<u32>(0)? {
+            UNACCENT_TEMPLATE => {
+                let reader = reader(cx);
+                Ok(is_visible(auxiliaries::unaccent_name(&reader).map(|name| reader.shortest(&name, false, |_| false))))
+            }
+            _ => is_built_in(call, [SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE]),
+        },
         "pg_type_is_visible" => |cx, call| {
             let oid = call.argument(0)?;
             let built_in = || TypeId::from_oid(oid).map(|id| build::name(id.info().name));
@@ -48,7 +53,7 @@ pub(super) fn reader<'a>(cx: &CallContext<'a>) -> Reader<'a> {
     Reader::new(cx.relations, SearchPath::new(cx.catalog, cx.identity))
 }
 
-fn is_visible(name: Option<QualifiedName>) -> Datum {
+pub(super) fn is_visible(name: Option<QualifiedName>) -> Datum {
     name.map(|name| name.qualifiers.is_empty()).into()
 }
 

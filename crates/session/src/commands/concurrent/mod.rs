@@ -14,6 +14,7 @@
 mod build;
 mod phase;
 
+use super::event_triggers::{self, Command};
 use super::outcome::{done, with_table_schema};
 use super::{data_steps, index_progress, locks, reindex, steps};
 use crate::ddl::{self, Binder, BoundDdl, DdlStep, Upgrade};
@@ -27,8 +28,14 @@ use atoll_ports::session::{Execution, Notice};
 use atoll_sql::syntax::tree::{Reindex, Statement, TableAction};
 use build::Target;
 
+/// Returns true if [`run`] must run a statement that is alone in its transaction. An event trigger must be able to undo
+/// ALTER TABLE, which then needs a single transaction.
+pub(crate) fn applies(cx: &StatementContext, statement: &Statement) -> bool {
+    is_requested(statement) && !(matches!(statement, Statement::AlterTable(_)) && event_triggers::exist(cx))
+}
+
 /// Returns true for a statement that should not block writers.
-pub(crate) fn is_requested(statement: &Statement) -> bool {
+fn is_requested(statement: &Statement) -> bool {
     match statement {
         Statement::CreateIndex(create) => create.concurrently,
         Statement::Reindex(reindex) => {
@@ -54,8 +61,20 @@ fn warn(cx: &StatementContext, circumstance: &str) {
     cx.notice(Notice::new("WARNING", "01000", message));
 }
 
-/// Runs a statement for which [`is_requested`] is true. The transaction of `cx` stays unused.
+/// Runs a statement for which [`applies`] is true. The transaction of `cx` stays unused.
 pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
+    if !event_triggers::exist(cx) {
+        return run_alone(cx, statement, text).await;
+    }
+    let start = |cx: StatementContext| async move { Command::start(&cx, statement).await };
+    let command = &phase::shared(cx, start).await?;
+    let execution = Box::pin(run_alone(cx, statement, text)).await?;
+    let end = |cx: StatementContext| async move { command.end(&cx, statement).await };
+    phase::shared(cx, end).await.map(|()| execution)
+}
+
+/// Runs a statement without its event triggers.
+async fn run_alone(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
     cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
     let bind =
         |binder: &Binder<'_>| ddl::bind(statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"));

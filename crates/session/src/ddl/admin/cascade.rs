@@ -159,6 +159,7 @@ fn phase(catalog: &Catalog, object: &ObjectId) -> u8 {
         },
         ObjectId::Default(..) | ObjectId::Trigger(..) | ObjectId::Policy(..) | ObjectId::Consumer(_) => 0,
         ObjectId::PublicationMember(..) => 0,
+        ObjectId::Auxiliary(id) if catalog.auxiliaries().get(id).is_some_and(|own| own.statistics().is_some()) => 0,
         ObjectId::Relation(id) if !catalog.sequences().contains_key(id) => 1,
         ObjectId::Index(..) => 2,
         ObjectId::Column(..) | ObjectId::Fragment(..) => 4,

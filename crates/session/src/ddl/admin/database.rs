@@ -289,6 +289,9 @@ fn change_default(
             return Err(Error::unsupported("this form of SET is not supported for a role or database"));
         }
     };
+    // As in PostgreSQL, the configuration need not exist: it may belong to another database.
+    let catalog = || binder.definitions.catalog().clone();
+    let value = settings::qualified(name, value.as_deref(), binder.identity, catalog).ok().flatten().or(value);
     probe.set(name, value.as_deref())?;
     let name = Settings::display_name(name);
     let command = match value {

@@ -4,13 +4,14 @@
 
 use crate::ddl::{Binder, ownership};
 use atoll_model::{
-    Catalog, CollationRef, Column, ColumnId, ForeignKey, IndexKey, NamedObject, ObjectId, RelationId, RelationName,
-    SchemaId, Table, Tag, Trigger, TriggerFunction, TypeKind, TypeRef,
+    Auxiliary, Catalog, CollationRef, Column, ColumnId, DictionaryTemplate, ForeignKey, IndexKey, NamedObject,
+    ObjectId, RelationId, RelationName, SchemaId, Table, Tag, Trigger, TriggerFunction, TypeKind, TypeRef,
 };
 use atoll_query::references;
 use atoll_query::system::definitions::has_declared_fragments;
 use atoll_sql::catalog::extension_of;
 use atoll_sql::syntax::parse_type;
+use atoll_sql::types::UNACCENT;
 
 /// Returns the dependents of an object, roughly in the order of their creation. The parts of a relation are included
 /// only if they refer to it.
@@ -53,6 +54,7 @@ pub(crate) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
         _ => vec![],
     };
     found.extend(index_users(catalog, object));
+    found.extend(auxiliaries(catalog, object));
     if !matches!(object, ObjectId::Schema(_)) {
         found.extend(references::dependents(binder.definitions, object));
     }
@@ -70,6 +72,7 @@ pub(super) fn is_automatic(catalog: &Catalog, object: &ObjectId, dependent: &Obj
             ObjectId::Column(own, _) | ObjectId::Fragment(own, _),
             ObjectId::Index(id, _) | ObjectId::Constraint(id, _),
         ) => own == id,
+        (ObjectId::Relation(_) | ObjectId::Column(..), ObjectId::Auxiliary(_)) => true,
         (ObjectId::Fragment(..), ObjectId::Fragment(..) | ObjectId::Trigger(..)) => true,
         (ObjectId::Relation(own), ObjectId::Trigger(id, name)) => {
             catalog.triggers().of(*id).iter().any(|t| t.name == *name && t.referenced_table == Some(*own))
@@ -163,6 +166,24 @@ fn index_users(catalog: &Catalog, object: &ObjectId) -> Vec<ObjectId> {
     all.filter(|(_, index)| index.definition.iter().any(|own| own.keys.iter().any(|key| uses(&own.method, key))))
         .map(|(id, index)| ObjectId::Index(id, index.name.clone()))
         .collect()
+}
+
+/// Returns the auxiliary objects that depend on an object other than through an expression.
+fn auxiliaries(catalog: &Catalog, object: &ObjectId) -> Vec<ObjectId> {
+    let depends = |own: &Auxiliary| match object {
+        ObjectId::Schema(id) => own.schema == Some(*id),
+        ObjectId::Relation(id) | ObjectId::Routine(id) | ObjectId::Auxiliary(id) => own.requirements().contains(id),
+        ObjectId::Column(id, column) => {
+            own.statistics().is_some_and(|it| it.table == *id && it.columns.contains(column))
+        }
+        ObjectId::Extension(id) => {
+            let uses_unaccent = own.requirements().contains(&RelationId(UNACCENT))
+                || own.dictionary().is_some_and(|it| it.template == DictionaryTemplate::Unaccent);
+            uses_unaccent && catalog.extension(own.database, "unaccent").is_some_and(|it| it.id == *id)
+        }
+        _ => false,
+    };
+    catalog.auxiliaries().values().filter(|own| depends(own)).map(|own| ObjectId::Auxiliary(own.id)).collect()
 }
 
 fn partition_members(table: &Table, fragment: &str) -> Vec<ObjectId> {

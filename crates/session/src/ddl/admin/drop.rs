@@ -69,8 +69,11 @@ fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<O
 
 fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
     let catalog = binder.catalog;
-    // The owner of a schema may drop its members, but not their triggers and policies. A publication has no schema.
-    let is_in_schema = !matches!(target, ObjectId::Trigger(..) | ObjectId::Policy(..) | ObjectId::Publication(_));
+    // The owner of a schema may drop its members, but not their triggers and policies.
+    let is_in_schema = !matches!(
+        object::kind_of(catalog, target),
+        ObjectKind::Trigger | ObjectKind::Policy | ObjectKind::Publication | ObjectKind::EventTrigger
+    );
     let member = target.root().filter(|_| is_in_schema);
     if !member.is_some_and(|id| ownership::owns(binder, Securable::Schema(ownership::name_of(catalog, id).schema()))) {
         object::check_owner(binder, target)?;

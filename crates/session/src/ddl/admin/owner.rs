@@ -50,6 +50,7 @@ fn droppable(catalog: &Catalog, object: Securable) -> Option<ObjectId> {
         Securable::Relation(id) if catalog.collations().contains_key(&id) => ObjectId::Collation(id),
         Securable::Relation(id) if catalog.extensions().contains_key(&id) => ObjectId::Extension(id),
         Securable::Relation(id) if catalog.publications().contains_key(&id) => ObjectId::Publication(id),
+        Securable::Relation(id) if catalog.auxiliaries().contains_key(&id) => ObjectId::Auxiliary(id),
         // A consumer has the owner of its queue table.
         Securable::Relation(id) if catalog.relation_name(id).is_some_and(|name| name.system_name().is_some()) => {
             ObjectId::Consumer(catalog.consumers().values().find(|consumer| consumer.queue_table == id)?.id)

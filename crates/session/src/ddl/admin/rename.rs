@@ -72,6 +72,7 @@ fn check_new_name(binder: &Binder<'_>, object: &ObjectId, name: &str) -> Result<
     match (object, object.root()) {
         (ObjectId::Trigger(..) | ObjectId::Policy(..), _) => Ok(()),
         (ObjectId::Publication(_), _) => Ok(()),
+        _ if object::kind_of(catalog, object) == ObjectKind::EventTrigger => Ok(()),
         (_, Some(_)) if name.starts_with(SYSTEM_SCHEMA) => denied("schema atoll".to_owned()),
         (_, Some(id)) => binder.check_create(ownership::name_of(catalog, id).schema()),
         (_, None) if on_database.contains(Privileges::CREATE) => Ok(()),
@@ -144,6 +145,12 @@ pub(crate) fn apply_and_rewrite(
 pub(crate) fn set_owner(binder: &Binder<'_>, object: &ObjectId, owner: &RoleName, bound: &mut BoundDdl) -> Result<()> {
     let catalog = binder.catalog;
     let owner = role_name(owner, binder.identity)?;
+    if object::kind_of(catalog, object) == ObjectKind::EventTrigger && !catalog.roles().is_superuser(&owner) {
+        catalog.roles().require(&owner)?;
+        let message = format!("permission denied to change owner of {}", object::describe(binder, object));
+        return Err(Error::new(ErrorKind::InsufficientPrivilege, message)
+            .hint("The owner of an event trigger must be a superuser."));
+    }
     let owned = match object {
         ObjectId::Schema(id) => vec![Securable::Schema(*id)],
         ObjectId::Fragment(id, _) | ObjectId::Index(id, _) if catalog.security().owner_of(*id) == owner => vec![],

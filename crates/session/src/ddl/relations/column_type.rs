@@ -160,7 +160,7 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
             return Err(Error::unsupported(format!("cannot alter type of column \"{}\" twice", change.old.name)));
         }
         for dependent in dependents::of(binder, &ObjectId::Column(table.id, change.old.id)) {
-            check_dependent(binder, &change.old, &dependent)?;
+            check_dependent(binder, change, &dependent)?;
             affected.insert(dependent);
         }
     }
@@ -207,11 +207,20 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
 }
 
 /// Rejects a dependent that cannot be adapted to a new type.
-fn check_dependent(binder: &Binder<'_>, column: &Column, dependent: &ObjectId) -> Result<()> {
+fn check_dependent(binder: &Binder<'_>, change: &TypeChange, dependent: &ObjectId) -> Result<()> {
     let catalog = binder.catalog;
-    let name = &column.name;
+    let name = &change.old.name;
     let (usage, rule) = match dependent {
         ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
+        ObjectId::Auxiliary(id) => {
+            let statistics = catalog.auxiliaries().get(id).and_then(|object| object.statistics());
+            let keeps_type = change.new.ty == change.old.ty && change.new.declared == change.old.declared;
+            if keeps_type || (change.ty.ty.id.is_ordered() && statistics.is_some_and(|own| own.expressions.is_empty()))
+            {
+                return Ok(());
+            }
+            ("in a statistics object", "")
+        }
         ObjectId::Relation(id) if catalog.sequences().contains_key(id) => return Ok(()),
         ObjectId::Column(id, generated) => {
             let Some(generated) = catalog.objects().column_name(*id, *generated) else {

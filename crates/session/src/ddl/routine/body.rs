@@ -56,10 +56,13 @@ pub(super) fn validate(binder: &Binder<'_>, routine: &Routine, create: &CreateFu
     let signature = routines::signature(binder.definitions, routine)?;
     let is_sql = !matches!(routine.body, RoutineBody::PlPgSql(_));
     let is_trigger = signature.result.id == TypeId::TRIGGER;
+    let is_event_trigger = signature.result.id == TypeId::EVENT_TRIGGER;
     let is_standard = create.body.is_some();
     let takes_record = signature.arguments().any(|input| input.ty.id == TypeId::RECORD && input.ty.row.is_none());
     let rules = [
         (is_sql && is_trigger, "SQL functions cannot return type trigger"),
+        (is_sql && is_event_trigger, "SQL functions cannot return type event_trigger"),
+        (is_event_trigger && !routine.parameters.is_empty(), "event trigger functions cannot have declared arguments"),
         (is_sql && takes_record, "SQL functions cannot have arguments of type record"),
         (is_trigger && !routine.parameters.is_empty(), "trigger functions cannot have declared arguments"),
         (

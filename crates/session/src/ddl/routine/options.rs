@@ -84,6 +84,8 @@ fn change_setting(binder: &Binder<'_>, routine: &mut Routine, change: &SettingCh
     let mut probe = Settings::new(Duration::ZERO, true);
     let user = &binder.identity.current_user;
     probe.set_session_user(user, binder.catalog.roles().is_superuser(user));
+    let catalog = || binder.definitions.catalog().clone();
+    let value = settings::qualified(name, value.as_deref(), binder.identity, catalog).ok().flatten().or(value);
     probe.set(name, value.as_deref())?;
     routine.settings.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
     routine.settings.extend(value.map(|value| (Settings::display_name(name), value)));

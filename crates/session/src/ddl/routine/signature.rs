@@ -23,7 +23,8 @@ pub(super) fn resolve_type(binder: &Binder<'_>, written: &ParameterType) -> Resu
         ParameterType::Type(name) => {
             let is_plain =
                 name.array_bounds.is_empty() && name.name.qualifiers.iter().all(|schema| schema == "pg_catalog");
-            let has_no_values = |id: &TypeId| id.is_polymorphic() || *id == TypeId::TRIGGER;
+            let has_no_values =
+                |id: &TypeId| id.is_polymorphic() || matches!(*id, TypeId::TRIGGER | TypeId::EVENT_TRIGGER);
             match catalog::type_named(&name.name.name).filter(|id| is_plain && has_no_values(id)) {
                 Some(id) => id.into(),
                 None => types::resolve(binder, &tree::TypeName { set_of: false, ..name.clone() })?,
@@ -69,6 +70,7 @@ fn add_parameter(
     let rules = [
         (is_set(&written.ty), "functions cannot accept set arguments"),
         (ty.id == TypeId::TRIGGER, "functions cannot have arguments of type trigger"),
+        (ty.id == TypeId::EVENT_TRIGGER, "functions cannot have arguments of type event_trigger"),
         (is_passed && follows_variadic, "VARIADIC parameter must be the last input parameter"),
         (mode == ParameterMode::Variadic && !is_array, "VARIADIC parameter must be an array"),
         (has_default && !mode.is_input(), "only input parameters can have default values"),

@@ -23,7 +23,7 @@ pub(super) async fn finish(i: &mut Interpreter<'_>, flow: Flow) -> Result<Vec<Da
             result(i, value, "returned record type does not match expected record type").await?
         }
         _ if routine.outputs().next().is_some() => outputs(i)?,
-        _ if routine.result.id == TypeId::VOID => Datum::Void,
+        _ if matches!(routine.result.id, TypeId::VOID | TypeId::EVENT_TRIGGER) => Datum::Void,
         _ => {
             let kind = if routine.result.id == TypeId::TRIGGER { "trigger procedure" } else { "function" };
             return Err(Error::with_sqlstate("2F005", format!("control reached end of {kind} without RETURN")));

@@ -2,7 +2,7 @@
 
 use super::candidates::{self, Candidate};
 use super::overload::{self, Failure};
-use super::{aggregate, extension, routine, type_call, window};
+use super::{aggregate, extension, routine, text_search, type_call, window};
 use crate::algebra::{Callee, Expr, ExprKind, FunctionCall};
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::changes::returning;
@@ -220,12 +220,13 @@ fn quote_all_identifiers(b: &Binder<'_>, call: &mut FunctionCall) -> Result<()> 
 pub(super) fn finish(
     b: &mut Binder<'_>,
     syntax: &tree::FunctionCall,
-    call: FunctionCall,
+    mut call: FunctionCall,
     result: Type,
 ) -> Result<Expr> {
     let function = call.function;
     let position = syntax.name.position;
     annotations::function(b, position, &call);
+    text_search::pass_definition(b, &mut call)?;
     match function.kind {
         _ if syntax.over.is_some() => window::bind_call(b, syntax, call, result),
         FunctionKind::Plain if function.returns_set => {

@@ -9,6 +9,7 @@ pub(super) mod overload;
 mod polymorphic;
 pub(super) mod routine;
 pub(super) mod set_calls;
+mod text_search;
 pub(super) mod type_call;
 pub(super) mod user_operators;
 pub(super) mod window;

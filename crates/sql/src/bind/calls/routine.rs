@@ -26,7 +26,7 @@ pub(crate) fn bind_call(
     mut arguments: Vec<Expr>,
     position: Position,
 ) -> Result<(FunctionCall, Type)> {
-    if routine.result.id == TypeId::TRIGGER {
+    if matches!(routine.result.id, TypeId::TRIGGER | TypeId::EVENT_TRIGGER) {
         return Err(Error::unsupported("trigger functions can only be called as triggers"));
     }
     b.system_times.check_call(routine)?;

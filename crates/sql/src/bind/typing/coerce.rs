@@ -146,9 +146,10 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
     type_name::check_supported(target)?;
     let mut ty = target.without_modifier();
     let kind = match &expr.kind {
-        // Text search configurations are built in, so a call with one can be immutable.
+        // A text search configuration is resolved here, so that a call with one can be immutable.
         ExprKind::Constant(Datum::Text(name)) if matches!(ty.id, TypeId::REGCONFIG | TypeId::REGDICTIONARY) => {
-            ExprKind::Constant(Datum::parse(name, &ty, b.settings)?)
+            let defined = b.schema.search_object(ty.id, name);
+            ExprKind::Constant(defined.map_or_else(|| Datum::parse(name, &ty, b.settings), Ok)?)
         }
         ExprKind::Constant(Datum::Text(name))
             if names_object(ty.id)
@@ -192,7 +193,9 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
 /// Looks up the object with the name or OID that `name` prints as. The session does that at execution.
 fn find_object(b: &Binder<'_>, name: Expr, ty: TypeId) -> Result<Expr> {
     let position = name.position;
-    let function = call::built_in(&format!("{}in", ty.info().name), &[TypeId::CSTRING])?;
+    let is_defined = matches!(ty, TypeId::REGCONFIG | TypeId::REGDICTIONARY) && b.schema.has_search_objects();
+    let input = if is_defined { format!("find_{}", ty.info().name) } else { format!("{}in", ty.info().name) };
+    let function = call::built_in(&input, &[TypeId::CSTRING])?;
     call::check_implemented(b, function, position)?;
     let argument = wrap(Conversion::ViaText, name, TypeId::CSTRING);
     Ok(Expr::new(ExprKind::Call(FunctionCall::new(function, vec![argument])), ty, position))

@@ -1,36 +1,33 @@
 //! Turns documents into lexemes: `to_tsvector`, and the functions that show each step.
 //!
-//! Invariant: each token that has a dictionary takes one position, even if it is a stop word.
+//! Invariant: each token that a dictionary recognizes takes one position, even if it is a stop word.
 
-use super::arguments::configured;
-use super::tokens::{self, ALL_KINDS, KINDS, Kind};
+use super::arguments::{configured, default_configuration, definition};
+use super::dictionaries::{Configuration, Dictionary, Outcome, find_definition};
+use super::tokens::{self, KINDS, Kind};
 use crate::catalog::TypeId;
 use crate::functions::contrib::unaccent;
 use crate::functions::registry::{Registry, Rows, scalar_functions, set_functions};
 use crate::functions::string::build::text_array;
 use crate::functions::{Call, Environment};
 use crate::stack::grow;
-use crate::types::extended::language::UNACCENT;
 use crate::types::extended::tsvector::{Builder, MAX_LEXEME_BYTES, Occurrence};
 use crate::types::json::{self, Document, Escapes, Node};
-use crate::types::{Array, Datum, Extended, Jsonb, Language, TsVector};
+use crate::types::{Array, Datum, Extended, Jsonb, TsVector};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
-
-/// The object IDs of the configurations that others use for some tokens.
-const SIMPLE: u32 = 3748;
-const ENGLISH: u32 = 13_164;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "regconfigin" | "regdictionaryin" (name: &str) => Extended::parse(name, call.result_type.id)?;
-        "get_current_ts_config" () => configured(call)?.0.configuration();
+        "get_current_ts_config" () => default_configuration(call)?;
+        "search_definition" (oid: u32, list: &str) => find_definition(oid, list);
         "to_tsvector" | "to_tsvector_byid" () => to_vector(call)?;
         "json_string_to_tsvector" | "json_string_to_tsvector_byid" | "jsonb_string_to_tsvector"
             | "jsonb_string_to_tsvector_byid" | "json_to_tsvector" | "json_to_tsvector_byid" | "jsonb_to_tsvector"
             | "jsonb_to_tsvector_byid" () => json_to_vector(call)?;
-        "ts_lexize" (dictionary: u32, word: &str) => lexize(dictionary, word)?.map(text_array).transpose()?;
+        "ts_lexize" () => lexize(call, call.argument(1)?)?.map(text_array).transpose()?;
         "unaccent_dict" (first: &Datum, second: Option<&str>) => match second {
-            Some(text) => lexize(first.get()?, text)?.and_then(|mut words| words.pop()).unwrap_or_else(|| text.into()),
+            Some(text) => lexize(call, text)?.and_then(|mut words| words.pop()).unwrap_or_else(|| text.into()),
             None => unaccent::apply(first.get()?)?,
         };
     }
@@ -44,8 +41,8 @@ pub(super) fn register(registry: &mut Registry) {
             token_rows(call, 1, &|kind, token| Ok(vec![(kind as i32 + 1).into(), token.into()]))?
         };
         "ts_debug(text)" | "ts_debug(regconfig,text)" () => {
-            let (language, rest) = configured(call)?;
-            token_rows(&rest, 0, &|kind, token| debug_row(language, kind, token))?
+            let (configuration, rest) = configured(call)?;
+            token_rows(&rest, 0, &|kind, token| debug_row(&configuration, kind, token))?
         };
     }
 }
@@ -58,29 +55,10 @@ pub(super) struct Word<'a> {
     pub(super) position: usize,
 }
 
-/// Returns the dictionary that a configuration uses for a kind of token.
-fn dictionary(language: &'static Language, kind: Kind) -> Option<&'static Language> {
-    match kind {
-        Kind::Blank | Kind::Tag | Kind::Protocol | Kind::Entity => None,
-        Kind::AsciiWord | Kind::AsciiPart | Kind::AsciiCompound if language.name == "russian" => {
-            Language::with_oid(ENGLISH).ok()
-        }
-        Kind::AsciiWord | Kind::AsciiPart | Kind::AsciiCompound | Kind::Word | Kind::Part | Kind::Compound => {
-            Some(language)
-        }
-        _ => Language::with_oid(SIMPLE).ok(),
-    }
-}
-
-/// Returns the number of each token type that a configuration indexes, with the object ID of its dictionary.
-pub fn token_dictionaries(language: &'static Language) -> impl Iterator<Item = (i32, u32)> {
-    ALL_KINDS.iter().filter_map(move |&kind| Some((kind as i32 + 1, dictionary(language, kind)?.dictionary_oid)))
-}
-
 /// Calls `visit` for each token that is not too long for a lexeme.
 pub(super) fn analyze<'a>(
     text: &'a str,
-    language: &'static Language,
+    configuration: &Configuration<'_>,
     environment: &dyn Environment,
     visit: &mut dyn FnMut(Word<'a>) -> Result<()>,
 ) -> Result<()> {
@@ -89,29 +67,30 @@ pub(super) fn analyze<'a>(
         if text.len() > MAX_LEXEME_BYTES {
             return Ok(());
         }
-        let dictionary = dictionary(language, kind);
-        position += usize::from(dictionary.is_some());
-        visit(Word { kind, text, lexeme: dictionary.and_then(|dictionary| dictionary.normalize(text)), position })
+        let outcome = configuration.lexize(kind, text)?;
+        position += usize::from(!matches!(outcome, Outcome::Unknown));
+        let lexeme = if let Outcome::Lexeme(lexeme) = outcome { Some(lexeme) } else { None };
+        visit(Word { kind, text, lexeme, position })
     })
 }
 
 /// Builds a vector from several texts, with a gap between them so that no phrase spans two.
 struct Indexer<'a> {
-    language: &'static Language,
+    configuration: Configuration<'a>,
     environment: &'a dyn Environment,
     builder: Builder,
     offset: usize,
 }
 
 impl<'a> Indexer<'a> {
-    fn new(language: &'static Language, call: &Call<'a>) -> Self {
-        Indexer { language, environment: call.environment, builder: Builder::default(), offset: 0 }
+    fn new(configuration: Configuration<'a>, call: &Call<'a>) -> Self {
+        Indexer { configuration, environment: call.environment, builder: Builder::default(), offset: 0 }
     }
 
     fn add(&mut self, text: &str) -> Result<()> {
         let start = self.offset;
         let mut has_lexemes = false;
-        analyze(text, self.language, self.environment, &mut |word| {
+        analyze(text, &self.configuration, self.environment, &mut |word| {
             self.offset = start + word.position;
             let Some(lexeme) = word.lexeme else { return Ok(()) };
             has_lexemes = true;
@@ -141,14 +120,14 @@ impl<'a> Indexer<'a> {
 }
 
 pub(super) fn to_vector(call: &Call<'_>) -> Result<TsVector> {
-    let (language, call) = configured(call)?;
-    let mut indexer = Indexer::new(language, &call);
+    let (configuration, call) = configured(call)?;
+    let mut indexer = Indexer::new(configuration, &call);
     indexer.add(call.argument(0)?)?;
     Ok(indexer.builder.finish())
 }
 
 fn json_to_vector(call: &Call<'_>) -> Result<TsVector> {
-    let (language, call) = configured(call)?;
+    let (configuration, call) = configured(call)?;
     let mut flags = match call.argument::<Option<&Jsonb>>(1)? {
         None => vec!["string"],
         Some(Jsonb::Object(_)) => {
@@ -160,7 +139,7 @@ fn json_to_vector(call: &Call<'_>) -> Result<TsVector> {
     flags.sort_unstable();
     flags.dedup();
     let text = call.argument::<&Datum>(0)?.to_text(call.settings());
-    let mut indexer = Indexer::new(language, &call);
+    let mut indexer = Indexer::new(configuration, &call);
     indexer.add_json(Document::parse(&text, Escapes::Representable)?.root(), &flags)?;
     Ok(indexer.builder.finish())
 }
@@ -171,13 +150,10 @@ fn json_flag(flag: &Jsonb) -> Result<&'static str> {
     known.ok_or_else(|| Error::invalid_value(format!("wrong flag in flag array: \"{name}\"")))
 }
 
-/// Returns the lexemes for a word, or `None` if the dictionary does not know it.
-fn lexize(dictionary: u32, word: &str) -> Result<Option<Vec<String>>> {
-    if dictionary == UNACCENT {
-        let plain = unaccent::apply(word)?;
-        return Ok((plain != word).then(|| vec![plain]));
-    }
-    Ok(Some(Language::with_oid(dictionary)?.normalize(word).into_iter().collect()))
+/// Returns the lexemes for a word, or `None` if the dictionary in the first argument does not know it.
+fn lexize(call: &Call<'_>, word: &str) -> Result<Option<Vec<String>>> {
+    let definition = definition(call, call.argument(0)?)?;
+    Ok(Dictionary::new(&definition)?.lexize(word)?.into_lexemes())
 }
 
 fn check_parser(call: &Call<'_>) -> Result<()> {
@@ -202,11 +178,17 @@ fn token_rows(call: &Call<'_>, index: usize, row: TokenRow<'_>) -> Result<Rows> 
     Ok(Box::new(rows.into_iter().map(Ok)))
 }
 
-fn debug_row(language: &'static Language, kind: Kind, token: &str) -> Result<Vec<Datum>> {
+fn debug_row(configuration: &Configuration<'_>, kind: Kind, token: &str) -> Result<Vec<Datum>> {
     let (alias, description) = KINDS[kind as usize];
-    let dictionary = dictionary(language, kind);
-    let name = dictionary.map(Language::dictionary);
-    let names = Array::from_elements(TypeId::REGDICTIONARY, name.iter().cloned().collect());
-    let lexemes = dictionary.map(|dictionary| text_array(dictionary.normalize(token))).transpose()?;
-    Ok(vec![alias.into(), description.into(), token.into(), names.into(), name.into(), lexemes.into()])
+    let names =
+        Array::from_elements(TypeId::REGDICTIONARY, configuration.dictionaries(kind).map(Dictionary::value).collect());
+    let mut chosen = [Datum::Null, Datum::Null];
+    for dictionary in configuration.dictionaries(kind) {
+        if let Some(lexemes) = dictionary.lexize(token)?.into_lexemes() {
+            chosen = [dictionary.value(), text_array(lexemes)?.into()];
+            break;
+        }
+    }
+    let [name, lexemes] = chosen;
+    Ok(vec![alias.into(), description.into(), token.into(), names.into(), name, lexemes])
 }

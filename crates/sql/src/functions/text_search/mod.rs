@@ -3,6 +3,7 @@
 //! Invariant: a function whose first argument is not a `regconfig` uses `default_text_search_config`.
 
 mod arguments;
+mod dictionaries;
 mod document;
 mod headline;
 mod matching;
@@ -13,7 +14,8 @@ mod rewrite;
 mod tokens;
 mod vector;
 
-pub use document::token_dictionaries;
+pub(crate) use dictionaries::listed_definition;
+pub use dictionaries::{configuration_definition, dictionary_definition, token_dictionaries, token_types};
 
 use super::registry::Registry;
 

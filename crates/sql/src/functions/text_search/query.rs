@@ -3,12 +3,13 @@
 //! Invariant: a stop word between two words of a phrase adds to their distance.
 
 use super::arguments::configured;
+use super::dictionaries::Configuration;
 use super::{document, recognize};
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::functions::{Call, Environment};
 use crate::stack::grow;
 use crate::types::extended::tsquery::{Connective, NodeBudget, OPERATORS, Operand};
-use crate::types::{Datum, Language, TsQuery};
+use crate::types::{Datum, TsQuery};
 use atoll_model::Result;
 use std::collections::HashSet;
 
@@ -38,7 +39,7 @@ pub(super) fn register(registry: &mut Registry) {
 
 /// Turns the words of one query into lexemes.
 struct Normalizer<'a> {
-    language: &'static Language,
+    configuration: Configuration<'a>,
     environment: &'a dyn Environment,
     budget: NodeBudget,
 }
@@ -46,10 +47,10 @@ struct Normalizer<'a> {
 impl<'a> Normalizer<'a> {
     /// Also returns the text of the query, which is the last argument.
     fn of(call: &Call<'a>) -> Result<(Self, &'a str)> {
-        let language = configured(call)?.0;
+        let configuration = configured(call)?.0;
         let environment = call.environment;
         let text = call.argument(call.arguments.len() - 1)?;
-        Ok((Normalizer { language, environment, budget: NodeBudget::default() }, text))
+        Ok((Normalizer { configuration, environment, budget: NodeBudget::default() }, text))
     }
 
     /// Joins the lexemes of `text`, each with the weights and the prefix flag of `model`.
@@ -57,7 +58,7 @@ impl<'a> Normalizer<'a> {
         let mut query = TsQuery::Empty;
         let mut previous = 0;
         self.budget.spend(1)?;
-        document::analyze(text, self.language, self.environment, &mut |word| {
+        document::analyze(text, &self.configuration, self.environment, &mut |word| {
             let Some(lexeme) = word.lexeme else { return Ok(()) };
             let operand = TsQuery::Operand(Operand { text: lexeme.into(), ..*model });
             let distance = (word.position - std::mem::replace(&mut previous, word.position)) as i64;

@@ -1,16 +1,16 @@
-//! The text search configurations and dictionaries, which `regconfig` and `regdictionary` name.
+//! The built-in text search configurations and dictionaries, which `regconfig` and `regdictionary` name.
 //!
 //! Invariant: they are the same in every database, so reading a name needs no session.
 
 use super::input::lowercase;
 use crate::types::Datum;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{DictionaryTemplate, Error, ErrorKind, Result, SearchDictionary};
 use rust_stemmers::{Algorithm, Stemmer};
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
 /// The object ID of the dictionary of the extension `unaccent`.
-pub(crate) const UNACCENT: u32 = 14_400;
+pub const UNACCENT: u32 = 14_400;
 /// Longer words are not stemmed.
 const MAX_STEMMED_BYTES: usize = 1000;
 
@@ -93,11 +93,29 @@ impl Language {
         if self.name == "simple" { self.name.to_owned() } else { format!("{}_stem", self.name) }
     }
 
-    /// Returns the options with which PostgreSQL defines the dictionary.
-    pub fn dictionary_options(&self) -> Option<String> {
-        let name = self.name;
-        let stop_words = if self.stop_words.is_empty() { String::new() } else { format!(", stopwords = '{name}'") };
-        self.algorithm.map(|_| format!("language = '{name}'{stop_words}"))
+    /// Returns the dictionary as PostgreSQL defines it.
+    pub fn dictionary_definition(&self) -> SearchDictionary {
+        if self.algorithm.is_none() {
+            return SearchDictionary { template: DictionaryTemplate::Simple, options: vec![] };
+        }
+        let names = if self.has_stop_words() { &["language", "stopwords"][..] } else { &["language"][..] };
+        let options = names.iter().map(|option| ((*option).to_owned(), self.name.to_owned())).collect();
+        SearchDictionary { template: DictionaryTemplate::Snowball, options }
+    }
+
+    /// Looks up a language that PostgreSQL knows. It may have no stemmer here.
+    pub fn named(name: &str) -> Option<&'static Language> {
+        LANGUAGES.iter().find(|language| language.name == name)
+    }
+
+    /// Returns true if words of the language can be stemmed.
+    pub fn has_stemmer(&self) -> bool {
+        self.algorithm.is_some()
+    }
+
+    /// Returns true if the language has a list of stop words.
+    pub fn has_stop_words(&self) -> bool {
+        !self.stop_words.is_empty()
     }
 
     pub(crate) fn configuration(&self) -> Datum {
@@ -110,11 +128,16 @@ impl Language {
 
     /// Returns the lexeme for a word, or `None` for a stop word.
     pub(crate) fn normalize(&self, word: &str) -> Option<String> {
+        Language::normalize_with(Some(self), Some(self), word)
+    }
+
+    /// Like [`Language::normalize`], with the stemmer of one language and the stop words of another.
+    pub(crate) fn normalize_with(stemmed: Option<&Self>, stopped: Option<&Self>, word: &str) -> Option<String> {
         let word: String = lowercase(word).collect();
-        if word.is_empty() || self.stop_words.contains(word.as_str()) {
+        if word.is_empty() || stopped.is_some_and(|language| language.stop_words.contains(word.as_str())) {
             return None;
         }
-        let algorithm = self.algorithm.filter(|_| word.len() <= MAX_STEMMED_BYTES);
+        let algorithm = stemmed.and_then(|language| language.algorithm).filter(|_| word.len() <= MAX_STEMMED_BYTES);
         let stem = algorithm.map(|algorithm| Stemmer::create(algorithm).stem(&word).into_owned());
         Some(stem.filter(|stem| !stem.is_empty()).unwrap_or(word))
     }

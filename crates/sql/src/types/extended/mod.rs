@@ -21,7 +21,7 @@ mod vector;
 
 pub use geometry::Geometry;
 pub use hstore::Hstore;
-pub use language::Language;
+pub use language::{Language, UNACCENT};
 pub use lsn::Lsn;
 pub use ltree::{Lquery, Ltree, Ltxtquery};
 pub use mac_address::MacAddress;

@@ -6,6 +6,7 @@ mod excerpts;
 mod options;
 
 use super::arguments::configured;
+use super::dictionaries::Configuration;
 use super::document;
 use super::matching::{Hit, Matcher};
 use super::tokens::Kind;
@@ -16,7 +17,7 @@ use crate::stack::grow;
 use crate::types::extended::tsquery::Operand;
 use crate::types::extended::tsvector::Occurrence;
 use crate::types::json::{self, Document, Escapes, Node};
-use crate::types::{Datum, Language, TsQuery};
+use crate::types::{Datum, TsQuery};
 use atoll_model::{Result, check_value_size};
 use document::Word;
 use excerpts::{Chooser, Span};
@@ -42,16 +43,16 @@ pub(super) fn register(registry: &mut Registry) {
 
 struct Highlighter<'a> {
     call: Call<'a>,
-    language: &'static Language,
+    configuration: Configuration<'a>,
     query: &'a TsQuery,
     options: Options,
 }
 
 impl<'a> Highlighter<'a> {
     fn new(call: &Call<'a>) -> Result<Self> {
-        let (language, call) = configured(call)?;
+        let (configuration, call) = configured(call)?;
         let options = Options::parse(call.argument::<Option<&str>>(2)?.unwrap_or_default())?;
-        Ok(Highlighter { call, language, query: call.argument(1)?, options })
+        Ok(Highlighter { call, configuration, query: call.argument(1)?, options })
     }
 
     fn text(&self, text: &str) -> Result<String> {
@@ -60,7 +61,7 @@ impl<'a> Highlighter<'a> {
         let operands: Vec<&Operand> = self.query.operands().collect();
         // Only the words that the query mentions keep their lexeme.
         let mut words = Vec::new();
-        document::analyze(text, self.language, self.call.environment, &mut |mut word| {
+        document::analyze(text, &self.configuration, self.call.environment, &mut |mut word| {
             matcher.timer.tick(operands.len())?;
             word.lexeme.take_if(|lexeme| !operands.iter().any(|operand| operand.matches(lexeme)));
             words.push(word);

@@ -3,6 +3,7 @@
 //! Invariant: optional keywords such as COLUMN are always written, so a name is never mistaken for one of them.
 
 mod alter_table;
+mod auxiliary;
 mod backup;
 mod changefeed;
 mod cluster;
@@ -145,6 +146,7 @@ impl Display for Statement {
                 write!(f, "CREATE{or_replace} AGGREGATE {} ({})", create.signature, Commas(&create.options))
             }
             Statement::Publication(name, action) => publication::write(f, name, action),
+            Statement::Auxiliary(statement) => statement.fmt(f),
             Statement::AlterObject(alter) => alter.fmt(f),
             Statement::Drop(objects) => objects.fmt(f),
             Statement::Comment { object, text } => {

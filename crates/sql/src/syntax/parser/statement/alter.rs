@@ -4,8 +4,8 @@
 
 use super::words::{self, eat};
 use super::{
-    alter_table, cluster, definition, function, grant, object, option, publication, role, sequence, service, setting,
-    trigger,
+    alter_table, auxiliary, cluster, definition, function, grant, object, option, publication, role, sequence, service,
+    setting, trigger,
 };
 use crate::syntax::Keyword;
 use crate::syntax::lexer::TokenKind;
@@ -100,13 +100,14 @@ fn alter_domain(p: &mut Parser) -> Result<Statement> {
 
 fn alter_other(p: &mut Parser, kind: ObjectKind) -> Result<Statement> {
     use ObjectKind as O;
-    let if_exists = matches!(kind, O::Policy | O::Consumer | O::Endpoint) && words::if_exists(p);
+    let if_exists = matches!(kind, O::Policy | O::Statistics | O::Consumer | O::Endpoint) && words::if_exists(p);
     let name = object::object_name(p, kind)?;
     if let Some(action) = shared_action(p, kind)? {
         let object = Object { kind, name };
         return Ok(Statement::AlterObject(Box::new(AlterObject { object, if_exists, only: false, action })));
     }
     match (kind, name) {
+        (_, ObjectName::Plain(name)) if auxiliary::KINDS.contains(&kind) => auxiliary::alter(p, kind, name, if_exists),
         _ if if_exists => Err(p.unexpected()),
         (O::Database, ObjectName::Plain(database)) => {
             Ok(Statement::AlterDatabase { name: database.name, action: definition::database_action(p)? })
@@ -143,11 +144,15 @@ fn shared_action(p: &mut Parser, kind: ObjectKind) -> Result<Option<ObjectAction
     let can_rename = !matches!(kind, O::Extension | O::Operator | O::Cast | O::Topic | O::Consumer | O::Endpoint);
     // For a routine, `SET SCHEMA 'name'` and `SET schema TO value` are settings.
     let at_setting = matches!(p.peek_nth(2), TokenKind::String(_)) || setting::at_parameter_name(p, 1);
+    let is_auxiliary = auxiliary::KINDS.contains(&kind);
     let has_schema = is_type
+        || (is_auxiliary && kind != O::EventTrigger)
         || (is_routine && !at_setting)
         || matches!(kind, O::Table | O::View | O::MaterializedView | O::Sequence | O::Extension);
-    let has_owner =
-        is_routine || is_type || matches!(kind, O::Schema | O::Database | O::Publication | O::Consumer | O::Endpoint);
+    let has_owner = is_routine
+        || is_type
+        || is_auxiliary
+        || matches!(kind, O::Schema | O::Database | O::Publication | O::Consumer | O::Endpoint);
     let has_dependencies = is_routine || matches!(kind, O::Trigger | O::MaterializedView | O::Index);
 
     let action = if can_rename && p.eat(Keyword::Rename) {

@@ -3,7 +3,9 @@
 //! Invariant: CREATE SCHEMA cannot contain itself, so these rules need no depth limit.
 
 use super::words::{self, clause, eat};
-use super::{cluster, definition, function, grant, operator, publication, role, sequence, service, table, trigger};
+use super::{
+    auxiliary, cluster, definition, function, grant, operator, publication, role, sequence, service, table, trigger,
+};
 use crate::syntax::Keyword;
 use crate::syntax::parser::Parser;
 use crate::syntax::tree::{CreateSchema, ObjectKind, Persistence, Statement};
@@ -33,6 +35,9 @@ pub(super) fn create(p: &mut Parser) -> Result<Statement> {
     }
     if eat(p, "TOPIC") {
         return table::create_table(p, ObjectKind::Topic, Persistence::Permanent);
+    }
+    if let Some(kind) = words::optional_among(p, auxiliary::KINDS)? {
+        return auxiliary::create(p, kind);
     }
     let rule: super::Rule = match p.keyword() {
         Some(K::Schema) => create_schema,

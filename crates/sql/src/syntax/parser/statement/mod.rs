@@ -5,6 +5,7 @@
 
 mod alter;
 mod alter_table;
+mod auxiliary;
 mod backup;
 mod changefeed;
 mod cluster;

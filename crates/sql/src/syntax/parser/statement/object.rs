@@ -34,6 +34,10 @@ pub(super) const DROPPABLE: &[ObjectKind] = {
         O::Extension,
         O::Collation,
         O::Publication,
+        O::Statistics,
+        O::EventTrigger,
+        O::TextSearchConfiguration,
+        O::TextSearchDictionary,
         O::Site,
         O::Topic,
         O::Consumer,
@@ -48,10 +52,12 @@ pub(super) fn object_name(p: &mut Parser, kind: ObjectKind) -> Result<ObjectName
         O::Table | O::View | O::MaterializedView | O::Index | O::Sequence | O::Collation | O::Column | O::Parameter => {
             ObjectName::Plain(names::any_name(p)?)
         }
+        O::Statistics | O::TextSearchConfiguration | O::TextSearchDictionary => ObjectName::Plain(names::any_name(p)?),
         O::Schema
         | O::Database
         | O::Extension
         | O::Publication
+        | O::EventTrigger
         | O::Role
         | O::Language
         | O::Tablespace

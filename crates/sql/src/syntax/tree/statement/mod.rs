@@ -38,6 +38,7 @@ macro_rules! phrases {
 }
 
 mod alter_table;
+mod auxiliary;
 mod backup;
 mod changefeed;
 mod cluster;
@@ -55,6 +56,7 @@ mod table;
 mod utility;
 
 pub use alter_table::*;
+pub use auxiliary::*;
 pub use backup::*;
 pub use changefeed::*;
 pub use cluster::*;
@@ -215,6 +217,7 @@ pub enum Statement {
         options: Vec<StorageOption>,
     },
     Publication(Name, Box<PublicationAction>),
+    Auxiliary(Box<AuxiliaryStatement>),
     AlterObject(Box<AlterObject>),
     Drop(DropObjects),
     Comment {

@@ -6,7 +6,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::syntax::tree::{Dml, Execute, Statement, TableQuery, TableSource};
 
 /// Returns the EXECUTE that a statement is or contains.
-pub(super) fn find(statement: &Statement) -> Option<&Execute> {
+pub(crate) fn find(statement: &Statement) -> Option<&Execute> {
     match statement {
         Statement::Execute(execute) => Some(execute),
         Statement::Explain { statement, .. } if matches!(**statement, Statement::Execute(_)) => find(statement),
@@ -18,8 +18,18 @@ pub(super) fn find(statement: &Statement) -> Option<&Execute> {
     }
 }
 
+/// Checks that EXECUTE has an argument for each parameter of its statement.
+pub(crate) fn check_arguments(execute: &Execute, expected: usize) -> Result<()> {
+    let given = execute.arguments.len();
+    if expected != given {
+        let message = format!("wrong number of parameters for prepared statement: expected {expected}, got {given}");
+        return Err(Error::new(ErrorKind::Syntax, message));
+    }
+    Ok(())
+}
+
 /// Returns EXPLAIN or CREATE TABLE with the `prepared` statement in place of its EXECUTE.
-pub(super) fn substitute(mut outer: Statement, prepared: &Statement) -> Result<Statement> {
+pub(crate) fn substitute(mut outer: Statement, prepared: &Statement) -> Result<Statement> {
     match (&mut outer, prepared) {
         (Statement::Explain { statement, .. }, _) => **statement = prepared.clone(),
         (Statement::CreateTable(create), Statement::Dml(Dml::Query(query))) => {

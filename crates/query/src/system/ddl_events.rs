@@ -1,0 +1,135 @@
+//! The rows that tell event triggers what a DDL statement has created, altered and dropped.
+//!
+//! Invariant: the rows come from the catalogs before and after the statement, so no statement needs to report them.
+
+use super::addresses::Address;
+use super::identities::{Identity, identify, with_parts};
+use super::reader::Reader;
+use atoll_model::{Catalog, ObjectId, RelationId};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Array, Datum};
+use std::collections::BTreeSet;
+
+/// The effect of a DDL statement. Both readers have an empty search path.
+pub struct DdlEffect<'a> {
+    /// The statement's command tag.
+    pub tag: &'a str,
+    /// The catalog before the statement.
+    pub before: Reader<'a>,
+    /// The catalog after it.
+    pub after: Reader<'a>,
+    /// The existing objects that the statement names, as they were identified before it.
+    pub targets: &'a [ObjectId],
+    /// The objects that it has changed.
+    pub changed: &'a BTreeSet<RelationId>,
+}
+
+impl DdlEffect<'_> {
+    /// Returns the objects that `catalog` has and `other` lacks. A renamed part keeps its address.
+    fn only_in(&self, catalog: &Catalog, other: &Catalog) -> Vec<ObjectId> {
+        let mut found = vec![];
+        for id in self.changed {
+            let others = with_parts(other, *id);
+            let addresses: Vec<Address> = others.iter().filter_map(|object| Address::of(other, object)).collect();
+            let is_renamed = |object: &ObjectId| {
+                let has_id = matches!(object, ObjectId::Column(..) | ObjectId::Default(..));
+                !has_id && Address::of(catalog, object).is_some_and(|address| addresses.contains(&address))
+            };
+            let is_implied = |object: &ObjectId| others.is_empty() && matches!(object, ObjectId::Column(..));
+            let own = with_parts(catalog, *id).into_iter();
+            found.extend(own.filter(|object| !others.contains(object) && !is_renamed(object) && !is_implied(object)));
+        }
+        found
+    }
+
+    /// Returns the rows of `pg_event_trigger_dropped_objects`.
+    pub fn dropped_objects(&self) -> Vec<Vec<Datum>> {
+        let catalog = self.before.catalog;
+        let mut dropped = self.only_in(catalog, self.after.catalog);
+        let is_original = |object: &ObjectId| match object {
+            _ if self.tag.starts_with("DROP") => self.targets.contains(object) || self.tag == "DROP OWNED",
+            ObjectId::Index(..) => false,
+            _ => self.targets.iter().any(|target| target.root() == object.parent()),
+        };
+        dropped.sort_by_key(|object| !is_original(object));
+        let row = |object: &ObjectId| {
+            let identity = identify(&self.before, object)?;
+            let is_automatic = match object {
+                ObjectId::Relation(id) => catalog.sequences().get(id).is_some_and(|own| own.owned_by.is_some()),
+                ObjectId::Auxiliary(id) => catalog.auxiliaries().get(id).is_some_and(|own| own.statistics().is_some()),
+                _ => object.parent().is_some_and(|id| {
+                    !self.after.catalog.objects().has_relation(id)
+                        || self.targets.iter().any(|own| own.root() == Some(id))
+                }),
+            };
+            let is_temporary = identity.schema.is_some_and(|schema| catalog.schemas().is_temporary(schema));
+            let flags = [is_original(object), !is_original(object) && !is_automatic, is_temporary];
+            let mut row = address_columns(identity.address);
+            row.extend(flags.map(Datum::from));
+            row.extend([
+                identity.kind.into(),
+                schema_name(catalog, &identity),
+                identity.name.into(),
+                identity.text.into(),
+            ]);
+            row.extend([identity.names, identity.arguments].map(text_array));
+            Some(row)
+        };
+        dropped.iter().filter_map(row).collect()
+    }
+
+    /// Returns the rows of `pg_event_trigger_ddl_commands`.
+    pub fn commands(&self) -> Vec<Vec<Datum>> {
+        if self.tag.starts_with("DROP") {
+            return vec![];
+        }
+        let catalog = self.after.catalog;
+        let is_create = self.tag.starts_with("CREATE");
+        let mut objects = self.only_in(catalog, self.before.catalog);
+        objects.retain(|object| match object {
+            ObjectId::Index(..) | ObjectId::Fragment(..) | ObjectId::Trigger(..) | ObjectId::Policy(..) => is_create,
+            _ => object.parent().is_none(),
+        });
+        let created = objects.len();
+        objects.extend(self.targets.iter().filter_map(|target| {
+            let at_address = || Address::of(self.before.catalog, target)?.object(catalog);
+            if catalog.objects().contains(target) { Some(target.clone()) } else { at_address() }
+        }));
+        if objects.is_empty() {
+            objects.extend(self.changed.iter().filter_map(|id| with_parts(catalog, *id).into_iter().next()));
+        }
+        let row = |(position, object): (usize, &ObjectId)| {
+            let identity = identify(&self.after, object)?;
+            let is_implied = matches!(identity.kind, "index" | "sequence") || self.tag == "CREATE SCHEMA";
+            let tag = if position < created && is_implied {
+                format!("CREATE {}", identity.kind.to_ascii_uppercase())
+            } else {
+                self.tag.to_owned()
+            };
+            let mut row = address_columns(identity.address);
+            row.extend([tag.into(), identity.kind.into(), schema_name(catalog, &identity), identity.text.into()]);
+            row.extend([false.into(), Datum::Null]);
+            Some(row)
+        };
+        objects.iter().enumerate().filter_map(row).collect()
+    }
+}
+
+/// Returns the row of `pg_event_trigger_ddl_commands` for a change of the privileges on a kind of objects.
+pub fn privilege_command(tag: &str, kind: &str) -> Vec<Datum> {
+    let null = || Datum::Null;
+    vec![null(), null(), null(), tag.into(), kind.into(), null(), null(), false.into(), null()]
+}
+
+fn address_columns(address: Address) -> Vec<Datum> {
+    vec![Datum::Oid(address.class), Datum::Oid(address.oid), Datum::Int4(address.column.into())]
+}
+
+fn schema_name(catalog: &Catalog, identity: &Identity) -> Datum {
+    let schemas = catalog.schemas();
+    identity.schema.map(|schema| if schemas.is_temporary(schema) { "pg_temp" } else { schemas.name_of(schema) }).into()
+}
+
+fn text_array(texts: Vec<String>) -> Datum {
+    Array::from_elements(TypeId::TEXT, texts.into_iter().map(Datum::from).collect()).into()
+}
