@@ -5,11 +5,24 @@
 
 use crate::site::RowChange;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Column, ColumnId, RelationId, Result, Row, Table, Value};
+use atoll_model::{Catalog, Column, ColumnId, DatabaseId, RelationId, Result, Row, Table, Value};
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// A message from `pg_logical_emit_message`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogicalMessage {
+    /// The database in which it was emitted.
+    pub database: DatabaseId,
+    /// True if it is part of its transaction.
+    pub is_transactional: bool,
+    /// The prefix.
+    pub prefix: String,
+    /// The content.
+    pub content: Vec<u8>,
+}
 
 /// A unique point in the order of commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 mod private;
 mod rules;
 mod services;
+pub mod slots;
 mod snapshot;
 mod transaction;
 

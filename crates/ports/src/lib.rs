@@ -50,7 +50,6 @@ pub mod services;
 pub mod session;
 pub mod shipping;
 pub mod site;
-pub mod slots;
 pub mod splits;
 pub mod statistics;
 pub mod supervisor;
@@ -59,3 +58,5 @@ pub mod ticks;
 pub mod transport;
 pub mod verify;
 pub mod work;
+
+pub use cluster::slots;

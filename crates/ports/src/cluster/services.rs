@@ -2,6 +2,7 @@
 //!
 //! Invariant: no method has a default, so an implementation cannot omit one unnoticed.
 
+use super::slots::ReplicationSlots;
 use super::transaction::Transaction;
 use super::{
     DataDirectory, EndedTransaction, InDoubt, MoveInfo, MoveRequest, NodeInfo, NodeTransactionId, PreparedTransaction,
@@ -74,7 +75,7 @@ pub trait Cluster: Send + Sync {
     fn change_log(&self) -> Arc<dyn crate::change_log::ChangeCapture>;
 
     /// Returns the replication slots.
-    fn slots(&self) -> Arc<dyn crate::slots::ReplicationSlots>;
+    fn slots(&self) -> Arc<dyn ReplicationSlots>;
 
     /// Returns the source of the system views.
     fn views(&self) -> Arc<dyn ClusterViews>;

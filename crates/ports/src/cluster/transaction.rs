@@ -6,6 +6,7 @@
 use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId};
 use crate::branch_options::BranchOptions;
 use crate::calls::{CallCommit, CallOutcome, CallStatement};
+use crate::change_log::LogicalMessage;
 use crate::counters::TransactionCounters;
 use crate::exchange::SharedViews;
 use crate::leaderless::SessionClock;
@@ -496,7 +497,7 @@ pub trait Transaction: Send + Sync {
     ///
     /// # Errors
     /// As `write`.
-    async fn log_message(&self, message: crate::slots::LogicalMessage) -> Result<()>;
+    async fn log_message(&self, message: LogicalMessage) -> Result<()>;
 
     /// Inserts rows into all replicas of a fragment of a staging table, for RESTORE. Checks only the keys within that
     /// fragment, and records nothing in the change log.

@@ -5,7 +5,8 @@
 //! Invariants: an LSN identifies the same change on every node and after every failure. A slot has at most one
 //! [`Slot`] handle in the cluster that can confirm a position.
 
-use crate::cluster::Transaction;
+use super::Transaction;
+pub use crate::change_log::LogicalMessage;
 pub use crate::publisher::Lsn;
 use crate::site::RowChange;
 use atoll_macros::dyn_async;
@@ -54,19 +55,6 @@ pub enum Invalidation {
     ExceededLimit,
     /// Rows of its database have changed in a way that the stream does not describe.
     LostChanges,
-}
-
-/// A message from `pg_logical_emit_message`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogicalMessage {
-    /// The database in which it was emitted.
-    pub database: DatabaseId,
-    /// True if it is part of its transaction.
-    pub is_transactional: bool,
-    /// The prefix.
-    pub prefix: String,
-    /// The content.
-    pub content: Vec<u8>,
 }
 
 /// A committed transaction.
