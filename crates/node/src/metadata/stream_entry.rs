@@ -4,7 +4,7 @@
 //! is never zero. Entries are stored with `postcard`, so variants may only be appended.
 
 use super::outbox;
-use atoll_model::{Catalog, DatabaseId, RelationId, Result};
+use atoll_model::{Catalog, DatabaseId, FragmentId, RelationId, Result};
 use atoll_ports::slots::LogicalMessage;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -38,6 +38,13 @@ pub(crate) enum StreamEntry<'a> {
     Gap {
         database: DatabaseId,
         is_published: bool,
+    },
+    TruncatePartition {
+        database: DatabaseId,
+        table: RelationId,
+        partition: FragmentId,
+        cascades: bool,
+        restarts_identity: bool,
     },
 }
 

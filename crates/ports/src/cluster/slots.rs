@@ -101,6 +101,8 @@ pub enum SlotEvent {
         lsn: Lsn,
         /// The tables, which need not be published.
         tables: Vec<ChangedTable>,
+        /// The position of a partition in the only table, if the other partitions keep their rows.
+        partition: Option<usize>,
         /// True for CASCADE.
         cascades: bool,
         /// True for RESTART IDENTITY.

@@ -109,9 +109,9 @@ impl Decoder {
                 relations::by_leaf(table, change, |leaf, change| self.plugin.row(table, leaf, change, &mut pieces))?;
                 *lsn
             }
-            SlotEvent::Truncate { lsn, tables, cascades, restarts_identity } => {
+            SlotEvent::Truncate { lsn, tables, partition, cascades, restarts_identity } => {
                 tables.iter().try_for_each(|table| self.check_origin(table))?;
-                self.plugin.truncate(tables, *cascades, *restarts_identity, &mut pieces)?;
+                self.plugin.truncate(tables, *partition, *cascades, *restarts_identity, &mut pieces)?;
                 *lsn
             }
             SlotEvent::Message { lsn, message } => {

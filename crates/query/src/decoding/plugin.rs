@@ -47,6 +47,7 @@ pub(super) trait Plugin: Send {
     fn truncate(
         &mut self,
         tables: &[ChangedTable],
+        partition: Option<usize>,
         cascades: bool,
         restarts_identity: bool,
         out: &mut Vec<Piece>,

@@ -165,13 +165,16 @@ impl Plugin for TestDecoding {
     fn truncate(
         &mut self,
         tables: &[ChangedTable],
+        partition: Option<usize>,
         cascades: bool,
         restarts_identity: bool,
         out: &mut Vec<Piece>,
     ) -> Result<()> {
         let mut names = Vec::new();
         for changed in tables.iter().filter(|changed| is_described(changed)) {
-            for entry in TableEntry::of(&changed.catalog, &changed.table).with_partitions() {
+            let mut truncated = TableEntry::of(&changed.catalog, &changed.table);
+            truncated.partition = partition.map(|position| &changed.table.fragments[position]);
+            for entry in truncated.with_partitions() {
                 names.push(quoted_name(changed, entry.position()));
             }
         }

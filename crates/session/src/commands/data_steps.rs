@@ -82,6 +82,25 @@ pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
     as_owner.execute(&plan, vec![]).await.map(drop)
 }
 
+/// Runs the DELETE that empties a partition, and reports it to replication slots as a truncation.
+pub(super) async fn truncate_partition(
+    cx: &StatementContext,
+    name: &RelationName,
+    statement: &Dml,
+    cascades: bool,
+    restarts_identity: bool,
+) -> Result<()> {
+    // A row that another transaction has added unseen would remain here, but not in a subscriber.
+    lock(cx, std::slice::from_ref(name)).await?;
+    let catalog = cx.catalog();
+    let (table, position) = catalog.fragment(name).ok_or_else(|| ddl::undefined_table(name))?;
+    cx.txn.set_copy_targets(vec![table.id]);
+    let deleted = run(cx, statement).await;
+    cx.txn.set_copy_targets(vec![]);
+    deleted?;
+    cx.txn.log_truncation(table, position, cascades, restarts_identity).await
+}
+
 /// Runs an INSERT that copies all rows of `source`.
 pub(super) async fn copy(
     cx: &StatementContext,

@@ -49,7 +49,7 @@ fn footprint_of(before: &Catalog, after: Catalog, steps: &[DdlStep]) -> Footprin
     for step in steps {
         let scanned = match step {
             DdlStep::Check { locked_tables, .. } => locked_tables.as_slice(),
-            DdlStep::Copy { source, .. } => std::slice::from_ref(source),
+            DdlStep::Copy { source: name, .. } | DdlStep::TruncatePartition { name, .. } => std::slice::from_ref(name),
             _ => continue,
         };
         scanned

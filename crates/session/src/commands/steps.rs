@@ -102,6 +102,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 }
             }
             DdlStep::Run(statement) => data_steps::run(cx, statement).await?,
+            DdlStep::TruncatePartition { name, statement, cascades, restarts_identity } => {
+                Box::pin(data_steps::truncate_partition(cx, name, statement, *cascades, *restarts_identity)).await?
+            }
             DdlStep::Copy { source, statement, staging, role } => {
                 data_steps::copy(cx, &initial_catalog, source, statement, staging.as_ref(), *role).await?
             }

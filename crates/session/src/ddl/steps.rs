@@ -41,6 +41,17 @@ pub(crate) enum DdlStep {
     },
     /// Runs a statement.
     Run(Dml),
+    /// Empties a partition whose subscribers must get a truncation instead of the deletions.
+    TruncatePartition {
+        /// The partition.
+        name: RelationName,
+        /// The DELETE.
+        statement: Dml,
+        /// True for CASCADE.
+        cascades: bool,
+        /// True for RESTART IDENTITY.
+        restarts_identity: bool,
+    },
     /// Sets the next value of the counter that a preceding [`CatalogCommand::RestartSequence`] has created.
     Restart {
         /// The sequence name.

@@ -117,8 +117,21 @@ impl Decoder {
                     tables.extend(self.final_table(current.header, id).await?);
                 }
                 if !tables.is_empty() {
-                    self.emit(current, SlotEvent::Truncate { lsn: Lsn(lsn), tables, cascades, restarts_identity });
+                    let event =
+                        SlotEvent::Truncate { lsn: Lsn(lsn), tables, partition: None, cascades, restarts_identity };
+                    self.emit(current, event);
                 }
+            }
+            StreamEntry::TruncatePartition { database, table, partition, cascades, restarts_identity }
+                if database == self.database =>
+            {
+                let changed = self.written_table(current, table).await?;
+                let partition = Some(changed.table.fragment_position(partition).ok_or_else(damaged_error)?);
+                let tables = vec![changed];
+                self.emit(
+                    current,
+                    SlotEvent::Truncate { lsn: Lsn(lsn), tables, partition, cascades, restarts_identity },
+                );
             }
             StreamEntry::Message(message) if message.database == self.database => {
                 if message.is_transactional {

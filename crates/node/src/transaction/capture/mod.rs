@@ -187,6 +187,11 @@ impl Capture<'_> {
         is_needed.then_some(log)
     }
 
+    /// Returns true if DDL makes the table's current changes, so that no subscriber gets them.
+    pub(super) fn is_copy_target(&self, table: &Table) -> bool {
+        self.state.lock().copy_targets.contains(&table.id)
+    }
+
     /// Returns true if the transaction must capture the changes that it is about to make to a table.
     pub(super) fn covers(&self, table: &Table) -> bool {
         !self.audience(table).is_empty()
@@ -269,8 +274,33 @@ impl Capture<'_> {
         };
         let sites = &table.fragments[0].replicas[..];
         let entry = StreamEntry::Message(message).encode()?;
-        let mut pieces = self.append([(sites, &entry[..])].into_iter())?;
-        // The sites must take part in the commit, although the transaction may have no rows there.
+        let pieces = self.append([(sites, &entry[..])].into_iter())?;
+        self.write_pieces(pieces).await?;
+        self.join_commit(sites).await
+    }
+
+    /// See [`Transaction::log_truncation`](atoll_ports::cluster::Transaction::log_truncation).
+    pub(super) async fn record_truncation(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+        cascades: bool,
+        restarts_identity: bool,
+    ) -> Result<()> {
+        let Some(database) = self.audience(table).stream else { return Ok(()) };
+        let is_leaf = |own: &usize| table.fragments[*own].bounds.partition_key().is_none();
+        let Some(fragment) = table.fragments.subtree(position).find(is_leaf) else { return Ok(()) };
+        let partition = table.fragments[position].id;
+        let entry =
+            StreamEntry::TruncatePartition { database, table: table.id, partition, cascades, restarts_identity };
+        let bytes = entry.encode()?;
+        self.record(table, vec![Entry { fragment, bytes }]).await?;
+        self.join_commit(&table.fragments[fragment].replicas[..]).await
+    }
+
+    /// Makes sites that have entries take part in the commit, although the transaction may have no rows there.
+    async fn join_commit(&self, sites: &[SiteId]) -> Result<()> {
+        let mut pieces = vec![];
         for stream in &mut self.state.lock().streams {
             if stream.pieces.count == 0 && sites.contains(&stream.outbox.site()) {
                 pieces.push(stream.take_piece());

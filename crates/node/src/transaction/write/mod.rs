@@ -108,7 +108,9 @@ impl<'w> Writer<'w> {
 
     /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write_rows(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
-        replica_identity::check_changes(&self.catalog.definitions(), table, &changes)?;
+        if !self.capture.is_copy_target(table) {
+            replica_identity::check_changes(&self.catalog.definitions(), table, &changes)?;
+        }
         self.row_version.stamp(table, &mut changes);
         let counts = count_changes(&changes);
         self.write_images(table, changes).await.map(|()| self.counters.add(Subject::Table(table.id), &counts))

@@ -109,6 +109,7 @@ impl Plugin for PgOutput {
     fn truncate(
         &mut self,
         tables: &[ChangedTable],
+        partition: Option<usize>,
         cascades: bool,
         restarts_identity: bool,
         out: &mut Vec<Piece>,
@@ -118,7 +119,11 @@ impl Plugin for PgOutput {
             for leaf in table.catalog.publishing().leaves(&table.table) {
                 let Some(route) = self.route(table, leaf)? else { continue };
                 let relation = route.relation();
-                if route.actions.contains(&PublishedAction::Truncate) && !oids.contains(&relation.oid) {
+                // Nothing is sent for a partition whose changes have the name of a relation above it.
+                let is_emptied = partition.is_none_or(|top| {
+                    route.position.is_some_and(|own| table.table.fragments.subtree(top).contains(&own))
+                });
+                if is_emptied && route.actions.contains(&PublishedAction::Truncate) && !oids.contains(&relation.oid) {
                     // PostgreSQL repeats a definition before and after TRUNCATE.
                     out.extend(relation.messages.iter().cloned().map(Piece::Preamble));
                     self.sent.remove(&relation.oid);

@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub(super) struct Route {
     pub(super) actions: Vec<PublishedAction>,
     pub(super) layout: Layout,
+    /// The partition under whose name the changes are sent, or `None` for the table.
+    pub(super) position: Option<usize>,
     /// The relation under whose name the changes are sent, and then the leaf if that is another one.
     pub(super) definitions: Vec<Arc<Definition>>,
     filters: Vec<Filter>,
@@ -75,7 +77,7 @@ impl Route {
         let reader = relations::reader(definitions, identity);
         let definitions =
             described.iter().map(|own| Arc::new(Definition::new(&reader, changed, *own, &layout))).collect();
-        Ok(Some(Arc::new(Route { actions, layout, definitions, filters })))
+        Ok(Some(Arc::new(Route { actions, layout, position: relation, definitions, filters })))
     }
 
     /// Returns the relation under whose name the changes are sent.

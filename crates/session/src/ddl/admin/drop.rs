@@ -7,7 +7,10 @@ use super::cascade;
 use crate::ddl::clauses::only::PartitionedTable;
 use crate::ddl::names::wrong_kind;
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, ownership, plain_name, table_name, undefined_table};
-use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable, Tag};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NamedObject, ObjectId, RelationName, Result, Securable,
+    Table, Tag,
+};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{DropObjects, ObjectKind, ObjectName, Phrase, TableReference};
 
@@ -92,6 +95,13 @@ fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
     Err(Error::new(ErrorKind::DependentObjects, message).hint(format!("You can drop {user} instead.")))
 }
 
+/// Returns true if subscribers get the TRUNCATE of a table's partition as such. With a hash key they get the deletions,
+/// because their hash function puts other rows into each partition.
+fn reports_truncations(catalog: &Catalog, table: &Table) -> bool {
+    (catalog.publishing().is_published(table) || catalog.logging().is_streamed(table))
+        && !table.partition_keys().any(|key| matches!(key, Fragmentation::Hash(_)))
+}
+
 /// Binds TRUNCATE. It empties all fragments of each table, with or without ONLY. The rows of a single fragment are
 /// deleted instead.
 pub(crate) fn truncate(
@@ -117,7 +127,18 @@ pub(crate) fn truncate(
                     return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
                         .hint("Use DELETE to remove the rows of one fragment."));
                 }
-                bound.steps.push(DdlStep::Run(build::delete(table_name(catalog, &name), None).into()));
+                let statement = build::delete(table_name(catalog, &name), None).into();
+                let is_reported = catalog.tables().get(id).is_some_and(|table| reports_truncations(catalog, table));
+                bound.steps.push(if is_reported {
+                    DdlStep::TruncatePartition {
+                        name,
+                        statement,
+                        cascades: cascade,
+                        restarts_identity: restart_identity,
+                    }
+                } else {
+                    DdlStep::Run(statement)
+                });
                 continue;
             }
             _ => return Err(wrong_kind(&name, "table")),

@@ -194,7 +194,7 @@ fn reversible_migration_goes_back_with_the_writes_of_the_target() -> io::Result<
 
     let mut new = connect_to_shop(&atoll, "atoll");
     run(&mut new, "INSERT INTO pgbench_history (tid) VALUES (1), (2); DELETE FROM pgbench_history WHERE tid = 2");
-    run(&mut new, "UPDATE \"Hashed\" SET k = k + 100 WHERE k < 9; TRUNCATE emptied; SELECT nextval('unused')");
+    run(&mut new, "UPDATE \"Hashed\" SET k = k + 100 WHERE k < 9; TRUNCATE even, emptied; SELECT nextval('unused')");
     run(&mut new, LARGE_OBJECT_CHANGES);
     run(&mut new, "ALTER LARGE OBJECT 1 OWNER TO ann");
     await_query_result(&mut old, "SELECT count(*) FROM emptied", &["0"]);

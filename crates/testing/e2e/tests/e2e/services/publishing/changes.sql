@@ -22,5 +22,7 @@ INSERT INTO log VALUES ('logged'); SELECT pg_logical_emit_message(true, 'in', 's
 SELECT pg_logical_emit_message(false, 'out', 'side'::bytea)
 ALTER PUBLICATION listed DROP TABLE coded
 INSERT INTO coded VALUES (6, 'f', NULL)
+TRUNCATE low
+TRUNCATE low; INSERT INTO parts VALUES (1, 'again', 's')
 TRUNCATE parts
 TRUNCATE types, "Other"."Keyless" RESTART IDENTITY CASCADE
