@@ -19,7 +19,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         oid: oid = database.id.0, datname: name = &database.name,
         datdba: oid = cx.role(cx.catalog.security().owner(Securable::Database(database.id))), encoding: int4 = UTF8,
         datlocprovider: char = if database.icu_locale().is_some() { 'i' } else { 'c' },
-        datistemplate: bool = false, datallowconn: bool = database.allows_connections,
+        datistemplate: bool = database.is_template, datallowconn: bool = database.allows_connections,
         datconnlimit: int4 = database.connection_limit.map_or(-1, u32::cast_signed),
         datfrozenxid: xid = 0, datminmxid: xid = 1, dattablespace: oid = def::DEFAULT_TABLESPACE,
         datcollate: text = database.locale_names()[0], datctype: text = database.locale_names()[1],

@@ -12,6 +12,7 @@ use atoll_model::{
     clock,
 };
 use atoll_ports::session::{Execution, Notice};
+use atoll_query::access::Identity;
 use atoll_query::datums;
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
 use atoll_sql::algebra::OutputColumn;
@@ -80,7 +81,7 @@ async fn create_and_populate(
     if is_skipped || !query.with_data {
         return Ok(Execution::Done { tag, rows: None });
     }
-    Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, &name, output(plan), rows).await?) })
+    Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, cx.identity(), &name, output(plan), rows).await?) })
 }
 
 /// Warns of each new column that has the type `text` instead of `regrole` or another alias of `oid`.
@@ -122,7 +123,7 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
         owner_cx.authorize(&plan)?;
         let rows = view_rows(&owner_cx, &plan).await?;
         truncate.await?;
-        populate(&owner_cx, &name, output(&plan), rows).await?;
+        populate(&owner_cx, owner_cx.identity(), &name, output(&plan), rows).await?;
     } else {
         truncate.await?;
     }
@@ -158,13 +159,15 @@ async fn view_rows(cx: &StatementContext, plan: &Arc<RowPlan>) -> Result<Vec<Vec
     row::query_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
 }
 
-fn output(plan: &RowPlan) -> &[OutputColumn] {
+pub(super) fn output(plan: &RowPlan) -> &[OutputColumn] {
     plan.algebra.output.as_deref().unwrap_or_default()
 }
 
 /// Inserts a query's result into a table that this transaction has created or emptied. Returns the number of rows.
-async fn populate(
+/// The table's name is resolved for `caller`.
+pub(super) async fn populate(
     cx: &StatementContext,
+    caller: &Identity,
     name: &RelationName,
     columns: &[OutputColumn],
     rows: Vec<Vec<Datum>>,
@@ -185,7 +188,7 @@ async fn populate(
     let convert = |row: Vec<Datum>| -> Result<Vec<Value>> {
         row.into_iter().zip(&conversions).map(|(value, conversion)| conversion.apply(value, &settings)).collect()
     };
-    let mut insert = BulkInsert::new(cx.run_context(), &definitions, cx.identity(), table, positions).await?;
+    let mut insert = BulkInsert::new(cx.run_context(), &definitions, caller, table, positions).await?;
     let mut rows = rows.into_iter();
     while !rows.as_slice().is_empty() {
         let batch = rows.by_ref().take(WRITE_BATCH_ROWS).map(convert).collect::<Result<_>>()?;

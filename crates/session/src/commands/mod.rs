@@ -27,6 +27,7 @@ mod reindex;
 pub(crate) mod row_versions;
 mod steps;
 pub(crate) mod subscription;
+mod template;
 pub(crate) mod temporary;
 pub(crate) mod triggers;
 mod unreplicated;

@@ -1,6 +1,6 @@
 //! The parts of DDL that depend on databases, schemas and sessions, and that binding alone cannot handle.
 //!
-//! Invariant: a database is dropped or renamed only while no reachable node has clients in it.
+//! Invariant: a database is dropped, renamed or copied only while no reachable node has other clients in it.
 
 use super::{bind_and_run, temporary};
 use crate::ddl;
@@ -66,7 +66,7 @@ async fn run_one(mut cx: StatementContext, mut statement: Statement, text: &str)
     clauses.apply(&cx).await.map(|()| execution)
 }
 
-/// Waits until no node has clients in a database. With `force`, ends their sessions.
+/// Waits until the database that a statement drops or renames has no clients. With `force`, ends their sessions.
 async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &ObjectName, force: bool) -> Result<()> {
     // Binding checks the privileges.
     cx.with_binder(|binder| ddl::bind(statement, binder))?;
@@ -76,6 +76,16 @@ async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &O
     if matches!(statement, Statement::Drop(_)) {
         super::subscription::check_database_is_unused(cx, database).await?;
     }
+    wait_until_unused(cx, database, "database", force).await
+}
+
+/// Waits until no other session is in a database, which messages call `noun`. With `force`, ends those sessions.
+pub(super) async fn wait_until_unused(
+    cx: &StatementContext,
+    database: DatabaseId,
+    noun: &str,
+    force: bool,
+) -> Result<()> {
     let started_at = Instant::now();
     loop {
         let mut clients = match cx.shared.cluster.monitor().find_sessions(None).await {
@@ -87,13 +97,15 @@ async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &O
             sessions => sessions?,
         };
         clients.retain(|client| client.database == database && client.process_id >= 0);
+        clients.retain(|client| client.process_id != cx.view.session.process_id);
         let detail = match clients.len() {
             0 => return Ok(()),
             1 => "There is 1 other session using the database.".to_owned(),
             count => format!("There are {count} other sessions using the database."),
         };
         if started_at.elapsed() > DISCONNECT_TIMEOUT {
-            let message = format!("database \"{name}\" is being accessed by other users");
+            let name = cx.catalog().databases().name_of(database).to_owned();
+            let message = format!("{noun} \"{name}\" is being accessed by other users");
             return Err(Error::new(ErrorKind::ObjectInUse, message).detail(detail));
         }
         if force {

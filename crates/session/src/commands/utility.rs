@@ -76,6 +76,9 @@ async fn run_alone(
         (Statement::CreateTable(create), Some(plan)) => {
             super::materialized::create_table_as(cx, create, text, plan, &parameters).await
         }
+        (Statement::CreateDatabase { name, options }, _) => {
+            Box::pin(super::template::create_database(cx, statement, name, options, text)).await
+        }
         (Statement::Lock { tables, mode, no_wait }, _) => {
             super::lock_table::run(cx, tables, *mode, *no_wait).await?;
             done("LOCK TABLE")

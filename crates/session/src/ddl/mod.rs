@@ -26,7 +26,7 @@ pub(crate) mod tags;
 mod tests;
 mod user_types;
 
-pub(crate) use admin::database::{drop_silently, schema_and_owner};
+pub(crate) use admin::database::{drop_silently, schema_and_owner, template_of};
 pub(crate) use admin::grant::{incomplete_grant, parse_privileges, user_relation_name};
 pub(crate) use admin::roles::{check_granted_by, grantee, role_name};
 pub(crate) use binder::Binder;

@@ -20,7 +20,7 @@ const MAX_NAMESPACES: usize = 16_384;
 
 pub(super) fn change_namespace(catalog: &mut Catalog, command: &NamespaceCommand) -> Result<()> {
     match command {
-        NamespaceCommand::CreateDatabase { name, owner, allows_connections, connection_limit, locale } => {
+        NamespaceCommand::CreateDatabase { name, owner, allows_connections, connection_limit, locale, is_template } => {
             limits::check("databases", catalog.databases.len(), MAX_NAMESPACES)?;
             let id = DatabaseId(catalog.fresh_id()?);
             let allows_connections = *allows_connections;
@@ -31,6 +31,7 @@ pub(super) fn change_namespace(catalog: &mut Catalog, command: &NamespaceCommand
                 allows_connections,
                 connection_limit,
                 locale: locale.clone(),
+                is_template: *is_template,
             })?;
             roles::change_owner(catalog, Securable::Database(id), owner)?;
             let public = create_schema(catalog, id, PUBLIC_SCHEMA, owner, None)?;

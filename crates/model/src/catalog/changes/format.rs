@@ -21,6 +21,7 @@ impl Catalog {
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),
             (12, !self.auxiliaries.is_empty()),
+            (12, self.databases.values().any(|database| database.is_template)),
             (12, !self.publications.is_empty() || !self.table_publishing.is_empty()),
             (12, self.session_defaults.iter().any(|default| is_new_in_format_12(&default.name, &default.value))),
             (11, self.cluster_settings.need_format_11()),

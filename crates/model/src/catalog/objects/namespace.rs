@@ -32,6 +32,9 @@ pub struct Database {
     /// The locale, unless it is `C`. It never changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<DatabaseLocale>,
+    /// True if every role that may create databases may copy this one. It then cannot be dropped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_template: bool,
 }
 
 /// The locale of a database.
@@ -89,6 +92,9 @@ pub enum NamespaceCommand {
         /// See [`Database::locale`].
         #[serde(default)]
         locale: Option<DatabaseLocale>,
+        /// See [`Database::is_template`].
+        #[serde(default)]
+        is_template: bool,
     },
     /// Replaces the database that has this ID.
     AlterDatabase(Database),
@@ -159,8 +165,14 @@ pub struct SessionKey {
 
 pub(crate) fn initial_databases() -> Databases {
     let id = DatabaseId::DEFAULT;
-    let database =
-        Database { id, name: DEFAULT_DATABASE.into(), allows_connections: true, connection_limit: None, locale: None };
+    let database = Database {
+        id,
+        name: DEFAULT_DATABASE.into(),
+        allows_connections: true,
+        connection_limit: None,
+        locale: None,
+        is_template: false,
+    };
     Databases([(id, Arc::new(database))].into())
 }
 

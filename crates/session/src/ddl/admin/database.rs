@@ -101,6 +101,7 @@ fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -
     let mut owner = binder.identity.current_user.to_string();
     let mut allows_connections = true;
     let mut connection_limit = None;
+    let mut is_template = false;
     let mut locale_options = BTreeMap::new();
     for (option, value) in option_values(options) {
         match option {
@@ -109,16 +110,43 @@ fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -
                 locale_options.insert(option, value);
             }
             "allow_connections" => allows_connections = parse_bool(&value)?,
+            "is_template" => is_template = parse_bool(&value)?,
+            "template" => {}
             "connection_limit" => connection_limit = parse_connection_limit(&value)?,
             _ => check_fixed_option(option, &value)?,
         }
     }
     check_create_db(binder, "create")?;
     check_member(binder, &owner)?;
-    let locale = collation::database_locale(&locale_options)?;
-    let command =
-        NamespaceCommand::CreateDatabase { name: name.into(), owner, allows_connections, connection_limit, locale };
+    let mut locale = collation::database_locale(&locale_options)?;
+    if let Some(template) = template_of(binder.catalog, options)? {
+        if !template.is_template && binder.check_owner(RelationId(template.id.0), "database", &template.name).is_err() {
+            return Err(denied(format!("permission denied to copy database \"{}\"", template.name)));
+        }
+        if !locale_options.is_empty() && locale != template.locale {
+            return Err(Error::invalid_value("new locale is incompatible with the locale of the template database")
+                .hint("Use the same locale as in the template database, or use template0 as template."));
+        }
+        locale.clone_from(&template.locale);
+    }
+    let command = NamespaceCommand::CreateDatabase {
+        name: name.into(),
+        owner,
+        allows_connections,
+        connection_limit,
+        locale,
+        is_template,
+    };
     Ok(single("CREATE DATABASE", command))
+}
+
+/// Returns the database that CREATE DATABASE copies. `template0` and `template1` stand for an empty one.
+pub(crate) fn template_of<'c>(catalog: &'c Catalog, options: &[UtilityOption]) -> Result<Option<&'c Database>> {
+    let name = option_values(options).find(|(option, _)| *option == "template").map(|(_, name)| name);
+    let is_empty = |name: &str| ["template0", "template1"].iter().any(|own| own.eq_ignore_ascii_case(name));
+    let Some(name) = name.filter(|name| !is_empty(name)) else { return Ok(None) };
+    let missing = || Error::new(ErrorKind::InvalidCatalog, format!("template database \"{name}\" does not exist"));
+    catalog.databases().named(&name).map(|database| Some(&**database)).ok_or_else(missing)
 }
 
 fn parse_connection_limit(value: &str) -> Result<Option<u32>> {
@@ -136,10 +164,8 @@ fn option_values(options: &[UtilityOption]) -> impl Iterator<Item = (&str, Strin
 /// Checks an option that has the same effective value for all databases.
 fn check_fixed_option(option: &str, value: &str) -> Result<()> {
     let allowed: &[&str] = match option {
-        "template" => &["template0", "template1"],
         "encoding" => &["utf8", "utf-8", "unicode"],
         "tablespace" => &["pg_default"],
-        "is_template" => &["false", "off", "0"],
         "strategy" => &["wal_log", "file_copy"],
         "icu_rules" | "collation_version" | "oid" => &[],
         _ => return Err(Error::new(ErrorKind::Syntax, format!("option \"{option}\" not recognized"))),
@@ -148,7 +174,7 @@ fn check_fixed_option(option: &str, value: &str) -> Result<()> {
         return Ok(());
     }
     Err(Error::unsupported(format!("database option {} = {value} is not supported", option.to_uppercase()))
-        .detail("Every database starts empty, and has the encoding UTF8."))
+        .detail("Every database has the encoding UTF8 and the default tablespace."))
 }
 
 fn alter_database(binder: &Binder<'_>, database: &Database, action: &DatabaseAction) -> Result<BoundDdl> {
@@ -164,6 +190,7 @@ fn alter_database(binder: &Binder<'_>, database: &Database, action: &DatabaseAct
             for (option, value) in option_values(options) {
                 match option {
                     "allow_connections" => altered.allows_connections = parse_bool(&value)?,
+                    "is_template" => altered.is_template = parse_bool(&value)?,
                     "connection_limit" => altered.connection_limit = parse_connection_limit(&value)?,
                     _ => check_fixed_option(option, &value)?,
                 }
@@ -214,7 +241,11 @@ fn drop_database(binder: &Binder<'_>, drop: &DropObjects) -> Result<BoundDdl> {
             format!("database \"{name}\" does not exist, skipping"),
         ));
     }
-    let database = owned_database(binder, name)?.id;
+    let database = owned_database(binder, name)?;
+    if database.is_template {
+        return Err(Error::new(ErrorKind::WrongObjectType, "cannot drop a template database"));
+    }
+    let database = database.id;
     if database == binder.identity.database {
         return Err(Error::new(ErrorKind::ObjectInUse, "cannot drop the currently open database"));
     }

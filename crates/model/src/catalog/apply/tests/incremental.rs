@@ -105,6 +105,7 @@ fn commands_do_not_visit_unrelated_objects() -> Result<()> {
             allows_connections: true,
             connection_limit: None,
             locale: None,
+            is_template: false,
         };
         catalog = catalog.apply(&CatalogCommand::Namespace(database))?;
         for number in 0..2000 {

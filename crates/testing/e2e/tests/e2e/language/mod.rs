@@ -14,6 +14,7 @@ mod settings;
 mod slt;
 mod stale_state;
 mod statement_times;
+mod templates;
 mod text_formats;
 mod triggers;
 mod user_types;
