@@ -21,6 +21,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the source's subscription may receive nothing new before the command gives up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The tables under whose names the target sends changes.
+const PUBLISHED: &str = "SELECT relid::regclass::text FROM pg_publication, pg_get_publication_tables(pubname) \
+    WHERE pubname IN ('atoll_migration', 'atoll_migration_hash')";
+
+/// The source's tables that must receive changes, and whether they do.
+const SUBSCRIBED: &str = "SELECT name, r.oid IN (SELECT srrelid FROM pg_subscription_rel \
+    JOIN pg_subscription s ON s.oid = srsubid WHERE subname = 'atoll_migration' AND srsubstate = 'r') \
+    FROM relations r WHERE CASE WHEN in_hash THEN relkind = 'p' AND NOT relispartition ELSE relkind = 'r' END ORDER BY 1";
+
 const REJECT: &str = "CREATE SCHEMA IF NOT EXISTS atoll_migration; \
     CREATE OR REPLACE FUNCTION atoll_migration.reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
     RAISE read_only_sql_transaction USING MESSAGE = 'cannot write, because the database has moved back'; END $$";
@@ -134,10 +143,27 @@ impl Migration {
         let mut added = self.target.column(&sql).await?;
         added.retain(|name| !known.contains(name));
         if added.is_empty() {
+            return self.check_followed().await;
+        }
+        let hint = "Create them in the source, or drop them.";
+        Err(Error::Stopped(format!("the source lacks these relations: {}\nHINT:  {hint}", added.join(", "))))
+    }
+
+    /// Checks that the source receives the changes of all tables, including those created after the cutover.
+    async fn check_followed(&mut self) -> Result<()> {
+        let published: BTreeSet<String> = self.target.column(PUBLISHED).await?.into_iter().collect();
+        let mut missing = vec![];
+        for [name, is_subscribed] in self.source.rows::<2>(&format!("{RELATIONS} {SUBSCRIBED}")).await? {
+            if is_subscribed != "t" || !published.contains(&name) {
+                missing.push(name);
+            }
+        }
+        if missing.is_empty() {
             return Ok(());
         }
-        let hint = "Create them in the source and copy their data, or drop them.";
-        Err(Error::Stopped(format!("the source lacks these relations: {}\nHINT:  {hint}", added.join(", "))))
+        let hint = "Add them to the target's publication atoll_migration, and run ALTER SUBSCRIPTION atoll_migration \
+                    REFRESH PUBLICATION in the source. Or drop them on both sides.";
+        Err(Error::Stopped(format!("the source does not follow these tables: {}\nHINT:  {hint}", missing.join(", "))))
     }
 
     /// Waits until the source has all that the target has committed.

@@ -202,6 +202,10 @@ fn reversible_migration_goes_back_with_the_writes_of_the_target() -> io::Result<
 
     run(&mut new, "CREATE TABLE later (id int PRIMARY KEY)");
     assert_outcome(migrate(&source, &atoll, &["--go-back"]), 1, &["lacks these relations: public.later"]);
+    run(&mut old, "CREATE TABLE later (id int PRIMARY KEY)");
+    assert_outcome(migrate(&source, &atoll, &["--go-back"]), 1, &["does not follow these tables: public.later"]);
+    // The role owns a new large object.
+    run(&mut old, "DROP TABLE later; CREATE ROLE atoll");
     run(&mut new, "DROP TABLE later; INSERT INTO emptied VALUES (2)");
     assert_outcome(migrate(&source, &atoll, &["--go-back"]), 0, &["rows are equal", "has moved back"]);
     for query in [LARGE_OBJECT_STATE, "SELECT nextval('unused'), nextval('pgbench_history_id_seq')"] {
