@@ -28,7 +28,8 @@ const PUBLISHED: &str = "SELECT relid::regclass::text FROM pg_publication, pg_ge
 /// The source's tables that must receive changes, and whether they do.
 const SUBSCRIBED: &str = "SELECT name, r.oid IN (SELECT srrelid FROM pg_subscription_rel \
     JOIN pg_subscription s ON s.oid = srsubid WHERE subname = 'atoll_migration' AND srsubstate = 'r') \
-    FROM relations r WHERE CASE WHEN in_hash THEN relkind = 'p' AND NOT relispartition ELSE relkind = 'r' END ORDER BY 1";
+    FROM relations r WHERE CASE WHEN in_hash THEN relkind = 'p' AND NOT relispartition ELSE relkind = 'r' END \
+    ORDER BY 1";
 
 const REJECT: &str = "CREATE SCHEMA IF NOT EXISTS atoll_migration; \
     CREATE OR REPLACE FUNCTION atoll_migration.reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
