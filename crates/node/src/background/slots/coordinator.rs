@@ -8,9 +8,10 @@ use crate::cluster::term::wire::{SlotAction, SlotHolder, SlotRequest};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::slots::{Invalidation, SlotDefinition};
+use atoll_ports::task;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// The longest time that a reader's request waits for new changes.
@@ -24,7 +25,7 @@ pub(super) struct SlotCoordinator {
     pub(super) node: Arc<NodeContext>,
     pub(super) epoch: u64,
     /// The stored registry, unless it has yet to be read or the last write has failed.
-    registry: Mutex<Option<Registry>>,
+    registry: Arc<Mutex<Option<Registry>>>,
     /// The head, once the merger has taken over. It is also sent when a slot is invalidated.
     head: watch::Sender<Option<Head>>,
     /// Wakes the retention job when a slot may have ended.
@@ -34,7 +35,7 @@ pub(super) struct SlotCoordinator {
 impl SlotCoordinator {
     pub(super) fn new(node: Arc<NodeContext>, epoch: u64) -> Arc<SlotCoordinator> {
         let head = watch::Sender::new(None);
-        Arc::new(SlotCoordinator { node, epoch, registry: Mutex::default(), head, slot_ended: Arc::default() })
+        Arc::new(SlotCoordinator { node, epoch, registry: Arc::default(), head, slot_ended: Arc::default() })
     }
 
     /// Returns the head of the stream that the catalog has, if it is known.
@@ -51,10 +52,10 @@ impl SlotCoordinator {
 
     /// Reads the registry, and stores it if `change` has succeeded in changing it.
     pub(super) async fn update<T>(&self, change: impl FnOnce(&mut Registry) -> Result<T>) -> Result<T> {
-        let mut cached = self.registry.lock().await;
+        let mut cached = self.registry.clone().lock_owned().await;
         let mut registry = self.load(&mut cached).await?;
         let result = change(&mut registry)?;
-        self.store(&mut cached, registry).await?;
+        self.store(cached, registry).await?;
         Ok(result)
     }
 
@@ -68,15 +69,19 @@ impl SlotCoordinator {
         Ok(registry)
     }
 
-    async fn store(&self, cached: &mut Option<Registry>, registry: Registry) -> Result<()> {
-        if cached.as_ref() != Some(&registry) {
-            *cached = None;
-            let branch = self.node.home.coordinator_branch(self.epoch).await?;
-            registry.write(&*branch)?;
-            branch.commit().await?;
-            *cached = Some(registry);
+    async fn store(&self, mut cached: OwnedMutexGuard<Option<Registry>>, registry: Registry) -> Result<()> {
+        if cached.as_ref() == Some(&registry) {
+            return Ok(());
         }
-        Ok(())
+        let branch = self.node.home.coordinator_branch(self.epoch).await?;
+        registry.write(&*branch)?;
+        // The lock outlasts a cancelled caller. The next one could otherwise miss this commit, and overwrite it.
+        let commit = async move {
+            let result = branch.commit().await.map(drop);
+            *cached = result.is_ok().then_some(registry);
+            result
+        };
+        task::spawn(commit).result().await
     }
 
     /// Durably invalidates the slots whose definition and position satisfy a condition.

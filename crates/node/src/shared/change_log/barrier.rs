@@ -153,9 +153,10 @@ pub(crate) async fn pause_at_stamp<T>(
             }
             stamp = Some(node.commits.stamp().await?);
         }
-        let opened = open.await?;
-        node.role.confirm_term().await?;
-        Ok((opened, stamp))
+        open.await.map(|opened| (opened, stamp))
     };
-    timeout(PAUSE_TIMEOUT, paused).await.map_err(|_| busy())?
+    let opened = timeout(PAUSE_TIMEOUT, paused).await.map_err(|_| busy())??;
+    // A node that is still a member has held the lock throughout. Commits need not wait for its lease.
+    node.role.confirm_term().await?;
+    Ok(opened)
 }

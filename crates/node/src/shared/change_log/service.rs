@@ -270,8 +270,10 @@ impl CaptureService {
     /// Records a consumer's progress, and deletes what no consumer needs. Returns false if some is left for later.
     pub(crate) async fn advance(&self, consumer: Consumer, log: RelationId, progress: Progress) -> Result<bool> {
         let mut reported = self.progress.lock().await;
-        reported.insert(consumer, progress);
-        self.backlog.lock().retain(|(own, _), _| *own != consumer);
+        // A consumer that is stuck repeats its report, and its backlog must keep counting.
+        if reported.insert(consumer, progress).is_none_or(|earlier| earlier.changes != progress.changes) {
+            self.backlog.lock().retain(|(own, _), _| *own != consumer);
+        }
         let home = self.node.home.branch().await?;
         let catalog = self.node.catalog.latest();
         // A failed node may have added a consumer without publishing its catalog.
