@@ -582,6 +582,10 @@ impl Transaction for Txn {
         self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_run_ddl) || self.branch_set.has_writes()
     }
 
+    fn has_attempted_writes(&self) -> bool {
+        self.has_writes() || self.capture_state.lock().has_begun()
+    }
+
     fn written_default_groups(&self) -> Vec<SiteId> {
         let catalog = self.node.catalog.current.load();
         let written = self.branch_set.all().into_iter().filter(|(_, branch)| branch.has_writes());

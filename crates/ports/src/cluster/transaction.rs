@@ -611,6 +611,10 @@ pub trait Transaction: Send + Sync {
     /// Returns true if the transaction has written anything.
     fn has_writes(&self) -> bool;
 
+    /// Like [`Transaction::has_writes`], but a write that has changed no row may also count. A new replication slot
+    /// waits for such a transaction.
+    fn has_attempted_writes(&self) -> bool;
+
     /// Returns the default groups in which the transaction has written.
     fn written_default_groups(&self) -> Vec<SiteId>;
 

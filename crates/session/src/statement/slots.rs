@@ -116,7 +116,7 @@ pub(crate) fn position_after(event: &SlotEvent) -> Option<Lsn> {
 
 /// The creation of a slot waits for the open writers, so it would wait for its own transaction.
 pub(crate) fn check_has_not_written(txn: &dyn Transaction) -> Result<()> {
-    if txn.has_writes() {
+    if txn.has_attempted_writes() {
         let message = "cannot create logical replication slot in transaction that has performed writes";
         return Err(Error::new(ErrorKind::ActiveTransaction, message));
     }

@@ -52,6 +52,10 @@ impl CaptureState {
         self.log.is_some_and(|own| own != Some(log)) || self.omissions.matter_in(latest)
     }
 
+    pub(super) fn has_begun(&self) -> bool {
+        self.log.is_some()
+    }
+
     pub(super) fn set_log(&mut self, log: Option<RelationId>) {
         self.log = Some(log);
     }

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 const ACCOUNTS: usize = 60;
 const READ_ACCOUNTS: &str = "SELECT id, balance, version FROM accounts";
+const LOST_SLOTS: &str = "SELECT slot_name, wal_status = 'lost' FROM pg_replication_slots";
 
 /// The balance and the version of each account.
 type Accounts = BTreeMap<i64, (i64, i64)>;
@@ -236,24 +237,42 @@ fn slot_continues_its_snapshot_across_all_faults() -> TestResult {
     check_under_load(Cluster::start_unreplicated(3), write_all, &[KillCoordinator])
 }
 
+/// Creates a table that only one node stores, and the slot `kept`. Returns that node, and a client of another.
+fn depend_on_one_node(cluster: &Cluster) -> Result<(usize, Client), Box<dyn std::error::Error>> {
+    let victim = 1 + cluster.coordinator()? % 3;
+    let mut client = connect(cluster.node(1 + victim % 3));
+    let sites = format!("SELECT name FROM atoll.sites WHERE node = {victim} AND engine = 'embedded'");
+    let site = rows(&mut client, &sites).concat();
+    run(&mut client, &format!("CREATE TABLE fragile (id int PRIMARY KEY) WITH (sites = '{site}')"));
+    run(&mut client, "SELECT pg_create_logical_replication_slot('kept', 'test_decoding')");
+    Ok((victim, client))
+}
+
 #[test]
 #[ignore = "long tier: waits for the removal of a node"]
 fn slots_of_a_failed_node_are_released_and_lost_changes_invalidate_them() -> TestResult {
     let mut cluster = Cluster::start(3);
-    let victim = 1 + cluster.coordinator()? % 3;
-    let client = &mut connect(cluster.node(1 + victim % 3));
-    let site =
-        rows(client, &format!("SELECT name FROM atoll.sites WHERE node = {victim} AND engine = 'embedded'")).concat();
-    run(client, &format!("CREATE TABLE fragile (id int PRIMARY KEY) WITH (sites = '{site}')"));
-    run(client, "SELECT pg_create_logical_replication_slot('kept', 'test_decoding')");
+    let (victim, mut client) = depend_on_one_node(&cluster)?;
     let holder = &mut connect(cluster.node(victim));
     run(holder, "SELECT pg_create_logical_replication_slot('brief', 'test_decoding', true)");
-    assert_eq!(expect_sql_error(client, "SELECT pg_drop_replication_slot('brief')").0, "55006");
-    run(client, "INSERT INTO fragile VALUES (1)");
+    assert_eq!(expect_sql_error(&mut client, "SELECT pg_drop_replication_slot('brief')").0, "55006");
+    run(&mut client, "INSERT INTO fragile VALUES (1)");
     cluster.kill(victim);
-    let slots = "SELECT slot_name, wal_status = 'lost' FROM pg_replication_slots";
-    await_query_result(client, slots, &["kept,f"]);
+    await_query_result(&mut client, LOST_SLOTS, &["kept,f"]);
     cluster.restart_empty(victim)?;
-    await_query_result(client, slots, &["kept,t"]);
+    await_query_result(&mut client, LOST_SLOTS, &["kept,t"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier: waits for the check of the backlog"]
+fn changes_that_cannot_be_merged_count_toward_the_limit() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    let (victim, mut client) = depend_on_one_node(&cluster)?;
+    run(&mut client, "CREATE TABLE t (body text)");
+    run(&mut client, "ALTER CLUSTER SET slot_disk_limit = '1MB'");
+    cluster.kill(victim);
+    retry(cluster.node(1 + victim % 3), "INSERT INTO t VALUES (repeat('x', 2000000))");
+    await_query_result(&mut client, LOST_SLOTS, &["kept,t"]);
     Ok(())
 }

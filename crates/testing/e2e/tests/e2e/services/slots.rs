@@ -24,6 +24,10 @@ fn slot_reports_the_changes_of_statements_and_none_of_maintenance() {
     run(client, "CREATE TABLE low PARTITION OF parts FOR VALUES FROM (0) TO (10)");
     run(client, "CREATE TABLE high (id int PRIMARY KEY); CREATE TEMP TABLE scratch (id int)");
     run(client, "INSERT INTO t VALUES (1, 1); INSERT INTO parts VALUES (1); INSERT INTO high VALUES (11)");
+    // The slot would wait for its own transaction.
+    run(client, "BEGIN; SELECT pg_logical_emit_message(true, 'prefix', 'content')");
+    assert_eq!(expect_sql_error(client, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')").0, "25001");
+    run(client, "ROLLBACK");
     create_slot(client, "s");
     for sql in [
         "ALTER TABLE t ALTER n TYPE bigint",
