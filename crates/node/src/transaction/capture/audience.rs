@@ -74,8 +74,9 @@ fn for_archive(encoder: &EntryEncoder, table: &Table, placed: &[PlacedChange]) -
 
 /// Returns true if the archive's entries also suit the stream. A large write is not captured twice for its order alone.
 fn can_share(table: &Table, placed: &[PlacedChange], archived: &[Entry]) -> bool {
-    let key = table.key_positions();
-    let differs = |own: &PlacedChange| ChangeRef::of(&own.change).updates_key(&key) || is_relocation(own);
+    let keys = if placed.len() == 1 { vec![table.key_positions()] } else { order::unique_keys(table) };
+    let updates_key = |own: &PlacedChange| keys.iter().any(|key| ChangeRef::of(&own.change).updates_key(key));
+    let differs = |own: &PlacedChange| updates_key(own) || is_relocation(own);
     (archived.len() == 1 || placed.len() > MAX_ENTRY_ROWS) && !placed.iter().any(differs)
 }
 
