@@ -129,6 +129,9 @@ pub(crate) fn stored_collation(reader: &Reader<'_>, name: &str) -> Option<atoll_
 
 /// Returns a storage parameter as `name=value`.
 pub(crate) fn parameter((name, value): &(String, String)) -> String {
+    // Only the start of a name is validated.
+    let (namespace, name) = name.strip_prefix("toast.").map_or(("", name.as_str()), |rest| ("toast.", rest));
+    let name = format!("{namespace}{}", quote_identifier(name));
     if quote_identifier(value) == value.as_str() {
         format!("{name}={value}")
     } else {

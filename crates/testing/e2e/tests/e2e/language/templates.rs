@@ -79,6 +79,12 @@ fn database_is_copied_as_in_postgres() {
     let definitions = "SELECT statement FROM atoll.definitions WHERE statement NOT LIKE '%SCHEMA public%' ORDER BY 1";
     assert_eq!(rows(&mut copied, definitions), rows(&mut origin, definitions));
 
+    // A name that is not quoted would become part of a statement that the bootstrap role runs.
+    run(&mut origin, r#"CREATE TABLE odd (a int) WITH ("vacuum_a); b" = 1, toast."c d" = 2)"#);
+    run(&mut origin, "CREATE DATABASE second TEMPLATE origin");
+    let options = "SELECT unnest(reloptions) FROM pg_class WHERE relname = 'odd' LIMIT 1";
+    assert_eq!(rows(&mut connect_to(&atoll, atoll.user(), "second"), options), ["vacuum_a); b=1"]);
+
     run(&mut origin, "CREATE TABLE named (relation regclass)");
     assert_eq!(expect_sql_error(&mut origin, "CREATE DATABASE failed TEMPLATE origin").0, "0A000");
     assert_eq!(rows(&mut origin, "SELECT count(*) FROM pg_database WHERE datname = 'failed'"), ["0"]);
