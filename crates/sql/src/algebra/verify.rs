@@ -151,11 +151,17 @@ impl Verifier<'_> {
         let types_match = declared
             .iter()
             .zip(&call.argument_types)
-            .all(|(declared, actual)| declared == actual || *declared == TypeId::ANY || declared.is_polymorphic());
+            .all(|(declared, actual)| accepts(*declared, *actual));
         if !count_matches || !types_match {
             self.report(|| format!("{:?} is called with {:?}", call.function, call.argument_types));
         }
     }
+}
+
+/// Returns true if an argument can have a type. A user-defined object of text search is passed as its definition.
+fn accepts(declared: TypeId, actual: TypeId) -> bool {
+    let is_definition = matches!(declared, TypeId::REGCONFIG | TypeId::REGDICTIONARY) && actual == TypeId::CSTRING;
+    declared == actual || declared == TypeId::ANY || declared.is_polymorphic() || is_definition
 }
 
 /// Returns the columns that an operator defines and that its own expressions may read.

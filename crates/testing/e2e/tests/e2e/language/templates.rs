@@ -20,7 +20,7 @@ const CONTENTS: &str = "
     CREATE MATERIALIZED VIEW stale AS SELECT count(*) FROM hens;
     CREATE MATERIALIZED VIEW unfilled AS SELECT 1 WITH NO DATA;
     INSERT INTO hens VALUES (3, NULL);
-    SELECT lo_from_bytea(7, 'abc')";
+    SELECT setval('app.s', 41), lo_from_bytea(7, 'abc')";
 
 const QUERIES: [&str; 9] = [
     "TABLE app.t",
