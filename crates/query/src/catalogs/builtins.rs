@@ -5,6 +5,7 @@ use super::table::{Context, Declaration, datum_table, table};
 use crate::system::operator_classes::{CLASSES, METHODS, method_oid};
 use crate::system::{acl, definitions as def, settings};
 use atoll_model::{RelationId, SchemaId, Securable};
+use atoll_sql::catalog::extension_of;
 use atoll_sql::functions::{list_abbreviations, list_zones};
 use atoll_sql::types::TimestampTz;
 
@@ -30,7 +31,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         oid: oid = oid, amname: name = name, amhandler: regproc = "-",
         amtype: char = if name == "heap" { 't' } else { 'i' },
     };
-    let classes = declare! { pg_opclass(_) for class in CLASSES.iter() =>
+    let classes = declare! { pg_opclass(cx) for class in CLASSES.iter().filter(|class| has_type(cx, class.input.oid())) =>
         oid: oid = class.oid, opcmethod: oid = method_oid(class.method), opcname: name = &class.name,
         opcnamespace: oid = def::PG_CATALOG, opcowner: oid = def::OWNER, opcfamily: oid = class.family(),
         opcintype: oid = class.input.oid(), opcdefault: bool = class.is_default, opckeytype: oid = 0,
@@ -39,6 +40,11 @@ pub(super) fn tables() -> Vec<Declaration> {
         oid: oid = oid, spcname: name = name, spcowner: oid = def::OWNER, spcacl: _aclitem, spcoptions: _text,
     };
     [schemas, databases, methods, classes, tablespaces].into_iter().chain(session_tables()).collect()
+}
+
+/// Returns false for the type of an extension that the current database lacks.
+fn has_type(cx: &Context<'_>, oid: u32) -> bool {
+    extension_of(oid).is_none() || cx.reader.extension_schema(oid).is_some()
 }
 
 /// Returns the names and OIDs of the schemas in the current database.

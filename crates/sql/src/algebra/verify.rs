@@ -148,10 +148,8 @@ impl Verifier<'_> {
     fn signature(&mut self, call: &FunctionCall) {
         let declared = &call.function.arguments;
         let count_matches = call.argument_types.len() == declared.len() || call.function.variadic == Some(TypeId::ANY);
-        let types_match = declared
-            .iter()
-            .zip(&call.argument_types)
-            .all(|(declared, actual)| accepts(*declared, *actual));
+        let types_match =
+            declared.iter().zip(&call.argument_types).all(|(declared, actual)| accepts(*declared, *actual));
         if !count_matches || !types_match {
             self.report(|| format!("{:?} is called with {:?}", call.function, call.argument_types));
         }
