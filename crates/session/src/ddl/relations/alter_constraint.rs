@@ -51,10 +51,11 @@ pub(super) fn add(
     {
         let name = syntax.name.as_deref().map(str::to_owned);
         let deferral = table_constraint::deferral(syntax.attributes);
-        let index = index_constraint::take_existing(table, existing, name, deferral, bound)?;
+        let definition = partition_member::definition_of(table, existing);
+        let index = index_constraint::take_existing(table, fragment, existing, definition, name, deferral, bound)?;
         if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
             Some(index_constraint::primary_key(index))
-        } else if deferral.is_never() {
+        } else if deferral.is_never() && fragment.is_none() {
             // The index keeps its layout, so it need not be dropped.
             bound.steps.pop();
             bound.alter(table, TableChange::PromoteIndex(existing.to_string()));

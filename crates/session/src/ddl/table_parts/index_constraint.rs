@@ -89,10 +89,13 @@ fn with_parameters(
     Ok(NewIndex::declare(name, IndexDefinition { include: strings(include), options, ..definition }, true))
 }
 
-/// Binds USING INDEX: drops the index, and returns the constraint that replaces it.
+/// Binds USING INDEX: drops the index, and returns the constraint that replaces it. `definition` is that of the index as
+/// it was declared, on the table or on its partition `fragment`.
 pub(crate) fn take_existing(
     table: &Table,
+    fragment: Option<&str>,
     index: &str,
+    definition: IndexDefinition<String>,
     name: Option<String>,
     deferral: Deferral,
     bound: &mut BoundDdl,
@@ -105,8 +108,14 @@ pub(crate) fn take_existing(
     if existing.is_some_and(|own| own.invalid) {
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("index \"{index}\" is not valid")));
     }
-    let missing = || Error::new(ErrorKind::UndefinedObject, format!("index \"{index}\" does not exist"));
-    let definition = table.new_index(existing.ok_or_else(missing)?).declared();
+    if existing.is_none() {
+        return Err(Error::new(ErrorKind::UndefinedObject, format!("index \"{index}\" does not exist")));
+    }
+    if table.partition_member(index).map(|member| member.fragment.as_str()) != fragment {
+        let owner = fragment.unwrap_or(&table.name);
+        let message = format!("index \"{index}\" does not belong to table \"{owner}\"");
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+    }
     if let Some(message) = obstacle(index, &definition) {
         return Err(Error::new(ErrorKind::WrongObjectType, message)
             .detail("Cannot create a primary key or unique constraint using such an index."));
