@@ -18,7 +18,7 @@ const IMPLEMENTED: &[&str] = &[
     "idle_session_timeout", "IntervalStyle", "lock_timeout", "log_min_duration_statement", "quote_all_identifiers",
     "restrict_nonsystem_relation_kind", "role", "row_security", "search_path", "session_authorization",
     "session_replication_role", "statement_timeout", "synchronous_commit", "TimeZone", "track_functions",
-    "transaction_isolation", "transaction_read_only", "transaction_timeout", "xmloption",
+    "transaction_isolation", "transaction_read_only", "transaction_timeout", "wal_sender_timeout", "xmloption",
 ];
 
 /// The unlisted read-only settings whose values are true of Atoll.

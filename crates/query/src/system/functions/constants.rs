@@ -28,7 +28,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
             Err(Error::new(ErrorKind::NotInPrerequisiteState, "recovery is not in progress")
                 .hint("Recovery control functions can only be executed during recovery."))
         },
-        "pg_ls_waldir" => |_, call| Ok(call.records(Vec::new())),
+        // Monitoring tools list these directories, which Atoll does not have.
+        "pg_ls_tmpdir" | "pg_ls_waldir" => |_, call| Ok(call.records(Vec::new())),
         // No replication origin exists.
         "pg_replication_origin_oid" => |_, _| Ok(Datum::Null),
         "pg_replication_origin_session_is_setup" => |_, _| Ok(false.into()),
