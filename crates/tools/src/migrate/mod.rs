@@ -177,7 +177,7 @@ async fn detach(address: &Target, origin: &Target, state: &State) -> Result<()> 
     let mut target = Connection::open_exclusive(TARGET, address).await?;
     drop_marker(&mut target, state).await?;
     if state.is_reversible {
-        source::unpublish(&mut target, &state.name).await?;
+        way_back::unpublish(&mut target, &state.name).await?;
     }
     subscription::remove(&mut target, origin, state).await
 }

@@ -126,19 +126,14 @@ pub(super) async fn publish(source: &mut Connection) -> Result<()> {
         alter_table(source, &sql).await?;
         bar.inc(1);
     }
-    let sql = publication_statements(source).await?;
-    source.run(&sql).await
-}
-
-/// Returns the statements that publish the source's tables, on either server.
-pub(super) async fn publication_statements(source: &mut Connection) -> Result<String> {
     let list = "SELECT 'FOR TABLE ' || string_agg(name, ', ') FROM relations WHERE";
     let plain = source.value(&format!("{RELATIONS} {list} relkind = 'r' AND NOT in_hash")).await?;
     let hashed = source.value(&format!("{RELATIONS} {list} relkind = 'p' AND in_hash AND NOT relispartition")).await?;
-    Ok(format!(
+    let sql = format!(
         "DROP PUBLICATION IF EXISTS {PUBLICATIONS}; CREATE PUBLICATION atoll_migration {plain}; \
          CREATE PUBLICATION atoll_migration_hash {hashed} WITH (publish_via_partition_root)"
-    ))
+    );
+    source.run(&sql).await
 }
 
 /// Drops the publications of either server, and its slot if the subscriber has not dropped it.

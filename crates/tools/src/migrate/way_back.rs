@@ -4,6 +4,7 @@
 //! - The source records the way back before the target has its slot, and forgets it last.
 //! - The slot starts at the cutover, and the source follows only once the target no longer does. So no change returns
 //!   to the server that has made it.
+//! - No statement locks two tables of the target, which could deadlock with its writers.
 //! - The source accepts writes again only after the target rejects them, and the source has all that it accepted.
 
 use std::collections::BTreeSet;
@@ -28,18 +29,38 @@ const PUBLISHED: &str = "SELECT relid::regclass::text FROM pg_publication, pg_ge
 /// The source's tables that must receive changes, and whether they do.
 const SUBSCRIBED: &str = "SELECT name, r.oid IN (SELECT srrelid FROM pg_subscription_rel \
     JOIN pg_subscription s ON s.oid = srsubid WHERE subname = 'atoll_migration' AND srsubstate = 'r') \
-    FROM relations r WHERE CASE WHEN in_hash THEN relkind = 'p' AND NOT relispartition ELSE relkind = 'r' END \
-    ORDER BY 1";
+    FROM relations r";
+
+/// Selects the relations that the publications name.
+const IS_MEMBER: &str = "CASE WHEN in_hash THEN relkind = 'p' AND NOT relispartition ELSE relkind = 'r' END";
+
+const CREATE_PUBLICATIONS: &str =
+    "CREATE PUBLICATION atoll_migration; CREATE PUBLICATION atoll_migration_hash WITH (publish_via_partition_root)";
+
+const ADD_TABLES: &str = "SELECT format('ALTER PUBLICATION atoll_migration%s ADD TABLE %s', \
+    CASE WHEN in_hash THEN '_hash' END, name) FROM relations";
+
+const DROP_TABLES: &str = "SELECT format('ALTER PUBLICATION %I DROP TABLE %s', pubname, prrelid::regclass::text) \
+    FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
+    WHERE pubname IN ('atoll_migration', 'atoll_migration_hash')";
 
 const REJECT: &str = "CREATE SCHEMA IF NOT EXISTS atoll_migration; \
     CREATE OR REPLACE FUNCTION atoll_migration.reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
     RAISE read_only_sql_transaction USING MESSAGE = 'cannot write, because the database has moved back'; END $$";
 
+/// Drops the target's publications and its slot. The source must no longer subscribe.
+pub(super) async fn unpublish(target: &mut Connection, slot: &str) -> Result<()> {
+    for sql in target.column(DROP_TABLES).await? {
+        source::alter_table(target, &sql).await?;
+    }
+    source::unpublish(target, slot).await
+}
+
 /// Ends the way back, if there is one. The source stays as it is.
 pub(super) async fn remove(source: &mut Connection, target: &mut Connection, state: &mut State) -> Result<()> {
     if state.is_reversible {
         source::unsubscribe(source).await?;
-        source::unpublish(target, &state.name).await?;
+        unpublish(target, &state.name).await?;
         source.run("DROP VIEW atoll_migration.reversible").await?;
         state.is_reversible = false;
     }
@@ -55,9 +76,11 @@ impl Migration {
         self.state.is_reversible = true;
         // The slot of an earlier run may have exceeded its limit.
         source::unsubscribe(&mut self.source).await?;
-        source::unpublish(&mut self.target, &self.state.name).await?;
-        let publish = source::publication_statements(&mut self.source).await?;
-        self.target.run(&publish).await?;
+        unpublish(&mut self.target, &self.state.name).await?;
+        self.target.run(CREATE_PUBLICATIONS).await?;
+        for sql in self.source.column(&format!("{RELATIONS} {ADD_TABLES} WHERE {IS_MEMBER}")).await? {
+            source::alter_table(&mut self.target, &sql).await?;
+        }
         let slot = quote_literal(&self.state.name);
         let subscribe = format!(
             "CREATE SUBSCRIPTION atoll_migration CONNECTION {} PUBLICATION {PUBLICATIONS} \
@@ -154,7 +177,8 @@ impl Migration {
     async fn check_followed(&mut self) -> Result<()> {
         let published: BTreeSet<String> = self.target.column(PUBLISHED).await?.into_iter().collect();
         let mut missing = vec![];
-        for [name, is_subscribed] in self.source.rows::<2>(&format!("{RELATIONS} {SUBSCRIBED}")).await? {
+        let sql = format!("{RELATIONS} {SUBSCRIBED} WHERE {IS_MEMBER} ORDER BY 1");
+        for [name, is_subscribed] in self.source.rows::<2>(&sql).await? {
             if is_subscribed != "t" || !published.contains(&name) {
                 missing.push(name);
             }
