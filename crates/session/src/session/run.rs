@@ -111,7 +111,11 @@ impl Runner<'_> {
             || matches!(portal.bound.syntax.statement, Statement::Copy(_));
         let is_ddl = matches!(
             portal.bound.syntax.statement,
-            Statement::AlterTable(_) | Statement::CreateIndex(_) | Statement::Drop(_) | Statement::Truncate { .. }
+            Statement::AlterTable(_)
+                | Statement::CreateIndex(_)
+                | Statement::Drop(_)
+                | Statement::Truncate { .. }
+                | Statement::Publication(..)
         );
         let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
         let mut may_ship = self.cursors.is_empty();
