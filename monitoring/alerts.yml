@@ -42,7 +42,7 @@ groups:
         for: 15m
         annotations:
           summary: "fragments of table {{ $labels.table }} have too few available replicas"
-          description: "SELECT * FROM atoll.under_replicated lists the fragments and the unavailable sites. Restart their nodes, or add a node on which the replicas can be rebuilt (see docs/operate/healing.md)."
+          description: "SELECT * FROM atoll.under_replicated lists the fragments and the unavailable sites. Restart their nodes, or add a node on which the replicas can be rebuilt (see docs/operate/cluster.md)."
       - alert: AtollGroupAtRisk
         expr: max by (group) (atoll_group_spare_members) == 0
         for: 5m

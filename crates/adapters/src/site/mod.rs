@@ -16,6 +16,10 @@
 //! | `select` | translation of queries to SELECT statements |
 //! | `sampling` | samples of replicas for the planner |
 //! | `clock`, `statistics` | timestamps and statistics that servers provide late or not at all |
+//!
+//! At an external database, each branch is one server transaction, on a connection from a bounded pool. To detect that
+//! a row has changed since it was read, a PostgreSQL site compares its `xmin` with the earlier snapshot, and a MySQL
+//! site compares its values.
 
 use atoll_model::{Error, Result, Site as Definition, SiteEngine};
 use atoll_ports::site::{ParticipantId, Site};

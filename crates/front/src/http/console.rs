@@ -1,5 +1,9 @@
 //! Serves the web console from the files in `console/`, without a build step.
 //!
+//! The files are ES modules on Preact and htm. When a screen needs new data, add a system view, so that SQL clients can
+//! read it too. A node without a majority cannot tell which nodes have failed, so a screen that gives advice first
+//! checks `isCutOff`.
+//!
 //! Invariant: the files contain no data and need no authentication. The page fetches all data through `POST /query`.
 //! Its content security policy forbids loading from other origins, inserting text as markup, and embedding in frames.
 

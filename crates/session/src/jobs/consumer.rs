@@ -1,6 +1,9 @@
 //! The consumer loop. Pending events are processed in order, and their effects are committed atomically with their
 //! removal from the queue.
 //!
+//! The write path adds the IDs of a topic's new rows to each consumer's queue table. No log position is needed, so
+//! producers may commit in any order.
+//!
 //! Invariant: only the database tables record which events have been processed. Each event therefore takes effect
 //! exactly once, regardless of which node processes it or when a node fails.
 

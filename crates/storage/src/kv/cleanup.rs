@@ -3,6 +3,9 @@
 //! The LSM engine compacts only when levels grow, and cannot compact a range on request. The whole tree is therefore
 //! compacted, provided that it is [small enough](can_compact_whole).
 //!
+//! The engine syncs a tree's manifest under a lock that reads need, so a slow disk delays reads after each flush and
+//! compaction.
+//!
 //! Invariant: scans have skipped [`SKIPS_PER_ENTRY`] entries in vain for each entry that such a compaction rewrites,
 //! which bounds the write amplification. Test: `scattered_deletes_are_compacted_once_scans_have_paid_for_it`.
 

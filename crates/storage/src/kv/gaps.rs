@@ -5,6 +5,9 @@
 //! cuts each key that it writes out of the gaps. A new gap therefore serves later snapshots only if nothing was written
 //! in the meantime, or once a second scan has found it still empty.
 //!
+//! Gaps are kept in memory, so a restarted node or a new leader must find them again. They do not skip a transaction's
+//! own deletes. A scan at a time that is no longer recent still passes all undo records of its range.
+//!
 //! Invariants:
 //! - A gap has no key in the snapshot `empty_at`, and no commit after `unwritten_since` has put a key into it.
 //!   Test: `gaps_are_empty_in_the_snapshots_that_use_them`.

@@ -4,6 +4,17 @@
 //! compaction. An LSM snapshot is therefore the MVCC read view, and no vacuum is needed. Each stored value starts with
 //! its commit timestamp (8 bytes, little-endian), which is used to compare versions.
 //! Reads at an earlier time, or at a time of the whole cluster, use the undo log instead ([`PastView`]).
+//!
+//! The committer updates everything that must agree with a snapshot before it publishes one: the caches of rows and
+//! ranges, the gaps, the undo log and the logs of column segments. It detects a nearly full disk before it writes. The
+//! remaining space is reserved for prepared transactions, and for the writes that keep a node in its cluster.
+//!
+//! Row locks are keyed by table and key, regardless of fragment or replica, so they also enforce uniqueness across
+//! fragments. An insert locks its key and unique values and then checks committed data, so it needs no predicate locks.
+//!
+//! Uncommitted writes are held in memory. The new keys of a large load go to an external sort instead, and bypass the
+//! journal. An index that is small for its tree uses the journal, because new tables would cause a compaction that
+//! costs more.
 
 mod bulk;
 mod cleanup;

@@ -1,5 +1,8 @@
 //! `/data/…`: access by primary key to the rows of any table that has a primary key.
 //!
+//! A request becomes one SQL statement in the caller's session, so it needs no rules of its own for privileges or
+//! replication.
+//!
 //! Invariant: every row can be addressed by a URL path. If a table name or a first key value collides with
 //! `query_index` or `scan_range`, the client percent-encodes one of its characters.
 

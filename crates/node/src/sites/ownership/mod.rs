@@ -8,6 +8,11 @@
 //! A site that has lost data is first marked as such in the catalog. Its missing tables are then created, and finally
 //! it gets a new marker. After a crash, all three steps are repeated.
 //!
+//! Each marker is recorded in the data directory first, so a crash is not mistaken for a replaced database. If the
+//! marker has the identity of this directory, the directory's file lock proves that the previous owner has stopped.
+//! Otherwise the guard watches the marker for changes. Session locks in the database would not work: they outlive a
+//! power failure of their holder, and vanish when the database restarts.
+//!
 //! Invariant: a server does not use a site whose marker is renewed by another running server. A site whose marker has
 //! reverted to an older value is not used until the catalog records the data loss.
 

@@ -4,6 +4,8 @@
 //! subscription, so DROP SUBSCRIPTION cannot miss it. Each change is a security-restricted operation of its table's
 //! owner.
 //!
+//! The connection string is in the job store, which SQL and backups cannot read.
+//!
 //! Invariants:
 //! - Each table is copied in one transaction, which also records the copy's snapshot. A change is applied only if that
 //!   snapshot does not contain it.

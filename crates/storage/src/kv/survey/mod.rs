@@ -11,6 +11,9 @@
 //! | A tree's `current` | The later manifests, the journals' load marks and the inventory |
 //! | Manifests and tables | The checksums in `current` and in the manifest |
 //!
+//! Checksums cannot show that a file is missing or outdated, so the store also records what must exist. Each record
+//! states only what was already durable. An outdated record therefore proves less, but never reports false damage.
+//!
 //! Invariants:
 //! - A store whose survey finds damage is not changed. Test: `damaged_store_is_right_or_names_the_file`.
 //! - The engine behaves as described here. Test: `the_engine_loses_data_silently_after_damage`.

@@ -1,6 +1,9 @@
 //! A group's driver, which orders the log and replicates it to the members for one epoch.
 //!
 //! [`driver::Driver`] holds the protocol's state machine and the batches. [`tasks`] performs the protocol's requests.
+//!
+//! A group starts its next batch once the last one is committed. In a busy group, a follower that responded after the
+//! quorum gets its next append a little later, and then stores several batches with one flush.
 
 pub(super) mod check;
 pub(super) mod driver;
