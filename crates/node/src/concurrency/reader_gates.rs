@@ -9,10 +9,12 @@
 //! - A reader waits only for the gates that were closed when it arrived, so lockers cannot starve it.
 //! - A node that joins a term admits no reader or writer until it has the gates of all granted locks.
 
+use super::table_locks::is_ddl_lock;
 use crate::cluster::term::wire::{Access, Gate};
-use crate::cluster::term::{NodeRequest, Term};
+use crate::cluster::term::{NodeRequest, Resource, Term};
 use atoll_ports::task;
 use atoll_protocol::Incarnation;
+use atoll_protocol::locks::Mode;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -27,10 +29,13 @@ use tokio::time::{sleep, timeout};
 const LONG_POLL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// The longest wait for the catalog of a failed node. Other DDL may hold the catalog lock for longer.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Numbers a node's gates in the order in which they were closed, from 1.
 pub(crate) type Ticket = u64;
 
-/// The closed gates: one for each ACCESS EXCLUSIVE or SHARE lock in the cluster.
+/// The closed gates: one for each ACCESS EXCLUSIVE or SHARE lock in the cluster, and those of changing publications.
 #[derive(Default)]
 pub(crate) struct ReaderGates {
     closed: Mutex<BTreeMap<Gate, Ticket>>,
@@ -159,6 +164,10 @@ async fn hold_until_opened(term: Arc<Term>, guard: GateGuard) {
             Ok(false) => {}
             Err(_) => sleep(RETRY_DELAY).await,
         }
+    }
+    if is_ddl_lock(guard.1.access.relation()) {
+        // The holder may have stored a publication. Its catalog lock is released once all nodes have that catalog.
+        let _ = term.lock(Resource::Catalog, Mode::Shared, CATALOG_TIMEOUT).await;
     }
 }
 

@@ -58,6 +58,11 @@ pub(crate) fn log_switch_lock_id() -> RelationId {
     ddl_lock_id(&DdlLock::Name(0, String::new()))
 }
 
+/// Returns the ID of the gate that is closed while a table, or many tables of a database, are being published.
+pub(crate) fn publication_gate_id(table_or_database: u32) -> RelationId {
+    ddl_lock_id(&DdlLock::Name(table_or_database, "\0publication".to_owned()))
+}
+
 /// Returns the ID of the lock under which a node reserves public transaction IDs.
 pub(crate) fn id_block_lock_id() -> RelationId {
     ddl_lock_id(&DdlLock::Name(0, "\0transaction IDs".to_owned()))
@@ -164,7 +169,9 @@ impl TableLockManager {
             state.exclusive.iter().for_each(|owner| add(*owner, *table, true, true));
         }
         for (owner, wait) in &*self.waits.lock() {
-            if let Wait::Access { relation, is_exclusive, .. } = wait {
+            if let Wait::Access { relation, is_exclusive, .. } = wait
+                && !is_ddl_lock(*relation)
+            {
                 add(*owner, *relation, *is_exclusive, false);
             }
             if let Wait::Table(awaited, lock) = wait

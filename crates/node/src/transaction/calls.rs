@@ -75,6 +75,9 @@ async fn send(
     let locked = txn.lock_set.locked_tables();
     let catalog = txn.catalog().version();
     let log = txn.capture().log_for(&locked);
+    if log.is_some() && !txn.capture().try_pass_for_guest(&locked) {
+        return Ok(None);
+    }
     // A logged commit needs a stamp.
     let commit = commit.filter(|_| log.is_none() && call_commit::is_possible(txn, participant));
     let scope = CallScope { site, transaction: txn.id, options: txn.options(), catalog, locked, log };

@@ -10,7 +10,7 @@
 //! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit | `commit`, `call_commit`, `early_floor`, `commit_metrics`, `outcomes`, `prepared` |
-//! | change log | `capture` |
+//! | change log | `capture`, `publication_gates` |
 //!
 //! Invariants:
 //!
@@ -46,6 +46,7 @@ mod placement;
 mod port;
 pub(crate) mod prepared;
 mod private;
+mod publication_gates;
 mod read_locks;
 mod reader;
 mod row_locks;

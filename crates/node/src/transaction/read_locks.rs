@@ -130,7 +130,7 @@ impl Locker<'_> {
     }
 
     /// Closes a gate on all nodes, and waits for the transactions that precede it.
-    async fn exclude(&self, access: Access, no_wait: bool) -> Result<()> {
+    pub(super) async fn exclude(&self, access: Access, no_wait: bool) -> Result<()> {
         if self.lock_set.accesses.lock().gates.contains_key(&access) {
             return Ok(());
         }

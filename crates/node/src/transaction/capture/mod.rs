@@ -12,6 +12,7 @@ mod schema;
 use super::branches::{BranchList, Branches};
 use super::pending_catalog::CatalogOverlay;
 use super::placement::PlacedChange;
+use super::publication_gates;
 use crate::metadata::outbox::{self, CommitRecord, Outbox, PIECE_BYTES, Pieces};
 use crate::metadata::stream_entry::{Omissions, StreamEntry};
 use crate::shared::change_log::CommitTicket;
@@ -206,7 +207,7 @@ impl Capture<'_> {
         if self.log().is_none() || !self.branches.catalog.definitions().logging().is_logged(table) {
             return Audience::default();
         }
-        // Under this lock, whoever has published a later catalog finds the omission.
+        // The lock makes the omission visible to a transaction that widens the log after this catalog.
         let mut state = self.state.lock();
         let catalog = self.newest_catalog();
         let has_archive = catalog.logging().archive().is_some();
@@ -214,13 +215,32 @@ impl Capture<'_> {
         state.omissions.has_unarchived_rows |= !has_archive;
         let mut stream = None;
         if !is_copy && !self.is_hidden {
-            if catalog.logging().is_streamed(table) {
-                stream = Some(catalog.schemas().database_of(table.name.schema()));
-            } else {
+            if self.can_omit(&catalog, table) {
                 state.omissions.unstreamed_tables.insert(table.id);
+            } else {
+                stream = Some(catalog.schemas().database_of(table.name.schema()));
             }
         }
         Audience { has_archive, stream }
+    }
+
+    /// Returns true if the stream does not need a table's changes, and cannot come to need them before the commit.
+    fn can_omit(&self, catalog: &Catalog, table: &Table) -> bool {
+        if catalog.logging().is_streamed(table) {
+            return false;
+        }
+        if !publication_gates::are_needed(catalog, table) || self.branches.branch_set.guest().is_some() {
+            return true;
+        }
+        publication_gates::try_pass(self.node, self.branches.lock_set, catalog, table)
+            && !self.newest_catalog().logging().is_streamed(table)
+    }
+
+    /// Passes the gates of `relations` on behalf of a guest that captures. Returns false if one is closed.
+    pub(super) fn try_pass_for_guest(&self, relations: &[RelationId]) -> bool {
+        let catalog = self.branches.catalog.definitions();
+        let mut tables = relations.iter().filter_map(|id| catalog.tables().get(id));
+        tables.all(|table| publication_gates::try_pass(self.node, self.branches.lock_set, &catalog, table))
     }
 
     /// Encodes changes before they are applied. Returns no entries if they need not be captured.

@@ -13,7 +13,7 @@ pub(super) mod storage;
 pub(super) mod visibility;
 
 use super::capture::Capture;
-use super::catalog::CatalogState;
+use super::catalog::{CatalogState, has_same_write_rules};
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
 use super::placement::LockedParents;
@@ -25,7 +25,7 @@ use crate::snapshots::layouts;
 use adopt::Adoption;
 use atoll_model::{
     Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, NewFragmentation,
-    ObjectCommand, ObjectId, RelationId, RepartitionStep, Result, Table, TableChange,
+    ObjectCommand, ObjectId, PublicationCommand, RelationId, RepartitionStep, Result, Table, TableChange,
 };
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::site::BranchOptions;
@@ -164,6 +164,7 @@ impl SchemaChange<'_> {
                 Box::pin(visibility::record_before_change(&self.storage.branches, table)).await?;
             }
         }
+        Box::pin(self.locks.close_publication_gates(&ddl.current, &next)).await?;
         self.replica_sync.converge_for_command(&ddl.current, &next, &command).await?;
         for site in next.sites().values() {
             self.node.sites.create(site)?;
@@ -257,7 +258,13 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
     if let CatalogCommand::Object(ObjectCommand::AlterSequence(new)) = command {
         changed.extend(previous.sequence(&new.name).map(|sequence| sequence.id));
     }
-    changed.extend(next.relations_with_changed_rules(previous).filter(|id| previous.tables().contains_key(id)));
+    let has_new_rules = |id: &RelationId| previous.tables().contains_key(id) && !has_same_write_rules(previous, next, *id);
+    changed.extend(next.relations_with_changed_rules(previous).filter(has_new_rules));
+    // Updates and deletions must be sent with the identity under which they were checked.
+    if let CatalogCommand::Publication(PublicationCommand::SetIdentity(name, _)) = command {
+        let table = previous.fragment(name).map(|(table, _)| table).or_else(|| previous.table(name));
+        changed.extend(table.map(|table| table.id));
+    }
     // No events may be written until a new consumer is visible everywhere.
     let topics = next.topics().iter().filter(|(id, topic)| previous.topics().get(id).is_some_and(|old| old != *topic));
     changed.extend(topics.map(|(id, _)| *id));

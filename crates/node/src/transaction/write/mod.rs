@@ -109,7 +109,7 @@ impl<'w> Writer<'w> {
     /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write_rows(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
         if !self.capture.is_copy_target(table) {
-            replica_identity::check_changes(&self.catalog.definitions(), table, &changes)?;
+            self.check_identity::<RowChange>(table, &changes, |change| change).await?;
         }
         self.row_version.stamp(table, &mut changes);
         let counts = count_changes(&changes);
@@ -194,7 +194,7 @@ impl<'w> Writer<'w> {
         }
         self.check_writes(table)?;
         self.check_updates(table)?;
-        replica_identity::check_update(&self.catalog.definitions(), table, fragment_index)?;
+        self.check_identity_at(table, fragment_index).await?;
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table).map_err(Error::before_any_effect)?;
         self.usage.record_write(&table.fragments[fragment_index]);
@@ -265,7 +265,7 @@ impl<'w> Writer<'w> {
             }
             self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
             self.catalog.check_current(table)?;
-            replica_identity::check_changes(&self.catalog.definitions(), table, placed.iter().map(|own| &own.change))?;
+            self.check_identity::<PlacedChange>(table, &placed, |own| &own.change).await?;
             self.counters.add(Subject::Table(table.id), &count_changes(placed.iter().map(|own| &own.change)));
             self.write_placed(table, placed, depth).await
         })

@@ -3,3 +3,4 @@
 mod consumers;
 mod definitions;
 mod plugins;
+mod writers;
