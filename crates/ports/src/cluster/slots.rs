@@ -46,6 +46,17 @@ pub struct SlotInfo {
     pub confirmed: Option<Lsn>,
     /// The reason why the slot can no longer be read.
     pub invalidation: Option<Invalidation>,
+    /// What had been decoded for the slot at its last confirmation.
+    pub totals: SlotTotals,
+}
+
+/// The transactions that have been decoded for a slot. One that is read again counts again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SlotTotals {
+    /// Their number.
+    pub transactions: u64,
+    /// Their size in the stream.
+    pub bytes: u64,
 }
 
 /// The reason why a slot can no longer be read.

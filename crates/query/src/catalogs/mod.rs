@@ -158,6 +158,8 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, statistics::tables()),
         (PG_CATALOG, vec![text::extension_versions()]),
         (PG_CATALOG, unsupported::tables(unsupported::SERVER_STATE)),
+        (PG_CATALOG, vec![replication::slot_statistics()]),
+        (PG_CATALOG, unsupported::tables(unsupported::LATER_SERVER_STATE)),
         (PG_CATALOG, vec![statistics::stored_columns()]),
         (PG_CATALOG, unsupported::tables(unsupported::EXTENDED_STATISTICS)),
         (INFORMATION_SCHEMA, information_schema::secondary_tables()),

@@ -1,4 +1,4 @@
-//! `pg_replication_slots` and `pg_stat_replication`, which show the slots and the senders of all nodes.
+//! The views that show the replication slots and the senders of all nodes.
 //!
 //! Invariant: a sender's client and progress are shown only to roles that may see its user's activity.
 
@@ -19,6 +19,9 @@ const SENDERS: &str = "pid:int4 usesysid:oid usename:name application_name:text 
     flush_lsn:pg_lsn replay_lsn:pg_lsn write_lag:interval flush_lag:interval replay_lag:interval sync_priority:int4 \
     sync_state:text reply_time:timestamptz";
 
+const STATISTICS: &str = "slot_name:text spill_txns:int8 spill_count:int8 spill_bytes:int8 stream_txns:int8 \
+    stream_count:int8 stream_bytes:int8 total_txns:int8 total_bytes:int8 stats_reset:timestamptz";
+
 pub(super) fn tables() -> Vec<Declaration> {
     vec![
         Declaration {
@@ -34,6 +37,14 @@ pub(super) fn tables() -> Vec<Declaration> {
     ]
 }
 
+pub(super) fn slot_statistics() -> Declaration {
+    Declaration {
+        name: "pg_stat_replication_slots",
+        columns: STATISTICS,
+        rows: RowGenerator::Fallible(|cx| statistics(cx).boxed()),
+    }
+}
+
 fn convert(cx: &Context<'_>, rows: Vec<Row>) -> Result<Vec<Vec<Datum>>> {
     let view = cx.system_tables.get(&cx.oid).ok_or_else(|| Error::internal("a view of replication is not declared"))?;
     rows.into_iter().map(|row| view.convert_row(row)).collect()
@@ -41,6 +52,21 @@ fn convert(cx: &Context<'_>, rows: Vec<Row>) -> Result<Vec<Vec<Datum>>> {
 
 fn position(lsn: Option<Lsn>) -> Value {
     lsn.map_or(Value::Null, |lsn| t(lsn.to_string()))
+}
+
+async fn statistics(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
+    let mut slots = cx.cluster.slots().list().await?;
+    slots.retain(|slot| cx.catalog.databases().contains_key(&slot.definition.database));
+    convert(&cx, slots.iter().map(statistics_row).collect())
+}
+
+fn statistics_row(slot: &SlotInfo) -> Row {
+    let count = |number: u64| Value::Int8(number.cast_signed());
+    let mut row = vec![t(&slot.definition.name)];
+    // A transaction is decoded after its commit, so none is spilled or streamed.
+    row.extend([0; 6].map(count));
+    row.extend([count(slot.totals.transactions), count(slot.totals.bytes), Value::Null]);
+    row
 }
 
 async fn slots(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {

@@ -99,11 +99,10 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
         "stats_reset:timestamptz prefetch:int8 hit:int8 skip_init:int8 skip_new:int8 skip_fpw:int8 skip_rep:int8 \
          wal_distance:int4 block_distance:int4 io_depth:int4",
     ),
-    (
-        "pg_stat_replication_slots",
-        "slot_name:text spill_txns:int8 spill_count:int8 spill_bytes:int8 stream_txns:int8 stream_count:int8 \
-         stream_bytes:int8 total_txns:int8 total_bytes:int8 stats_reset:timestamptz",
-    ),
+];
+
+/// The tables that are numbered after `pg_stat_replication_slots`.
+pub(super) const LATER_SERVER_STATE: &[(&str, &str)] = &[
     (
         "pg_stat_slru",
         "name:text blks_zeroed:int8 blks_hit:int8 blks_read:int8 blks_written:int8 blks_exists:int8 flushes:int8 \

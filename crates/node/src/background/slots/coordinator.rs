@@ -7,7 +7,7 @@ use super::table::{Head, StreamTable};
 use crate::cluster::term::wire::{SlotAction, SlotHolder, SlotRequest};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::slots::{Invalidation, SlotDefinition};
+use atoll_ports::slots::{Invalidation, SlotDefinition, SlotTotals};
 use atoll_ports::task;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,7 +111,7 @@ impl SlotCoordinator {
             SlotAction::Create(definition) => self.update(|slots| slots.create(definition, holder)).await?,
             SlotAction::Acquire => self.update(|slots| slots.acquire(name, holder)).await?,
             SlotAction::Pin => return self.pin(name, holder).await,
-            SlotAction::Confirm(lsn) => return self.confirm(name, holder, *lsn).await,
+            SlotAction::Confirm(lsn, totals) => return self.confirm(name, holder, *lsn, *totals).await,
             SlotAction::Check => return self.update(|slots| slots.position(name, holder)).await,
             SlotAction::Await(after) => return self.await_changes(name, holder, *after).await,
             SlotAction::Release => {
@@ -141,10 +141,14 @@ impl SlotCoordinator {
         .await
     }
 
-    async fn confirm(&self, name: &str, holder: SlotHolder, lsn: u64) -> Result<u64> {
+    async fn confirm(&self, name: &str, holder: SlotHolder, lsn: u64, totals: SlotTotals) -> Result<u64> {
         self.update(|slots| slots.position(name, holder)).await?;
         let end = self.end(false).await?;
-        self.update(|slots| slots.confirm(name, holder, lsn.min(end))).await
+        self.update(|slots| {
+            slots.raise_totals(name, holder, totals)?;
+            slots.confirm(name, holder, lsn.min(end))
+        })
+        .await
     }
 
     async fn await_changes(&self, name: &str, holder: SlotHolder, after: u64) -> Result<u64> {

@@ -11,8 +11,9 @@ use crate::metadata::stream_entry::StreamEntry;
 use crate::shared::change_log::records;
 use atoll_model::{Catalog, DatabaseId, RelationId, Result, Table};
 use atoll_ports::change_log::{LoggedAction, LoggedChange, Stamp};
-use atoll_ports::slots::{ChangedTable, Lsn, SlotEvent, SlotEvents, SlotTransaction};
+use atoll_ports::slots::{ChangedTable, Lsn, SlotEvent, SlotEvents, SlotTotals, SlotTransaction};
 use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -39,12 +40,13 @@ pub(super) struct Decoder {
     catalogs: Vec<(Stamp, Arc<Catalog>)>,
     /// The catalog that was read last, and its chain. The next one usually takes only one delta.
     last_read: Option<(Stamp, Catalog)>,
+    totals: Arc<Mutex<SlotTotals>>,
 }
 
 impl Decoder {
-    pub(super) fn new(cursor: Cursor, database: DatabaseId, from: u64) -> Decoder {
+    pub(super) fn new(cursor: Cursor, database: DatabaseId, from: u64, totals: Arc<Mutex<SlotTotals>>) -> Decoder {
         let events = VecDeque::new();
-        Decoder { cursor, database, from, events, current: None, reported: 0, catalogs: vec![], last_read: None }
+        Decoder { cursor, database, from, events, current: None, reported: 0, catalogs: vec![], last_read: None, totals }
     }
 
     pub(super) fn into_events(self) -> SlotEvents {
@@ -56,7 +58,12 @@ impl Decoder {
         let Some(mut current) = self.current.take() else { return self.begin().await };
         let lsn = self.cursor.position();
         let Some(bytes) = self.cursor.next_entry().await? else {
-            self.events.extend(current.has_begun.then_some(SlotEvent::Commit(current.info)));
+            if current.has_begun {
+                self.events.push_back(SlotEvent::Commit(current.info));
+                let mut totals = self.totals.lock();
+                totals.transactions += 1;
+                totals.bytes += current.header.length;
+            }
             return Ok(());
         };
         let entry = StreamEntry::decode(&bytes)?.ok_or_else(damaged_error)?;

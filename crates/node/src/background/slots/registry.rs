@@ -9,7 +9,7 @@ use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, Result, StreamScope, StreamedTables, clock};
 use atoll_ports::site::Branch;
-use atoll_ports::slots::{Invalidation, Lsn, MAX_SLOTS, SlotDefinition, SlotInfo};
+use atoll_ports::slots::{Invalidation, Lsn, MAX_SLOTS, SlotDefinition, SlotInfo, SlotTotals};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -30,6 +30,8 @@ pub(super) struct SlotRecord {
     /// False until the position is the slot's start.
     is_started: bool,
     pub(super) invalidation: Option<Invalidation>,
+    #[serde(default)]
+    pub(super) totals: SlotTotals,
 }
 
 impl SlotRecord {
@@ -40,6 +42,7 @@ impl SlotRecord {
             inactive_since: self.inactive_since,
             confirmed: self.position.filter(|_| self.is_started).map(Lsn),
             invalidation: self.invalidation,
+            totals: self.totals,
         }
     }
 
@@ -116,6 +119,7 @@ impl Registry {
             position: None,
             is_started: false,
             invalidation: None,
+            totals: SlotTotals::default(),
         };
         self.slots.insert(name.clone(), slot);
         Ok(())
@@ -148,6 +152,13 @@ impl Registry {
         slot.position = Some(position);
         slot.is_started = true;
         Ok(position)
+    }
+
+    /// Records a slot's totals, unless later ones are known.
+    pub(super) fn raise_totals(&mut self, name: &str, holder: SlotHolder, totals: SlotTotals) -> Result<()> {
+        let slot = self.held(name, holder)?;
+        slot.totals = totals.max(slot.totals);
+        Ok(())
     }
 
     /// Returns the position of a valid slot.

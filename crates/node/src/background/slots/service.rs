@@ -18,7 +18,8 @@ use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{Release, Transaction};
 use atoll_ports::site::BranchOptions;
-use atoll_ports::slots::{LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo};
+use atoll_ports::slots::{LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo, SlotTotals};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -133,8 +134,8 @@ impl ReplicationSlots for SlotService {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
-        let confirmed = AtomicU64::new(hold.slot.call(SlotAction::Confirm(start)).await?);
-        Ok(Arc::new(HeldSlot { definition, hold, confirmed }) as Arc<dyn Slot>)
+        let confirmed = AtomicU64::new(hold.slot.call(SlotAction::Confirm(start, SlotTotals::default())).await?);
+        Ok(Arc::new(HeldSlot { definition, hold, confirmed, totals: Arc::default() }) as Arc<dyn Slot>)
     }
 
     async fn acquire(&self, name: &str, pid: i32) -> Result<Arc<dyn Slot>> {
@@ -145,7 +146,8 @@ impl ReplicationSlots for SlotService {
         let hold = Hold::begin(&self.client, name, pid, SlotAction::Acquire).await?;
         let record = Registry::latest(node).await?.slots.remove(name).ok_or_else(|| undefined_slot_error(name))?;
         let confirmed = AtomicU64::new(record.position.unwrap_or_default());
-        Ok(Arc::new(HeldSlot { definition: record.definition, hold, confirmed }) as Arc<dyn Slot>)
+        let totals = Arc::new(Mutex::new(record.totals));
+        Ok(Arc::new(HeldSlot { definition: record.definition, hold, confirmed, totals }) as Arc<dyn Slot>)
     }
 
     async fn list(&self) -> Result<Vec<SlotInfo>> {
@@ -181,6 +183,7 @@ struct HeldSlot {
     definition: SlotDefinition,
     hold: Hold,
     confirmed: AtomicU64,
+    totals: Arc<Mutex<SlotTotals>>,
 }
 
 #[dyn_async]
@@ -196,11 +199,12 @@ impl Slot for HeldSlot {
     async fn read(&self, from: Lsn) -> Result<SlotEvents> {
         let from = self.hold.slot.call(SlotAction::Check).await?.max(from.0);
         let cursor = Cursor::open(self.hold.slot.clone(), from).await?;
-        Ok(Decoder::new(cursor, self.definition.database, from).into_events())
+        Ok(Decoder::new(cursor, self.definition.database, from, self.totals.clone()).into_events())
     }
 
     async fn confirm(&self, lsn: Lsn) -> Result<()> {
-        let position = self.hold.slot.call(SlotAction::Confirm(lsn.0)).await?;
+        let totals = *self.totals.lock();
+        let position = self.hold.slot.call(SlotAction::Confirm(lsn.0, totals)).await?;
         self.confirmed.fetch_max(position, Ordering::Relaxed);
         Ok(())
     }

@@ -18,7 +18,7 @@ use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::mailbox::Notification;
 use atoll_ports::monitor::Signal;
 use atoll_ports::repair::Repair;
-use atoll_ports::slots::SlotDefinition;
+use atoll_ports::slots::{SlotDefinition, SlotTotals};
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::{LockNotification, LockReport, Mode};
 use bytes::Bytes;
@@ -258,8 +258,8 @@ pub(crate) enum SlotAction {
     Acquire,
     /// Makes a new slot keep the stream from its current end, and returns that.
     Pin,
-    /// Advances the position, and returns it. The first confirmation is the slot's start.
-    Confirm(u64),
+    /// Advances the position and the totals, and returns the position. The first confirmation is the slot's start.
+    Confirm(u64, SlotTotals),
     /// Returns the position, unless the slot is invalidated.
     Check,
     /// Waits briefly for the stream to pass an LSN, and returns its end.

@@ -111,6 +111,8 @@ fn only_the_slot_that_exceeds_the_limit_is_invalidated() {
         run(client, "INSERT INTO t VALUES (repeat('x', 400000))");
         assert_eq!(changes(client).len(), 1);
     }
+    let totals = "SELECT slot_name, total_txns, total_bytes / 100000 FROM pg_stat_replication_slots ORDER BY 1";
+    assert_eq!(rows(client, totals), ["forgotten,0,0", "s,3,12"]);
     let lost = "SELECT slot_name FROM pg_replication_slots WHERE wal_status = 'lost'";
     await_query_result(client, lost, &["forgotten"]);
     let peek = "SELECT * FROM pg_logical_slot_peek_changes('forgotten', NULL, NULL)";
