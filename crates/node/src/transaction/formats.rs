@@ -39,7 +39,8 @@ pub(super) fn check_rows(role: &ClusterRole, changes: &[RowChange]) -> Result<()
     Ok(())
 }
 
-fn awaits_upgrade() -> Error {
+/// Returns the error for a statement that needs all nodes to run this release.
+pub(crate) fn awaits_upgrade() -> Error {
     Error::unsupported("this statement is not supported until the upgrade of the cluster is complete")
         .hint("Upgrade and start all nodes first.")
 }

@@ -1,10 +1,10 @@
 //! `pg_statistic_ext` and `pg_event_trigger`.
 
 use super::declare::{declare, list, nonempty};
+use super::rules::firing_letter;
 use super::table::Declaration;
 use crate::system::print::commas;
 use crate::system::{auxiliaries, definitions, extended_statistics};
-use atoll_model::TriggerFiring;
 
 pub(super) fn statistics() -> Declaration {
     declare! { pg_statistic_ext(cx)
@@ -22,16 +22,7 @@ pub(super) fn event_triggers() -> Declaration {
     declare! { pg_event_trigger(cx)
         for (object, own) in auxiliaries::all(cx.reader).filter_map(|object| Some((object, object.event_trigger()?))) =>
         oid: oid = object.id.0, evtname: name = &object.name, evtevent: name = own.event.name(),
-        evtowner: oid = cx.owner(object.id), evtfoid: oid = own.function.0, evtenabled: char = letter(own.firing),
+        evtowner: oid = cx.owner(object.id), evtfoid: oid = own.function.0, evtenabled: char = firing_letter(own.firing),
         evttags: _text = nonempty(&own.tags),
-    }
-}
-
-fn letter(firing: TriggerFiring) -> char {
-    match firing {
-        TriggerFiring::Origin => 'O',
-        TriggerFiring::Replica => 'R',
-        TriggerFiring::Always => 'A',
-        TriggerFiring::Disabled => 'D',
     }
 }

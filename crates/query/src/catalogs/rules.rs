@@ -68,17 +68,32 @@ fn result_columns(cx: &Context<'_>, view: RelationId) -> Option<Vec<OutputColumn
     with_context(cx.reader.relations, &path, None, |context| context.statement(&query, &[])).ok()?.output
 }
 
+/// Returns the letter with which the catalogs show when a trigger or an event trigger fires.
+pub(super) fn firing_letter(firing: TriggerFiring) -> char {
+    match firing {
+        TriggerFiring::Origin => 'O',
+        TriggerFiring::Replica => 'R',
+        TriggerFiring::Always => 'A',
+        TriggerFiring::Disabled => 'D',
+    }
+}
+
+/// Returns the action that makes a new trigger or event trigger fire like this, if it needs one.
+pub(super) fn firing_action(firing: TriggerFiring) -> Option<&'static str> {
+    match firing {
+        TriggerFiring::Origin => None,
+        TriggerFiring::Replica => Some("ENABLE REPLICA"),
+        TriggerFiring::Always => Some("ENABLE ALWAYS"),
+        TriggerFiring::Disabled => Some("DISABLE"),
+    }
+}
+
 fn trigger_table() -> Declaration {
     declare! { pg_trigger(cx) for TriggerEntry { oid, trigger, table, relation, parent, .. } in triggers(cx) =>
         oid: oid = oid, tgrelid: oid = relation, tgparentid: oid = parent.unwrap_or(0),
         tgname: name = trigger.declared_name(),
         tgfoid: oid = function_oid(trigger), tgtype: int2 = type_bits(trigger),
-        tgenabled: char = match trigger.firing {
-            TriggerFiring::Origin => 'O',
-            TriggerFiring::Replica => 'R',
-            TriggerFiring::Always => 'A',
-            TriggerFiring::Disabled => 'D',
-        },
+        tgenabled: char = firing_letter(trigger.firing),
         tgisinternal: bool = false, tgconstrrelid: oid = trigger.referenced_table.map_or(0, |id| id.0),
         tgconstrindid: oid = 0, tgconstraint: oid = trigger.constraint.map_or(0, |_| oid),
         tgdeferrable: bool = trigger.constraint.is_some_and(|deferral| !deferral.is_never()),

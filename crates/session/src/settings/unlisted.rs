@@ -62,7 +62,7 @@ fn find(list: &[(&str, &'static str)], name: &str) -> Option<&'static str> {
     list.iter().find(|(own, _)| *own == name).map(|(_, text)| *text)
 }
 
-/// Returns the value of a setting that nobody has changed.
+/// Returns the default value of a setting.
 pub(super) fn default(setting: &SettingDefinition) -> &'static str {
     &DEFAULTS[setting.name]
 }

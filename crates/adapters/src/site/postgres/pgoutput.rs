@@ -5,13 +5,11 @@
 
 use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::publisher::{Field, Lsn, Message, OldRow, SourceChange, SourceRelation, Tuple};
-
-/// PostgreSQL's epoch, in microseconds since the Unix epoch.
-const EPOCH_MICROS: i64 = 946_684_800_000_000;
+use atoll_ports::replication::PROTOCOL_EPOCH;
 
 /// Returns the current time in the protocol's format.
 pub(super) fn current_time() -> i64 {
-    clock::now() - EPOCH_MICROS
+    clock::now() - PROTOCOL_EPOCH
 }
 
 /// Decodes the contents of a CopyData message: a keepalive, or a header and a message of the plugin.
@@ -92,7 +90,7 @@ impl Reader<'_> {
     }
 
     fn time(&mut self) -> Result<i64> {
-        Ok(i64::from_be_bytes(self.array()?).saturating_add(EPOCH_MICROS))
+        Ok(i64::from_be_bytes(self.array()?).saturating_add(PROTOCOL_EPOCH))
     }
 
     fn text(&mut self, length: usize) -> Result<String> {
@@ -173,7 +171,7 @@ mod tests {
             ("420000000001533e30000306e2238ed560000002da", Message::Begin { xid: 730, commit: Lsn(0x0153_3e30) }),
             (
                 "43000000000001533e300000000001533e60000306e2238ed560",
-                Message::Commit { end: Lsn(0x0153_3e60), time: 0x0003_06e2_238e_d560 + EPOCH_MICROS },
+                Message::Commit { end: Lsn(0x0153_3e60), time: 0x0003_06e2_238e_d560 + PROTOCOL_EPOCH },
             ),
             ("52000040007075626c69630074006400020169640000000017ffffffff00760000000019ffffffff", relation(vec![0])),
             ("52000040007075626c69630074006600020169640000000017ffffffff01760000000019ffffffff", relation(vec![])),
@@ -199,7 +197,7 @@ mod tests {
             assert_eq!(decode_streamed(&[b"w".as_slice(), &[0; 24], &bytes].concat())?, message);
         }
         let keepalive = [b"k".as_slice(), &7_u64.to_be_bytes(), &9_i64.to_be_bytes(), &[1]].concat();
-        assert_eq!(decode_streamed(&keepalive)?, Message::Position { end: Lsn(7), time: EPOCH_MICROS + 9 });
+        assert_eq!(decode_streamed(&keepalive)?, Message::Position { end: Lsn(7), time: PROTOCOL_EPOCH + 9 });
         assert!(decode_streamed(&keepalive[..12]).is_err());
         Ok(())
     }

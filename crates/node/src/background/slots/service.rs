@@ -12,7 +12,7 @@ use super::{merger, retention, scope};
 use crate::cluster::term::wire::{SlotAction, SlotRequest};
 use crate::shared::change_log::{ChangeLog, await_writers, pause_at_stamp};
 use crate::shared::context::NodeContext;
-use crate::transaction::Txn;
+use crate::transaction::{Txn, awaits_upgrade};
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId};
 use atoll_ports::change_log::Stamp;
@@ -115,8 +115,7 @@ impl ReplicationSlots for SlotService {
     ) -> Result<Arc<dyn Slot>> {
         let node = &self.client.node;
         if !node.role.all_nodes_run(Release::V0_5) {
-            let message = "replication slots are not supported until the upgrade of the cluster is complete";
-            return Err(Error::unsupported(message).hint("Upgrade and start all nodes first."));
+            return Err(awaits_upgrade().detail("Release 0.4.0 has no replication slots."));
         }
         let reader = reader.as_deref();
         let has_snapshot = || reader.is_some_and(|reader| reader.has_fixed_snapshot());

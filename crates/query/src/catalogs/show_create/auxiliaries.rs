@@ -1,9 +1,10 @@
 //! The statements that restore statistics objects, event triggers and the objects of text search.
 
+use crate::catalogs::rules;
 use crate::catalogs::table::Context;
 use crate::system::print::{clause, commas};
 use crate::system::{auxiliaries, extended_statistics};
-use atoll_model::{Auxiliary, AuxiliaryKind, DictionaryTemplate, TriggerFiring};
+use atoll_model::{Auxiliary, AuxiliaryKind, DictionaryTemplate};
 use atoll_sql::functions::token_types;
 use atoll_sql::syntax::{build, quote_identifier};
 
@@ -65,12 +66,7 @@ pub(super) fn event_triggers(cx: &Context<'_>) -> Vec<String> {
             "CREATE EVENT TRIGGER {name} ON {}{tags} EXECUTE FUNCTION {function}()",
             trigger.event.name()
         ));
-        let mode = match trigger.firing {
-            TriggerFiring::Origin => continue,
-            TriggerFiring::Replica => "ENABLE REPLICA",
-            TriggerFiring::Always => "ENABLE ALWAYS",
-            TriggerFiring::Disabled => "DISABLE",
-        };
+        let Some(mode) = rules::firing_action(trigger.firing) else { continue };
         all.push(format!("ALTER EVENT TRIGGER {name} {mode}"));
     }
     all

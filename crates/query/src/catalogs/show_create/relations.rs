@@ -13,7 +13,7 @@ use crate::system::members::{ConstraintEntry, ConstraintKind, TableEntry, Trigge
 use crate::system::print::{self, clause, commas, when};
 use crate::system::reader::type_ref;
 use atoll_model::{
-    EVENT_AT, EVENT_ID, Generated, Index, MaterializedView, RelationId, Sequence, SqlType, Table, Topic, TriggerFiring,
+    EVENT_AT, EVENT_ID, Generated, Index, MaterializedView, RelationId, Sequence, SqlType, Table, Topic,
 };
 use atoll_sql::syntax::quote_identifier;
 
@@ -88,12 +88,7 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         let name = reader.relation(&entry.relation_name);
         let trigger = entry.trigger;
         all.extend(print::trigger(reader, entry, true));
-        let action = match trigger.firing {
-            TriggerFiring::Origin => continue,
-            TriggerFiring::Replica => "ENABLE REPLICA",
-            TriggerFiring::Always => "ENABLE ALWAYS",
-            TriggerFiring::Disabled => "DISABLE",
-        };
+        let Some(action) = rules::firing_action(trigger.firing) else { continue };
         all.push(format!("ALTER TABLE {name} {action} TRIGGER {}", quote_identifier(trigger.declared_name())));
     }
     all

@@ -1,8 +1,10 @@
 //! Binds CREATE EVENT TRIGGER and ALTER EVENT TRIGGER.
 //!
-//! Invariant: only a superuser creates or owns an event trigger, because its function runs as whoever runs DDL.
+//! Invariant: only a superuser creates or owns an event trigger, because its function runs with the privileges of the
+//! role that runs the DDL.
 
 use super::common::{define, owned};
+use crate::ddl::clauses::firing;
 use crate::ddl::{Binder, BoundDdl, routine, tags};
 use atoll_model::{
     Auxiliary, AuxiliaryDefinition, DdlEvent, Error, ErrorKind, EventTrigger, RelationId, Result, TriggerFiring,
@@ -64,12 +66,7 @@ fn filter_tags(create: &CreateEventTrigger, event: DdlEvent) -> Result<Vec<Strin
 pub(super) fn set_firing(binder: &Binder<'_>, name: &QualifiedName, mode: FiringMode) -> Result<BoundDdl> {
     let mut object = owned(binder, ObjectKind::EventTrigger, name)?;
     if let AuxiliaryDefinition::EventTrigger(trigger) = &mut object.definition {
-        trigger.firing = match mode {
-            FiringMode::Always => TriggerFiring::Always,
-            FiringMode::Replica => TriggerFiring::Replica,
-            FiringMode::Enabled => TriggerFiring::Origin,
-            FiringMode::Disabled => TriggerFiring::Disabled,
-        };
+        trigger.firing = firing::bind(mode);
     }
     Ok(define("ALTER EVENT TRIGGER", object))
 }

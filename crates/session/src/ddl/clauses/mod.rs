@@ -3,6 +3,7 @@
 
 pub(super) mod collation;
 pub(super) mod expression;
+pub(super) mod firing;
 pub(super) mod generated;
 pub(super) mod leaderless;
 pub(super) mod mutability;

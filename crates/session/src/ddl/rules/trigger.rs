@@ -4,7 +4,7 @@
 
 use super::target::Target;
 use crate::ddl::clauses::expression::reject_parameters;
-use crate::ddl::clauses::stored;
+use crate::ddl::clauses::{firing, stored};
 use crate::ddl::names::{duplicate_column, strings};
 use crate::ddl::{Binder, routine};
 use atoll_model::{
@@ -244,12 +244,7 @@ pub(super) fn set_firing(
     let (table, fragment) = storing_relation(binder, relation);
     let catalog = binder.catalog;
     let id = Target::owned_table(binder, &table, "triggers")?.id;
-    let firing = match mode {
-        FiringMode::Always => TriggerFiring::Always,
-        FiringMode::Replica => TriggerFiring::Replica,
-        FiringMode::Enabled => TriggerFiring::Origin,
-        FiringMode::Disabled => TriggerFiring::Disabled,
-    };
+    let firing = firing::bind(mode);
     let is_selected = |own: &&Arc<Trigger>| !matches!(selection, TriggerSelection::Named(name) if own.declared_name() != name.as_str());
     let put = |trigger: &Arc<Trigger>| RuleChange::PutTrigger(Box::new(Trigger { firing, ..Trigger::clone(trigger) }));
     let selected: Vec<_> = catalog.triggers().of(id).iter().filter(is_selected).collect();
