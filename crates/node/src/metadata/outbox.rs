@@ -9,10 +9,10 @@
 
 use crate::rows;
 use atoll_model::{
-    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, RelationId, RelationName, Result, Row, SiteEngine, SiteId,
+    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, RelationName, Result, Row, SiteEngine, SiteId,
     SqlType, Table, Value,
 };
-use atoll_ports::change_log::Stamp;
+use atoll_ports::change_log::{OUTBOX_TABLE, Stamp};
 use atoll_ports::digest::whole_rows;
 use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
 use futures::TryStreamExt as _;
@@ -30,9 +30,6 @@ const PAGE_BYTES: usize = 4 << 20;
 /// Number of pieces that one transaction deletes.
 const DELETED_PIECES: u32 = 16;
 
-/// An ID below those of the catalog's objects.
-const TABLE_ID: RelationId = RelationId(2);
-
 // An external database rejects duplicate keys anyway. There, a declared key would only cost a value lock.
 static DECLARED_KEY_TABLE: LazyLock<Arc<Table>> = LazyLock::new(|| table(Some("change_log_pkey".to_owned())));
 static HIDDEN_KEY_TABLE: LazyLock<Arc<Table>> = LazyLock::new(|| table(None));
@@ -43,7 +40,7 @@ fn table(primary_key: Option<String>) -> Arc<Table> {
     let column =
         |((name, ty), id): ((&str, SqlType), u16)| Column { not_null: true, ..Column::new(ColumnId(id), name, ty) };
     let columns = columns.into_iter().zip(1..).map(column).collect();
-    let table = Table::new(TABLE_ID, RelationName::public("change log"), columns);
+    let table = Table::new(OUTBOX_TABLE, RelationName::public("change log"), columns);
     Arc::new(Table { key: [1, 2, 3].map(ColumnId).into(), primary_key, ..table })
 }
 
@@ -69,6 +66,12 @@ impl CommitRecord {
         u64::from(self.pieces.count) * PIECE_BYTES as u64 + self.tail.len() as u64
     }
 
+    fn body(&self) -> Result<Vec<u8>> {
+        let mut body = encode(&self.pieces, Vec::with_capacity(self.tail.len() + 20))?;
+        body.extend_from_slice(&self.tail);
+        Ok(body)
+    }
+
     fn from_row(row: &Row) -> Result<CommitRecord> {
         let [Value::Int8(run), Value::Int8(time), _, Value::Bytea(body)] = row.as_slice() else {
             return Err(damaged_error());
@@ -80,6 +83,11 @@ impl CommitRecord {
         };
         Ok(CommitRecord { stamp, pieces, tail: tail.to_vec() })
     }
+}
+
+fn insertion(mut key: Row, body: Vec<u8>) -> Vec<RowChange> {
+    key.push(Value::Bytea(body));
+    vec![RowChange::Insert(key)]
 }
 
 /// Appends the encoding of a value to `out`.
@@ -132,9 +140,8 @@ impl Outbox {
         self.key(-i64::from(pieces.incarnation), pieces.transaction.cast_signed(), index)
     }
 
-    async fn insert(&self, branch: &dyn Branch, mut row: Row, body: Vec<u8>) -> Result<()> {
-        row.push(Value::Bytea(body));
-        branch.apply(&self.replica, vec![RowChange::Insert(row)]).await
+    async fn insert(&self, branch: &dyn Branch, key: Row, body: Vec<u8>) -> Result<()> {
+        branch.apply(&self.replica, insertion(key, body)).await
     }
 
     /// Writes the piece that follows `earlier`.
@@ -143,9 +150,12 @@ impl Outbox {
     }
 
     pub(crate) async fn write_record(&self, branch: &dyn Branch, record: CommitRecord) -> Result<()> {
-        let mut body = encode(&record.pieces, Vec::with_capacity(record.tail.len() + 20))?;
-        body.extend_from_slice(&record.tail);
-        self.insert(branch, self.record_key(record.stamp), body).await
+        self.insert(branch, self.record_key(record.stamp), record.body()?).await
+    }
+
+    /// Like [`Outbox::write_record`], for a group of embedded members. The record may travel with the commit.
+    pub(crate) async fn buffer_record(&self, branch: &dyn Branch, record: CommitRecord) -> Result<()> {
+        branch.apply_buffered(&self.replica, insertion(self.record_key(record.stamp), record.body()?)).await
     }
 
     /// Writes a seal unless the stamp has a commit record. A transaction with this stamp can then no longer commit.

@@ -466,6 +466,11 @@ impl Capture<'_> {
         let mut tail = std::mem::take(&mut *stream.tail.lock());
         tail.truncate(stream.length);
         let record = CommitRecord { stamp: ticket.stamp, pieces: stream.pieces, tail };
-        self.branches.detect_site_failure(site, stream.outbox.write_record(&**branch, record).await)
+        let outcome = if self.node.role.term.is_some() && self.node.sites.is_timestamped_group(participant) {
+            stream.outbox.buffer_record(&**branch, record).await
+        } else {
+            stream.outbox.write_record(&**branch, record).await
+        };
+        self.branches.detect_site_failure(site, outcome)
     }
 }
