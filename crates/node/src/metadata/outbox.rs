@@ -9,8 +9,8 @@
 
 use crate::rows;
 use atoll_model::{
-    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, RelationName, Result, Row, SiteEngine, SiteId,
-    SqlType, Table, Value,
+    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, RelationName, Result, Row, SiteEngine, SiteId, SqlType,
+    Table, Value,
 };
 use atoll_ports::change_log::{OUTBOX_TABLE, Stamp};
 use atoll_ports::digest::whole_rows;

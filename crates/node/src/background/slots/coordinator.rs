@@ -28,6 +28,8 @@ pub(super) struct SlotCoordinator {
     registry: Arc<Mutex<Option<Registry>>>,
     /// The head, once the merger has taken over. It is also sent when a slot is invalidated.
     head: watch::Sender<Option<Head>>,
+    /// Ends the merger's pause when a statement waits for the head.
+    pub(super) head_awaited: Arc<Notify>,
     /// Wakes the retention job when a slot may have ended.
     pub(super) slot_ended: Arc<Notify>,
 }
@@ -35,7 +37,14 @@ pub(super) struct SlotCoordinator {
 impl SlotCoordinator {
     pub(super) fn new(node: Arc<NodeContext>, epoch: u64) -> Arc<SlotCoordinator> {
         let head = watch::Sender::new(None);
-        Arc::new(SlotCoordinator { node, epoch, registry: Arc::default(), head, slot_ended: Arc::default() })
+        Arc::new(SlotCoordinator {
+            node,
+            epoch,
+            registry: Arc::default(),
+            head,
+            head_awaited: Arc::default(),
+            slot_ended: Arc::default(),
+        })
     }
 
     /// Returns the head of the stream that the catalog has, if it is known.
@@ -177,6 +186,7 @@ impl SlotCoordinator {
                 return Ok(head.lsn);
             }
             self.node.commits.activity.notify_one();
+            self.head_awaited.notify_one();
             tokio::select! {
                 _ = heads.changed() => {}
                 () = tokio::time::sleep(POLL_TIMEOUT / 10) => self.node.role.confirm_coordinator(self.epoch).await?,

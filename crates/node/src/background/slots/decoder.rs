@@ -46,7 +46,17 @@ pub(super) struct Decoder {
 impl Decoder {
     pub(super) fn new(cursor: Cursor, database: DatabaseId, from: u64, totals: Arc<Mutex<SlotTotals>>) -> Decoder {
         let events = VecDeque::new();
-        Decoder { cursor, database, from, events, current: None, reported: 0, catalogs: vec![], last_read: None, totals }
+        Decoder {
+            cursor,
+            database,
+            from,
+            events,
+            current: None,
+            reported: 0,
+            catalogs: vec![],
+            last_read: None,
+            totals,
+        }
     }
 
     pub(super) fn into_events(self) -> SlotEvents {

@@ -19,10 +19,14 @@ use atoll_ports::ticks;
 use futures::TryStreamExt as _;
 use std::sync::Weak;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between rounds. Under load, it lets many transactions share the cost of one.
-const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The part of that pause that is kept even if a statement waits for the next round.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The longest pause after a failure, during which subscribers wait.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -59,22 +63,28 @@ pub(super) async fn run(client: Weak<SlotClient>, job: JobHandle, epoch: u64) {
         let Some(client) = client.upgrade() else { return };
         let Ok(coordinator) = client.coordinator(epoch) else { return };
         let activity = client.node.commits.activity.clone();
+        let head_awaited = coordinator.head_awaited.clone();
         let result = Box::pin(round(&client, &coordinator, &mut state)).await;
         drop((client, coordinator));
         if result.is_ok() {
             job.record_success();
         }
         match result {
-            Ok(Outcome::Merged) => sleep(ROUND_INTERVAL).await,
+            Ok(Outcome::Merged) => pause(&head_awaited).await,
             Ok(Outcome::NoCommits) => _ = timeout(IDLE_INTERVAL, activity.notified()).await,
             Ok(Outcome::NoStream) => tokio::select! {
                 // The commits that only the archive needs must not cause a round each.
-                () = activity.notified() => sleep(ROUND_INTERVAL).await,
+                () = activity.notified() => pause(&head_awaited).await,
                 () = ticks::pause(IDLE_INTERVAL) => {}
             },
             Err(error) => sleep(job.record_failure(&error).min(MAX_RETRY_DELAY)).await,
         }
     }
+}
+
+async fn pause(head_awaited: &Notify) {
+    sleep(MIN_ROUND_INTERVAL).await;
+    let _ = timeout(ROUND_INTERVAL.saturating_sub(MIN_ROUND_INTERVAL), head_awaited.notified()).await;
 }
 
 async fn round(client: &SlotClient, coordinator: &SlotCoordinator, state: &mut State) -> Result<Outcome> {

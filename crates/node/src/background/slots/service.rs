@@ -18,7 +18,9 @@ use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{Release, Transaction};
 use atoll_ports::site::BranchOptions;
-use atoll_ports::slots::{LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo, SlotTotals};
+use atoll_ports::slots::{
+    LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo, SlotTotals,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;

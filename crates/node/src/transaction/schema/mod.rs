@@ -258,7 +258,8 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
     if let CatalogCommand::Object(ObjectCommand::AlterSequence(new)) = command {
         changed.extend(previous.sequence(&new.name).map(|sequence| sequence.id));
     }
-    let has_new_rules = |id: &RelationId| previous.tables().contains_key(id) && !has_same_write_rules(previous, next, *id);
+    let has_new_rules =
+        |id: &RelationId| previous.tables().contains_key(id) && !has_same_write_rules(previous, next, *id);
     changed.extend(next.relations_with_changed_rules(previous).filter(has_new_rules));
     // Updates and deletions must be sent with the identity under which they were checked.
     if let CatalogCommand::Publication(PublicationCommand::SetIdentity(name, _)) = command {

@@ -21,7 +21,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// The number of events after which that also happens, because filters may leave few messages.
 const BATCH_EVENTS: usize = 4096;
 /// The least time between two confirmations, each of which is a replicated write.
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of commits whose times are kept to measure the lag.
 const MAX_SAMPLES: usize = 1024;
 
