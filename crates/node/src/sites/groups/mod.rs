@@ -22,7 +22,8 @@
 //! 1. The branch writes a *commit marker*, which identifies the transaction's log entry.
 //! 2. The driver puts the entry in a *batch*, with those of concurrent commits, and sends it to all members. The
 //!    transaction is committed once t + 1 members have stored the batch.
-//! 3. The branch commits on the leader, and the client receives its response.
+//! 3. The branch commits on the leader, and the client receives its response. In a cluster, the thread that completes
+//!    the quorum starts this step, so the session wakes only once.
 //! 4. The followers apply the entry later, in log order.
 //!
 //! An entry is logged before any member applies it, so nothing is ever undone. The leader commits branches in any

@@ -7,6 +7,7 @@
 
 pub(crate) use super::driver_state::{DriverState, LeaderState, MemberState};
 
+use super::continuation::Continuation;
 use super::epochs::Epochs;
 use super::member::Member;
 use super::outcome_log::OutcomeLog;
@@ -18,11 +19,12 @@ use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
 use atoll_model::{Error, Result, SiteId, invariant};
 use atoll_ports::task;
 use atoll_protocol::group::{self, Epoch, Index};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// Time that the outcome of a parallel commit waits to share the batch of another entry.
@@ -145,12 +147,15 @@ impl Driver {
     pub(crate) fn update_state<T>(&self, change: impl FnOnce(&mut DriverState) -> T) -> T {
         let mut state = self.state.lock();
         let outcome = change(&mut state);
-        state.complete_committed();
+        let committed = state.complete_committed();
         if state.log.is_terminated() {
             self.stopped.cancel();
         }
         let is_roster_outdated = state.conflict.is_some() || state.log.is_joint();
         drop(state);
+        for waiter in committed {
+            waiter.resume();
+        }
         if is_roster_outdated {
             self.roster_outdated.notify_waiters();
         }
@@ -231,7 +236,19 @@ impl Driver {
     /// stops.
     pub(crate) async fn log(&self, leadership: &CancellationToken, entry: Option<Entry>) -> Result<LoggedEntry<'_>> {
         let bytes = entry.as_ref().map(|entry| self.encode(entry)).transpose()?.unwrap_or_default();
-        self.propose(leadership, entry, bytes).await
+        self.propose(leadership, entry, bytes, Box::pin(async {})).await.map(|(logged, ())| logged)
+    }
+
+    /// Like [`Driver::log`], and then runs `work`. The thread that completes the quorum starts it, so its first poll must
+    /// be short.
+    pub(crate) async fn log_then<T: Send + 'static>(
+        &self,
+        leadership: &CancellationToken,
+        entry: Entry,
+        work: BoxFuture<'static, T>,
+    ) -> Result<(LoggedEntry<'_>, T)> {
+        let bytes = self.encode(&entry)?;
+        self.propose(leadership, Some(entry), bytes, work).await
     }
 
     /// Queues the outcome of a parallel commit after all earlier proposals, so that the leader may apply it now. Returns
@@ -279,35 +296,38 @@ impl Driver {
 
     /// Like [`Driver::log`], for a part of a transaction that has pinned the log. Returns the index of its batch.
     pub(crate) async fn log_part(&self, leadership: &CancellationToken, bytes: Vec<u8>) -> Result<Index> {
-        let index = self.propose(leadership, None, bytes).await?.index;
+        let index = self.propose(leadership, None, bytes, Box::pin(async {})).await?.0.index;
         invariant!(index <= self.with_state(|state| state.log.committed()), "the part in batch {index} is committed");
         Ok(index)
     }
 
-    async fn propose(
+    async fn propose<T: Send + 'static>(
         &self,
         leadership: &CancellationToken,
         entry: Option<Entry>,
         bytes: Vec<u8>,
-    ) -> Result<LoggedEntry<'_>> {
-        let (commit_sender, index) = oneshot::channel();
+        work: BoxFuture<'static, T>,
+    ) -> Result<(LoggedEntry<'_>, T)> {
+        let continuation = Continuation::new(work);
         let is_collecting = {
             let mut state = self.state.lock();
             // Check under the lock, so that the next leader's first batch is ordered after this entry.
             if leadership.is_cancelled() {
                 return Err(self.leader_lost());
             }
-            state.enqueue(entry, bytes, commit_sender);
+            state.enqueue(entry, bytes, continuation.clone());
             state.is_collecting()
         };
         // Otherwise the commit of the last batch wakes the members' tasks.
         if !is_collecting {
             self.changed.notify_waiters();
         }
-        match self.stopped.run_until_cancelled(index).await {
-            Some(Ok(index)) => Ok(LoggedEntry { driver: self, index }),
-            _ => Err(self.unknown_outcome("its driver has stopped")),
-        }
+        let Some(index) = self.stopped.run_until_cancelled(continuation.committed()).await else {
+            continuation.abandon();
+            return Err(self.unknown_outcome("its driver has stopped"));
+        };
+        let logged = LoggedEntry { driver: self, index };
+        Ok((logged, continuation.finish().await))
     }
 
     /// Waits until a batch ordered after all earlier proposals is committed.

@@ -10,6 +10,7 @@
 //! - A member applies a batch only after the leader has locally committed it and all earlier batches, except for
 //!   such outcomes. Test: `batches_keep_queue_order_and_wait_for_the_leader`.
 
+use super::continuation::CommitWaiter;
 use super::member::Member;
 use super::outcome_log::OutcomeLog;
 use crate::sites::groups::log::entry::{Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork};
@@ -22,7 +23,6 @@ use atoll_protocol::group::{self, Index, MemberRole, Progress};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -67,7 +67,7 @@ pub(crate) struct DriverState {
     pub(crate) written_bytes: u64,
     /// A sample of batch indexes, each with the byte offset at which it ends. Used to bound the log size.
     size_samples: VecDeque<(u64, Index)>,
-    commit_waiters: VecDeque<(Index, oneshot::Sender<Index>)>,
+    commit_waiters: VecDeque<(Index, Arc<dyn CommitWaiter>)>,
     /// For each batch, the number of entries that the leader has not finished committing locally.
     pending_on_leader: BTreeMap<Index, usize>,
 }
@@ -113,7 +113,7 @@ struct Proposal {
     bytes: Vec<u8>,
     has_ddl: bool,
     /// `None` for an outcome that the leader applies ahead of the log.
-    commit_sender: Option<oneshot::Sender<Index>>,
+    waiter: Option<Arc<dyn CommitWaiter>>,
 }
 
 impl Proposal {
@@ -153,18 +153,18 @@ impl DriverState {
     }
 
     /// Queues an encoded entry, a part (bytes without an entry), or a request for a batch (neither).
-    pub(crate) fn enqueue(&mut self, entry: Option<Entry>, bytes: Vec<u8>, commit_sender: oneshot::Sender<Index>) {
+    pub(crate) fn enqueue(&mut self, entry: Option<Entry>, bytes: Vec<u8>, waiter: Arc<dyn CommitWaiter>) {
         let has_ddl = entry.as_ref().is_some_and(Entry::has_ddl);
-        self.queue.push_back(Proposal { entry, bytes, has_ddl, commit_sender: Some(commit_sender) });
+        self.queue.push_back(Proposal { entry, bytes, has_ddl, waiter: Some(waiter) });
     }
 
     /// Queues the outcome of a parallel commit. The caller does not wait for its replication.
     pub(crate) fn enqueue_outcome(&mut self, entry: Entry, bytes: Vec<u8>) {
-        self.queue.push_back(Proposal { entry: Some(entry), bytes, has_ddl: false, commit_sender: None });
+        self.queue.push_back(Proposal { entry: Some(entry), bytes, has_ddl: false, waiter: None });
     }
 
     pub(crate) fn has_queued_outcomes(&self) -> bool {
-        self.queue.iter().any(|proposal| proposal.commit_sender.is_none())
+        self.queue.iter().any(|proposal| proposal.waiter.is_none())
     }
 
     /// Returns true if the leader may have applied an outcome that is not committed in the log.
@@ -240,7 +240,7 @@ impl DriverState {
     /// Returns true if an idle member should start a new batch. [`DriverState::create_batch`] then shortens the queue.
     pub(crate) fn is_batch_due(&self, member: SiteId) -> bool {
         let accepts_batches = self.pauses == 0 && !self.log.is_terminated();
-        let is_awaited = self.queue.iter().any(|proposal| proposal.commit_sender.is_some());
+        let is_awaited = self.queue.iter().any(|proposal| proposal.waiter.is_some());
         is_awaited && !self.is_collecting() && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
     }
 
@@ -275,10 +275,10 @@ impl DriverState {
             self.recent_parts.push_back((index, bytes as u64));
         }
         for proposal in proposals {
-            match proposal.commit_sender {
-                Some(commit_sender) => {
+            match proposal.waiter {
+                Some(waiter) => {
                     *self.pending_on_leader.entry(index).or_default() += 1;
-                    self.commit_waiters.push_back((index, commit_sender));
+                    self.commit_waiters.push_back((index, waiter));
                 }
                 None => self.last_outcome_batch = index,
             }
@@ -399,12 +399,14 @@ impl DriverState {
         self.backlog(member_state).saturating_sub(parts.map(|(_, bytes)| bytes).sum::<u64>())
     }
 
-    /// Notifies the proposers of committed batches, and evicts batches that are no longer needed in memory.
-    pub(crate) fn complete_committed(&mut self) {
+    /// Evicts batches that are no longer needed in memory. Returns the waiters of the newly committed entries, which the
+    /// caller must resume.
+    pub(crate) fn complete_committed(&mut self) -> Vec<Arc<dyn CommitWaiter>> {
         let committed = self.log.committed();
+        let mut waiters = vec![];
         while let Some((index, waiter)) = self.commit_waiters.pop_front_if(|(index, _)| *index <= committed) {
-            // The proposer waits for as long as the driver runs, so a failed send can be ignored.
-            let _ = waiter.send(index);
+            waiter.record_commit(index);
+            waiters.push(waiter);
         }
         let applied = self.members_where(Progress::follows).map(|member_state| member_state.applied).min().unwrap_or(0);
         let written = self.written_bytes;
@@ -421,6 +423,7 @@ impl DriverState {
         }
         let cached = self.recent_batches.front().map_or(0, |(start_offset, _)| written - start_offset);
         self.batch_memory.resize(cached as usize);
+        waiters
     }
 }
 
@@ -462,7 +465,12 @@ impl MemberState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sites::groups::replication::continuation::Continuation;
     use atoll_protocol::group::{MemberLog, MemberResponse, QuorumConfig, Request};
+
+    fn waiter() -> Arc<dyn CommitWaiter> {
+        Continuation::<()>::new(Box::pin(async {}))
+    }
 
     fn aligned_state(members: [SiteId; 3]) -> DriverState {
         let config = QuorumConfig { members: members.into(), failures: 1 };
@@ -483,7 +491,7 @@ mod tests {
     fn no_batch_is_due_once_a_member_has_fenced_the_driver() {
         let members = [1, 2, 3].map(SiteId);
         let mut state = aligned_state(members);
-        state.enqueue(None, vec![], oneshot::channel().0);
+        state.enqueue(None, vec![], waiter());
         assert!(state.is_batch_due(members[0]));
         state.log.handle_response(members[1], &Request::Seal, MemberResponse::Fenced);
         assert!(!members.into_iter().any(|member| state.is_batch_due(member)));
@@ -494,7 +502,7 @@ mod tests {
         let mut state = aligned_state([1, 2, 3].map(SiteId));
         let prepare = Entry::Prepare(PreparedName::new("atoll_1")?, Arc::default());
         for (is_prepare, checkpoint) in [(true, 0), (false, 0), (true, 2), (false, 2)] {
-            state.enqueue(is_prepare.then(|| prepare.clone()), vec![], oneshot::channel().0);
+            state.enqueue(is_prepare.then(|| prepare.clone()), vec![], waiter());
             state.create_batch(u64::MAX)?;
             let header = state.recent_batches.back().expect("a batch was created").1.header()?;
             assert_eq!((header.checkpoint, header.resolved_through()), (checkpoint, checkpoint));
@@ -507,12 +515,12 @@ mod tests {
         let members = [1, 2, 3].map(SiteId);
         let mut state = aligned_state(members);
         state.uses_node_log = true;
-        state.enqueue(None, vec![], oneshot::channel().0);
+        state.enqueue(None, vec![], waiter());
         state.create_batch(u64::MAX)?;
-        state.enqueue(None, vec![], oneshot::channel().0);
+        state.enqueue(None, vec![], waiter());
         for (member, is_due) in [(members[0], false), (members[1], true)] {
             state.log.handle_response(member, &Request::Append { first: 1, last: 1 }, MemberResponse::Appended(1));
-            state.complete_committed();
+            assert_eq!(state.complete_committed().len(), usize::from(is_due));
             assert_eq!(state.is_batch_due(members[0]), is_due);
         }
         Ok(())
@@ -527,7 +535,7 @@ mod tests {
                 state.enqueue(
                     Some(Entry::Abort(PreparedName::new(format!("atoll_{byte}"))?)),
                     vec![byte],
-                    oneshot::channel().0,
+                    waiter(),
                 );
             }
             state.create_batch(u64::MAX)?;

@@ -6,6 +6,7 @@
 //! quorum gets its next append a little later, and then stores several batches with one flush.
 
 pub(super) mod check;
+mod continuation;
 pub(super) mod driver;
 mod driver_state;
 pub(super) mod epochs;

@@ -34,6 +34,7 @@ use atoll_ports::site::{BranchOptions, CommitTiming, FinishOutcome, Isolation, P
 use atoll_ports::task::run_to_completion;
 use atoll_protocol::group::{Index, Progress};
 use atoll_protocol::parallel::VERDICT_DELAY;
+use futures::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -377,7 +378,7 @@ impl StagedCommit {
         Some(CommitOutcome { id: parallel_commit(name)?, at, peers: peers.collect(), is_parallel: true })
     }
 
-    /// Logs the commit, and applies it on the leader.
+    /// Logs the commit, and applies it on the leader. Deposes the leader if that fails.
     pub(crate) async fn commit(
         &mut self,
         leader: &Leader,
@@ -394,44 +395,61 @@ impl StagedCommit {
         let entry = Entry::Commit { marker: *marker, origin, ops, resolves, last_piece, at, outcome };
         // The member's applier would not wait for the local commit of a large transaction.
         let may_run_ahead = is_own && handle.is_resident && work.parallel_ballot().is_some() && !work.writes.is_large;
-        let _logged = if may_run_ahead && driver.queue_outcome(&handle.ended, &entry)? {
-            None
+        let local_commit = self.local_commit(leader, at);
+        let (_logged, result) = if may_run_ahead && driver.queue_outcome(&handle.ended, &entry)? {
+            (None, local_commit.await)
+        } else if handle.is_resident && !work.writes.is_large {
+            handle.admit().await?;
+            // Such a commit starts without I/O, so the driver's event loop can start it.
+            let (logged, result) = driver.log_then(&handle.ended, entry, local_commit).await?;
+            (Some(logged), result)
         } else {
             handle.admit().await?;
-            Some(driver.log(&handle.ended, Some(entry)).await?)
+            (Some(driver.log(&handle.ended, Some(entry)).await?), local_commit.await)
         };
-        if let Some(at) = at {
-            leader.clock.raise(at);
-            self.branch.set_commit_timing(CommitTiming::At(at));
-        }
-        Ok(self.commit_locally(leader).await)
-    }
-
-    /// Commits the branch, or deposes the leader.
-    async fn commit_locally(&mut self, leader: &Leader) -> Timestamp {
-        let StagedCommit { handle, branch, work, prepared_name, origin, .. } = self;
-        let now = || Timestamp(clock::now().cast_unsigned());
-        if *origin == Origin::Applied {
-            return now();
-        }
-        let local_commit = async {
-            let Some(prepared_name) = prepared_name else { return branch.commit().await };
-            match handle.member.site.finish(prepared_name, true).await? {
-                FinishOutcome::Resolved => Ok(now()),
-                FinishOutcome::Missing => Err(Error::internal(format!(
-                    "prepared transaction {prepared_name} was resolved by another session"
-                ))),
-            }
-        };
-        match handle.ended.run_until_cancelled(local_commit).await {
+        match result {
             Some(Ok(timestamp)) => {
-                leader.record_definitions(work);
-                prepared_name.take().inspect(|prepared_name| handle.set_prepared_name_in_use(prepared_name, false));
-                return timestamp;
+                leader.record_definitions(&self.work);
+                if let Some(name) = self.prepared_name.take() {
+                    self.handle.set_prepared_name_in_use(&name, false);
+                }
+                return Ok(timestamp);
             }
-            Some(Err(error)) => handle.depose(&error),
+            Some(Err(error)) => self.handle.depose(&error),
             None => {}
         }
-        now()
+        Ok(wall_clock())
     }
+
+    /// Returns a future that commits the branch. It yields `None` if the member already has the rows or no longer leads.
+    fn local_commit(&self, leader: &Leader, at: Option<CommitTime>) -> BoxFuture<'static, Option<Result<Timestamp>>> {
+        let leader_clock = leader.clock.clone();
+        let branch = self.branch.clone_branch();
+        let prepared = self.prepared_name.clone().map(|name| (self.handle.member.site.clone(), name));
+        let ended = self.handle.ended.clone();
+        let origin = self.origin;
+        Box::pin(async move {
+            if let Some(at) = at {
+                leader_clock.raise(at);
+                branch.set_commit_timing(CommitTiming::At(at));
+            }
+            if origin == Origin::Applied {
+                return None;
+            }
+            let commit = async {
+                let Some((site, name)) = &prepared else { return branch.commit().await };
+                match site.finish(name, true).await? {
+                    FinishOutcome::Resolved => Ok(wall_clock()),
+                    FinishOutcome::Missing => {
+                        Err(Error::internal(format!("prepared transaction {name} was resolved by another session")))
+                    }
+                }
+            };
+            ended.run_until_cancelled(commit).await
+        })
+    }
+}
+
+fn wall_clock() -> Timestamp {
+    Timestamp(clock::now().cast_unsigned())
 }
