@@ -18,6 +18,8 @@ const FORMAT: u32 = 1;
 
 /// Interval between deletions of obsolete records.
 const CLEANUP_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval after a round that had nothing to write.
+const IDLE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Maximum number of deletions per write.
 const DELETE_BATCH_SIZE: usize = 1024;
@@ -85,6 +87,7 @@ async fn run(queue: Weak<CleanupQueue>, home: Arc<dyn Site>, job: JobHandle) {
         match delete_batch(&queue, &home).await {
             // The next coordinator finds the remaining records.
             Err(error) if error.kind() == ErrorKind::CoordinatorChanged => return,
+            Ok(false) => delay = job.record_round(Ok(()), IDLE_INTERVAL),
             result => delay = job.record_round(result.map(drop), CLEANUP_INTERVAL),
         }
     }

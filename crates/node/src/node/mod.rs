@@ -526,7 +526,7 @@ impl Cluster for Node {
 }
 
 /// Interval between checks that the node still holds its shared catalog lock.
-const CATALOG_LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const CATALOG_LOCK_CHECK_INTERVAL: Duration = ticks::TICK;
 
 /// Holds a cached shared lock on the catalog, so that it cannot change without this node's involvement. The lock is
 /// released immediately when another node requests it.

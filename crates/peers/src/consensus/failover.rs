@@ -17,14 +17,20 @@ const CANDIDACY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Watches the leader until the replica stops.
 pub(super) async fn run(peer: Peer) {
+    let mut roles = peer.raft.server_metrics();
     loop {
+        roles.mark_unchanged();
         let heard_at = *peer.leader_heard_at.lock();
         let followed = followed_leader(&peer);
-        let rank = followed.map_or(0, |(_, rank)| rank);
+        let Some((leader, rank)) = followed else {
+            if roles.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
         let due = heard_at + peer.leader_lease + LEASE_MARGIN + CANDIDACY_INTERVAL * rank;
         sleep_until(due.max(Instant::now() + CANDIDACY_INTERVAL)).await;
         let is_silent = || heard_at == *peer.leader_heard_at.lock() && followed == followed_leader(&peer);
-        let Some((leader, _)) = followed else { continue };
         if is_silent() && peer.refuses_connections(leader).await && is_silent() {
             tracing::info!(leader, "the leader of the cluster's log has stopped; starting an election");
             if peer.raft.trigger().elect().await.is_err() {

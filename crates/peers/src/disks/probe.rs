@@ -191,7 +191,7 @@ async fn log_hangs(probe: Weak<DiskProbe>) {
             _ => {}
         }
         was_hung = state.is_err();
-        ticks::pause(INTERVAL).await;
+        ticks::pause(2 * ticks::TICK).await;
     }
 }
 

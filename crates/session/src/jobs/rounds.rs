@@ -1,12 +1,13 @@
 //! Paces the rounds of a background job.
 
 use crate::shared::EngineShared;
+use atoll_ports::ticks;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Interval between checks for jobs to start.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Waits for a job's next round. Returns `None` as soon as the engine is dropped or this node is not the coordinator.
 pub(super) async fn next_round(engine: &Weak<EngineShared>, delay: Duration) -> Option<Arc<EngineShared>> {
@@ -18,6 +19,6 @@ pub(super) async fn next_round(engine: &Weak<EngineShared>, delay: Duration) -> 
             return Some(engine);
         }
         drop(engine);
-        sleep(remaining.min(POLL_INTERVAL)).await;
+        if remaining > POLL_INTERVAL { ticks::pause(POLL_INTERVAL).await } else { sleep(remaining).await }
     }
 }

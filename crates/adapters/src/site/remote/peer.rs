@@ -25,6 +25,10 @@ use tokio::time::Instant;
 /// The probe interval while a node is down.
 const DOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The least number of probes that are skipped in a row while no request waits for a replica group. A failover ends
+/// the requests to a group's old host, so an idle node need not know that the host hangs.
+const MIN_SKIPPED_GROUP_PROBES: usize = 5;
+
 /// The timeout of a probe. A partitioned node never responds, and transactions that wait for it block other
 /// transactions.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -299,7 +303,12 @@ async fn monitor(peer: Weak<Peer>, probe_requested: Arc<Notify>, mut incarnation
             let Some(peer) = peer.upgrade() else { return };
             peer.probe_and_update().await;
             let ProbeTiming { probe_interval, max_skipped_probes, .. } = peer.timing;
-            if peer.is_down() { (DOWN_PROBE_INTERVAL, 0) } else { (probe_interval, max_skipped_probes) }
+            let min_skipped = if peer.is_for_groups() { MIN_SKIPPED_GROUP_PROBES } else { 0 };
+            if peer.is_down() {
+                (DOWN_PROBE_INTERVAL, 0)
+            } else {
+                (probe_interval, max_skipped_probes.max(min_skipped))
+            }
         };
         let probe_is_due = async {
             for _ in 0..=max_skipped {

@@ -20,13 +20,13 @@ const PERIOD: Duration = Duration::from_secs(4);
 
 /// The highest number of requests to a service per second in the whole cluster. No file may be flushed.
 const BUDGETS: [(&str, u64); 7] = [
-    ("consensus", 48),
+    ("consensus", 40),
     ("disks", 2),
-    ("groups", 8),
+    ("groups", 2),
     ("marks", 12),
     ("membership", 10),
-    ("sites", 16),
-    ("transactions", 16),
+    ("sites", 14),
+    ("transactions", 14),
 ];
 
 const TABLES: u64 = 5;

@@ -532,11 +532,7 @@ mod tests {
         let mut state = aligned_state(members);
         for bytes in [[1, 2], [3, 4]] {
             for byte in bytes {
-                state.enqueue(
-                    Some(Entry::Abort(PreparedName::new(format!("atoll_{byte}"))?)),
-                    vec![byte],
-                    waiter(),
-                );
+                state.enqueue(Some(Entry::Abort(PreparedName::new(format!("atoll_{byte}"))?)), vec![byte], waiter());
             }
             state.create_batch(u64::MAX)?;
             assert!(state.recent_batches.back().is_some_and(|(_, batch)| batch.body.ends_with(&bytes)));
