@@ -50,7 +50,9 @@ impl Operation {
     /// Returns the highest number of requests to a service.
     fn bound(&self, service: &str) -> f64 {
         match service {
-            "groups" => self.to_leaders,
+            // To settle the outcome, each leader later asks the other participants for their prepares. One request
+            // covers the commits of a second that two groups share, so only a large cluster pays it for each commit.
+            "groups" => self.to_leaders + self.groups * (self.groups - 1.0),
             // A follower also learns that the last entry is committed.
             "sites" => self.groups * FOLLOWERS * (self.entries + 1.0),
             "timestamps" if self.groups > 0.0 => TIMESTAMP_REQUESTS,
