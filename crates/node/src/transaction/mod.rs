@@ -7,6 +7,7 @@
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
+//! | reads that lock | `single_row_lock` |
 //! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit | `commit`, `call_commit`, `early_floor`, `commit_metrics`, `outcomes`, `prepared` |
@@ -53,6 +54,7 @@ mod row_locks;
 mod savepoints;
 mod schema;
 mod shipping;
+mod single_row_lock;
 mod snapshot_catalog;
 mod snapshot_state;
 mod snapshots;

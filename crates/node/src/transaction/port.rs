@@ -351,6 +351,16 @@ impl Transaction for Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, lock).await
     }
 
+    async fn lock_single_row(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Option<Row>> {
+        super::single_row_lock::run(self, fragment, key, mode, wait).await
+    }
+
     async fn lock_in_fragments(
         &self,
         table: &Arc<Table>,

@@ -410,6 +410,19 @@ pub trait Transaction: Send + Sync {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>>;
 
+    /// Locks the only row that a statement reads, and returns its latest version. Returns `None` if the row is missing
+    /// or skipped. Unlike [`Transaction::lock`], this neither locks nor waits for a key that the snapshot lacks.
+    ///
+    /// # Errors
+    /// As `get` and `lock`.
+    async fn lock_single_row(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Option<Row>>;
+
     /// Like [`Transaction::lock`], for the rows of several fragments. Their nodes are asked concurrently. If that would
     /// wait, the rows are locked in the given order instead, which is also that of the result.
     ///

@@ -10,6 +10,7 @@ use crate::exchange::BranchViews;
 use crate::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::replica::Replica;
+use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::{BatchStream, KeyRange, ScanFilter, ScanRequest};
 use crate::shipping::{ShippedQuery, ShippedResult};
 use atoll_macros::dyn_async;
@@ -178,6 +179,19 @@ pub trait Shipping: Send + Sync {
     /// # Errors
     /// As [`Voting::vote`].
     async fn commit_next_call(&self, vote: VoteRequest, terms: CallCommit) -> Result<Option<CommitTime>>;
+
+    /// Locks a row if the branch's view has it, and otherwise returns `None` without locking or waiting for its key. A
+    /// branch on another node needs one request for that.
+    ///
+    /// # Errors
+    /// As [`Branch::lock`](super::Branch::lock).
+    async fn lock_existing(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Option<LockedRow>>;
 
     /// Returns true if a branch on another node needs no request to lock this row for an update.
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool;

@@ -15,6 +15,7 @@ use crate::group::{
     LogRequest, LogResponse, MemberId, PhysicalRequest, PhysicalResponse, ResolveRequest, ResolveResponse, VoteRequest,
 };
 use crate::query::{SiteExpr, SiteQuery};
+use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::BatchStream;
 use crate::shipping::{ShippedQuery, ShippedResult};
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
@@ -307,6 +308,34 @@ impl dyn Branch + '_ {
     pub async fn commit_next_call(&self, vote: VoteRequest, terms: CallCommit) -> Result<Option<CommitTime>> {
         let Some(shipping) = self.shipping() else { return Ok(None) };
         shipping.commit_next_call(vote, terms).await
+    }
+
+    /// Locks a row if it exists, in one request to another node, or else after a lookup.
+    pub async fn lock_existing(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Option<LockedRow>> {
+        match self.shipping() {
+            Some(shipping) => shipping.lock_existing(replica, key, mode, wait).await,
+            None => self.get_and_lock(replica, key, mode, wait).await,
+        }
+    }
+
+    /// Like `lock_existing`, but always in two operations.
+    pub async fn get_and_lock(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Option<LockedRow>> {
+        if self.get(replica, key).await?.is_none() {
+            return Ok(None);
+        }
+        Ok(self.lock(replica, &[key.to_vec()], mode, wait).await?.pop())
     }
 
     /// Returns true if the branch is on another node, and needs no request to lock this row for an update.

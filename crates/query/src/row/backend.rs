@@ -8,6 +8,7 @@ use super::conflicts::Conflicts;
 use super::context::RunContext;
 use super::identities::Identities;
 use super::lock_filter::LockFilter;
+use super::lock_options::lock_options;
 use super::lookup::{KeyLookup, LookupTables};
 use super::nested::{Frame, LockedRows};
 use super::nesting::WaitingStatement;
@@ -29,8 +30,8 @@ use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
 use atoll_model::{Error, RelationId, Result, Row, Value, effort};
-use atoll_ports::site::{Isolation, LockMode, LockWait};
-use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
+use atoll_ports::site::{Isolation, LockWait};
+use atoll_sql::algebra::{self, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::{Function, Volatility};
 use atoll_sql::eval::{
     Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile,
@@ -230,22 +231,6 @@ impl<'a> TransactionBackend<'a> {
         self.changes_of(table)?.changed.push(Change { id: id.clone(), old, assigned });
         Ok(())
     }
-}
-
-/// Returns the lock that a site takes for a locking clause.
-pub(super) fn lock_options(request: LockRequest) -> (LockMode, LockWait) {
-    let mode = match request.strength {
-        LockStrength::KeyShare => LockMode::KeyShared,
-        LockStrength::Share => LockMode::Shared,
-        LockStrength::NoKeyUpdate => LockMode::NoKeyExclusive,
-        LockStrength::Update => LockMode::Exclusive,
-    };
-    let wait = match request.wait {
-        algebra::LockWait::Block => LockWait::Wait,
-        algebra::LockWait::SkipLocked => LockWait::SkipLocked,
-        algebra::LockWait::NoWait => LockWait::NoWait,
-    };
-    (mode, wait)
 }
 
 impl Drop for TransactionBackend<'_> {
@@ -551,7 +536,7 @@ impl Backend for TransactionBackend<'_> {
             return Ok(Locked::Skipped);
         }
         let (position, key) = row_id::locate(id, &table.table, &*self.cx.txn).await?;
-        let (mode, wait) = lock_options(request);
+        let (mode, wait) = lock_options(request.strength, request.wait);
         let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         // Later statements have renewed the snapshot that `changed` refers to.

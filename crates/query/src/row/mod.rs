@@ -39,6 +39,7 @@ mod literals;
 mod load_size;
 mod location;
 mod lock_filter;
+mod lock_options;
 mod locking_cursor;
 mod lookup;
 mod mixed_order;
@@ -150,6 +151,17 @@ async fn dispatch(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -
         let (result, steps) = history::measure(pin!(point::run_local_lookup(plan, lookup, &cx, &parameters))).await;
         if let Some(execution) = result? {
             plan.history.record_steps(steps);
+            return Ok(execution);
+        }
+    }
+    // EXPLAIN ANALYZE measures the evaluator, which makes the same lookup and lock.
+    if let Some(lookup) = plan.locking_lookup.as_deref()
+        && cx.observer_of(plan).is_none()
+        && !cx.nesting.records_writes()
+    {
+        let result = Box::pin(point::run_locking_lookup(plan, lookup, PointContext::of(&cx), &parameters)).await?;
+        if let Some(execution) = result {
+            plan.history.record_steps(0);
             return Ok(execution);
         }
     }

@@ -6,7 +6,7 @@ use super::address_inputs;
 use super::choices::{self, Choices};
 use super::history::History;
 use super::literals::LiteralSettings;
-use super::point_plan::{self, IndexLookup, Point};
+use super::point_plan::{self, IndexLookup, LockingLookup, Point};
 use super::program::Programs;
 use super::rounding;
 use super::rules::RuleCache;
@@ -111,6 +111,7 @@ pub struct RowPlan {
     pub(super) point: Option<Point>,
     pub(super) global_lookup: Option<Box<IndexLookup>>,
     pub(super) local_lookup: Option<Box<IndexLookup>>,
+    pub(super) locking_lookup: Option<Box<LockingLookup>>,
     pub(super) history: History,
     /// See [`RowPlan::take_hash_switches`].
     pub(super) hash_switches: AtomicU64,
@@ -237,6 +238,7 @@ impl RowPlan {
         let may_look_up = point.is_none() && is_plain && algebra.system_times.is_empty();
         let global_lookup = may_look_up.then(|| IndexLookup::global(&algebra.root, &sources)).flatten().map(Box::new);
         let local_lookup = may_look_up.then(|| IndexLookup::local(&algebra.root, &sources)).flatten().map(Box::new);
+        let locking_lookup = may_look_up.then(|| LockingLookup::of(&algebra.root, &sources)).flatten().map(Box::new);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(|column| result_column(column, definitions)).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
@@ -264,6 +266,7 @@ impl RowPlan {
             point,
             global_lookup,
             local_lookup,
+            locking_lookup,
             algebra: Arc::new(algebra),
             settings,
             sources,

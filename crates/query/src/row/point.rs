@@ -1,5 +1,6 @@
 //! Point plans: statements that read, update or delete one row by its primary key, or insert a few plain rows. They
-//! call the transaction directly, without operators or a session. So do queries for one row by a unique index.
+//! call the transaction directly, without operators or a session. So do queries for one row by a unique index, and those
+//! that lock a row by its key.
 //!
 //! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
 //! latest version of the row that it locks, and never has to start again.
@@ -9,7 +10,7 @@ use super::constraints::Constraints;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::point_plan::{IndexLookup, Operation, Point, Update};
+use super::point_plan::{IndexLookup, LockingLookup, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
@@ -129,6 +130,32 @@ pub(super) async fn run_local_lookup(
     }
     txn.counters().add_scans(Subject::Index(table.id, *index), 1, rows.len() as u64);
     metrics::record_statement(1);
+    let tag = super::output::tag(plan.algebra.command);
+    Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
+}
+
+/// Runs a query that locks one row by its key. Returns `None` if the evaluator must run it.
+pub(super) async fn run_locking_lookup(
+    plan: &RowPlan,
+    lookup: &LockingLookup,
+    cx: PointContext<'_>,
+    parameters: &[Datum],
+) -> Result<Option<Execution>> {
+    let point = &lookup.point;
+    let Operation::Select(positions) = &point.operation else { return Ok(None) };
+    if parameters.len() != plan.algebra.parameters.len() || point.table.earlier_layout(cx.txn).is_some() {
+        return Ok(None);
+    }
+    let run = Run { plan, point, cx, parameters };
+    let (key, mut fragments) = run.locate(&point.table)?;
+    let mut rows = Vec::new();
+    if let Some(position) = fragments.next() {
+        let fragment = point.table.fragment(position);
+        if let Some(row) = cx.txn.lock_single_row(&fragment, &key, lookup.mode, lookup.wait).await? {
+            rows.push(run.result_row(&fragment.table, row, positions)?);
+        }
+    }
+    run.count_lookup(!rows.is_empty());
     let tag = super::output::tag(plan.algebra.command);
     Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
 }

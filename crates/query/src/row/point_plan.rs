@@ -5,12 +5,14 @@
 
 use super::constraints::{Constraints, ReadColumns};
 use super::index_keys::read_columns;
+use super::lock_options::lock_options;
 use super::point_formula::Formula;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
 use crate::datums;
 use crate::schema::Source;
 use atoll_model::{IndexId, SqlType};
+use atoll_ports::site::{LockMode, LockWait};
 use atoll_sql::algebra::{
     self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, IndexKind, Modify, Relation, Scan,
 };
@@ -103,6 +105,25 @@ impl IndexLookup {
     }
 }
 
+/// A query that locks one row by its primary key.
+pub(super) struct LockingLookup {
+    /// An [`Operation::Select`] of a table in which each key has one fragment.
+    pub(super) point: Point,
+    pub(super) mode: LockMode,
+    pub(super) wait: LockWait,
+}
+
+impl LockingLookup {
+    pub(super) fn of(root: &Relation, sources: &Sources) -> Option<LockingLookup> {
+        let Relation::Project(input, output) = root else { return None };
+        let (Relation::Lock(input, locks), output) = skip_copies(input, output)? else { return None };
+        let [lock] = locks.as_slice() else { return None };
+        let point = select(input, &output, sources, None)?;
+        let (mode, wait) = lock_options(lock.strength, lock.wait);
+        (point.table.is_placed_by_key() && has_cheap_exprs(root)).then_some(LockingLookup { point, mode, wait })
+    }
+}
+
 fn has_cheap_exprs(root: &Relation) -> bool {
     all_exprs(root, |expr| !expr.may_wait() && is_cheap(expr))
 }
@@ -114,7 +135,8 @@ pub(super) fn is_short_insert(root: &Relation) -> bool {
         && all_exprs(root, is_cheap)
 }
 
-fn select(mut input: &Relation, output: &[ColumnId], sources: &Sources, index: Option<IndexId>) -> Option<Point> {
+/// Returns the relation below the operators that only copy columns, and its columns that `output` stands for.
+fn skip_copies<'a>(mut input: &'a Relation, output: &[ColumnId]) -> Option<(&'a Relation, Vec<ColumnId>)> {
     let mut output = output.to_vec();
     while let Relation::Map(below, columns) = input {
         for (column, expr) in columns.iter().rev() {
@@ -123,6 +145,11 @@ fn select(mut input: &Relation, output: &[ColumnId], sources: &Sources, index: O
         }
         input = below;
     }
+    Some((input, output))
+}
+
+fn select(input: &Relation, output: &[ColumnId], sources: &Sources, index: Option<IndexId>) -> Option<Point> {
+    let (input, output) = skip_copies(input, output)?;
     let (scan, table, key) = keyed_scan(input, sources, index)?;
     let mut positions = Vec::new();
     for column in output {

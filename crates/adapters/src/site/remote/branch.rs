@@ -9,8 +9,8 @@ use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
 use super::wire::{
-    BranchStatus, CALL_COMMIT_VERSION, Command, Definition, Outcome, ReplicaRef, Request, STEPS_VERSION,
-    TERM_SEARCH_VERSION,
+    BranchStatus, CALL_COMMIT_VERSION, Command, Definition, LOCK_EXISTING_VERSION, Outcome, ReplicaRef, Request,
+    STEPS_VERSION, TERM_SEARCH_VERSION,
 };
 use atoll_macros::dyn_async;
 use atoll_model::term_search::TermSearch;
@@ -588,6 +588,33 @@ impl Shipping for RemoteBranch {
             self.stream.close(ended());
         }
         Ok(committed)
+    }
+
+    async fn lock_existing(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Option<LockedRow>> {
+        if let Some(row) = self.cached(|rows| rows.locked(replica, key, mode).cloned()) {
+            return Ok(Some(row));
+        }
+        if self.node.peer.protocol_version() < LOCK_EXISTING_VERSION {
+            let branch: &dyn Branch = self;
+            return branch.get_and_lock(replica, key, mode, wait).await;
+        }
+        self.node.peer.rollbacks.wait_before_locking(wait).await;
+        let table = self.numbered_definition(replica);
+        let generation = self.state.lock().locked_rows.generation();
+        let request = |replica| Request::LockExisting(replica, Cow::Borrowed(key), mode, wait);
+        let locked: Option<LockedRow> = self.call_with_definition(replica, &table, request).await?;
+        let mut state = self.state.lock();
+        state.pinned.insert(table.number);
+        if let Some(row) = &locked {
+            state.locked_rows.insert(generation, replica, mode, row);
+        }
+        Ok(locked)
     }
 
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {

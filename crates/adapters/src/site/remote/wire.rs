@@ -38,6 +38,8 @@ pub(super) const TERM_SEARCH_VERSION: u16 = 12;
 pub(super) const STEPS_VERSION: u16 = 12;
 /// The first version with [`Request::CommitNextCall`].
 pub(super) const CALL_COMMIT_VERSION: u16 = 12;
+/// The first version with [`Request::LockExisting`].
+pub(super) const LOCK_EXISTING_VERSION: u16 = 12;
 
 /// The version in every [`SenderHeader`], including those of release 0.4.0.
 pub(super) const MIN_VERSION: u16 = 2;
@@ -184,6 +186,8 @@ pub(super) enum Request<'a> {
     Steps(Vec<(ReplicaRef, Cow<'a, StepAction>)>),
     /// `Option<CommitTime>`. It concerns the next [`Request::Call`]. Since version 12.
     CommitNextCall(VoteRequest, CallCommit),
+    /// `Option<LockedRow>`. Since version 12.
+    LockExisting(ReplicaRef, Cow<'a, [Value]>, LockMode, LockWait),
 }
 
 /// The unique values of a row to which a foreign key refers.
@@ -202,6 +206,7 @@ impl Request<'_> {
             Request::TakeSnapshot
                 | Request::Get(..)
                 | Request::Lock(..)
+                | Request::LockExisting(..)
                 | Request::FindUnique(..)
                 | Request::Shipped(..)
         )

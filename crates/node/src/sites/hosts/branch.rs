@@ -528,6 +528,16 @@ impl Shipping for RoutedBranch {
         self.0.decide(host, branch.commit_next_call(vote, terms)).await
     }
 
+    async fn lock_existing(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Option<LockedRow>> {
+        self.0.call(|at| async move { at.branch.lock_existing(replica, key, mode, wait).await }).await
+    }
+
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
         self.0.attempt().branch.has_cached_lock(replica, key)
     }

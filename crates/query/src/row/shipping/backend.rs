@@ -3,8 +3,8 @@
 //! Invariant: it reads and locks the same rows, in the same order and modes, as the backend over a transaction.
 
 use super::plan::{HostedPlan, Target};
-use crate::row::backend::lock_options;
 use crate::row::changes::compare_keys;
+use crate::row::lock_options::lock_options;
 use crate::row::lookup::{KeyLookup, LookupTables};
 use crate::row::row_source::BranchReader;
 use crate::row::scan::{self, TableScan};
@@ -122,7 +122,7 @@ impl Backend for BranchBackend<'_> {
     async fn lock(&mut self, table: &Table, id: &RowId, request: LockRequest) -> Result<Locked> {
         let number = table.oid as usize;
         let (position, key) = row_id::decode(id)?;
-        let (mode, wait) = lock_options(request);
+        let (mode, wait) = lock_options(request.strength, request.wait);
         let locked = self.lock_rows(number, position, &[key], mode, wait).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         match locked.row {

@@ -117,6 +117,7 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
         Command::Request(_, request) => matches!(
             request,
             Request::Get(..)
+                | Request::LockExisting(..)
                 | Request::FindUnique(..)
                 | Request::UpdateRow(..)
                 | Request::UpdateAndRead(..)

@@ -34,6 +34,7 @@ pub(super) enum ResponseBody {
     Updated(Option<Option<Row>>),
     Rows(Vec<Result<Option<Row>>>),
     Locked(Vec<LockedRow>),
+    LockedExisting(Option<LockedRow>),
     Steps(Vec<StepResult>),
     Time(Timestamp),
     Proposal(CommitTime),
@@ -67,6 +68,9 @@ pub(super) async fn handle_branch_request(
         Request::Get(replica_ref, key) => ResponseBody::Row(branch.get(&replica(replica_ref)?, &key).await?),
         Request::Lock(replica_ref, keys, mode, wait) => {
             ResponseBody::Locked(branch.lock(&replica(replica_ref)?, &keys, mode, wait).await?)
+        }
+        Request::LockExisting(replica_ref, key, mode, wait) => {
+            ResponseBody::LockedExisting(branch.get_and_lock(&replica(replica_ref)?, &key, mode, wait).await?)
         }
         Request::FindUnique(replica_ref, index, values, mode) => {
             ResponseBody::Row(branch.find_unique(&replica(replica_ref)?, index, &values, mode).await?)

@@ -136,6 +136,10 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     let blocks = ("", "SELECT id FROM users WHERE ctid BETWEEN '(0,0)' AND '(1,0)'");
     assert_eq!(outcome(remote, blocks), outcome(local, blocks));
     assert_eq!(shipped_count(other)?, before);
+    // A lock by key needs no plan at the leader.
+    let by_key = ("", "SELECT seen, mood, name FROM users WHERE id = 2 FOR UPDATE");
+    assert_eq!(outcome(remote, by_key), outcome(local, by_key));
+    assert_eq!(shipped_count(other)?, before);
     check_snapshot_and_read_set(local, remote);
     check_locks(local, remote);
     check_timeout(remote);

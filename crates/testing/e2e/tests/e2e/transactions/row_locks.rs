@@ -187,12 +187,42 @@ fn cascade_finds_a_moving_child(server: &dyn Server, placement: &str, waits: &st
     assert_eq!(rows(&mut mover, "SELECT id, up FROM tree WHERE up IS NOT NULL"), ["12,11"]);
 }
 
+/// A query locks a key only if its snapshot has the row, and then returns the row's latest version.
+fn lookup_locks_only_visible_rows(server: &dyn Server, placement: &str, waits: &str) {
+    let mut holder = connect(server);
+    let mut other = connect(server);
+    let mut observer = connect(server);
+    run(&mut holder, &format!("CREATE TABLE keyed (id int PRIMARY KEY, n int) {placement}"));
+    // With several fragments, some of the rows are on another node.
+    for id in 1..=3 {
+        let lookup = format!("SELECT n FROM keyed WHERE id = {id} FOR UPDATE");
+        let insert = format!("INSERT INTO keyed VALUES ({id}, 0)");
+        run(&mut holder, "BEGIN");
+        assert_eq!(rows(&mut holder, &lookup), [""; 0]);
+        assert_blocked(&mut other, &insert, false);
+        run(&mut holder, &insert);
+        assert_eq!(rows(&mut other, &format!("{lookup} NOWAIT")), [""; 0]);
+        assert_eq!(rows(&mut holder, &lookup), ["0"]);
+        run(&mut holder, "COMMIT");
+        for (change, expected) in [("UPDATE keyed SET n = 7", vec!["7"]), ("DELETE FROM keyed", vec![])] {
+            run(&mut holder, &format!("BEGIN; {change} WHERE id = {id}"));
+            assert_eq!(rows(&mut other, &format!("{lookup} SKIP LOCKED")), [""; 0]);
+            std::thread::scope(|scope| {
+                scope.spawn(|| assert_eq!(rows(&mut other, &lookup), expected, "{change}"));
+                await_query_result(&mut observer, waits, &["t"]);
+                run(&mut holder, "COMMIT");
+            });
+        }
+    }
+}
+
 fn run_scenarios(server: &dyn Server, placement: &str, waits: &str) {
     create_tables(server, placement);
     rollback_to_savepoint_releases_locks(server, waits);
     statements_take_their_modes(server);
     lock_timeout_changes_within_a_transaction(server);
     cascade_finds_a_moving_child(server, placement, waits);
+    lookup_locks_only_visible_rows(server, placement, waits);
 }
 
 fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {
@@ -241,6 +271,7 @@ fn on_three_nodes_with_sharded_tables() {
     let cluster = Cluster::start(3);
     lookups_by_value_do_not_deadlock(cluster.node(2), SHARDED, ATOLL_WAITS);
     cascade_finds_a_moving_child(cluster.node(2), SHARDED, ATOLL_WAITS);
+    lookup_locks_only_visible_rows(cluster.node(2), SHARDED, ATOLL_WAITS);
 }
 
 #[test]
