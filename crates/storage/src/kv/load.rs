@@ -149,6 +149,14 @@ impl BulkLoadBuffer {
         }
     }
 
+    /// Adds a map of new keys, which take precedence over those in the buffer.
+    pub(crate) fn add_layer(&mut self, map: Arc<SortedMap>) {
+        // Later writes must not go to a layer beneath it.
+        self.freeze();
+        self.buffered += map.bytes();
+        self.layers.push(Layer::Memory(map));
+    }
+
     /// Returns a copy whose in-memory layers have been written to files in `dir`.
     pub(crate) fn spill(&self, dir: &Path) -> io::Result<BulkLoadBuffer> {
         let mut spilled = self.clone();

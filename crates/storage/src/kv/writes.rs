@@ -241,6 +241,11 @@ impl WriteSet {
             }
             return Ok(());
         }
+        // A load's first keys would otherwise pass through the journal and get undo records. Every load of a replica
+        // group ends with such a write, that of its marker or of the applied position.
+        if part.fresh && !fresh && !part.bulk_load.is_empty() && !part.map.is_empty() && self.savepoints.is_empty() {
+            part.bulk_load.add_layer(std::mem::take(&mut part.map));
+        }
         part.new_keys += usize::from(fresh);
         part.fresh &= fresh;
         let may_list = self.versioning.inserted.len() < MAX_LISTED_KEYS && key.len() <= MAX_LISTED_KEY_BYTES;

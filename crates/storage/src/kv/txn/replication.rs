@@ -165,3 +165,30 @@ fn list_writes(writes: &mut WriteSet, space: &Arc<Space>, piece: &[u8], time: Co
         Ok(())
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+
+    #[tokio::test]
+    async fn load_is_ingested_whole_although_it_ends_with_a_change() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store =
+            Store::open(dir.path(), StoreOptions { disk_reserve: 0, bulk_keys: 10, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        let txn = store.begin(TxnOptions::default());
+        for key in 1..=30_u8 {
+            txn.put_new(&space, &[key], b"new")?;
+        }
+        txn.put(&space, &[1], b"changed")?;
+        txn.delete(&space, &[2])?;
+        assert_eq!(txn.state.lock().writes.parts()[0].map.len(), 2);
+        txn.commit().await?;
+        let reader = store.begin(TxnOptions::default());
+        for (key, expected) in [(1, Some("changed")), (2, None), (3, Some("new")), (30, Some("new"))] {
+            let stored = reader.get(&space, &[key])?;
+            assert_eq!(stored.as_ref().map(|stored| stored.payload()), expected.map(str::as_bytes), "{key}");
+        }
+        Ok(())
+    }
+}
