@@ -612,3 +612,30 @@ impl Drop for WaitGuard<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_follows_a_waiter_with_a_second_request_for_the_same_key() {
+        let closes_cycle = |waiters: &[u64]| {
+            let table = LockTable::new(LOCAL_EPOCH);
+            let key = LockKey { space: 1, key: Slice::new(b"row") };
+            let holder = |id: u64| Holder { id, epoch: LOCAL_EPOCH };
+            let mode = LockMode::NoKeyExclusive;
+            let mut queue = Queue::default();
+            queue.hold(holder(1), mode);
+            let mut waits: HashMap<u64, Vec<LockKey>> = HashMap::new();
+            for (id, ticket) in waiters.iter().copied().zip(1..) {
+                let granted = oneshot::channel().0;
+                queue.enqueue(Waiter { ticket, owner: holder(id), mode, is_upgrade: false, granted });
+                waits.entry(id).or_default().push(key.clone());
+            }
+            table.shard(&key).lock().insert(key, queue);
+            table.closes_cycle(&waits, 3)
+        };
+        assert!(!closes_cycle(&[2, 3]));
+        assert!(closes_cycle(&[2, 3, 2]));
+    }
+}
