@@ -219,8 +219,9 @@ impl SortedMap {
         page.find(key).ok().map(|index| page.payload(page.slots[index]))
     }
 
+    /// Needs no search for a key that continues the last write, as the keys of a load do.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.last_key().is_some_and(|last| key <= last) && self.get(key).is_some()
+        self.last_key().is_some_and(|last| key <= last) && self.locate(key).1.is_ok()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Entry<'_>> {

@@ -138,9 +138,11 @@ proptest! {
             prop_assert_eq!(parts.concat(), all);
             for (key, _) in &ranges {
                 prop_assert_eq!(map.get(key), model.get(key).map(Option::as_deref));
+                prop_assert_eq!(map.contains(key), model.contains_key(key));
             }
             for (key, payload) in model {
                 prop_assert_eq!(map.get(key), Some(payload.as_deref()));
+                prop_assert!(map.contains(key));
             }
             // The bounds include existing keys, absent keys and inverted ranges.
             for (a, b) in &ranges {
