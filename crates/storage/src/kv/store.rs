@@ -569,7 +569,8 @@ fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) 
         .map_err(open_error)?;
     let metadata = db.keyspace(METADATA_TREE, || tree_options::for_new_tree(1 << 20)).map_err(open_error)?;
     let records = db.keyspace("prepared", || tree_options::for_new_tree(options.memtable_bytes)).map_err(open_error)?;
-    let undo = db.keyspace(UNDO_TREE, || tree_options::for_new_tree(options.memtable_bytes / 2)).map_err(open_error)?;
+    let undo_options = || tree_options::for_new_undo_tree(options.memtable_bytes / 2);
+    let undo = db.keyspace(UNDO_TREE, undo_options).map_err(open_error)?;
     compactions.register(&undo);
     Ok((db, [metadata, records, undo]))
 }

@@ -10,18 +10,29 @@
 //! Test: `existing_trees_get_partitioned_indexes`.
 
 use fjall::KeyspaceCreateOptions;
-use fjall::config::PartitioningPolicy;
+use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
 use lsm_tree::{AbstractTree as _, Guard as _, SeqNo, SequenceNumberCounter};
 use std::path::Path;
 
 /// Whether each level has partitioned indexes. The last entry also applies to deeper levels.
 const PARTITIONED_LEVELS: [bool; 3] = [false, false, true];
 
+/// The size of Bloom filters, which gives 1 % false positives. The engine's default for level 0 is twice as large, and
+/// takes twice as long to build.
+const FILTER_BITS_PER_KEY: f32 = 10.0;
+
 /// Returns the options of a new tree.
 pub(super) fn for_new_tree(memtable_bytes: u64) -> KeyspaceCreateOptions {
+    let filter = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_KEY));
     KeyspaceCreateOptions::default()
         .max_memtable_size(memtable_bytes)
+        .filter_policy(FilterPolicy::all(filter))
         .index_block_partitioning_policy(PartitioningPolicy::new(PARTITIONED_LEVELS))
+}
+
+/// Returns the options of a new undo log. It is read only by ranges, which use no Bloom filter.
+pub(super) fn for_new_undo_tree(memtable_bytes: u64) -> KeyspaceCreateOptions {
+    for_new_tree(memtable_bytes).filter_policy(FilterPolicy::disabled())
 }
 
 /// Gives all trees in the engine's directory the partitioning of new ones, in one atomic write. The engine must be
