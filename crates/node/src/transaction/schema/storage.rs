@@ -13,14 +13,14 @@ use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
-    Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, RowPlacement,
-    SiteEngine, SiteId, Table, Value,
+    Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, IndexId, Result,
+    RowPlacement, SiteEngine, SiteId, Table, Value,
 };
 use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, BranchOptions, LockMode, ParticipantId, Replica, RowChange};
 use futures::TryStreamExt as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Updates the storage on the sites to match a new catalog.
@@ -44,11 +44,15 @@ impl StorageChange<'_> {
 
     async fn define_table(&self, next: &Catalog, old: Option<&Arc<Table>>, table: &Arc<Table>) -> Result<()> {
         let mut postponed: BTreeMap<SiteId, Vec<Replica>> = BTreeMap::new();
+        let unaffected = old.map(|old| unaffected_by_new_partitions(old, table)).unwrap_or_default();
         for (fragment_index, fragment) in table.fragments.iter().enumerate() {
             for site in fragment.written_replicas() {
                 let has_replica = |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
                 let existing = old.filter(|old| old.fragments.iter().any(has_replica));
-                if existing.is_some_and(|old| old.eq_ignoring_replicas(table)) {
+                // Such a group would log the definition that it already has.
+                let is_embedded_group = next.sites().is_group(site) && next.sites().is_stored_embedded(site);
+                let is_unaffected = is_embedded_group && unaffected.contains(&fragment.id);
+                if existing.is_some_and(|old| is_unaffected || old.eq_ignoring_replicas(table)) {
                     continue;
                 }
                 if next.sites().is_group(site) && !self.node.catalog.current.load().sites().is_group(site) {
@@ -302,6 +306,24 @@ async fn build_in_order(replicas: Vec<(Arc<dyn Branch>, Replica)>, index: IndexI
         branch.build_index(&replica, index).await?;
     }
     Ok(())
+}
+
+/// Returns the earlier fragments if a table has only gained fragments. It omits the default partitions, whose rows must
+/// be checked, and a sole fragment, whose logged definition lists the fragments.
+fn unaffected_by_new_partitions(old: &Table, new: &Table) -> BTreeSet<FragmentId> {
+    let has_gained = (2..new.fragments.len()).contains(&old.fragments.len());
+    if !has_gained || !old.eq_ignoring_replicas(&Table { fragments: old.fragments.clone(), ..new.clone() }) {
+        return BTreeSet::new();
+    }
+    let mut unaffected: BTreeSet<FragmentId> = old.fragments.iter().map(|fragment| fragment.id).collect();
+    for (position, fragment) in old.fragments.iter().enumerate() {
+        if *fragment.bounds.own() == FragmentBounds::Default {
+            for covered in old.fragments.subtree(position) {
+                unaffected.remove(&old.fragments[covered].id);
+            }
+        }
+    }
+    unaffected
 }
 
 /// Returns the definition under which a table's fragments were stored. After a rebuild, this is the staging table.

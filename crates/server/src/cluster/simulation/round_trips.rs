@@ -17,7 +17,7 @@ const SITUATIONS: [&str; 3] = ["at the leader", "at another node", "sharded"];
 
 /// The statements of each operation, and its round trips in each of the [`SITUATIONS`]. `:old` is an existing key, and
 /// `:new` an unused one.
-const OPERATIONS: [(&[&str], [u32; 3]); 13] = [
+const OPERATIONS: [(&[&str], [u32; 3]); 14] = [
     (&["SELECT * FROM a WHERE id = :old"], [0, 1, 1]),
     (&["SELECT * FROM a WHERE email = ':old'"], [0, 1, 2]),
     (&["SELECT count(*) FROM a JOIN b ON b.a = a.id WHERE a.org = :old % 50"], [0, 1, 3]),
@@ -32,10 +32,13 @@ const OPERATIONS: [(&[&str], [u32; 3]); 13] = [
     (&["INSERT INTO with_trigger VALUES (:new)"], [1, 2, 5]),
     (&["SELECT pg_advisory_xact_lock(:old)"], [2, 2, 2]),
     (&["CREATE TABLE t:new (id int PRIMARY KEY)"], [4, 9, 9]),
+    // The bound is below the number of existing partitions, which take no part.
+    (&[NEW_PARTITION], [26, 26, 26]),
 ];
 
 const READ: &str = "SELECT v FROM a WHERE id = :old";
 const UPDATE: &str = "UPDATE a SET v = v + 1 WHERE id = :old";
+const NEW_PARTITION: &str = "CREATE TABLE p:new PARTITION OF parted FOR VALUES IN (:new)";
 const UPSERT: &str =
     "INSERT INTO a SELECT i, i, i % 50, 0 FROM generate_series(1, 20) i ON CONFLICT (id) DO UPDATE SET v = a.v + 1";
 
@@ -45,6 +48,7 @@ const SCHEMA: &str = "
     CREATE TABLE b (id bigserial PRIMARY KEY, a bigint REFERENCES a) :layout;
     CREATE INDEX ON b (a);
     CREATE TABLE with_trigger (id bigint PRIMARY KEY) :layout;
+    CREATE TABLE parted (id bigint) PARTITION BY LIST (id);
     CREATE FUNCTION ten_updates() RETURNS void LANGUAGE plpgsql
       AS 'BEGIN FOR i IN 1..10 LOOP UPDATE a SET v = v + 1 WHERE id = i * 7; END LOOP; END';
     CREATE FUNCTION add_child() RETURNS trigger LANGUAGE plpgsql
@@ -52,6 +56,7 @@ const SCHEMA: &str = "
     CREATE TRIGGER add_child AFTER INSERT ON with_trigger FOR EACH ROW EXECUTE FUNCTION add_child()";
 
 const ROWS: u64 = 1000;
+const PARTITIONS: u64 = 36;
 
 /// The time that a message takes during the measurements.
 const LATENCY: Duration = Duration::from_millis(40);
@@ -68,6 +73,9 @@ const RUNS: usize = 5;
 fn create_tables(console: &mut Console<'_>, schema: &str, layout: &str) -> Result<(), String> {
     console.query(1, &format!("CREATE SCHEMA {schema}; SET search_path = {schema}"))?;
     console.query(1, &SCHEMA.replace(":layout", layout))?;
+    for value in 0..PARTITIONS {
+        console.query(1, &NEW_PARTITION.replace(":new", &value.to_string()))?;
+    }
     console.query(1, &format!("INSERT INTO a SELECT i, i, i % 50, 0 FROM generate_series(1, {ROWS}) i"))?;
     console.query(1, &format!("INSERT INTO b (a) SELECT generate_series(1, {ROWS})"))?;
     console.query(1, "ANALYZE a, b, with_trigger").map(drop)
