@@ -41,7 +41,11 @@ impl Export {
         let deltas = writes.deltas().iter().filter(|((index, _), _)| *index == space.index);
         let sizes: Vec<_> = deltas.map(|((_, fragment), delta)| Item::Size(*fragment, *delta)).collect();
         let others = sizes.into_iter().chain(locks.map(lock_items).into_iter().flatten()).map(Ok);
-        let items: Items = Box::new(writes.for_site(space).cloned().into_iter().flat_map(write_items).chain(others));
+        let part = writes.for_site(space).cloned();
+        let avoids_load = writes.min_bulk_keys > 0 && part.as_ref().is_some_and(|part| part.bulk_load.is_empty());
+        let threshold = avoids_load.then_some(Item::MinBulkKeys(writes.min_bulk_keys as u64));
+        let changes = threshold.into_iter().map(Ok).chain(part.into_iter().flat_map(write_items));
+        let items: Items = Box::new(changes.chain(others));
         Export { items: items.peekable(), has_load: writes.has_bulk_load() }
     }
 

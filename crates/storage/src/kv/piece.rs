@@ -30,6 +30,7 @@ const LOCK: u8 = 5;
 const RUN_LOCK: u8 = 6;
 const RANGE_END: u8 = 7;
 const HORIZON: u8 = 8;
+const MIN_BULK_KEYS: u8 = 129;
 
 /// The lock modes by their stored number.
 const MODES: [LockMode; 4] = [LockMode::KeyShared, LockMode::Shared, LockMode::NoKeyExclusive, LockMode::Exclusive];
@@ -44,6 +45,8 @@ pub(super) enum Item<B> {
     Size(u32, Delta),
     /// The time before which a copy of a fragment cannot be read.
     Horizon(u32, CommitTime),
+    /// The number of new keys below which the memtable is cheaper for this transaction than an ingestion.
+    MinBulkKeys(u64),
     Lock(u64, B, LockMode),
     /// An exclusive lock that is part of a run.
     RunLock(u64, B),
@@ -76,6 +79,7 @@ impl PieceWriter {
             Item::Horizon(fragment, time) => {
                 self.write(HORIZON, &fragment.to_le_bytes(), &time.micros.to_le_bytes(), &time.counter.to_le_bytes())
             }
+            Item::MinBulkKeys(keys) => self.write(MIN_BULK_KEYS, &[], &keys.to_le_bytes(), &[]),
             Item::Lock(space, key, mode) => self.write(LOCK, key, &space.to_le_bytes(), &[*mode as u8]),
             Item::RunLock(space, key) => self.write(RUN_LOCK, key, &space.to_le_bytes(), &[]),
             Item::RangeEnd(space, key, mode) => self.write(RANGE_END, key, &space.to_le_bytes(), &[*mode as u8]),
@@ -121,7 +125,7 @@ pub(super) fn read<'a>(piece: &'a [u8], mut visit: impl FnMut(Item<&'a [u8]>) ->
     }
     while !rest.is_empty() {
         let (tag, key, payload) = take_item(&mut rest).ok_or_else(damaged)?;
-        if tag < FIRST_OPTIONAL_TAG {
+        if tag < FIRST_OPTIONAL_TAG || tag == MIN_BULK_KEYS {
             visit(decode(tag, key, payload).ok_or_else(damaged)?)?;
         }
     }
@@ -162,6 +166,7 @@ fn decode<'a>(tag: u8, key: &'a [u8], payload: &'a [u8]) -> Option<Item<&'a [u8]
             let counter = u64::from_le_bytes(counter.try_into().ok()?);
             Item::Horizon(u32::from_le_bytes(key.try_into().ok()?), CommitTime { micros, counter })
         }
+        (MIN_BULK_KEYS, Some((keys, []))) => Item::MinBulkKeys(u64::from_le_bytes(*keys)),
         (LOCK, Some((space, [number]))) => Item::Lock(u64::from_le_bytes(*space), key, mode(number)?),
         (RUN_LOCK, Some((space, []))) => Item::RunLock(u64::from_le_bytes(*space), key),
         (RANGE_END, Some((space, [number]))) => Item::RangeEnd(u64::from_le_bytes(*space), key, mode(number)?),
@@ -184,12 +189,13 @@ mod tests {
         writer.push(&Item::Lock(5, key(), LockMode::NoKeyExclusive));
         writer.push(&Item::RunLock(5, key()));
         writer.push(&Item::RangeEnd(5, key(), LockMode::Shared));
+        writer.push(&Item::MinBulkKeys(3));
         writer.finish()
     }
 
     #[test]
     fn piece_encoding_is_stable() -> Result<()> {
-        let expected: [&[u8]; 7] = [
+        let expected: [&[u8]; 8] = [
             b"\x01\x01\x01\x82\x01k",
             &[7; 130],
             b"\x80\x01\x03kold\x02\x01\x01kv\x03\x01\0k",
@@ -197,6 +203,7 @@ mod tests {
             b"\x05\x01\x09k\x05\0\0\0\0\0\0\0\x02",
             b"\x06\x01\x08k\x05\0\0\0\0\0\0\0",
             b"\x07\x01\x09k\x05\0\0\0\0\0\0\0\x01",
+            b"\x81\0\x08\x03\0\0\0\0\0\0\0",
         ];
         let piece = sample();
         let mut items = 0;
@@ -206,7 +213,7 @@ mod tests {
             items += 1;
             Ok(())
         })?;
-        assert_eq!(items, 7, "the optional item is skipped");
+        assert_eq!(items, 8, "the unknown optional item is skipped");
         Ok(())
     }
 

@@ -18,7 +18,7 @@ impl Txn {
     ///
     /// An ingestion adds files to level 0, and a few of those make the engine rewrite level 1. The groups of a sharded
     /// table would each add their own, and soon wait for that compaction. Index entries need no undo records, so the
-    /// memtable is cheaper for them than for rows.
+    /// memtable is cheaper for them than for rows. The transaction's export passes the choice on to the other replicas.
     pub fn begin_index_build(&self, space: &Space, fragment: u32) {
         let limit = MAX_BULK_KEYS_FACTOR.saturating_mul(self.shared.options.bulk_keys);
         let keys = (space.keyspace.approximate_len() / TREE_ENTRIES_PER_KEY).min(limit);
@@ -80,6 +80,10 @@ mod tests {
                 txn.writer(&space)?.append(&key(fragment, (1 << 16) + entry), b"")?;
             }
             assert_eq!(txn.state.lock().writes.has_bulk_load(), is_loaded, "{entries} in fragment {fragment}");
+            let (piece, _) = txn.export(&space, false).split_piece(usize::MAX)?;
+            let follower = store.begin(TxnOptions::default());
+            follower.import(&space, &piece)?;
+            assert_eq!(follower.state.lock().writes.has_bulk_load(), is_loaded, "import of {entries} in {fragment}");
         }
         Ok(())
     }

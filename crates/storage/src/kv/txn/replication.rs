@@ -115,6 +115,10 @@ impl Txn {
                     writes.versioning.replaced.push((space.clone(), fragment, time));
                     return Ok(());
                 }
+                Item::MinBulkKeys(keys) => {
+                    writes.min_bulk_keys = keys as usize;
+                    return Ok(());
+                }
                 Item::Lock(..) | Item::RunLock(..) | Item::RangeEnd(..) => return Ok(()),
             };
             writes.set(&self.shared.write_limits, space, key, payload, known, usize::MAX)
@@ -139,6 +143,7 @@ impl Txn {
                 Item::RunLock(space, key) => runs.entry(space).or_default().set(key, None),
                 Item::RangeEnd(space, key, mode) => self.locks.restore_range(space, key, mode),
                 Item::Put(..) | Item::Insert(..) | Item::Delete(_) | Item::Size(..) | Item::Horizon(..) => {}
+                Item::MinBulkKeys(_) => {}
             }
             Ok(())
         })?;
