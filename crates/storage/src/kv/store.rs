@@ -436,7 +436,8 @@ impl Store {
 
     /// Returns a view of the commits that are visible now, without the cost of a transaction.
     pub fn view(&self, space: Arc<Space>) -> View {
-        View { space, snapshot: self.shared.published.load_full(), past: None, own_writes: None, reads: None }
+        let snapshot = self.shared.published.load_full();
+        View { space, snapshot, past: None, own_writes: None, reads: None, uses_range_cache: true }
     }
 
     /// Makes compactions pause between their steps. `pacer` gets a step's duration and returns the pause.

@@ -202,6 +202,7 @@ impl Txn {
             past: None,
             own_writes: state.writes.for_site(space).cloned(),
             reads: state.reads.clone(),
+            uses_range_cache: true,
         }
     }
 
@@ -210,7 +211,7 @@ impl Txn {
     pub fn newest_view(&self, space: &Arc<Space>) -> View {
         let snapshot = self.shared.published.load_full();
         let own_writes = self.state.lock().writes.for_site(space).cloned();
-        View { space: space.clone(), snapshot, past: None, own_writes, reads: None }
+        View { space: space.clone(), snapshot, past: None, own_writes, reads: None, uses_range_cache: true }
     }
 
     /// Scans a range in key order, including the transaction's own earlier writes. Later writes are not reflected.

@@ -29,6 +29,7 @@ pub struct View {
     pub(super) past: Option<Arc<Past>>,
     pub(super) own_writes: Option<SiteWriteSet>,
     pub(super) reads: Option<Arc<Mutex<ReadSet>>>,
+    pub(super) uses_range_cache: bool,
 }
 
 impl View {
@@ -59,6 +60,12 @@ impl View {
     /// all of the later ones.
     pub fn complete_through(&self) -> u64 {
         self.past.as_ref().map_or(u64::MAX, |past| past.unchanged_through()).min(self.timestamp())
+    }
+
+    /// Returns a view whose scans neither read nor fill the range cache.
+    #[must_use]
+    pub fn without_range_cache(self) -> View {
+        View { uses_range_cache: false, ..self }
     }
 
     /// Returns the keys of a span that the transaction has written, or `None` if there may be more than `limit`.
@@ -129,6 +136,7 @@ impl View {
     fn start_scan(&self, lower: Bound<Slice>, upper: Bound<Slice>, reverse: bool, uses_cache: bool) -> Scan {
         self.record_range_read(lower.clone(), upper.clone());
         let View { space, snapshot, past, own_writes, .. } = self;
+        let uses_cache = uses_cache && self.uses_range_cache;
         Scan::new(space, snapshot, past.as_ref(), own_writes.as_ref(), (lower, upper), reverse, uses_cache)
     }
 }

@@ -7,6 +7,10 @@ use atoll_storage::View;
 use atoll_storage::rows::{DecodedRows, TableCodec};
 use std::sync::Arc;
 
+/// The most ranges of a sequence that pass through the range cache. A longer list rarely repeats. Caching its ranges
+/// would cost half as much as reading them, and displace those that do repeat.
+const MAX_CACHED_RANGES: usize = 32;
+
 /// Returns full batches, however few rows each range has.
 pub(super) struct SequenceScan {
     codec: Arc<TableCodec>,
@@ -26,7 +30,7 @@ impl SequenceScan {
         let sequence = scan.sequences.pop().expect("each sequence is started separately");
         SequenceScan {
             codec,
-            view,
+            view: if sequence.ranges.len() > MAX_CACHED_RANGES { view.without_range_cache() } else { view },
             fragment: sequence.fragment.0,
             position: scan.appends_position.then_some(Value::Int4(sequence.position.cast_signed())),
             scan,
