@@ -121,6 +121,10 @@ pub(super) async fn pin(txn: &Txn, sites: &[SiteId]) -> Result<()> {
         }
     }
     untimed.iter().for_each(|site| txn.snapshots().announce(*site));
+    if !untimed.is_empty() {
+        // A participant that is opened later would conflict with the commits that follow the pause.
+        sites.iter().for_each(|site| txn.snapshots().announce(*site));
+    }
     fix(txn).await?;
     for site in untimed {
         txn.snapshots().branch_for_read(site).await?.take_snapshot().await?;

@@ -5,7 +5,7 @@ use atoll_e2e::bank::{is_interrupted, is_transient};
 use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster};
 use atoll_e2e::pacer::Pacer;
 use atoll_e2e::rng::Rng;
-use atoll_e2e::server::Server;
+use atoll_e2e::server::{PostgreSql, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::collections::BTreeMap;
@@ -235,6 +235,33 @@ fn slot_continues_its_snapshot_across_all_faults() -> TestResult {
     check_under_load(Cluster::start_spread(3), "", &[&[Relocate][..], &faults[..]].concat())?;
     let write_all = "WITH (fragments = 3, replicas = 3, replication = 'all', on_replica_down = 'catch_up')";
     check_under_load(Cluster::start_unreplicated(3), write_all, &[KillCoordinator])
+}
+
+#[test]
+fn snapshot_of_a_slot_covers_groups_and_an_external_database() {
+    let cluster = Cluster::start(3);
+    let postgres = PostgreSql::start();
+    let node = cluster.node(2);
+    let client = &mut connect(node);
+    run(client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
+    run(client, "CREATE TABLE inside (id int PRIMARY KEY)");
+    run(client, "CREATE TABLE outside (id int PRIMARY KEY) WITH (sites = 'pg')");
+    run(client, "INSERT INTO inside VALUES (1); INSERT INTO outside VALUES (1)");
+
+    let connected = Client::connect_for_replication(node.address(), node.user(), node.database());
+    let reader = &mut connected.expect("should connect");
+    let started = Instant::now();
+    for attempt in 0.. {
+        run(reader, "BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ");
+        let create = format!("CREATE_REPLICATION_SLOT s{attempt} LOGICAL test_decoding (SNAPSHOT 'use')");
+        let Err(error) = reader.query(&create) else { break };
+        // On a busy machine, the snapshots can take longer than commits may be paused.
+        assert!(error.sqlstate() == Some("55P03") && started.elapsed() < CLUSTER_TIMEOUT, "{error}");
+        run(reader, "ROLLBACK");
+    }
+    run(client, "INSERT INTO inside VALUES (2); INSERT INTO outside VALUES (2)");
+    assert_eq!(rows(reader, "SELECT id FROM inside"), ["1"]);
+    assert_eq!(rows(reader, "SELECT id FROM outside"), ["1"]);
 }
 
 /// Creates a table that only one node stores, and the slot `kept`. Returns that node, and a client of another.
