@@ -30,6 +30,7 @@ pub mod term_search;
 pub mod text;
 mod types;
 mod value;
+pub mod vector_search;
 mod votes;
 mod zone;
 

@@ -51,7 +51,8 @@ pub struct ScanRequest {
     /// The index to scan, or `None` for the primary key.
     pub index: Option<IndexId>,
     /// The range to scan, in terms of the key's or the index's columns. NULLs sort last in an index. For an index with
-    /// terms, the lower bound can be a [search](atoll_model::term_search) instead.
+    /// terms, the lower bound can be a [search](atoll_model::term_search) instead. For a vector index, it must be a
+    /// [search](atoll_model::vector_search), which only the scans of decoded rows support.
     pub range: KeyRange,
     /// True to scan in descending order.
     pub reverse: bool,

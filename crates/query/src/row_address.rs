@@ -119,6 +119,7 @@ pub(crate) fn key_domains(table: &Table, restrictions: &[(usize, Restriction)]) 
             | Restriction::IsNotNull
             | Restriction::StartsWith(_)
             | Restriction::Terms(..)
+            | Restriction::Near(_)
             | Restriction::Passes(_) => {}
         }
     }

@@ -3,7 +3,7 @@
 //! Each node has one [`Store`] for all of its embedded sites, so a transaction that spans several of them needs only
 //! one durable write. [`kv`] is the transactional key-value layer, and [`rows`] implements tables on top of it.
 //! [`segments`] keeps disposable copies of the rows for analytical scans, in the file format of [`columns`]. [`log`]
-//! stores the logs of replica groups.
+//! stores the logs of replica groups, and [`vectors`] keeps the graphs of vector indexes.
 
 pub mod columns;
 mod end_record;
@@ -14,6 +14,7 @@ mod paced_reader;
 mod page_cache;
 pub mod rows;
 pub mod segments;
+pub mod vectors;
 mod verify;
 
 pub use end_record::EndRecord;

@@ -16,14 +16,17 @@ mod ranges;
 mod reads;
 mod segments;
 mod storage;
+mod vectors;
 mod views;
 
 use self::member::Members;
 use self::ranges::SequenceScan;
 use self::segments::ReplicaSegments;
 use self::storage::SiteStorage;
+use self::vectors::GraphSearch;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use atoll_macros::dyn_async;
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
     CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
 };
@@ -98,8 +101,15 @@ impl EmbeddedEngine {
         segments.set_pacer(move |worked| pacer.record_step(worked));
         let mut pacer = Pacer::unattended();
         store.set_compaction_pacer(move |worked| pacer.record_step(worked));
-        let storage =
-            Arc::new(SiteStorage { store, meta, segments, spaces: RwLock::default(), codecs: RwLock::default() });
+        let vectors = vectors::open(store.clone());
+        let storage = Arc::new(SiteStorage {
+            store,
+            meta,
+            segments,
+            vectors,
+            spaces: RwLock::default(),
+            codecs: RwLock::default(),
+        });
         Ok(Arc::new(EmbeddedEngine {
             participant,
             views: EmbeddedViewRegistry::new(participant),
@@ -356,6 +366,11 @@ impl EmbeddedStore for EmbeddedSite {
     async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
         Ok(segments::usage(&self.engine.storage.segments, self.id))
     }
+
+    async fn graph_statuses(&self) -> Result<Vec<GraphStatus>> {
+        let space = self.engine.storage.space(self.id)?;
+        Ok(self.engine.storage.vectors.statuses(&space))
+    }
 }
 
 #[dyn_async]
@@ -376,6 +391,10 @@ impl LocalStore for EmbeddedSite {
             let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
             self.engine.storage.segments.note_load(target, rows);
         }
+    }
+
+    fn keep_graphs(&self, replicas: &[Replica]) -> Result<()> {
+        vectors::keep_graphs(&self.engine.storage, replicas)
     }
 
     fn watch_member(&self, group: SiteId) -> Result<Arc<dyn MemberWatch>> {
@@ -703,6 +722,9 @@ impl EmbeddedReads for EmbeddedBranch {
     }
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        if let Some(search) = GraphSearch::of(&self.engine.storage, replica, request.index) {
+            return self.start_scan(replica, move |codec, view| search.start(&codec, view, request, None));
+        }
         let fragment = replica.fragment.0;
         let plan = segments::scan_plan(request);
         self.start_scan(replica, move |codec, view| {
@@ -717,6 +739,9 @@ impl EmbeddedReads for EmbeddedBranch {
 
     fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
         scan.for_each_sequence(replica, &mut |replica, scan| {
+            if let Some(search) = GraphSearch::of(&self.engine.storage, replica, scan.index) {
+                return self.start_scan(replica, move |codec, view| search.start_sequence(&codec, view, &scan));
+            }
             self.start_scan(replica, move |codec, view| Ok(stream::iter(SequenceScan::new(codec, view, scan)).boxed()))
         })
     }

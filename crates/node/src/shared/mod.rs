@@ -16,3 +16,4 @@ pub(crate) mod sequence_ranges;
 pub(crate) mod sequences;
 pub(crate) mod serving;
 pub(crate) mod transaction_status;
+mod vector_graphs;

@@ -4,6 +4,7 @@
 
 use super::catalog::PendingPurge;
 use super::context::NodeContext;
+use super::vector_graphs;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist::{self, Purge};
 use crate::sites::groups::{DriverContext, MemberSites};
@@ -20,6 +21,7 @@ pub(crate) fn apply_initial(node: &NodeContext) {
     update_group_drivers(node, &definitions.catalog);
     update_replicator(node, &definitions.catalog);
     resize_admission(node, &definitions);
+    vector_graphs::declare(node, &definitions.catalog);
 }
 
 /// Makes a committed catalog the current one.
@@ -36,6 +38,9 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
     node.sites.ownership.apply_catalog(&definitions.catalog);
     update_group_drivers(node, &definitions.catalog);
     resize_admission(node, &definitions);
+    if vector_graphs::may_differ(&previous.catalog, &definitions.catalog) {
+        vector_graphs::declare(node, &definitions.catalog);
+    }
     node.coordinator.apply_catalog(&definitions);
     node.table_locks.remove_unused(previous.tables().added_since(definitions.tables()).map(|(id, _)| *id));
     node.table_locks.remove_unused(previous.sequences().added_since(definitions.sequences()).map(|(id, _)| *id));

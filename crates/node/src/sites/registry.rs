@@ -9,6 +9,7 @@ use super::write_metrics::WriteMetrics;
 use crate::cluster::minority::MinorityState;
 use crate::cluster::term::Links;
 use atoll_macros::dyn_async;
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
     Catalog, CatalogCommand, ClusterId, Error, ErrorKind, FragmentId, NewFragmentation, NewTable, NodeId, ReadBalance,
     Replication, Result, Site as Definition, SiteEngine, SiteId, Table,
@@ -573,6 +574,11 @@ impl SiteInfo for Sites {
     async fn segment_usage(&self, site: SiteId) -> Vec<SegmentUsage> {
         let Ok(open) = self.get(site) else { return vec![] };
         open.site.segment_usage().await.unwrap_or_default()
+    }
+
+    async fn graph_statuses(&self, site: SiteId) -> Vec<GraphStatus> {
+        let Ok(open) = self.get(site) else { return vec![] };
+        open.site.graph_statuses().await.unwrap_or_default()
     }
 
     fn is_down(&self, site: SiteId) -> bool {

@@ -25,6 +25,7 @@ use crate::statistics::{SegmentUsage, TableEstimate, TableStatistics};
 use crate::verify::VerifyEvent;
 use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{Catalog, FragmentId, RelationId, RelationName, Result, SiteId, Table};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -123,6 +124,9 @@ pub trait SiteInfo: Send + Sync {
 
     /// Lists the replicas on a site that have column segments, or none if the site does not respond.
     async fn segment_usage(&self, site: SiteId) -> Vec<SegmentUsage>;
+
+    /// Describes the graphs that a site has for vector indexes, or none if the site does not respond.
+    async fn graph_statuses(&self, site: SiteId) -> Vec<GraphStatus>;
 
     /// Returns true if this node considers `site` to be down.
     fn is_down(&self, site: SiteId) -> bool;

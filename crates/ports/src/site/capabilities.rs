@@ -9,6 +9,7 @@ use crate::replica::Replica;
 use crate::scan::ScanAdvisor;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_macros::dyn_async;
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{ClusterId, CommitTime, FragmentId, IndexId, NewSequence, Result, SiteId, SqlType};
 use std::sync::Arc;
 
@@ -128,6 +129,12 @@ pub trait EmbeddedStore: Send + Sync {
     /// # Errors
     /// `SiteUnavailable`.
     async fn segment_usage(&self) -> Result<Vec<SegmentUsage>>;
+
+    /// Describes the graphs that an embedded site has for vector indexes. Release 0.4 does not know the request.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn graph_statuses(&self) -> Result<Vec<GraphStatus>>;
 }
 
 /// The store of an embedded site in this process.
@@ -147,6 +154,13 @@ pub trait LocalStore: Send + Sync {
     /// Reports that this site, as the leader of a group, inserts `rows` at once, so that it builds column segments.
     /// The writes to a group's member do not cause builds by themselves, because followers are rarely scanned.
     fn note_load(&self, replica: &Replica, rows: usize);
+
+    /// Makes the store keep graphs for the vector indexes of these replicas, and for no others. The replicas can be on
+    /// any of its sites. The graphs are built in the background.
+    ///
+    /// # Errors
+    /// Any I/O error from the store.
+    fn keep_graphs(&self, replicas: &[Replica]) -> Result<()>;
 
     /// Returns a view of this site as a member of `group`.
     ///

@@ -19,6 +19,7 @@ use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::BatchStream;
 use crate::shipping::{ShippedQuery, ShippedResult};
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{CommitTime, Error, FragmentId, Result, SiteId, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,6 +132,12 @@ impl dyn Site + '_ {
     pub async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
         let Some(store) = self.embedded_store() else { return Ok(vec![]) };
         store.segment_usage().await
+    }
+
+    /// Describes the graphs of vector indexes, if any.
+    pub async fn graph_statuses(&self) -> Result<Vec<GraphStatus>> {
+        let Some(store) = self.embedded_store() else { return Ok(vec![]) };
+        store.graph_statuses().await
     }
 
     /// Checks that the site can store `bytes` more. Only a site in this process can fail.

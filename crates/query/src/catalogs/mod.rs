@@ -60,6 +60,7 @@ mod transactions;
 mod types;
 mod under_replicated;
 mod unsupported;
+mod vector_indexes;
 mod views;
 
 pub(crate) use conditions::expose_keys;
@@ -69,6 +70,7 @@ pub(crate) use sequences::SEQUENCE;
 pub(crate) use table::ATOLL;
 pub use table::{Context, SystemTable};
 use table::{INFORMATION_SCHEMA, PG_CATALOG};
+pub use vector_indexes::graph_statuses;
 
 use atoll_sql::algebra;
 use std::collections::BTreeMap;
@@ -173,6 +175,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, vec![index_usage::outdated_indexes()]),
         (ATOLL, vec![global_indexes::definition()]),
         (ATOLL, vec![layout_advice::definition()]),
+        (ATOLL, vec![vector_indexes::definition()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

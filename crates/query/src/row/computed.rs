@@ -262,6 +262,12 @@ fn hidden_value(index: &Index, bound: &ComputedIndex, content: HiddenValue, keys
         HiddenValue::Member => Value::Bool(true),
         HiddenValue::SortKey(nth) if definition.nulls_not_distinct || !keys[nth].is_null() => sort_key(&keys[nth])?,
         HiddenValue::SortKey(_) | HiddenValue::Guard | HiddenValue::Pending => Value::Null,
+        HiddenValue::Vector if keys[0].is_null() => Value::Null,
+        HiddenValue::Vector => {
+            let mut bytes = Vec::new();
+            keys[0].encode(&mut bytes);
+            Value::Bytea(bytes)
+        }
         HiddenValue::Terms => index_terms::pack(&bound.term_kinds(), keys)?,
         HiddenValue::Intervals(nth) => {
             Some(interval_bounds(&keys[nth])?).filter(|bounds| !bounds.is_empty()).map_or(Value::Null, packed::pack)

@@ -23,6 +23,8 @@ pub(super) struct Shipment {
     pub(super) lock_wait: Option<LockWait>,
     /// True if a lateral join or a recursion reads tables.
     pub(super) repeats_lookups: bool,
+    /// True if a table has a vector index, whose searches depend on settings.
+    pub(super) has_graphs: bool,
     pub(super) is_sent: AtomicBool,
     pub(super) pause: Pause,
 }

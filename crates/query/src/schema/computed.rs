@@ -95,6 +95,7 @@ impl ComputedBinder<'_> {
                 let number = self.number(index, HiddenValue::Terms);
                 number.filter(|_| is_embedded(self.catalog, self.table)).map(KeySearch::Terms)
             }
+            KeyEncoding::Graph => self.number(index, HiddenValue::Vector).map(KeySearch::Graph),
             _ if key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
             KeyEncoding::Value if key.column().and_then(column).is_some_and(is_searchable) => {
                 expr.as_column().map(|column| KeySearch::Ordered(column.index()))

@@ -7,7 +7,7 @@ use super::tables::{is_exact_composite, needs_embedded_index};
 use crate::datums;
 use crate::system::definitions::is_embedded;
 use atoll_model::{Catalog, CollatedOrder, Column, ColumnId, Fragmentation, HiddenValue, Index, SqlType, Table};
-use atoll_sql::algebra::{self, CollatedKey, FragmentKey, IndexKey, IndexKind};
+use atoll_sql::algebra::{self, CollatedKey, FragmentKey, Graph, IndexKey, IndexKind};
 
 /// Sets the indexes and the fragment key of a table's translation, which must have all its columns.
 pub(super) fn add_indexes(catalog: &Catalog, table: &Table, translated: &mut algebra::Table) {
@@ -17,7 +17,9 @@ pub(super) fn add_indexes(catalog: &Catalog, table: &Table, translated: &mut alg
         width: translated.columns.len(),
         is_embedded: is_embedded(catalog, table),
     };
-    let secondary = table.valid_indexes().flat_map(|index| [describer.btree(index), describer.inverted(index)]);
+    let secondary = table
+        .valid_indexes()
+        .flat_map(|index| [describer.btree(index), describer.inverted(index), describer.graph(index)]);
     translated.indexes = std::iter::once(describer.primary_key()).chain(secondary.flatten()).collect();
     for (index, order) in table.collated_orders().filter(|_| describer.is_embedded) {
         translated.indexes.extend(describer.collated(index, order, &mut translated.computed.collated_keys));
@@ -135,6 +137,19 @@ impl Describer<'_> {
             name: index.name.as_str().into(),
             kind: IndexKind::Inverted,
             keys: vec![IndexKey { is_computed: true, ..IndexKey::plain(number) }],
+            ..algebra::Index::plain([])
+        })
+    }
+
+    fn graph(&self, index: &Index) -> Option<algebra::Index> {
+        let vectors = index.vector_index().filter(|_| self.is_embedded && self.table.leaderless().is_none())?;
+        let position = self.table.position(vectors.column)?;
+        let graph = Graph { distance: vectors.distance, lists: vectors.lists, column: self.index_of(position) };
+        Some(algebra::Index {
+            id: index.id.0,
+            name: index.name.as_str().into(),
+            kind: IndexKind::Graph(graph),
+            keys: vec![IndexKey { is_computed: true, ..IndexKey::plain(self.width + position) }],
             ..algebra::Index::plain([])
         })
     }

@@ -21,6 +21,9 @@ pub(super) async fn backfill(
     let Some(table) = cx.catalog().table(name).cloned() else { return Ok(()) };
     let is_new = |index: &&Index| before.table(name).is_none_or(|old| !old.indexes.contains(index));
     let Some(index) = table.indexes.last().filter(is_new) else { return Ok(()) };
+    if index.vector_index().is_some() {
+        cx.view.session.new_graphs.add(table.id, index.id);
+    }
     build(cx, &table, index, progress).await
 }
 

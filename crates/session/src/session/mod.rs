@@ -197,6 +197,19 @@ impl SqlSession {
         Preparer::new(&self.block, &self.cursors).prepare(statement, param_types)
     }
 
+    /// Waits for the graphs of the vector indexes that the session has committed. A cancel request or the statement
+    /// timeout ends only the wait.
+    async fn wait_for_graphs(&mut self) {
+        let SqlSession { state, block, .. } = self;
+        let settings = block.settings().clone();
+        let waiting = pin!(state.new_graphs.wait(&*state.shared.cluster, &state.commands));
+        let warnings = interruptible(waiting, interrupted(&state.canceller, settings.statement_timeout())).await;
+        let unfinished = |_| vec!["the index is created, and its build continues in the background".to_owned()];
+        for message in warnings.unwrap_or_else(unfinished) {
+            state.notice(&settings, Notice::new("WARNING", "01000", message));
+        }
+    }
+
     /// Records that a statement has failed to parse or bind.
     fn reject(&mut self) {
         if self.block.current.txn().is_none() {
@@ -387,6 +400,9 @@ impl Session for SqlSession {
         } else {
             control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)
         };
+        if self.state.new_graphs.has_any() && !self.block.current.is_explicit() {
+            Box::pin(self.wait_for_graphs()).await;
+        }
         self.block.activity.set_idle(self.status(), self.block.settings());
         result.inspect_err(|error| {
             self.count_deadlock(error);

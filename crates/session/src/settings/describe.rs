@@ -3,7 +3,7 @@
 //! Invariant: a setting with a numeric type shows a plain number in its unit, because monitoring tools parse it.
 
 use super::builtin::{READ_ONLY_SETTINGS, SUPERUSER_SETTINGS};
-use super::values::choices;
+use super::values::{choices, vector_range};
 use super::{BUILTIN, Settings, units, unlisted};
 use atoll_query::access::SettingDescription;
 use atoll_sql::catalog::{SettingDefinition, setting_named};
@@ -50,7 +50,8 @@ impl Settings {
             Some(numeric) => numeric.kind,
             None if choices.is_some() => "enum",
             None if matches!(boot, "on" | "off") => "bool",
-            None if name.starts_with("pg_trgm.") => "real",
+            None if name.starts_with("pg_trgm.") || name == "hnsw.scan_mem_multiplier" => "real",
+            None if vector_range(name).is_some() => "integer",
             None => "string",
         };
         SettingDescription {
@@ -96,6 +97,8 @@ fn support(name: &str, definition: Option<&SettingDefinition>, is_read_only: boo
         "lc_monetary" => "Accepted with a warning, unless it is 'C' or 'en_US'. Money is always in dollars.",
         _ if READ_ONLY_SETTINGS.contains(&name) || FACTS.contains(&name) => "Read-only. The value describes Atoll.",
         _ if is_read_only => "Read-only, because it configures PostgreSQL's server. The value has no meaning.",
+        "hnsw.ef_search" | "ivfflat.probes" => "Implemented.",
+        _ if name.starts_with("hnsw.") || name.starts_with("ivfflat.") => "Accepted without effect.",
         _ if name.contains('.') || IMPLEMENTED.contains(&name) => "Implemented.",
         _ => "Accepted without effect.",
     };

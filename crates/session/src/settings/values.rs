@@ -54,6 +54,8 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
         "xmloption" => &["content", "document"],
         "session_replication_role" => &["origin", "replica", "local"],
         "track_functions" => &["none", "pl", "all"],
+        "hnsw.iterative_scan" => &["off", "relaxed_order", "strict_order"],
+        "ivfflat.iterative_scan" => &["off", "relaxed_order"],
         "atoll.distribute" => &["auto", "on", "off", "shuffle"],
         "atoll.executor" => &["auto", "rows"],
         "atoll.forwarding" => &["on", "notice", "off"],
@@ -67,6 +69,16 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
         _ => return None,
     };
     Some(allowed)
+}
+
+/// Returns the values that an integer setting of pgvector accepts.
+pub(super) fn vector_range(name: &str) -> Option<(i64, i64)> {
+    match name {
+        "hnsw.ef_search" => Some((1, 1000)),
+        "hnsw.max_scan_tuples" => Some((1, i32::MAX.into())),
+        "ivfflat.probes" | "ivfflat.max_probes" => Some((1, 32_768)),
+        _ => None,
+    }
 }
 
 /// Validates a value of a built-in setting. A new `DateStyle` keeps the parts of `date_style` that it omits.
@@ -101,6 +113,16 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         _ if name.starts_with("pg_trgm.") => {
             let threshold = value.trim().parse::<f64>().ok().filter(|threshold| (0.0..=1.0).contains(threshold));
             threshold.map(|threshold| threshold.to_string()).ok_or_else(invalid)
+        }
+        _ if let Some((min, max)) = vector_range(name) => match value.trim().parse::<i64>().map_err(|_| invalid())? {
+            number if (min..=max).contains(&number) => Ok(number.to_string()),
+            number => Err(Error::invalid_value(format!(
+                "{number} is outside the valid range for parameter \"{name}\" ({min} .. {max})"
+            ))),
+        },
+        "hnsw.scan_mem_multiplier" => {
+            let factor = value.trim().parse::<f64>().ok().filter(|factor| (1.0..=1000.0).contains(factor));
+            factor.map(|factor| factor.to_string()).ok_or_else(invalid)
         }
         "lc_numeric" | "lc_time" => require_one_of(&["c", "posix", ""]),
         "extra_float_digits" => {

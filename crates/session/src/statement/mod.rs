@@ -16,6 +16,7 @@ pub(crate) mod execute;
 pub(crate) mod large_objects;
 mod locate;
 pub(crate) mod named;
+pub(crate) mod new_graphs;
 mod pending;
 pub(crate) mod routine_rows;
 pub(crate) mod routines;

@@ -8,6 +8,7 @@ use super::assumed_roles::AssumedRoles;
 use super::cursors::{Cursor, OpenCursors};
 use super::ddl_events::RunningDdl;
 use super::named::NamedStatements;
+use super::new_graphs::NewGraphs;
 use super::pending::PendingSettings;
 use super::routines::RoutineCache;
 use super::slots::SessionSlots;
@@ -43,6 +44,7 @@ pub(crate) struct SessionState {
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) commands: Arc<RunningCommands>,
+    pub(crate) new_graphs: NewGraphs,
     pub(crate) clock: Arc<SessionClock>,
     pub(crate) advisory: AdvisoryLocks,
     pub(crate) slots: SessionSlots,
@@ -79,6 +81,7 @@ impl SessionState {
             canceller: Arc::default(),
             mailbox: Arc::default(),
             commands: Arc::default(),
+            new_graphs: NewGraphs::default(),
             clock: Arc::default(),
             nesting: Arc::default(),
             temporary: std::sync::OnceLock::new(),

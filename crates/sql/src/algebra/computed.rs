@@ -95,4 +95,6 @@ pub enum KeySearch {
     Ordered(usize),
     /// By the terms in the computed value that has this number.
     Terms(usize),
+    /// By the distance from the vectors that have this number.
+    Graph(usize),
 }

@@ -1,8 +1,9 @@
 //! The indexes of a table, as far as a scan can search them.
 //!
-//! Invariant: an index without a `member` has an entry for every row, unless it is inverted.
+//! Invariant: an index without a `member` has an entry for every row, unless it is inverted or a graph.
 
 use crate::syntax::tree::Name;
+use atoll_model::VectorDistance;
 
 /// A structure in which a scan can find rows.
 #[derive(Clone, Debug)]
@@ -34,6 +35,46 @@ pub enum IndexKind {
     Entries,
     /// The terms of each row. The only key is the number of the terms.
     Inverted,
+    /// A graph of vectors. The only key is a number for the vectors, even if they are a column of the table.
+    Graph(Graph),
+}
+
+impl IndexKind {
+    /// Returns true if the index is in the order of its keys.
+    pub fn is_btree(self) -> bool {
+        matches!(self, IndexKind::Rows | IndexKind::Entries)
+    }
+}
+
+/// An index that delivers the rows roughly in the order of their distance from a vector.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Graph {
+    /// The operator that it serves.
+    pub distance: VectorDistance,
+    /// See [`atoll_model::VectorIndex::lists`].
+    pub lists: Option<u32>,
+    /// The column of the table that it has. Without one, it is a [computed index](super::ComputedIndex).
+    pub column: Option<usize>,
+}
+
+impl Graph {
+    /// The setting for the breadth of a search in an index of the method `hnsw`.
+    pub const BREADTH_SETTING: &str = "hnsw.ef_search";
+    /// The same for `ivfflat`.
+    pub const PROBES_SETTING: &str = "ivfflat.probes";
+
+    /// Returns the distance that the function with this implementation computes, if a graph can serve it.
+    pub fn distance_of(implementation: &str) -> Option<VectorDistance> {
+        Some(match implementation {
+            "l2_distance" | "sparsevec_l2_distance" => VectorDistance::Euclidean,
+            "vector_negative_inner_product" | "sparsevec_negative_inner_product" => VectorDistance::InnerProduct,
+            "cosine_distance" | "sparsevec_cosine_distance" => VectorDistance::Cosine,
+            "l1_distance" | "sparsevec_l1_distance" => VectorDistance::Manhattan,
+            "hamming_distance" => VectorDistance::Hamming,
+            "jaccard_distance" => VectorDistance::Jaccard,
+            _ => return None,
+        })
+    }
 }
 
 /// A key of an [`Index`]. It refers to values by the numbers of [`Bound::column`](super::Bound::column).
@@ -62,6 +103,8 @@ pub enum Search {
     NotNull,
     /// The entries of certain terms.
     Terms,
+    /// The vectors near a value.
+    Near,
 }
 
 impl Index {
@@ -102,7 +145,7 @@ impl IndexKey {
             Search::Points => column == self.column || column == self.sort_column,
             Search::Range => self.is_ordered && column == self.sort_column,
             Search::NotNull => self.is_ordered && column == self.column,
-            Search::Terms => column == self.column,
+            Search::Terms | Search::Near => column == self.column,
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Recognizes a sort key that is the distance between a key of an inverted index and a value.
+//! Recognizes a sort key that is the distance between a key of an inverted index or a graph and a value.
 
 use super::implication::Prover;
-use super::{Expr, ExprKind, FunctionCall, IndexKind, KeySearch, Scan};
+use super::{Expr, ExprKind, FunctionCall, Graph, IndexKind, KeySearch, Scan};
 use crate::functions::index_terms::Metric;
 use crate::types::Datum;
 
@@ -45,9 +45,14 @@ impl<'a> Nearness<'a> {
                     && prover.is_same(&key.expr, operand)
             })?;
             let origin = call.arguments.get(1 - side)?;
-            let varies =
-                origin.reads(|read| read == scan.row_id || scan.columns.contains(&read)) || origin.is_volatile();
-            (!varies && !operand.may_wait()).then_some(Nearness { distance, call, side, metric, column, key })
+            (!varies(scan, origin) && !operand.may_wait()).then_some(Nearness {
+                distance,
+                call,
+                side,
+                metric,
+                column,
+                key,
+            })
         };
         let found = on_side(0).or_else(|| on_side(1))?;
         index.predicate.as_ref().is_none_or(|predicate| prover.implies(conditions, predicate)).then_some(found)
@@ -57,4 +62,53 @@ impl<'a> Nearness<'a> {
     pub fn origin(&self) -> &'a Expr {
         &self.call.arguments[1 - self.side]
     }
+}
+
+/// A distance by which a graph can deliver the rows of a scan, approximately.
+#[derive(Clone, Copy)]
+pub struct VectorNearness<'a> {
+    /// The index.
+    pub graph: Graph,
+    /// The [number](super::Bound::column) of its vectors.
+    pub column: usize,
+    /// The value from which the distance is measured.
+    pub origin: &'a Expr,
+}
+
+impl<'a> VectorNearness<'a> {
+    /// Like [`Nearness::find`], for a graph.
+    pub fn find(
+        scan: &Scan,
+        position: usize,
+        conditions: &[&Expr],
+        distance: &'a Expr,
+        parameters: &[Datum],
+    ) -> Option<Self> {
+        let stored = scan.table.indexes.get(position)?;
+        let (IndexKind::Graph(graph), ExprKind::Call(call)) = (stored.kind, &distance.kind) else { return None };
+        let [left, right] = call.arguments.as_slice() else { return None };
+        if call.routine.is_some() || Graph::distance_of(call.function.implementation) != Some(graph.distance) {
+            return None;
+        }
+        let column = stored.keys.first()?.column;
+        let prover = Prover { row: &scan.columns, parameters };
+        let is_key = |operand: &Expr| match graph.column {
+            Some(own) => operand.as_column() == Some(scan.columns[own]),
+            None => scan.table.computed.indexes.iter().any(|index| {
+                index
+                    .keys
+                    .iter()
+                    .any(|key| key.search == KeySearch::Graph(column) && prover.is_same(&key.expr, operand))
+                    && index.predicate.as_ref().is_none_or(|predicate| prover.implies(conditions, predicate))
+            }),
+        };
+        let mut sides = [(left, right), (right, left)].into_iter();
+        let (_, origin) = sides.find(|&(key, origin)| is_key(key) && !varies(scan, origin))?;
+        Some(VectorNearness { graph, column, origin })
+    }
+}
+
+/// Returns true if the value of an expression can differ between the rows of a scan.
+fn varies(scan: &Scan, expr: &Expr) -> bool {
+    expr.reads(|read| read == scan.row_id || scan.columns.contains(&read)) || expr.is_volatile()
 }

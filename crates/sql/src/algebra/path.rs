@@ -3,7 +3,8 @@
 //! A path names indexes and says how many of their keys to search. The values come from the scan's conditions, which
 //! stay in the plan. A run that lacks the bounds for a path takes the scan's next one.
 //!
-//! Invariant: any path finds all rows within the bounds of a run, so a path only changes the time.
+//! Invariant: any path finds all rows within the bounds of a run, so a path only changes the time. The exception is
+//! a [graph](super::Graph), of whose rows a sort reads only the first.
 
 use super::{Index, IndexKey, IndexKind, Order, Search, Table};
 
@@ -62,8 +63,8 @@ pub struct ScanOrder {
     pub fixed_keys: usize,
     /// True if the ranges of a fragment follow each other in this order. Otherwise they must be merged.
     pub is_sequential: bool,
-    /// True if the first sort key is instead a [distance](super::Nearness) from a key of the path's inverted index. The
-    /// evaluator establishes that order, with several searches.
+    /// True if the first sort key is a distance. With an [inverted index](super::Nearness), the evaluator establishes
+    /// that order by several searches. A [graph](super::VectorNearness) approximates it as the order of its key.
     pub is_by_distance: bool,
 }
 
@@ -139,7 +140,7 @@ impl IndexRead {
             key.is_ordered && key.is_exact && (is_fixed || index.tie_order.contains(&key.column))
         };
         let primary = table.indexes.first().filter(|primary| primary.kind == IndexKind::Rows && primary.is_unique);
-        index.kind != IndexKind::Inverted
+        index.kind.is_btree()
             && self.equalities == index.keys.len()
             && primary.is_some_and(|primary| primary.keys.iter().all(is_ordered))
     }

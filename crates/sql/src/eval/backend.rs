@@ -39,6 +39,9 @@ pub enum Restriction {
     StartsWith(String),
     /// The key at this position of an inverted index has the terms.
     Terms(usize, crate::functions::terms::Terms),
+    /// The rows are wanted by their distance from a vector, if [`ScanRequest::order`] names the same column. A
+    /// [graph](crate::algebra::Graph) may approximate that order. This restriction admits all rows.
+    Near(atoll_model::vector_search::VectorSearch),
     /// The condition holds or fails with an error, if its only parameter is the value of the column. It does not wait.
     Passes(Arc<Expr>),
 }
@@ -52,6 +55,7 @@ impl Searching for (usize, Restriction) {
             Restriction::Above(..) | Restriction::Below(..) | Restriction::StartsWith(_) => Search::Range,
             Restriction::IsNotNull => Search::NotNull,
             Restriction::Terms(..) => Search::Terms,
+            Restriction::Near(_) => Search::Near,
         };
         Some((self.0, search))
     }

@@ -115,6 +115,9 @@ pub(super) struct Cursor<'a> {
     steps: Vec<Step<'a>>,
     /// The number of leading keys of the hinted order by which the rows are sorted.
     pub sorted_keys: usize,
+    /// True if the rows are only roughly in the order of the first requested key. `sorted_keys` is then 0. The sort
+    /// reads as many rows as it returns.
+    pub is_approximate: bool,
     /// The path of a scan, if the rows satisfy the conjuncts that it proves. They can lack the columns of those.
     pub exact_path: Option<Arc<BoundPath<'a>>>,
     /// The memory of the rows that the operator holds.
@@ -133,6 +136,7 @@ impl<'a> Cursor<'a> {
             operator: Some(Box::new(operator)),
             steps: Vec::new(),
             sorted_keys: 0,
+            is_approximate: false,
             exact_path: None,
             usage: None,
             may_wait: false,
@@ -177,6 +181,11 @@ impl<'a> Cursor<'a> {
 
     pub fn sorted_by(mut self, keys: usize) -> Self {
         self.sorted_keys = keys;
+        self
+    }
+
+    pub fn approximate(mut self, is_approximate: bool) -> Self {
+        self.is_approximate = is_approximate;
         self
     }
 

@@ -26,6 +26,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
     let expected_rows = hints.expected_rows;
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
     let sorted_keys = left.sorted_keys;
+    let is_approximate = left.is_approximate;
     let is_indirect = join.lookup && algebra::filtered_scan(&join.right).is_none();
     let key = is_indirect.then(|| algebra::lookup_key(&join.right, &join.condition)).flatten();
     let batch = Batch::new(m, join, expected_rows);
@@ -45,7 +46,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         spilled: None,
         error: None,
     };
-    Ok(Cursor::new(joined).sorted_by(sorted_keys))
+    Ok(Cursor::new(joined).sorted_by(sorted_keys).approximate(is_approximate))
 }
 
 struct Joined<'a> {

@@ -34,6 +34,7 @@ mod memo;
 mod merge_join;
 mod modify;
 mod nearest;
+mod neighbors;
 mod operators;
 mod percentile;
 mod plain_aggregate;

@@ -14,7 +14,7 @@ use super::machine::Machine;
 use super::operators::Hints;
 use super::sorter::{Sorted, Sorter};
 use super::{buffer, scalar, scan};
-use crate::algebra::{ColumnId, Nearness, Order, Scan};
+use crate::algebra::{ColumnId, Expr, Nearness, Order, Scan};
 use crate::functions::terms::Terms;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -39,14 +39,25 @@ const MIN_TABLE_ROWS: u64 = 4096;
 
 /// Returns the distance by which a scan is planned to deliver its rows, if that is the requested order.
 pub(super) fn requested<'a>(scan: &Scan, hints: &Hints<'a>, parameters: &[Datum]) -> Option<Nearness<'a>> {
+    let (position, distance) = planned_distance(scan, hints)?;
+    let nearness = Nearness::find(scan, position, &hints.conditions, distance, parameters)?;
+    is_known_before_scan(nearness.origin(), hints).then_some(nearness)
+}
+
+/// Returns the position of the index that is planned to deliver the rows by a distance, and the first sort key.
+pub(super) fn planned_distance<'a>(scan: &Scan, hints: &Hints<'a>) -> Option<(usize, &'a Expr)> {
     let path = scan.paths.first().filter(|path| path.order.is_by_distance && scan.hashed_rows.is_none())?;
     let (column, _) = hints.order.first().filter(|(_, order)| *order == Order::default())?;
     let &(_, distance) = hints.sort_exprs.iter().find(|(own, _)| own == column)?;
-    let nearness = Nearness::find(scan, path.reads().first()?.index, &hints.conditions, distance, parameters)?;
-    // A column that is computed between the scan and the sort has no value yet.
+    Some((path.reads().first()?.index, distance))
+}
+
+/// Returns false if an expression reads a column that is computed between the scan and the sort.
+pub(super) fn is_known_before_scan(expr: &Expr, hints: &Hints<'_>) -> bool {
+    let Some(input) = hints.sorted_input else { return false };
     let mut inner_columns = Vec::new();
-    hints.sorted_input?.walk(&mut |operator| inner_columns.extend(operator.columns()));
-    (!nearness.origin().reads(|read| inner_columns.contains(&read))).then_some(nearness)
+    input.walk(&mut |operator| inner_columns.extend(operator.columns()));
+    !expr.reads(|read| inner_columns.contains(&read))
 }
 
 /// Starts the scan, unless the origin has no value. `request` has the restrictions that follow from the conditions.
@@ -81,7 +92,7 @@ pub(super) async fn open<'a>(
 }
 
 /// The operator that computes the distance for the sort raises such an error again, if a row gets that far.
-fn null_on_data_error(result: Result<Datum>) -> Result<Datum> {
+pub(super) fn null_on_data_error(result: Result<Datum>) -> Result<Datum> {
     result.or_else(|error| if is_data_error(&error) { Ok(Datum::Null) } else { Err(error) })
 }
 

@@ -34,6 +34,8 @@ pub(super) struct Hints<'a> {
     pub expected_rows: Option<usize>,
     /// True if no more than `expected_rows` will be read.
     pub is_exact: bool,
+    /// True if the sort accepts an [approximate](Cursor::is_approximate) order, because a LIMIT bounds its rows.
+    pub may_approximate: bool,
 }
 
 impl<'a> Hints<'a> {

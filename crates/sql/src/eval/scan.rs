@@ -8,7 +8,7 @@ use super::cursor::{Cursor, Operator};
 use super::expression::evaluate;
 use super::machine::Machine;
 use super::operators::Hints;
-use super::{generated, nearest, rescan, scalar, subquery};
+use super::{generated, nearest, neighbors, rescan, scalar, subquery};
 use crate::algebra::{self, Bound, BoundKind, BoundPath, ColumnId, Expr, Order, Relation, Sample, Scan};
 use crate::functions::{Environment, bound_of_type, index_terms};
 use crate::types::Datum;
@@ -46,8 +46,10 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     }
     let has_all_bounds = restrictions.len() == path.bounds.len();
     let nearness = nearest::requested(scan, &hints, m.parameters);
+    let vector_nearness = neighbors::requested(scan, &hints, m.parameters);
     // A rebound scan would not search by distance again after an origin that is NULL.
-    let is_repeated = number > 1 && hints.keys.is_empty() && nearness.is_none() && !path.bounds.iter().any(may_wait);
+    let is_by_distance = nearness.is_some() || vector_nearness.is_some();
+    let is_repeated = number > 1 && hints.keys.is_empty() && !is_by_distance && !path.bounds.iter().any(may_wait);
     let (order, expected_rows) = requested_order(scan, &path.bounds, &hints, m.parameters);
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
@@ -59,6 +61,11 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     }
     if let Some(nearness) = nearness
         && let Some(cursor) = Box::pin(nearest::open(m, scan, nearness, request.clone(), hints.expected_rows)).await?
+    {
+        return Ok(cursor);
+    }
+    if let Some((nearness, rows)) = vector_nearness
+        && let Some(cursor) = Box::pin(neighbors::open(m, scan, nearness, request.clone(), rows)).await?
     {
         return Ok(cursor);
     }

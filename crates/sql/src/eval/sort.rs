@@ -21,8 +21,13 @@ pub(super) async fn open<'a>(
 ) -> Result<Cursor<'a>> {
     let order: Option<Vec<_>> = keys.iter().map(|key| Some((key.expr.as_column()?, key.order))).collect();
     let expected_rows = hints.expected_rows.filter(|_| order.is_some());
-    let input_hints =
-        Hints { order: order.unwrap_or_default(), sorted_input: Some(input), expected_rows, ..Hints::default() };
+    let input_hints = Hints {
+        order: order.unwrap_or_default(),
+        sorted_input: Some(input),
+        expected_rows,
+        may_approximate: hints.is_exact,
+        ..Hints::default()
+    };
     let cursor = operators::open(m, input, input_hints).await?;
     let is_hinted =
         |(key, hinted): &(&SortKey, &(ColumnId, Order))| key.expr.as_column().zip(Some(key.order)) == Some(**hinted);
@@ -30,11 +35,13 @@ pub(super) async fn open<'a>(
     if cursor.sorted_keys == keys.len() {
         return Ok(cursor.sorted_by(sorted_keys));
     }
+    let kept = hints.expected_rows.filter(|_| hints.is_exact).unwrap_or(usize::MAX);
     let sort = Sort {
         presorted: cursor.sorted_keys,
+        max_input_rows: if cursor.is_approximate { kept } else { usize::MAX },
         input: cursor,
         keys,
-        kept: hints.expected_rows.filter(|_| hints.is_exact).unwrap_or(usize::MAX),
+        kept,
         columns: input.written_columns(),
         has_started: false,
         next_group: None,
@@ -48,6 +55,8 @@ struct Sort<'a> {
     input: Cursor<'a>,
     keys: &'a [SortKey],
     presorted: usize,
+    /// The number of rows after which a group ends.
+    max_input_rows: usize,
     /// The greatest number of rows that will be read.
     kept: usize,
     columns: Vec<ColumnId>,
@@ -71,7 +80,9 @@ impl<'a> Sort<'a> {
             sorter.push(m, key, row).await?;
         }
         let mut key = Vec::with_capacity(self.keys.len() * buffer::INITIAL_KEY_BYTES);
-        while self.input.advance(m).await? {
+        let mut input_rows = 0;
+        while input_rows < self.max_input_rows && self.input.advance(m).await? {
+            input_rows += 1;
             key.clear();
             let mut starts_group = false;
             for (nth, SortKey { expr, order }) in self.keys.iter().enumerate() {

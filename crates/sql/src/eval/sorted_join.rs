@@ -23,6 +23,7 @@ pub(super) async fn open<'a>(
     let expected_rows = hints.expected_rows;
     let left = operators::open(m, &join.left, hints.approximate()).await?;
     let sorted_keys = left.sorted_keys;
+    let is_approximate = left.is_approximate;
     let merge = Merge {
         join,
         key,
@@ -36,7 +37,7 @@ pub(super) async fn open<'a>(
         position: 0,
         pads: false,
     };
-    Ok(Cursor::new(merge).sorted_by(sorted_keys))
+    Ok(Cursor::new(merge).sorted_by(sorted_keys).approximate(is_approximate))
 }
 
 struct Merge<'a> {

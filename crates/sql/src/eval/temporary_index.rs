@@ -134,6 +134,7 @@ impl Check {
             | Restriction::IsNotNull
             | Restriction::StartsWith(_)
             | Restriction::Terms(..)
+            | Restriction::Near(_)
             | Restriction::Passes(_) => {
                 return None;
             }

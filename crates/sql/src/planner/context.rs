@@ -145,7 +145,8 @@ impl<'a> Planner<'a> {
     /// Returns a goal without conditions. Its rows then include those that the conditions reject.
     pub fn without_conditions(&self, goal: &Goal) -> Goal {
         let rows = goal.rows.map(|rows| rows / self.estimator.selectivity(&goal.conjuncts()).max(f64::EPSILON));
-        Goal { conditions: Vec::new(), order: goal.order.clone(), rows, runs: goal.runs }
+        let is_limited = goal.is_limited && (goal.conditions.is_empty() || !goal.order.is_empty());
+        Goal { conditions: Vec::new(), order: goal.order.clone(), rows, is_limited, runs: goal.runs }
     }
 
     /// Returns the goal for the input of an operator that computes these columns.
@@ -182,6 +183,8 @@ pub(super) struct Goal {
     pub order: Vec<SortKey>,
     /// The number of rows that satisfy the conditions after which the reader is likely to stop, in that order.
     pub rows: Option<f64>,
+    /// True if a LIMIT directly above the relation, or directly above the sort into `order`, bounds the rows.
+    pub is_limited: bool,
     /// The number of times that the statement is likely to open the relation.
     pub runs: f64,
 }
@@ -189,7 +192,7 @@ pub(super) struct Goal {
 impl Goal {
     /// Returns the goal of a reader that needs all rows in any order.
     pub fn all(runs: f64) -> Self {
-        Goal { conditions: Vec::new(), order: Vec::new(), rows: None, runs }
+        Goal { conditions: Vec::new(), order: Vec::new(), rows: None, is_limited: false, runs }
     }
 
     /// Returns the conditions in the form that the estimator takes.

@@ -10,6 +10,10 @@ pub const SCANNED_ROW: f64 = 0.35;
 pub const INDEX_ENTRY: f64 = 0.25;
 /// Reading and decoding one row by its primary key.
 pub const FETCHED_ROW: f64 = 1.4;
+/// Searching a graph of vectors.
+pub const GRAPH_SEARCH: f64 = 150.0;
+/// Finding one further row in a graph.
+pub const GRAPH_ROW: f64 = 8.0;
 /// Reading one byte of a stored row.
 pub const ROW_BYTE: f64 = 0.0002;
 /// Passing a row through an operator.

@@ -344,7 +344,7 @@ struct Search {
     is_primary: bool,
     /// True if it reads one index that the batch executor has too.
     is_plain: bool,
-    /// True if it searches terms, expressions or the keys of a collation.
+    /// True if it searches terms, vectors, expressions or the keys of a collation.
     is_computed: bool,
 }
 
@@ -354,14 +354,14 @@ impl Search {
         let is_computed = |read: &IndexRead| {
             let (points, rest) = index(read).keys.split_at(read.equalities);
             let range = rest.first().filter(|_| read.has_range);
-            index(read).kind == IndexKind::Inverted
+            !index(read).kind.is_btree()
                 || points.iter().chain(range).any(|key| key.is_computed)
                 || range.is_some_and(|key| key.sort_column != key.column)
         };
         let reads = path.reads();
         let is_computed = reads.iter().any(is_computed);
         Search {
-            has_equality: reads.iter().all(|read| read.equalities > 0 && index(read).kind != IndexKind::Inverted),
+            has_equality: reads.iter().all(|read| read.equalities > 0 && index(read).kind.is_btree()),
             is_primary: reads.iter().all(|read| index(read).kind == IndexKind::Rows),
             is_plain: !is_computed && matches!(&path.access, Access::Index(read) if index(read).member.is_none()),
             is_computed,

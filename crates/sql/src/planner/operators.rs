@@ -53,7 +53,8 @@ pub(super) fn as_written(p: &mut Planner<'_>, relation: &Relation, goal: &Goal) 
         }
         Relation::Sort(input, keys) => return sort(p, input, keys, goal),
         Relation::Limit(input, limit) => {
-            let goal = Goal { rows: limited_rows(p, input, limit), ..all };
+            let is_limited = limit.count.is_some() && limit.ties.is_empty();
+            let goal = Goal { rows: limited_rows(p, input, limit), is_limited, ..all };
             Relation::Limit(plan(p, input, &goal), limit.clone())
         }
         Relation::Lock(input, locks) => {
@@ -154,7 +155,8 @@ fn below_distinct(p: &Planner<'_>, input: &Relation, columns: &[ColumnId], goal:
     let goal = p.without_conditions(goal);
     let Some(wanted) = goal.rows.filter(|_| p.executor == Executor::Row) else { return Goal::all(goal.runs) };
     let input_rows = p.estimator.rows(input);
-    Goal { rows: Some(wanted * input_rows / p.estimator.column_groups(columns, input_rows)), ..goal }
+    let is_limited = goal.is_limited && !goal.order.is_empty();
+    Goal { rows: Some(wanted * input_rows / p.estimator.column_groups(columns, input_rows)), is_limited, ..goal }
 }
 
 /// Passes on the conditions on the keys of a plain GROUP BY.
@@ -185,7 +187,8 @@ fn limited_rows(p: &Planner<'_>, input: &Relation, limit: &Limit) -> Option<f64>
 }
 
 fn sort(p: &mut Planner<'_>, input: &Relation, keys: &[SortKey], goal: &Goal) -> Subplan {
-    let goal = Goal { order: keys.to_vec(), ..unordered(p, goal) };
+    let is_limited = goal.is_limited && goal.conditions.is_empty() && goal.order.is_empty();
+    let goal = Goal { order: keys.to_vec(), is_limited, ..unordered(p, goal) };
     let input = plan(p, input, &goal);
     let estimate = Estimate { sorted_keys: 0, ..p.sorted(&goal, input.estimate()) };
     let mut keys = goal.order;

@@ -130,6 +130,15 @@ impl TableCodec {
         view.get(&self.row_key(fragment, key)?)?.map(|stored| self.read_row(&stored)).transpose()
     }
 
+    /// Decodes the column at a position from a row of a view.
+    pub(crate) fn read_column(&self, _view: &View, payload: &[u8], position: usize) -> Result<Value> {
+        let column = self.table.columns.get(position).ok_or_else(|| {
+            Error::internal(format!("table {} has no column at position {position}", self.table.name))
+        })?;
+        let value = RowReader::new(payload).and_then(|row| row.value(column.id.0, &column.ty, &missing_value(column)?));
+        value.map_err(|error| self.with_table_name(error))
+    }
+
     /// Decodes a row that a lookup has found, and counts it as read.
     pub(super) fn read_row(&self, stored: &StoredValue) -> Result<Row> {
         count_row(stored);

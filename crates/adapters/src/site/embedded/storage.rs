@@ -7,6 +7,7 @@ use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId, Tabl
 use atoll_ports::site::FragmentStatistics;
 use atoll_storage::rows::TableCodec;
 use atoll_storage::segments::Segments;
+use atoll_storage::vectors::VectorIndexes;
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use parking_lot::RwLock;
 
@@ -20,6 +21,7 @@ pub(super) struct SiteStorage {
     pub store: Arc<Store>,
     pub meta: Arc<Space>,
     pub segments: Segments,
+    pub vectors: VectorIndexes,
     pub spaces: RwLock<BTreeMap<SiteId, Arc<Space>>>,
     /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
     /// size.

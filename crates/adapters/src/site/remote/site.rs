@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atoll_macros::dyn_async;
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{CommitTime, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::group::{LogCommand, LogRequest, LogResponse, MemberId, ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
@@ -224,6 +225,11 @@ impl EmbeddedStore for RemoteSite {
     async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
         self.node.peer.check_ready().await?;
         self.node.call(SiteRequest::SegmentUsage(self.id)).await
+    }
+
+    async fn graph_statuses(&self) -> Result<Vec<GraphStatus>> {
+        self.node.peer.check_ready().await?;
+        self.node.call(SiteRequest::GraphStatuses(self.id)).await
     }
 }
 

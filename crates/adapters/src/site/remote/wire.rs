@@ -242,6 +242,8 @@ pub(super) enum SiteRequest<'a> {
     FinishAt(SiteId, Cow<'a, PreparedName>, CommitTime),
     /// `ResolveResponse`.
     Resolve(SiteId, ResolveRequest),
+    /// `Vec<GraphStatus>`.
+    GraphStatuses(SiteId),
 }
 
 /// A request to read one committed row.

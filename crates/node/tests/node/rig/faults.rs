@@ -2,6 +2,7 @@
 //! pauses there while the test crashes something else.
 
 use atoll_macros::dyn_async;
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{CommitTime, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value};
 use atoll_ports::group::{LogRequest, LogResponse};
 use atoll_ports::session::BatchStream;
@@ -230,6 +231,10 @@ impl EmbeddedStore for FaultySite {
 
     async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
         self.site.segment_usage().await
+    }
+
+    async fn graph_statuses(&self) -> Result<Vec<GraphStatus>> {
+        self.site.graph_statuses().await
     }
 }
 

@@ -9,12 +9,14 @@
 use super::expr::WireExpr;
 use super::types::{self, TypeTable, WireType};
 use super::values::{read_item, to_binary, write_item};
+use atoll_model::VectorDistance;
 use atoll_sql::algebra::{
     Access, Aggregate, AggregateCall, ArgumentOrder, CollatedKey, Column, ColumnId, CommonTable, CommonTableId,
     Computed, ComputedIndex, ComputedKey, Estimate, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameOffset,
-    FrameUnit, FunctionCall, Index, IndexKey, IndexKind, IndexRead, Join, JoinKind, KeySearch, Limit, LockStrength,
-    LockWait, MergeKey, Modify, Order, Path, Plan, Recursion, Relation, RowLock, Sample, Scan, ScanOrder, SetOperation,
-    SetOperator, SortKey, Subplan, Subquery, SubqueryKind, Table, TableFunction, UniqueKey, Window, WindowCall,
+    FrameUnit, FunctionCall, Graph, Index, IndexKey, IndexKind, IndexRead, Join, JoinKind, KeySearch, Limit,
+    LockStrength, LockWait, MergeKey, Modify, Order, Path, Plan, Recursion, Relation, RowLock, Sample, Scan, ScanOrder,
+    SetOperation, SetOperator, SortKey, Subplan, Subquery, SubqueryKind, Table, TableFunction, UniqueKey, Window,
+    WindowCall,
 };
 use atoll_sql::catalog::{self, Function, TypeId};
 use atoll_sql::functions::index_terms::TermKind;
@@ -184,6 +186,7 @@ structs! {
     Table { columns, unique_keys, indexes, computed; oid, row_type_oid, schema, name, fragment_key, checks, view }
     Index { id, kind, keys, member, is_unique, covered, tie_order; name }
     IndexKey { column, sort_column, is_computed, is_ordered, is_exact }
+    Graph { distance, lists, column }
     Path { access, order, reads_rows }
     IndexRead { index, equalities, has_range }
     ScanOrder { requested, constants, keys, fixed_keys, is_sequential, is_by_distance }
@@ -223,9 +226,10 @@ enums! {
         13 Lock(input, locks), 14 SetOperation(operation), 15 With(input, tables),
         16 CommonTableScan { id, columns, correlated }, 17 Recursion(recursion), 18 Modify(input, modify)
     }
-    KeySearch { 0 None, 1 Ordered(number), 2 Terms(number) }
+    KeySearch { 0 None, 1 Ordered(number), 2 Terms(number), 3 Graph(number) }
     TermKind { 0 Items, 1 Cells, 2 SortKey }
-    IndexKind { 0 Rows, 1 Entries, 2 Inverted }
+    IndexKind { 0 Rows, 1 Entries, 2 Inverted, 3 Graph(graph) }
+    VectorDistance { 0 Euclidean, 1 InnerProduct, 2 Cosine, 3 Manhattan, 4 Hamming, 5 Jaccard }
     Access { 0 Table, 1 Address, 2 Index(read), 3 Skip(read), 4 Ranges(reads), 5 Union(reads), 6 Intersection(reads) }
     JoinKind { 0 Inner, 1 Left, 2 Right, 3 Full }
     SetOperator { 0 Union, 1 Intersect, 2 Except }

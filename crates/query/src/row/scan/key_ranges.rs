@@ -181,6 +181,14 @@ impl Restrictions<'_> {
         Some(KeyRange { lower: search.to_bound(), upper: Bound::Unbounded })
     }
 
+    /// Returns the range that stands for a search of the vectors with this number, if there is one.
+    pub fn vector_range(&self, number: usize) -> Option<KeyRange> {
+        self.on(number).find_map(|restriction| match restriction {
+            Restriction::Near(search) => Some(KeyRange { lower: search.to_bound(), upper: Bound::Unbounded }),
+            _ => None,
+        })
+    }
+
     fn on(&self, number: usize) -> impl Iterator<Item = &Restriction> {
         self.lists.into_iter().flatten().filter(move |(own, _)| *own == number).map(|(_, restriction)| restriction)
     }

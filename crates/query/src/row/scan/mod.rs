@@ -124,12 +124,17 @@ impl TableScan {
         if route.ranges.len() >= MIN_JOINED_RANGES && !has_request_per_range && !cx.is_external(&stored.table) {
             route.join_adjacent_ranges();
         }
+        // A graph puts the distance into the first column of its rows, so even one part has that sort column.
+        let distance_order = route.order.filter(|order| order.is_by_distance);
+        let is_by_distance = distance_order.is_some();
         let (parts, order) = arrange(&mut route, has_request_per_range, expected_rows.is_some());
+        let order = distance_order.or(order);
         let is_mixed = order.is_some_and(ScanOrder::is_mixed);
         let merges_by_key = route.merges_by_key();
         let is_union = route.has_duplicates() && !merges_by_key;
         let key_order = if merges_by_key { key_order(request) } else { Vec::new() };
-        let compared = order.filter(|_| is_mixed || parts.len() > 1).map_or(&key_order, |order| &order.keys);
+        let compared =
+            order.filter(|_| is_mixed || is_by_distance || parts.len() > 1).map_or(&key_order, |order| &order.keys);
         let is_merged = !compared.is_empty() && parts.len() > 1;
         // A scan with a limit may need only its first part. A search cannot tell which site has its rows.
         let reads_all_parts = is_merged || expected_rows.is_none() || (combines && route.uses_key);
@@ -186,6 +191,7 @@ impl TableScan {
             requested: request.columns.to_vec(),
             identifies_rows: request.identifies_rows,
             uses_key: route.uses_key,
+            is_by_distance,
             order: compared.iter().map(|(_, order)| *order).enumerate().collect::<Vec<SortKey>>(),
             collated: compared.iter().enumerate().filter_map(collated).collect(),
             mixed: order.filter(|_| is_mixed).map(|order| (route.fixed_columns, order.fixed_keys)),
@@ -280,6 +286,10 @@ impl TableScan {
         self.parts = range_sets::combine(&self.reader, std::mem::take(&mut self.parts), needs_positions);
         let is_merged = !self.reader.order.is_empty();
         let batch_size = match self.expected_rows {
+            // Each row of a graph costs a lookup and the transfer of its vector.
+            Some(rows) if self.reader.is_by_distance => {
+                rows.min((rows / self.parts.len().max(1)).saturating_mul(2).saturating_add(4))
+            }
             // Any site may have all the rows, and a further batch takes a round trip.
             Some(rows) if self.is_concurrent => rows.saturating_add(1).max(MIN_BATCH_ROWS),
             Some(rows) if is_merged => rows.min(rows / self.parts.len().max(1) * 2).saturating_add(1),

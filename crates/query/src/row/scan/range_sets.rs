@@ -53,7 +53,7 @@ pub(super) fn combine(reader: &Reader, parts: VecDeque<Part>, needs_positions: b
             }
         }
     }
-    all.into_iter().map(|combined| combined.into_part(needs_positions)).collect()
+    all.into_iter().map(|combined| combined.into_part(reader, needs_positions)).collect()
 }
 
 /// Returns a part that has not been opened as one whose site does not decode the first `skipped_rows`.
@@ -67,9 +67,10 @@ pub(super) fn skipping(reader: &Reader, part: Part, skipped_rows: usize) -> Part
 }
 
 impl Combined {
-    fn into_part(mut self, needs_positions: bool) -> Part {
+    fn into_part(mut self, reader: &Reader, needs_positions: bool) -> Part {
         let position = self.sequences[0].position as usize;
-        if self.ranges == 1 {
+        // Only a set keeps another node from reading ahead, which would search a graph again.
+        if self.ranges == 1 && !reader.is_by_distance {
             let only = self.sequences.swap_remove(0);
             return Part::of_ranges(position, self.index, only.ranges.into());
         }

@@ -131,6 +131,8 @@ pub(super) struct Reader {
     pub identifies_rows: bool,
     /// True if the scan uses the bounds or the order of a key.
     pub uses_key: bool,
+    /// True if the scan searches a graph. The only sort column is then replaced by the distance.
+    pub is_by_distance: bool,
     /// The sort columns in the rows that are read. Empty unless rows must be compared.
     pub order: Vec<SortKey>,
     /// The offsets of the sort columns that are collated keys, with their locales.

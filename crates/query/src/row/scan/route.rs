@@ -10,7 +10,7 @@ use crate::row::row_source::ScanContext;
 use crate::row::stored_table::StoredTable;
 use atoll_model::{ColumnId, Domain, Fragmentation, IndexId, Table, Value};
 use atoll_ports::site::KeyRange;
-use atoll_sql::algebra::{Access, Index, IndexKind, IndexRead, Path, ScanOrder};
+use atoll_sql::algebra::{Access, Index, IndexKind, IndexRead, Order, Path, ScanOrder};
 use atoll_sql::eval::{Restriction, ScanRequest, TableSize};
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -279,6 +279,13 @@ impl<'r> Router<'_, 'r> {
             let range = restrictions.term_range(self.request.table, index.keys.first()?.column)?;
             return Some(Ranges { list: vec![range], equalities: 0, is_bounded: true, is_exact: false });
         }
+        if matches!(index.kind, IndexKind::Graph(_)) {
+            let number = index.keys.first()?.column;
+            // Only the caller that asks for this order knows that it is approximate.
+            let is_requested = self.request.order.first() == Some(&(number, Order::default()));
+            let range = restrictions.vector_range(number).filter(|_| is_requested)?;
+            return Some(Ranges { list: vec![range], equalities: 1, is_bounded: true, is_exact: false });
+        }
         btree_ranges(&restrictions, index, read, skipped)
     }
 
@@ -286,7 +293,7 @@ impl<'r> Router<'_, 'r> {
         let is_single = self.stored.table.fragments.len() == 1
             && self.fragments.len() == 1
             && ranges.list.len() == 1
-            && self.index(read).kind != IndexKind::Inverted;
+            && self.index(read).kind.is_btree();
         let Ranges { equalities, is_exact, .. } = *ranges;
         is_single.then(|| SingleRange { read, index: self.id(read), equalities, is_exact, is_ordered })
     }

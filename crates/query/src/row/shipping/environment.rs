@@ -22,6 +22,8 @@ const MAX_INLINE_POLL_TIME: Duration = Duration::from_millis(50);
 
 pub(super) struct HostEnvironment {
     settings: Settings,
+    /// See [`Arguments::settings`].
+    parameters: Vec<(String, String)>,
     started_at: TimestampTz,
     remaining_checks: AtomicI64,
     polled_at: Mutex<Instant>,
@@ -31,6 +33,7 @@ impl HostEnvironment {
     pub(super) fn new(settings: &Settings, arguments: &Arguments) -> Self {
         HostEnvironment {
             settings: Settings { now: TimestampTz::from_unix_micros(arguments.transaction_start), ..settings.clone() },
+            parameters: arguments.settings.clone(),
             started_at: TimestampTz::from_unix_micros(arguments.statement_start),
             remaining_checks: AtomicI64::new(arguments.max_checks.map_or(i64::MAX, i64::from)),
             polled_at: Mutex::new(Instant::now()),
@@ -45,6 +48,10 @@ impl HostEnvironment {
 impl Environment for HostEnvironment {
     fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    fn parameter(&self, name: &str) -> Option<String> {
+        self.parameters.iter().find(|(own, _)| own == name).map(|(_, value)| value.clone())
     }
 
     fn statement_time(&self) -> TimestampTz {

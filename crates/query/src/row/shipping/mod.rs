@@ -28,7 +28,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteId};
 use atoll_ports::group::Blob;
 use atoll_ports::shipping::{ShippedOutcome, ShippedQuery, ShippedResult, ShippedTable};
-use atoll_sql::algebra::ColumnId;
+use atoll_sql::algebra::{ColumnId, Graph};
 use atoll_sql::eval::{Evaluator, StoredRow, TableRows};
 use atoll_sql::planner::{Executors, Target, cost};
 use atoll_sql::types::Datum;
@@ -155,7 +155,10 @@ impl<'a> Shipper<'a> {
         let Shipper { plan, cx, parameters, max_rows, max_checks, .. } = *self;
         let transaction_start = cx.session.transaction_start();
         let mut bytes = Vec::with_capacity(64);
-        write_item(&Arguments { transaction_start, statement_start: cx.started_at, max_checks, max_rows }, &mut bytes)?;
+        let names = [Graph::BREADTH_SETTING, Graph::PROBES_SETTING].into_iter().filter(|_| self.shipment.has_graphs);
+        let settings = names.filter_map(|name| Some((name.to_owned(), cx.session.setting(name)?))).collect();
+        let statement_start = cx.started_at;
+        write_item(&Arguments { transaction_start, statement_start, max_checks, max_rows, settings }, &mut bytes)?;
         for (value, ty) in parameters.iter().zip(&plan.algebra.parameters) {
             write_value(value, ty, &plan.settings, &mut bytes)?;
         }

@@ -18,7 +18,7 @@ use crate::schema::Source;
 use atoll_ports::group::Blob;
 use atoll_ports::shipping::ShippedTable;
 use atoll_ports::site::{LockMode, LockWait, Replica};
-use atoll_sql::algebra::{self, Action, ColumnId, Modify, Relation, RowLock};
+use atoll_sql::algebra::{self, Action, ColumnId, IndexKind, Modify, Relation, RowLock};
 use atoll_sql::types::Settings;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -50,6 +50,8 @@ pub(super) struct Arguments {
     /// The number of checks for an interrupt after which the host declines the query.
     pub(super) max_checks: Option<u32>,
     pub(super) max_rows: Option<usize>,
+    /// The names and values of the settings that the plan lacks and needs.
+    pub(super) settings: Vec<(String, String)>,
 }
 
 /// Returns a whole query, or the input of a change together with that change.
@@ -114,6 +116,10 @@ impl Shipment {
             columns,
             session_calls,
             repeats_lookups: operators.into_iter().any(repeats_lookups),
+            has_graphs: bound
+                .iter()
+                .flat_map(|own| &own.indexes)
+                .any(|index| matches!(index.kind, IndexKind::Graph(_))),
             is_sent: AtomicBool::new(false),
             pause: Pause::default(),
         })

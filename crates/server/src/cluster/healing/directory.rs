@@ -58,6 +58,7 @@ pub(in crate::cluster) struct DataDirectory(PathBuf);
 /// Returns true if an entry of the data directory is part of the store. Blobs and the operator's files are not.
 fn belongs_to_store(name: &str) -> bool {
     matches!(name, "FORMAT" | "lsm" | "segments" | MARKER | atoll_storage::log::DIRECTORY)
+        || name == atoll_storage::vectors::DIRECTORY
         || name.starts_with("INVENTORY")
         || name.trim_end_matches(".new").ends_with(".end")
 }

@@ -3,7 +3,7 @@
 //! Invariant: an action is accepted without effect only if it cannot change the result of a statement.
 
 use crate::ddl::clauses::{leaderless, options};
-use crate::ddl::table_parts::{column, index};
+use crate::ddl::table_parts::{column, index, index_method};
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, GLOBAL_PARAMETER, ObjectId, Result, Table, TableChange, TableProperties,
@@ -90,6 +90,7 @@ pub(super) fn set_options(
         _ if parameters == old => {}
         ObjectId::Relation(_) => bound.alter(table, TableChange::SetParameters(parameters)),
         ObjectId::Index(_, index) => {
+            index_method::check_vector_parameters(&parameters)?;
             bound.alter(table, TableChange::SetIndexParameters { index: index.clone(), parameters });
         }
         _ => {}

@@ -89,12 +89,12 @@ pub(crate) fn convert_storage(binder: &Binder<'_>, change: &ChangeLayout) -> Res
     Ok(bound)
 }
 
-/// Replaces the indexes with hidden columns that a leaderless table would only record, such as GiST on ranges.
+/// Replaces the indexes with hidden columns or graphs that a leaderless table would only record, such as GiST on ranges.
 fn record_indexes(binder: &Binder<'_>, table: &Table, bound: &mut BoundDdl) {
     let target = Table { replication: Replication::Leaderless(Box::default()), ..table.clone() };
     let is_taken = |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name));
     let mut next_id = table.next_index;
-    for old in table.valid_indexes().filter(|own| !own.hidden.is_empty()) {
+    for old in table.valid_indexes().filter(|own| !own.hidden.is_empty() || own.vector_index().is_some()) {
         let mut recorded = table.new_index(old);
         let is_bound =
             validation::with_stored_path(binder, |binder| index::bind(binder, &target, &mut recorded)).is_ok();

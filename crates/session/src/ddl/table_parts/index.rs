@@ -3,7 +3,7 @@
 //! Invariant: an index covers all fragments of its table. If it is not built, the statement says so in a notice.
 
 use super::column;
-use super::index_method::{self, KeyValues};
+use super::index_method::{self, KeyValues, MAX_GRAPH_BITS, MAX_GRAPH_DIMENSIONS};
 use crate::ddl::clauses::options::{pairs, parse_boolean, unrecognized};
 use crate::ddl::clauses::{collation, generated, validation};
 use crate::ddl::names::wrong_kind;
@@ -50,6 +50,7 @@ pub(crate) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<
         deferral: Deferral::Never,
         options: storage_options(method, &create.options, create.tablespace.as_deref())?,
     };
+    index_method::check_vector_parameters(&definition.options)?;
     let mut bound = BoundDdl::empty(TAG);
     add(binder, table, NewIndex::declare(name, definition, false), &mut bound)?;
     Ok(bound)
@@ -106,10 +107,19 @@ pub(crate) fn add(binder: &Binder<'_>, table: &Table, mut index: NewIndex, bound
     for column in table.columns.iter().filter(|own| primary && !own.not_null && index.columns.contains(&own.name)) {
         bound.steps.push(validation::not_null(binder.catalog, &table.name, &column.name));
     }
-    let has_only_terms = keys.iter().any(|key| key.encoding.has_terms() && key.operator.is_none());
+    let needs_embedded_sites = keys
+        .iter()
+        .any(|key| key.encoding == KeyEncoding::Graph || (key.encoding.has_terms() && key.operator.is_none()));
     if keys.iter().all(|key| key.encoding == KeyEncoding::Omitted) {
-        bound.notice("00000", format!("the index is recorded but not built: {method} is not implemented for its keys"));
-    } else if has_only_terms && !schema::is_embedded(binder.catalog, table) {
+        let reason = if matches!(method.as_str(), "hnsw" | "ivfflat") && allows_new_forms(binder, table) {
+            format!(
+                "{method} needs a type that declares up to {MAX_GRAPH_DIMENSIONS} dimensions or {MAX_GRAPH_BITS} bits"
+            )
+        } else {
+            format!("{method} is not implemented for its keys")
+        };
+        bound.notice("00000", format!("the index is recorded but not built: {reason}"));
+    } else if needs_embedded_sites && !schema::is_embedded(binder.catalog, table) {
         bound.notice("00000", "the index is not used while an external database stores rows of the table".to_owned());
     }
     bound.apply(CatalogCommand::CreateIndex { table: table.name.clone(), index });
@@ -151,7 +161,7 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
     if let Some(predicate) = &mut definition.predicate {
         generated::bind_text(binder, &row, predicate, RowUsage::IndexPredicate)?;
     }
-    let allows_new_forms = binder.all_nodes_upgraded && can_have_hidden_columns(binder, table);
+    let allows_new_forms = allows_new_forms(binder, table);
     for key in &mut definition.keys {
         let values = bind_key(binder, table, &row, key)?;
         if declared.without_overlaps && key.operator.as_deref() == Some("&&") {
@@ -184,8 +194,10 @@ fn check_period(key: &IndexKey<String>, ty: &Type) -> Result<()> {
     Err(Error::new(ErrorKind::DatatypeMismatch, message))
 }
 
-fn can_have_hidden_columns(binder: &Binder<'_>, table: &Table) -> bool {
-    table.leaderless().is_none()
+/// Returns true if an index may have a layout that release 0.4 lacks. Those can need hidden columns.
+fn allows_new_forms(binder: &Binder<'_>, table: &Table) -> bool {
+    binder.all_nodes_upgraded
+        && table.leaderless().is_none()
         && !binder.catalog.topics().contains_key(&table.id)
         && table.fragments.iter().all(|fragment| fragment.adopted.is_empty())
 }

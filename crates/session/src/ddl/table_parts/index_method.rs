@@ -2,10 +2,16 @@
 //!
 //! Invariant: a key is omitted only from an index that enforces no constraint.
 
-use atoll_model::{Column, Error, ErrorKind, GLOBAL_PARAMETER, IndexDefinition, IndexKey, KeyEncoding, Result};
+use atoll_model::{
+    Column, Error, ErrorKind, GLOBAL_PARAMETER, IndexDefinition, IndexKey, KeyEncoding, Result, VectorParameter,
+};
 use atoll_query::datums;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::Type;
+
+/// The limits on the vectors of a graph.
+pub(super) const MAX_GRAPH_DIMENSIONS: i32 = 4000;
+pub(super) const MAX_GRAPH_BITS: i32 = 64_000;
 
 /// Returns the storage parameters of an access method.
 pub(super) fn parameters(method: &str) -> Result<&'static [&'static str]> {
@@ -20,6 +26,24 @@ pub(super) fn parameters(method: &str) -> Result<&'static [&'static str]> {
         "brin" => &["pages_per_range", "autosummarize"],
         _ => return Err(Error::new(ErrorKind::UndefinedObject, format!("access method \"{method}\" does not exist"))),
     })
+}
+
+/// Rejects the values of storage parameters that pgvector rejects. It ignores the parameters of other methods.
+pub(crate) fn check_vector_parameters(options: &[(String, String)]) -> Result<()> {
+    for VectorParameter { name, min, max, .. } in
+        [VectorParameter::LINKS, VectorParameter::BUILD_BREADTH, VectorParameter::LISTS]
+    {
+        let Some((_, value)) = options.iter().rfind(|(own, _)| own == name) else { continue };
+        let invalid = |_| Error::invalid_value(format!("invalid value for integer option \"{name}\": {value}"));
+        if !(i64::from(min)..=i64::from(max)).contains(&value.trim().parse::<i64>().map_err(invalid)?) {
+            return Err(Error::invalid_value(format!("value {value} out of bounds for option \"{name}\""))
+                .detail(format!("Valid values are between \"{min}\" and \"{max}\".")));
+        }
+    }
+    if VectorParameter::BUILD_BREADTH.value_in(options) < 2 * VectorParameter::LINKS.value_in(options) {
+        return Err(Error::invalid_value("ef_construction must be greater than or equal to 2 * m"));
+    }
+    Ok(())
 }
 
 /// Rejects the clauses that PostgreSQL rejects for the index's method.
@@ -83,9 +107,12 @@ pub(super) fn encoding(
             Ok(KeyEncoding::Omitted)
         }
         ("gin" | "gist", None) if has_terms || has_trigrams => Ok(KeyEncoding::Terms),
-        ("ivfflat", None) if ty.id == TypeId::VECTOR => Ok(KeyEncoding::Omitted),
-        ("hnsw" | "ivfflat", None) if key.operator_class.is_none() => Err(no_operator_class(ty, method)),
+        ("hnsw", None) if key.operator_class.is_none() => Err(no_operator_class(ty, method)),
+        ("ivfflat", None) if key.operator_class.is_none() && ty.id != TypeId::VECTOR => {
+            Err(no_operator_class(ty, method))
+        }
         _ if ty.id == TypeId::JSON => Err(no_operator_class(ty, method)),
+        ("hnsw" | "ivfflat", None) if allows_new_forms && fits_graph(ty) => Ok(KeyEncoding::Graph),
         ("hnsw" | "ivfflat", None) => Ok(KeyEncoding::Omitted),
         _ if !allows_new_forms || has_terms => Ok(KeyEncoding::Omitted),
         _ if is_range || matches!(ty.id, TypeId::POINT | TypeId::BOX | TypeId::POLYGON | TypeId::CIRCLE) => {
@@ -93,6 +120,12 @@ pub(super) fn encoding(
         }
         _ => scalar_encoding(definition, values),
     }
+}
+
+/// Returns true if the values of a type all have the same dimensions, and not too many for a graph.
+fn fits_graph(ty: &Type) -> bool {
+    let limit = if ty.id == TypeId::VECTOR { MAX_GRAPH_DIMENSIONS } else { MAX_GRAPH_BITS };
+    (1..=limit).contains(&ty.modifier)
 }
 
 /// Chooses the form of a scalar key in an index that is not declared as a B-tree.

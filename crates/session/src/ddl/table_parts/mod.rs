@@ -5,7 +5,7 @@ pub(super) mod constraint;
 pub(super) mod fragment;
 pub(super) mod index;
 pub(super) mod index_constraint;
-mod index_method;
+pub(super) mod index_method;
 pub(super) mod index_upgrade;
 pub(super) mod like;
 pub(super) mod partition_key;

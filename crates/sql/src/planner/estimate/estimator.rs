@@ -3,7 +3,7 @@
 use super::formula::Formula;
 use super::sensitivity::{Bindings, Sensitivity};
 use crate::algebra::{
-    AggregateCall, ColumnId, CommonTableId, Conversion, Expr, ExprKind, JoinKind, Plan, Relation, Scan, Table,
+    AggregateCall, ColumnId, CommonTableId, Conversion, Expr, ExprKind, Graph, JoinKind, Plan, Relation, Scan, Table,
 };
 use crate::catalog::TypeId;
 use crate::functions::Environment;
@@ -443,7 +443,9 @@ impl<'a> Estimator<'a> {
             Some(Origin::Computed(definition)) => definition,
             _ => expr,
         };
-        matches!(&definition.kind, ExprKind::Call(call) if Metric::exists(call.function.implementation))
+        let ExprKind::Call(call) = &definition.kind else { return false };
+        let implementation = call.function.implementation;
+        Metric::exists(implementation) || Graph::distance_of(implementation).is_some()
     }
 
     /// Returns the size of a row with these columns, in bytes.

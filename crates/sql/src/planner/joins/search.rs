@@ -164,7 +164,8 @@ impl<'s> Search<'s> {
             return vec![self.start(p, input, whole)];
         }
         let rows = self.goal.rows.map(|_| (self.rows[input] * self.wanted_share).max(1.0));
-        let goal = Goal { order, rows, ..Goal::all(self.goal.runs) };
+        let is_limited = self.goal.is_limited && !order.is_empty();
+        let goal = Goal { order, rows, is_limited, ..Goal::all(self.goal.runs) };
         let planned = operators::plan(p, &graph.inputs[input].relation, &goal);
         // A sort before the joins spares them the rows beyond a LIMIT.
         let sorts_first = planned.estimate().sorted_keys < goal.order.len()

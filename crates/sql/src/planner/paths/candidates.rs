@@ -4,7 +4,7 @@ use super::order::WantedOrder;
 use super::reads::{Reader, Reading};
 use crate::algebra::{
     Access, BoundKind, Cost, Disjunction, Estimate, Expr, Index, IndexKey, IndexKind, Nearness, Order, Path,
-    ROW_ADDRESS, ScanOrder, Search,
+    ROW_ADDRESS, ScanOrder, Search, VectorNearness,
 };
 use crate::planner::context::{Goal, Location};
 use crate::planner::cost;
@@ -115,6 +115,7 @@ impl<'c> Candidates<'c> {
         }
         if switches.indexscan && reader.scan.sample.is_none() {
             all.extend((0..self.indexes.len()).filter_map(|position| self.nearest(position)));
+            all.extend((0..self.indexes.len()).filter_map(|position| self.graph(position)));
         }
         all
     }
@@ -171,6 +172,34 @@ impl<'c> Candidates<'c> {
         })
     }
 
+    /// Returns the path that delivers the rows roughly by their distance, if the index at a position is a graph that
+    /// serves the wanted order. A small table is searched exactly, which costs little more.
+    fn graph(&self, position: usize) -> Option<Candidate> {
+        let reader = self.reader;
+        let may_approximate = self.goal.is_limited && !(reader.is_small() && reader.p.inputs.switches.seqscan);
+        let key = self.goal.order.first().filter(|key| may_approximate && key.order == Order::default())?;
+        let conditions = self.goal.conjuncts();
+        let nearness = VectorNearness::find(reader.scan, position, &conditions, &key.expr, reader.p.inputs.parameters)?;
+        let reading = reader.graph(position);
+        let mut search = self.combine(Access::Index(reading.read), &[reading]);
+        let keys = vec![(nearness.column, Order::default())];
+        search.path.order = ScanOrder {
+            requested: keys.clone(),
+            keys,
+            is_sequential: true,
+            is_by_distance: true,
+            ..ScanOrder::default()
+        };
+        Some(Candidate {
+            is_narrow: false,
+            // The origin can be NULL.
+            is_certain: false,
+            // The first row needs a search in each fragment.
+            fixed_cost: Cost::before_rows(search.fixed_cost.total),
+            ..search
+        })
+    }
+
     /// Adds the paths through one index.
     fn add_index(&self, reading: Reading, all: &mut Vec<Candidate>) {
         let reader = self.reader;
@@ -180,7 +209,7 @@ impl<'c> Candidates<'c> {
         // Reading much of an index is slow, and for a small table only a sample can rule that out.
         let is_selective = reading.is_narrow || reading.share <= MAX_SELECTIVE_SHARE;
         let is_safe = is_selective || !reader.is_small() || !reader.p.inputs.switches.seqscan;
-        if index.kind != IndexKind::Inverted && (is_safe || self.goal.rows.is_some() || index.kind == IndexKind::Rows) {
+        if index.kind.is_btree() && (is_safe || self.goal.rows.is_some() || index.kind == IndexKind::Rows) {
             let order = self.wanted.of_read(index, read.equalities, read.has_range);
             let order = order.filter(|order| reading.is_narrow || !order.keys.is_empty());
             all.extend(order.and_then(|order| self.ordered(unordered.clone(), order)));
@@ -230,8 +259,7 @@ impl<'c> Candidates<'c> {
         if !switches.indexscan {
             return;
         }
-        for (position, index) in self.indexes.iter().enumerate().filter(|(_, index)| index.kind != IndexKind::Inverted)
-        {
+        for (position, index) in self.indexes.iter().enumerate().filter(|(_, index)| index.kind.is_btree()) {
             let on_index = |found: &Vec<Reading>| found.iter().copied().find(|reading| reading.read.index == position);
             let Some(own) = choices.iter().map(on_index).collect::<Option<Vec<Reading>>>() else { continue };
             let unordered = self.combine(Access::Ranges(own.iter().map(|reading| reading.read).collect()), &own);

@@ -19,9 +19,7 @@ pub(super) fn index(p: &Planner<'_>, scan: &Scan, goal: &Goal) -> Option<usize> 
     let reader = Reader::new(p, scan, &bounds);
     let is_plain = |position: &usize| {
         let index = &indexes[*position];
-        index.kind != IndexKind::Inverted
-            && index.member.is_none()
-            && index.keys.iter().all(|key| key.column == key.sort_column)
+        index.kind.is_btree() && index.member.is_none() && index.keys.iter().all(|key| key.column == key.sort_column)
     };
     let readings = (0..indexes.len()).filter(is_plain).filter_map(|position| reader.reading(position, &[], None));
     let readings: Vec<Reading> = readings.filter(|reading| reading.read.is_bounded()).collect();

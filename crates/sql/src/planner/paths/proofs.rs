@@ -19,6 +19,11 @@ pub fn proofs(root: &Relation, parameters: &[Datum]) -> u64 {
             let pattern = pattern_parameter(&bound.kind).and_then(|index| parameters.get(index));
             (bound.column, pattern.is_none_or(has_prefix)).hash(&mut hasher);
         }
+        // An index that serves only an order has no bound.
+        let prover = Prover { row: &scan.columns, parameters };
+        for index in scan.table.computed.indexes.iter().filter(|index| index.member.is_none()) {
+            index.predicate.as_ref().map(|predicate| prover.implies(&conditions, predicate)).hash(&mut hasher);
+        }
     }
     hasher.finish()
 }

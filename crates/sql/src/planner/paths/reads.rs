@@ -91,6 +91,9 @@ impl<'r> Reader<'r> {
     /// may lack some of the rows. If `skipped_values` is given, the first key is searched for each of its values.
     pub fn reading(&self, position: usize, alternative: &[Bound<'_>], skipped_values: Option<f64>) -> Option<Reading> {
         let index = &self.scan.table.indexes[position];
+        if matches!(index.kind, IndexKind::Graph(_)) {
+            return None;
+        }
         let bounds: Vec<&Bound<'_>> = self.bounds.iter().chain(alternative).collect();
         let mut used: Vec<&Bound<'_>> = Vec::new();
         if let Some(member) = index.member {
@@ -136,6 +139,17 @@ impl<'r> Reader<'r> {
         Reading { range_cost: self.search_cost(metric == Metric::Trigrams), ..self.estimate(index, read, 1.0, &used) }
     }
 
+    /// Returns a search of the graph at a position, as if it returned all rows of the index.
+    pub fn graph(&self, position: usize) -> Reading {
+        let table = &*self.scan.table;
+        let index = &table.indexes[position];
+        let reading = self.estimate(index, IndexRead { index: position, equalities: 1, has_range: false }, 1.0, &[]);
+        let partial = table.computed.index(&index.name).filter(|own| !own.has_all_rows);
+        let predicate = partial.and_then(|own| own.predicate.as_ref());
+        let share = predicate.map_or(1.0, |own| self.p.estimator.predicate_selectivity(self.scan, own));
+        Reading { share: reading.share * share, ..reading }
+    }
+
     /// Estimates a read that has this many ranges in a fragment, and searches by these bounds.
     fn estimate(&self, index: &Index, read: IndexRead, ranges: f64, used: &[&Bound<'_>]) -> Reading {
         let table = &*self.scan.table;
@@ -158,6 +172,7 @@ impl<'r> Reader<'r> {
             IndexKind::Rows if finds_one_row => (cost::FETCHED_ROW - cost::SCANNED_ROW, self.row_cost()),
             IndexKind::Rows => (cost::SEEK, self.row_cost()),
             IndexKind::Entries => (cost::SEEK, self.entry_cost(index, read)),
+            IndexKind::Graph(_) => (cost::GRAPH_SEARCH, cost::GRAPH_ROW + self.fetch_cost()),
             IndexKind::Inverted => {
                 let has_trigrams =
                     has(|kind| matches!(kind, BoundKind::Matches(_, operator, _) if operator.has_trigrams()));

@@ -1,4 +1,4 @@
-//! Tracks the writes to key ranges, for data that is derived from them ([`crate::segments`]).
+//! Tracks the writes to key ranges, for data that is derived from them ([`crate::segments`], [`crate::vectors`]).
 //!
 //! Invariants:
 //! - The committer logs a key in every registered range that contains it *before* it publishes the write.
@@ -98,7 +98,7 @@ impl Ledger {
 struct Registry {
     /// Disjoint ranges, ordered by space and key.
     installed: Vec<Entry>,
-    /// The ranges whose derived data is being built. They may overlap any others.
+    /// The ranges whose derived data is being built, or is never saved. They may overlap any others.
     pending: Vec<Entry>,
     /// True if a range was installed since the last commit round.
     has_new: bool,
@@ -222,6 +222,12 @@ impl Tracker {
         }
         registry.has_new = true;
         true
+    }
+
+    /// Removes the keys from a registered range's log that have not been written after `timestamp`.
+    pub(crate) fn forget(&self, range: &TrackedRange, timestamp: u64) {
+        let mut registry = self.registry.lock();
+        registry.ledger.free_bytes += range.forget(timestamp);
     }
 
     /// Stops tracking a range, and makes its log unusable.

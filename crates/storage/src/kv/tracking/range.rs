@@ -98,6 +98,21 @@ impl TrackedRange {
         bytes
     }
 
+    /// Forgets the keys that have not been written after `timestamp`, and returns the memory that was charged for them.
+    pub(super) fn forget(&self, timestamp: u64) -> usize {
+        let mut log = self.log.write();
+        if log.closed_at.is_some() {
+            return 0;
+        }
+        let mut bytes = 0;
+        log.keys.retain(|key, written| {
+            bytes += if *written > timestamp { 0 } else { ENTRY_BYTES + key.len() };
+            *written > timestamp
+        });
+        log.bytes -= bytes;
+        bytes
+    }
+
     /// Ends the log, which is complete through the given timestamp. Returns the memory that was charged for it.
     pub(super) fn close(&self, complete_through: u64) -> usize {
         let mut log = self.log.write();

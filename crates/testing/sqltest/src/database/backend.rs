@@ -132,7 +132,7 @@ fn admits(restriction: &Restriction, value: &Datum) -> bool {
     let order = |bound| compare(value, bound, Order::default());
     match restriction {
         Restriction::IsNull => value.is_null(),
-        Restriction::Passes(_) => true,
+        Restriction::Near(_) | Restriction::Passes(_) => true,
         _ if value.is_null() => false,
         Restriction::IsNotNull | Restriction::Terms(..) => true,
         Restriction::StartsWith(prefix) => value.get::<&str>().is_ok_and(|text| text.starts_with(prefix.as_str())),

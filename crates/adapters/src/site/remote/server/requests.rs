@@ -3,6 +3,7 @@
 use super::state::SharedState;
 use super::update::{small_new_row, update_row};
 use crate::site::remote::wire::{Outcome, ParentLookup, Request, RowRequest, SenderHeader, SiteRequest};
+use atoll_model::vector_search::GraphStatus;
 use atoll_model::{CommitTime, Error, IndexId, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
@@ -47,6 +48,7 @@ pub(super) enum ResponseBody {
     Statistics(FragmentStatistics),
     Sample(ReplicaSample),
     SegmentUsage(Vec<SegmentUsage>),
+    GraphStatuses(Vec<GraphStatus>),
     Prepared(Vec<PreparedBranch>),
     Finished(FinishOutcome),
     Outcome(Outcome),
@@ -176,6 +178,7 @@ pub(super) async fn handle_site_request(
             ResponseBody::Sample(site(replica.site)?.sample(&replica, effort).await?)
         }
         SiteRequest::SegmentUsage(id) => ResponseBody::SegmentUsage(site(id)?.segment_usage().await?),
+        SiteRequest::GraphStatuses(id) => ResponseBody::GraphStatuses(site(id)?.graph_statuses().await?),
         SiteRequest::MemberLog(member, request) => {
             ResponseBody::Log(site(member.site)?.member_log(member.group, request).await?)
         }

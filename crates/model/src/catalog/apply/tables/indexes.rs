@@ -4,11 +4,12 @@
 
 use super::columns::check_indexable;
 use crate::catalog::apply::errors::{duplicate_constraint_error, missing_key_column_error};
+use crate::catalog::objects::tables::vector_index::vector_class;
 use crate::catalog::objects::{limits, names};
 use crate::{
     Catalog, CollatedOrder, Collations, Column, ColumnId, Error, ErrorKind, HiddenValue, Index, IndexDefinition,
     IndexId, KeyEncoding, KeySource, NamedObject, NewIndex, RelationId, RelationName, RelationNames, Result,
-    SiteEngine, Table, Value, choose_name,
+    SiteEngine, Table, Value, VectorFormat, choose_name,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -269,6 +270,14 @@ fn btree_columns(
     hide: &mut dyn FnMut(HiddenValue) -> Result<ColumnId>,
 ) -> Result<Vec<ColumnId>> {
     let encodings = || definition.keys.iter().map(|key| key.encoding);
+    if let Some(key) = definition.keys.first().filter(|key| key.encoding == KeyEncoding::Graph) {
+        // A column of bits stores them as text.
+        let has_bits = matches!(vector_class(key.operator_class.as_deref()), Some((VectorFormat::Bits, _)));
+        if has_bits || key.column().is_none() || definition.predicate.is_some() {
+            hide(HiddenValue::Vector)?;
+        }
+        return Ok(vec![]);
+    }
     if encodings().any(KeyEncoding::has_terms) {
         hide(HiddenValue::Terms)?;
         if !is_guarded {
@@ -286,7 +295,11 @@ fn btree_columns(
                 Some(hide(HiddenValue::SortKey(nth))?)
             }
             KeyEncoding::Intervals | KeyEncoding::SearchableIntervals => Some(hide(HiddenValue::Intervals(nth))?),
-            KeyEncoding::Terms | KeyEncoding::Cells | KeyEncoding::SortTerm | KeyEncoding::Omitted => None,
+            KeyEncoding::Terms
+            | KeyEncoding::Cells
+            | KeyEncoding::SortTerm
+            | KeyEncoding::Omitted
+            | KeyEncoding::Graph => None,
         };
         columns.extend(column.filter(|_| key.operator.as_deref().is_none_or(|operator| operator == "=")));
     }

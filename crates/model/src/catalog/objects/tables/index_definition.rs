@@ -30,7 +30,7 @@ pub struct IndexDefinition<C = ColumnId> {
     pub nulls_not_distinct: bool,
     /// The time at which the index's constraint is checked.
     pub deferral: Deferral,
-    /// The storage parameters, which have no effect.
+    /// The storage parameters. Only a [vector index](crate::VectorIndex) depends on them.
     pub options: Vec<(String, String)>,
 }
 
@@ -92,16 +92,24 @@ pub enum KeyEncoding {
     SortTerm,
     /// Like `Intervals`. The index also has terms for this key and for its `=` keys, by which queries find rows.
     SearchableIntervals,
+    /// A node in the graph of a [vector index](crate::VectorIndex).
+    Graph,
 }
 
 impl KeyEncoding {
     /// Returns true if the key gives its index [terms](HiddenValue::Terms).
     pub fn has_terms(self) -> bool {
-        self == KeyEncoding::Terms || self.needs_format_12()
+        matches!(
+            self,
+            KeyEncoding::Terms | KeyEncoding::Cells | KeyEncoding::SortTerm | KeyEncoding::SearchableIntervals
+        )
     }
 
     pub(crate) fn needs_format_12(self) -> bool {
-        matches!(self, KeyEncoding::Cells | KeyEncoding::SortTerm | KeyEncoding::SearchableIntervals)
+        matches!(
+            self,
+            KeyEncoding::Cells | KeyEncoding::SortTerm | KeyEncoding::SearchableIntervals | KeyEncoding::Graph
+        )
     }
 }
 
@@ -122,6 +130,8 @@ pub enum HiddenValue {
     Guard,
     /// True in the rows that a concurrent build has yet to index, whatever the predicate. NULL in all others.
     Pending,
+    /// The only key, in the binary format of its type.
+    Vector,
 }
 
 impl HiddenValue {

@@ -17,6 +17,7 @@ mod repartition_state;
 mod routing;
 mod subpartitions;
 pub(crate) mod table;
+pub(crate) mod vector_index;
 
 pub use collated_order::{CollatedOrder, SORT_KEY_VERSION};
 pub use constraint::{Check, Deferral, ForeignKey, ForeignKeyOptions, PartitionMember, ReferentialAction};
@@ -32,3 +33,4 @@ pub use leaderless::{Conflict, LeaderlessChange, LeaderlessOptions, Merge, SIBLI
 pub use repartition::{RepartitionOp, RepartitionStep};
 pub use repartition_state::{Repartition, RepartitionState};
 pub use table::{Column, Generated, Index, ROW_ID_COLUMN, Table};
+pub use vector_index::{VectorDistance, VectorFormat, VectorIndex, VectorParameter};

@@ -170,7 +170,8 @@ fn reindex_upgrades_the_indexes_of_a_release() {
         WHERE table_name = 'sorted.public.people' ORDER BY 1";
     const DEFINITIONS: &str = "SELECT indexdef, obj_description(indexname::text::regclass, 'pg_class') FROM pg_indexes
         WHERE tablename = 'people' ORDER BY 1";
-    const QUERIES: [&str; 4] = [
+    const QUERIES: [&str; 5] = [
+        "SELECT id FROM people ORDER BY e <-> '[50.2,1,1]' LIMIT 3",
         "SELECT name FROM people WHERE name > 'zebra9' ORDER BY name LIMIT 5",
         "SELECT code FROM people ORDER BY code DESC LIMIT 5",
         "SELECT id FROM people WHERE name = 'Anna2'",
@@ -185,20 +186,23 @@ fn reindex_upgrades_the_indexes_of_a_release() {
             "people_area,only recorded,t",
             "people_code_key,byte order,t",
             "people_name,byte order,t",
-            "people_near,only recorded,f",
+            "people_near,only recorded,t",
             "people_sorted,earlier layout,t",
         ];
         assert_eq!(rows(&mut connect(&atoll), OUTDATED), outdated);
         run(client, "COMMENT ON INDEX people_sorted IS 'kept'; INSERT INTO people VALUES (0, 'Zebra91', 'Ä')");
         let results = QUERIES.map(|query| rows(client, query));
         let definitions = rows(client, DEFINITIONS);
+        run(client, "BEGIN; SET LOCAL enable_seqscan = off");
+        assert!(rows_read(client, QUERIES[0]) >= 200, "a vector index of that release should stay exact");
+        run(client, "COMMIT");
         run(client, "BEGIN; REINDEX INDEX people_code_key");
         assert_eq!(rows(client, OUTDATED).len(), outdated.len() - 1);
         run(client, "REINDEX TABLE people; ROLLBACK");
         assert_eq!(rows(client, OUTDATED), outdated);
 
         run(client, reindex);
-        assert_eq!(rows(client, OUTDATED), ["people_near,only recorded,f"]);
+        assert_eq!(rows(client, OUTDATED), [""; 0]);
         assert_eq!(rows(client, DEFINITIONS), definitions);
         run(client, "SET enable_seqscan = off");
         for (query, expected) in QUERIES.iter().zip(results) {

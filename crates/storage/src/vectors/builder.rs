@@ -1,0 +1,87 @@
+//! The thread that builds all graphs of a store, and keeps them up to date. The graphs take turns.
+
+use super::registry::Registry;
+use super::replica_graph::ReplicaGraph;
+use super::source::GraphKey;
+use super::upkeep::{StepContext, Upkeep};
+use crate::kv::Store;
+use std::collections::{BTreeMap, HashSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// What the graphs of a store may use.
+pub struct GraphLimits {
+    /// Returns the memory for all graphs, in bytes.
+    pub memory: fn() -> usize,
+    /// Returns the pause that follows work of a given duration.
+    pub pacer: Box<dyn FnMut(Duration) -> Duration + Send>,
+}
+
+pub(super) struct Builder {
+    store: Arc<Store>,
+    registry: Arc<Registry>,
+    directory: PathBuf,
+    limits: GraphLimits,
+    upkeeps: BTreeMap<GraphKey, Upkeep>,
+}
+
+impl Builder {
+    pub(super) fn new(store: Arc<Store>, registry: Arc<Registry>, directory: PathBuf, limits: GraphLimits) -> Builder {
+        Builder { store, registry, directory, limits, upkeeps: BTreeMap::new() }
+    }
+
+    /// Works until the registry is stopped.
+    pub(super) fn run(mut self) {
+        while !self.registry.is_stopped() {
+            if let Some(graphs) = self.registry.take_new() {
+                self.adopt(graphs);
+            }
+            let started = Instant::now();
+            let is_busy = self.step_all();
+            self.registry.pause((self.limits.pacer)(started.elapsed()));
+            if !is_busy {
+                self.registry.wait_for_work();
+            }
+        }
+        for upkeep in self.upkeeps.values_mut() {
+            upkeep.close(&self.store);
+        }
+    }
+
+    /// Returns true if some graph may need more work.
+    fn step_all(&mut self) -> bool {
+        let mut used_bytes: usize = self.upkeeps.values().map(Upkeep::bytes).sum();
+        let mut is_busy = false;
+        for upkeep in self.upkeeps.values_mut() {
+            used_bytes -= upkeep.bytes();
+            let available_bytes = (self.limits.memory)().saturating_sub(used_bytes);
+            is_busy |= upkeep.step(StepContext { store: &self.store, registry: &self.registry, available_bytes });
+            used_bytes += upkeep.bytes();
+        }
+        is_busy
+    }
+
+    /// Starts to work on these graphs, and removes all others with their files.
+    fn adopt(&mut self, graphs: BTreeMap<GraphKey, Arc<ReplicaGraph>>) {
+        for (key, mut upkeep) in std::mem::take(&mut self.upkeeps) {
+            if graphs.get(&key).is_some_and(|graph| upkeep.serves(graph)) {
+                self.upkeeps.insert(key, upkeep);
+            } else {
+                upkeep.close(&self.store);
+            }
+        }
+        for (key, graph) in graphs {
+            self.upkeeps.entry(key).or_insert_with(|| Upkeep::new(graph, &self.directory));
+        }
+        let needed: HashSet<&Path> = self.upkeeps.values().map(Upkeep::path).collect();
+        // The directory exists only after the first save.
+        let files = fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        for file in files.filter(|file| !needed.contains(file.as_path())) {
+            if let Err(error) = fs::remove_file(&file) {
+                tracing::warn!(file = %file.display(), %error, "could not remove the file of a dropped vector index");
+            }
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! A set of distinct vectors as a hierarchical navigable small world (Malkov and Yashunin, *Efficient and robust
+//! approximate nearest neighbor search using Hierarchical Navigable Small World graphs*, TPAMI 2020).
+//!
+//! Adding a node is cheap, and linking it is not. Nodes are therefore linked later, in their order, and a search
+//! compares the unlinked ones one by one. One thread can link while others search. Nodes are never removed.
+
+use super::point::{Distance, Point};
+use atoll_model::{VectorIndex, effort};
+use parking_lot::{Mutex, RwLock};
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use xxhash_rust::xxh3::xxh3_64;
+
+const MAX_LAYERS: usize = 16;
+
+/// The approximate memory of a node apart from its elements and its neighbors, in bytes.
+const NODE_BYTES: usize = 144;
+
+/// The position of a node.
+pub(super) type NodeId = u32;
+
+/// A node with its distance from some point.
+pub(super) type Neighbor = (Distance, NodeId);
+
+struct Node {
+    point: Point,
+    /// The neighbors in each layer that has the node, from the lowest.
+    layers: Box<[RwLock<Box<[NodeId]>>]>,
+}
+
+pub(super) struct Graph {
+    index: VectorIndex,
+    nodes: Vec<Node>,
+    /// Finds a node by the hash of its point. Equal nodes would become each other's only neighbors.
+    by_hash: HashMap<u64, NodeId>,
+    /// The number of leading nodes that are linked.
+    linked: AtomicUsize,
+    /// The first linked node of the highest layer.
+    entry: Mutex<Option<NodeId>>,
+    bytes: usize,
+}
+
+impl Graph {
+    pub(super) fn new(index: VectorIndex) -> Graph {
+        Graph {
+            index,
+            nodes: Vec::new(),
+            by_hash: HashMap::new(),
+            linked: AtomicUsize::new(0),
+            entry: Mutex::new(None),
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(super) fn linked_count(&self) -> usize {
+        self.linked.load(Ordering::Acquire)
+    }
+
+    /// Returns the memory that the graph takes once all nodes are linked.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn point(&self, id: NodeId) -> &Point {
+        &self.nodes[id as usize].point
+    }
+
+    /// Returns the neighbors of a node in each of its layers.
+    pub(super) fn layers(&self, id: NodeId) -> Vec<Box<[NodeId]>> {
+        self.nodes[id as usize].layers.iter().map(|layer| layer.read().clone()).collect()
+    }
+
+    /// Returns the node that has a point, and adds it if there is none.
+    pub(super) fn add(&mut self, point: Point) -> NodeId {
+        let hash = hash(&point);
+        if let Some(id) = self.by_hash.get(&hash) {
+            return *id;
+        }
+        // Each layer has a share of the nodes below it. Drawing from the hash makes builds repeatable.
+        let draw = ((hash >> 11) + 1) as f64 / (1_u64 << 53) as f64;
+        let upper_layers = (-draw.ln() / f64::from(self.index.links).ln()) as usize;
+        self.push(hash, point, vec![Box::default(); (1 + upper_layers).min(MAX_LAYERS)])
+    }
+
+    /// Adds a linked node to a graph that has no others. Its neighbors must be added before any search.
+    pub(super) fn restore(&mut self, point: Point, layers: Vec<Box<[NodeId]>>) {
+        let id = self.push(hash(&point), point, layers);
+        self.mark_linked(id);
+    }
+
+    fn push(&mut self, hash: u64, point: Point, layers: Vec<Box<[NodeId]>>) -> NodeId {
+        let id = NodeId::try_from(self.nodes.len()).expect("a graph exceeds its memory before its node numbers");
+        self.bytes += NODE_BYTES + point.bytes() + self.max_neighbors(0) * size_of::<NodeId>();
+        self.by_hash.insert(hash, id);
+        self.nodes.push(Node { point, layers: layers.into_iter().map(RwLock::new).collect() });
+        id
+    }
+
+    /// Links the next node. Returns false if all are linked.
+    pub(super) fn link_next(&self) -> bool {
+        let position = self.linked_count();
+        let Some(node) = self.nodes.get(position) else { return false };
+        let id = position as NodeId;
+        if let Some(mut start) = self.descend(&node.point, node.layers.len() - 1) {
+            let breadth = (self.index.build_breadth as usize).max(self.max_neighbors(0));
+            for layer in (0..node.layers.len().min(self.layer_count(start))).rev() {
+                let candidates = self.search_layer(&node.point, start, layer, breadth, &|_| true);
+                start = candidates.first().map_or(start, |(_, nearest)| *nearest);
+                *node.layers[layer].write() = self.choose_neighbors(&candidates, layer).into();
+            }
+        }
+        // Only now can a search reach the node, and it finds a way onward in each layer.
+        for (layer, neighbors) in self.layers(id).iter().enumerate() {
+            neighbors.iter().for_each(|neighbor| self.add_neighbor(*neighbor, layer, id));
+        }
+        self.mark_linked(id);
+        true
+    }
+
+    fn mark_linked(&self, id: NodeId) {
+        let mut entry = self.entry.lock();
+        if entry.is_none_or(|entry| self.layer_count(entry) < self.layer_count(id)) {
+            *entry = Some(id);
+        }
+        self.linked.store(id as usize + 1, Ordering::Release);
+    }
+
+    fn add_neighbor(&self, id: NodeId, layer: usize, new: NodeId) {
+        let node = &self.nodes[id as usize];
+        let Some(list) = node.layers.get(layer) else { return };
+        let mut neighbors: Vec<NodeId> = list.read().iter().copied().chain([new]).collect();
+        if neighbors.len() > self.max_neighbors(layer) {
+            neighbors.iter().for_each(|other| self.point(*other).prefetch());
+            let mut candidates: Vec<Neighbor> =
+                neighbors.iter().map(|other| self.measure(&node.point, *other)).collect();
+            candidates.sort_unstable();
+            neighbors = self.choose_neighbors(&candidates, layer);
+        }
+        *list.write() = neighbors.into();
+    }
+
+    /// Chooses among sorted candidates. It prefers those that are not nearer to another chosen one, because they lead
+    /// in new directions.
+    fn choose_neighbors(&self, candidates: &[Neighbor], layer: usize) -> Vec<NodeId> {
+        let mut chosen: Vec<NodeId> = Vec::new();
+        let mut others = Vec::new();
+        for &(distance, id) in candidates {
+            if chosen.len() == self.max_neighbors(layer) {
+                break;
+            }
+            let is_covered = chosen.iter().any(|other| self.measure(self.point(id), *other).0 < distance);
+            if is_covered { others.push(id) } else { chosen.push(id) }
+        }
+        others.truncate((self.index.links as usize).saturating_sub(chosen.len()));
+        chosen.append(&mut others);
+        chosen
+    }
+
+    /// Returns up to `breadth` wanted nodes that are near a point, in ascending order.
+    pub(super) fn search(&self, origin: &Point, breadth: usize, is_wanted: &dyn Fn(NodeId) -> bool) -> Vec<Neighbor> {
+        let unlinked = (self.linked_count()..self.nodes.len()).map(|id| id as NodeId).filter(|id| is_wanted(*id));
+        let mut found: Vec<Neighbor> = unlinked.map(|id| self.measure(origin, id)).collect();
+        effort::add_steps(found.len() as u64);
+        if found.len() > breadth {
+            found.select_nth_unstable(breadth);
+            found.truncate(breadth);
+        }
+        if let Some(start) = self.descend(origin, 0) {
+            found.extend(self.search_layer(origin, start, 0, breadth, is_wanted));
+        }
+        found.sort_unstable();
+        // A node may have been linked meanwhile.
+        found.dedup();
+        found.truncate(breadth);
+        found
+    }
+
+    /// Walks toward a point through the layers above `layer`. Returns `None` if no node is linked.
+    fn descend(&self, origin: &Point, layer: usize) -> Option<NodeId> {
+        let entry = (*self.entry.lock())?;
+        let mut nearest = self.measure(origin, entry);
+        for upper in (layer + 1..self.layer_count(entry)).rev() {
+            while let Some(list) = self.nodes[nearest.1 as usize].layers.get(upper) {
+                let next = list.read().iter().map(|id| self.measure(origin, *id)).min();
+                let Some(next) = next.filter(|next| *next < nearest) else { break };
+                nearest = next;
+            }
+        }
+        Some(nearest.1)
+    }
+
+    /// Like [`Graph::search`], for the nodes that can be reached from `start`. It also passes through unwanted nodes.
+    fn search_layer(
+        &self,
+        origin: &Point,
+        start: NodeId,
+        layer: usize,
+        breadth: usize,
+        is_wanted: &dyn Fn(NodeId) -> bool,
+    ) -> Vec<Neighbor> {
+        let mut visited = Visited(vec![0; self.nodes.len().div_ceil(64)]);
+        let mut frontier = BinaryHeap::new();
+        let mut nearest: BinaryHeap<Neighbor> = BinaryHeap::new();
+        let is_too_far = |nearest: &BinaryHeap<Neighbor>, node: Neighbor| {
+            nearest.len() >= breadth && nearest.peek().is_some_and(|farthest| node > *farthest)
+        };
+        let mut unmeasured = vec![start];
+        visited.insert(start);
+        loop {
+            effort::add_steps(unmeasured.len() as u64);
+            unmeasured.iter().for_each(|id| self.point(*id).prefetch());
+            for id in unmeasured.drain(..) {
+                let node = self.measure(origin, id);
+                if is_too_far(&nearest, node) {
+                    continue;
+                }
+                frontier.push(Reverse(node));
+                if is_wanted(id) {
+                    nearest.push(node);
+                }
+                if nearest.len() > breadth {
+                    nearest.pop();
+                }
+            }
+            match frontier.pop() {
+                Some(Reverse(node)) if !is_too_far(&nearest, node) => {
+                    let Some(list) = self.nodes[node.1 as usize].layers.get(layer) else { continue };
+                    unmeasured.extend(list.read().iter().copied().filter(|id| visited.insert(*id)));
+                }
+                _ => return nearest.into_sorted_vec(),
+            }
+        }
+    }
+
+    fn measure(&self, origin: &Point, id: NodeId) -> Neighbor {
+        (origin.distance(self.point(id), self.index.distance), id)
+    }
+
+    fn layer_count(&self, id: NodeId) -> usize {
+        self.nodes[id as usize].layers.len()
+    }
+
+    fn max_neighbors(&self, layer: usize) -> usize {
+        self.index.links as usize * if layer == 0 { 2 } else { 1 }
+    }
+}
+
+fn hash(point: &Point) -> u64 {
+    let buffer = Vec::<u8>::with_capacity(2 * point.bytes());
+    xxh3_64(&postcard::to_extend(point, buffer).expect("a point consists of numbers"))
+}
+
+/// One bit for each node.
+struct Visited(Vec<u64>);
+
+impl Visited {
+    /// Returns true if the node was not visited before.
+    fn insert(&mut self, id: NodeId) -> bool {
+        let word = &mut self.0[id as usize / 64];
+        let bit = 1 << (id % 64);
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
+    }
+}
