@@ -28,6 +28,7 @@ pub(crate) fn write(value: &Value, out: &mut Vec<u8>) {
         Value::Text(text) => write_bytes(text.as_bytes(), out),
         Value::Exact(exact) => write_bytes(exact.text().as_bytes(), out),
         Value::Bytea(bytes) => write_bytes(bytes, out),
+        Value::Unread(unread) => unread.reject(),
         Value::Array(items) => {
             write_number(items.len() as u128, out);
             items.iter().for_each(|item| write(item, out));

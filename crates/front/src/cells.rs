@@ -78,6 +78,7 @@ impl<'a> From<&'a Value> for Cell<'a> {
             Value::Time(v) => Cell::Time(*v),
             Value::Timestamp(v) | Value::TimestampTz(v) => Cell::Timestamp(*v),
             Value::Array(items) => Cell::List(List::Values(items)),
+            Value::Unread(unread) => unread.reject(),
         }
     }
 }

@@ -280,6 +280,7 @@ fn feed_value(value: &Value, feed: &mut impl FnMut(&[u8])) {
             feed(&t.to_le_bytes());
         }
         Value::Exact(exact) => feed_value(&exact.hashed_form(), feed),
+        Value::Unread(unread) => unread.reject(),
         Value::Array(items) => {
             feed(&[10]);
             feed(&(items.len() as u64).to_le_bytes());

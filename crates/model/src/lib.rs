@@ -7,6 +7,7 @@
 pub mod binary;
 mod catalog;
 pub mod clock;
+mod column_mask;
 mod commit_time;
 mod compare;
 mod convert;
@@ -35,6 +36,7 @@ mod votes;
 mod zone;
 
 pub use catalog::*;
+pub use column_mask::ColumnMask;
 pub use commit_time::CommitTime;
 pub use convert::round_seconds;
 pub use distinct::estimate_distinct;
@@ -47,6 +49,6 @@ pub use persistent_map::{PersistentMap, Revision};
 pub use rounding::{round_time, round_timestamp};
 pub use size::{MAX_VALUE_BYTES, TextBudget, check_value_size};
 pub use types::{ExactType, MAX_SECOND_DIGITS, SqlType, TYPE_METADATA_KEY, UNCONSTRAINED_SCALE};
-pub use value::{ExactValue, Row, Value};
+pub use value::{ExactValue, Row, UnreadValue, Value};
 pub use votes::{CommitId, CommitOutcome, VoteStatus};
 pub use zone::{OutputFormats, Zone};

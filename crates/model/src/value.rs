@@ -1,9 +1,9 @@
 //! SQL values and rows.
 //!
 //! Invariant: a row holds one value per *live* (not dropped) column of its table, in column order. Each value is `Null`
-//! or has the column's type.
+//! or has the column's type, unless the reader has accepted an [`UnreadValue`] in its place.
 
-use crate::ExactType;
+use crate::{Error, ExactType};
 use serde::{Deserialize, Serialize};
 
 mod stored;
@@ -19,6 +19,33 @@ pub const TIMESTAMP_INFINITY: i64 = i64::MAX;
 pub struct ExactValue {
     pub(crate) ty: ExactType,
     pub(crate) text: String,
+}
+
+/// What a row tells about a large value that is stored apart from it, and that was not read.
+///
+/// A site returns it only for a column outside the [`ColumnMask`](crate::ColumnMask) of the request. It is never NULL.
+/// In both rows of an update, it means that the stored value stays. It has no stored form and no text.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnreadValue {
+    /// The length of the stored form.
+    pub bytes: u32,
+    /// The number of characters, if the value is a string.
+    pub characters: u32,
+}
+
+impl UnreadValue {
+    /// Returns the error for an attempt to use the contents.
+    pub fn error(self) -> Error {
+        Error::internal(format!("a value of {} bytes is needed, but was not read", self.bytes))
+    }
+
+    /// Like [`UnreadValue::error`], for a caller that cannot fail. No substitute may reach a client or a file.
+    ///
+    /// # Panics
+    /// Always.
+    pub fn reject(self) -> ! {
+        panic!("{}", self.error().message())
+    }
 }
 
 /// A row: one value per live column of the table, in column order.
@@ -60,6 +87,8 @@ pub enum Value {
     Array(Vec<Value>),
     /// A value of an [`ExactType`].
     Exact(Box<ExactValue>),
+    /// A large value of any type that the site has not read.
+    Unread(UnreadValue),
 }
 
 impl Value {
@@ -71,6 +100,12 @@ impl Value {
     /// Returns true if the value is NULL.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
+    }
+
+    /// Returns true for an [`UnreadValue`].
+    #[inline]
+    pub fn is_unread(&self) -> bool {
+        matches!(self, Value::Unread(_))
     }
 
     /// Returns the value of an integer of any width.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use atoll_model::{FragmentId, SiteId, Table};
+use atoll_model::{ColumnMask, FragmentId, SiteId, Table};
 use serde::{Deserialize, Serialize};
 
 /// A replica of a fragment, with the table definition used to interpret its rows.
@@ -14,6 +14,22 @@ pub struct Replica {
     pub fragment: FragmentId,
     /// The table definition from the transaction's catalog.
     pub table: Arc<Table>,
+    /// The positions whose contents the caller needs. At any other, a request that returns rows (not batches) may
+    /// return an [`UnreadValue`](atoll_model::UnreadValue) for a large value.
+    pub needed: ColumnMask,
+}
+
+impl Replica {
+    /// Returns a replica whose rows are read with all their values.
+    pub fn new(site: SiteId, fragment: FragmentId, table: Arc<Table>) -> Replica {
+        Replica { site, fragment, table, needed: ColumnMask::ALL }
+    }
+
+    /// Sets [`Replica::needed`].
+    #[must_use]
+    pub fn needing(self, needed: ColumnMask) -> Replica {
+        Replica { needed, ..self }
+    }
 }
 
 /// The approximate size of a replica.

@@ -107,7 +107,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>>;
 
     /// Reads the committed row with `key` in a transaction of its own. Columns whose positions are not in the
-    /// projection may be returned as NULL.
+    /// projection may be returned as NULL or [unread](atoll_model::UnreadValue).
     ///
     /// # Errors
     /// As [`Branch::get`].

@@ -211,6 +211,7 @@ pub(crate) fn minimal_scale(unscaled: i128, scale: i8) -> i8 {
 fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
     Ok(match (value, ty) {
         (Value::Null, _) => Datum::Null,
+        (Value::Unread(unread), _) => return Err(unread.error()),
         (Value::Bool(value), _) => value.into(),
         (Value::Int2(value), _) => value.into(),
         (Value::Int4(value), _) => value.into(),

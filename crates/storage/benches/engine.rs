@@ -2,8 +2,8 @@
 //! result.
 
 use atoll_model::{
-    Column, ColumnId, Fragment, FragmentBounds, FragmentId, Index, IndexId, RelationId, Result, SiteId, SqlType, Table,
-    Value,
+    Column, ColumnId, ColumnMask, Fragment, FragmentBounds, FragmentId, Index, IndexId, RelationId, Result, SiteId,
+    SqlType, Table, Value,
 };
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
@@ -113,7 +113,7 @@ fn gets(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u32, st
     let started_at = Instant::now();
     for n in 0..gets {
         let key = Value::Int8((n.wrapping_mul(2_654_435_761) % ROWS as u64) as i64);
-        assert!(codec.get(&txn, space, fragment, &[key])?.is_some());
+        assert!(codec.get(&txn, space, fragment, &[key], ColumnMask::ALL)?.is_some());
     }
     report(&format!("point get, {state}"), gets, started_at.elapsed());
     Ok(())

@@ -4,8 +4,8 @@
 use arrow_array::{Array, RecordBatch};
 use atoll_model::term_search::{TermClause, TermSearch, TermSet};
 use atoll_model::{
-    CollatedOrder, Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
-    IndexId, RelationId, Row, SORT_KEY_VERSION, SiteId, SqlType, Table, Value, packed,
+    CollatedOrder, Column, ColumnId, ColumnMask, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId,
+    HiddenValue, Index, IndexId, RelationId, Row, SORT_KEY_VERSION, SiteId, SqlType, Table, Value, packed,
 };
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
@@ -198,7 +198,7 @@ proptest! {
                 let array = batch.column(1);
                 prop_assert_eq!(array.is_null(row), values[n].is_null());
                 let single = array.slice(row, 1);
-                let row = codec.get(&txn, &space, FRAGMENT, &[Value::Int4(n as i32)]).expect("get").expect("row");
+                let row = codec.get(&txn, &space, FRAGMENT, &[Value::Int4(n as i32)], ColumnMask::ALL).expect("get").expect("row");
                 prop_assert!(values_equal(&row[1], &values[n]));
                 prop_assert!(array_equals(&single, &values[n]), "{:?} {:?}", single, values[n]);
                 n += 1;
@@ -214,6 +214,7 @@ fn array_equals(array: &dyn Array, value: &Value) -> bool {
     use arrow_array::types::*;
     match value {
         Value::Null => array.is_null(0),
+        Value::Unread(_) => false,
         Value::Bool(v) => array.as_boolean().value(0) == *v,
         Value::Int2(v) => array.as_primitive::<Int16Type>().value(0) == *v,
         Value::Int4(v) => array.as_primitive::<Int32Type>().value(0) == *v,
@@ -251,8 +252,8 @@ async fn exact_keys_ignore_the_scale_but_rows_keep_it() -> TestResult {
     let context = write_context(&txn, &space);
     codec.apply(context, &[Change::Insert(old.clone())]).await?;
     codec.apply(context, &[Change::Update { old, new: new.clone() }]).await?;
-    assert_eq!(codec.get(&txn, &space, FRAGMENT, &row(&["1"]))?, Some(new.clone()));
-    assert_eq!(codec.find_unique(context, 1, &row(&["2.000"]), LockMode::Shared).await?, Some(new));
+    assert_eq!(codec.get(&txn, &space, FRAGMENT, &row(&["1"]), ColumnMask::ALL)?, Some(new.clone()));
+    assert_eq!(codec.find_unique(context, 1, &row(&["2.000"]), LockMode::Shared, ColumnMask::ALL).await?, Some(new));
     for duplicate in [["1", "3"], ["4", "2.00"]] {
         let result = codec.apply(context, &[Change::Insert(row(&duplicate))]).await;
         assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::UniqueViolation));
@@ -287,8 +288,8 @@ async fn reads_rows_after_adding_and_dropping_columns() -> TestResult {
     let new = vec![Value::Int4(2), Value::Int4(6), Value::Null];
     v2.apply(write_context(&txn, &space), &[Change::Insert(new.clone())]).await?;
     let expected_old_row = vec![Value::Int4(1), Value::Int4(5), missing.clone()];
-    assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(1)])?, Some(expected_old_row));
-    assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(2)])?, Some(new));
+    assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(1)], ColumnMask::ALL)?, Some(expected_old_row));
+    assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(2)], ColumnMask::ALL)?, Some(new));
     let batches = scan(&v2, &txn, &space, &full_scan_plan(3))?;
     assert_eq!(int4_column(&batches, 1), [Some(5), Some(6)]);
     assert!(array_equals(&batches[0].column(2).slice(0, 1), &missing));
@@ -334,10 +335,18 @@ async fn enforces_primary_key_and_unique_indexes() -> TestResult {
         Change::Delete(rows[2].clone()),
     ];
     t.apply(write_context(&txn, &space), &swap).await?;
-    let found = t.find_unique(write_context(&txn, &space), 1, &[Value::Text("a".into())], LockMode::Shared).await?;
+    let found = t
+        .find_unique(write_context(&txn, &space), 1, &[Value::Text("a".into())], LockMode::Shared, ColumnMask::ALL)
+        .await?;
     assert_eq!(found, Some(row(7, Some("a"), 11)));
-    assert_eq!(t.find_unique(write_context(&txn, &space), 1, &[Value::Null], LockMode::Shared).await?, None);
-    assert_eq!(t.find_unique(write_context(&txn, &space), 0, &[Value::Int4(2)], LockMode::Shared).await?, None);
+    assert_eq!(
+        t.find_unique(write_context(&txn, &space), 1, &[Value::Null], LockMode::Shared, ColumnMask::ALL).await?,
+        None
+    );
+    assert_eq!(
+        t.find_unique(write_context(&txn, &space), 0, &[Value::Int4(2)], LockMode::Shared, ColumnMask::ALL).await?,
+        None
+    );
     txn.commit().await?;
     assert_eq!(store.fragment_size(&space, FRAGMENT).rows, 3);
 
@@ -431,9 +440,12 @@ async fn oversized_keys_are_rejected_and_not_found() -> TestResult {
         assert_eq!(error.kind(), ErrorKind::ProgramLimit);
     }
     let key = [Value::Text(long)];
-    assert_eq!(t.get(&txn, &space, FRAGMENT, &key)?, None);
-    assert_eq!(t.find_unique(write_context(&txn, &space), 1, &key, LockMode::Exclusive).await?, None);
-    assert_eq!(t.lock_rows(write_context(&txn, &space), &[key.to_vec()], LockMode::Exclusive).await?[0].row, None);
+    assert_eq!(t.get(&txn, &space, FRAGMENT, &key, ColumnMask::ALL)?, None);
+    assert_eq!(t.find_unique(write_context(&txn, &space), 1, &key, LockMode::Exclusive, ColumnMask::ALL).await?, None);
+    assert_eq!(
+        t.lock_rows(write_context(&txn, &space), &[key.to_vec()], LockMode::Exclusive, ColumnMask::ALL).await?[0].row,
+        None
+    );
     txn.rollback();
     let txn = store.begin(TxnOptions::default());
     for (index, smaller, greater) in [(0, 2, 0), (1, 1, 1)] {
@@ -521,23 +533,25 @@ async fn locking_reports_changed_rows() -> TestResult {
     let read_committed = store.begin(TxnOptions::default());
     let repeatable_read = store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() });
     let first = store.begin(TxnOptions::default());
-    let locked = t.lock_rows(write_context(&first, &space), &keys, LockMode::Exclusive).await?;
+    let locked = t.lock_rows(write_context(&first, &space), &keys, LockMode::Exclusive, ColumnMask::ALL).await?;
     assert!(locked[0].locked && !locked[0].changed && locked[0].row == Some(row(1)));
     let skipped = t
         .lock_rows(
             WriteContext { wait: LockWait::Never, ..write_context(&read_committed, &space) },
             &keys,
             LockMode::Exclusive,
+            ColumnMask::ALL,
         )
         .await?;
     assert!(!skipped[0].locked);
     t.apply(write_context(&first, &space), &[Change::Update { old: row(1), new: row(2) }]).await?;
     first.commit().await?;
-    let locked = t.lock_rows(write_context(&read_committed, &space), &keys, LockMode::Exclusive).await?;
+    let locked =
+        t.lock_rows(write_context(&read_committed, &space), &keys, LockMode::Exclusive, ColumnMask::ALL).await?;
     assert!(locked[0].changed && locked[0].row == Some(row(2)));
     read_committed.rollback();
     let error = t
-        .lock_rows(write_context(&repeatable_read, &space), &keys, LockMode::Exclusive)
+        .lock_rows(write_context(&repeatable_read, &space), &keys, LockMode::Exclusive, ColumnMask::ALL)
         .await
         .expect_err("first updater wins");
     assert_eq!(error.kind(), ErrorKind::SerializationFailure);

@@ -28,7 +28,8 @@ use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use atoll_macros::dyn_async;
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
-    CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
+    ColumnId, ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table,
+    Timestamp, Value,
 };
 use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::{
@@ -46,7 +47,7 @@ use atoll_ports::site::{
 use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::kv::{self, Export};
-use atoll_storage::rows::{Change, RowLockResult, TableCodec, WriteContext};
+use atoll_storage::rows::{Change, RowLockResult, TableCodec, ValueDamage, WriteContext, large};
 use atoll_storage::segments::{ReplicaRef, Segments};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::StreamExt as _;
@@ -94,6 +95,9 @@ impl EmbeddedEngine {
     /// Any I/O error from the store.
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
         store.use_local_clock(participant == STANDALONE);
+        if participant == STANDALONE {
+            store.allow_large_values();
+        }
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(storage::stored_stale_mark(&store, &meta)?);
         let segments = Segments::open(store.clone(), column_cache);
@@ -253,7 +257,7 @@ impl Site for EmbeddedSite {
         Ok(self.engine.begin(options, self.epoch))
     }
 
-    async fn read(&self, replica: &Replica, key: &[Value], _projection: &[usize]) -> Result<Option<Row>> {
+    async fn read(&self, replica: &Replica, key: &[Value], projection: &[usize]) -> Result<Option<Row>> {
         self.engine.check_online()?;
         // These reads also consult metadata, for which they need a transaction.
         if replica.fragment == RESTORE_COUNT || replica.table.leaderless().is_some() {
@@ -261,7 +265,8 @@ impl Site for EmbeddedSite {
             return branch.get(replica, key).await;
         }
         let view = self.engine.storage.store.view(self.engine.storage.space(replica.site)?);
-        self.engine.storage.codec(&replica.table)?.get_in_view(&view, replica.fragment.0, key)
+        let needed = ColumnMask::of(projection.iter().copied());
+        self.engine.storage.codec(&replica.table)?.get_in_view(&view, replica.fragment.0, key, needed)
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
@@ -412,6 +417,14 @@ impl LocalStore for EmbeddedSite {
             .await
     }
 
+    async fn purge_column(&self, fragment: FragmentId, column: ColumnId) -> Result<()> {
+        let storage = &self.engine.storage;
+        let space = storage.space(self.id)?;
+        let mut pacer = Pacer::default();
+        let pause = move |worked: Duration| pacer.record_step(worked);
+        large::purge_column(&storage.store, &space, fragment.0, column, self.epoch, pause).await
+    }
+
     fn check_free_space(&self, bytes: u64) -> Result<()> {
         self.engine.storage.store.check_free_space(bytes)
     }
@@ -509,6 +522,19 @@ impl EmbeddedBranch {
     }
 }
 
+fn value_drift(damage: ValueDamage) -> Vec<Drift> {
+    let ValueDamage { column, missing, orphaned_bytes } = damage;
+    let drift = |detail: String, readable: bool| Drift { object: format!("column {column}"), detail, readable };
+    let mut found = Vec::new();
+    if missing > 0 {
+        found.push(drift(format!("large values that are missing or damaged: {missing}"), false));
+    }
+    if orphaned_bytes > 0 {
+        found.push(drift(format!("bytes of large values that belong to no row: {orphaned_bytes}"), true));
+    }
+    found
+}
+
 fn to_store_lock_mode(mode: LockMode, isolation: kv::Isolation) -> kv::LockMode {
     match mode {
         // The whole row joins the read set, so a concurrent update that did not wait would cause 40001.
@@ -541,11 +567,11 @@ impl Branch for EmbeddedBranch {
         }
         let (space, codec) = self.space_and_codec_for_read(replica)?;
         let Some(past) = self.past_view(&space, replica) else {
-            return codec.get(&self.txn, &space, replica.fragment.0, key);
+            return codec.get(&self.txn, &space, replica.fragment.0, key, replica.needed);
         };
         // The future of every lookup would otherwise have room for this wait.
         let view = Box::pin(self.open_past(past)).await?;
-        codec.get_in_view(&view, replica.fragment.0, key)
+        codec.get_in_view(&view, replica.fragment.0, key, replica.needed)
     }
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
@@ -568,6 +594,7 @@ impl Branch for EmbeddedBranch {
                 self.fragment_context(&space, replica, lock_wait),
                 keys,
                 to_store_lock_mode(lock_mode, self.txn.options().isolation),
+                replica.needed,
             )
             .await?;
         if wait != LockWait::SkipLocked && rows.iter().any(|row| !row.locked) {
@@ -591,6 +618,7 @@ impl Branch for EmbeddedBranch {
                 index,
                 values,
                 to_store_lock_mode(lock_mode, self.txn.options().isolation),
+                replica.needed,
             )
             .await
     }
@@ -621,11 +649,20 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
-        let mut drift = Vec::from_iter(ReplicaSegments::new(&self.engine.storage, replica)?.verify().await?);
+        let (space, codec) = self.space_and_codec(replica)?;
+        let mut pacer = Pacer::default();
+        let mut pause = move |worked: Duration| pacer.record_step(worked);
+        let mut drift = Vec::new();
         if replica.table.leaderless().is_none() {
-            let (space, codec) = self.space_and_codec(replica)?;
-            let mut pacer = Pacer::default();
-            let pause = move |worked: Duration| pacer.record_step(worked);
+            let damage = codec.find_damaged_values(&self.txn.view(&space), replica.fragment.0, &mut pause).await?;
+            drift.extend(damage.into_iter().flat_map(value_drift));
+        }
+        // The other checks would fail on a missing value.
+        if drift.iter().any(|found| !found.readable) {
+            return Ok(drift);
+        }
+        drift.extend(ReplicaSegments::new(&self.engine.storage, replica)?.verify().await?);
+        if replica.table.leaderless().is_none() {
             for name in codec.find_damaged_indexes(&self.txn.view(&space), replica.fragment.0, pause).await? {
                 let detail = "its entries do not match the rows".to_owned();
                 drift.push(Drift { object: format!("index {name}"), detail, readable: true });
@@ -726,9 +763,11 @@ impl EmbeddedReads for EmbeddedBranch {
             return self.start_scan(replica, move |codec, view| search.start(&codec, view, request, None));
         }
         let fragment = replica.fragment.0;
+        let needed = replica.needed;
         let plan = segments::scan_plan(request);
         self.start_scan(replica, move |codec, view| {
             let mut scan = codec.scan_rows(&view, fragment, &plan)?;
+            scan.set_needed(needed);
             let chunks = std::iter::from_fn(move || {
                 let rows = scan.next()?;
                 Some(rows.map(|rows| RowChunk::Decoded { rows, is_last: scan.is_finished() }))
@@ -738,11 +777,14 @@ impl EmbeddedReads for EmbeddedBranch {
     }
 
     fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+        let needed = replica.needed;
         scan.for_each_sequence(replica, &mut |replica, scan| {
             if let Some(search) = GraphSearch::of(&self.engine.storage, replica, scan.index) {
                 return self.start_scan(replica, move |codec, view| search.start_sequence(&codec, view, &scan));
             }
-            self.start_scan(replica, move |codec, view| Ok(stream::iter(SequenceScan::new(codec, view, scan)).boxed()))
+            self.start_scan(replica, move |codec, view| {
+                Ok(stream::iter(SequenceScan::new(codec, view, scan, needed)).boxed())
+            })
         })
     }
 

@@ -225,7 +225,7 @@ pub async fn begin(site: &Arc<dyn Site>, isolation: Isolation) -> Result<Arc<dyn
 }
 
 pub fn replica(table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Replica {
-    Replica { site, fragment: table.fragments[fragment_index].id, table: table.clone() }
+    Replica::new(site, table.fragments[fragment_index].id, table.clone())
 }
 
 fn fresh_id() -> u32 {

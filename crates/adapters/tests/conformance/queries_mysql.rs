@@ -31,7 +31,7 @@ fn things_replica(adopted_as: Option<&str>) -> Replica {
     if let Some(name) = adopted_as {
         table.fragments[0].adopted.insert(SiteId(1), name.into());
     }
-    Replica { site: SiteId(1), fragment: FragmentId(7), table: Arc::new(table) }
+    Replica::new(SiteId(1), FragmentId(7), Arc::new(table))
 }
 
 fn site() -> atoll_model::Result<Arc<dyn Site>> {

@@ -60,6 +60,7 @@ pub(super) fn append_element(item: &SqlType, value: &Value, out: &mut Vec<u8>) -
         Value::Bytea(bytes) => append_bytes(bytes, out),
         Value::Array(elements) => append_array(item, &ArrayValue::from_elements(elements.clone()), out)?,
         Value::Exact(exact) => exact.append_key(out)?,
+        Value::Unread(unread) => return Err(unread.error()),
     }
     Ok(())
 }

@@ -150,6 +150,7 @@ fn write_in(ty: &SqlType, value: &Value, zone: &Zone, out: &mut Vec<u8>) {
         Value::Timestamp(v) => write_timestamp(*v, zone, out),
         Value::TimestampTz(v) => write_timestamptz(*v, zone, out),
         Value::Exact(exact) => exact.write(zone, out),
+        Value::Unread(unread) => unread.reject(),
         Value::Array(items) => {
             let item_type = match ty {
                 SqlType::Array(item) => item,

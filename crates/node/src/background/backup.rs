@@ -240,7 +240,7 @@ impl BackupSnapshot for Snapshot {
         state.end_last_scan();
         let unknown = || Error::internal(format!("fragment {fragment} is not in the snapshot"));
         let (site, branch) = state.unread.remove(&fragment).ok_or_else(unknown)?;
-        let replica = Replica { site, fragment, table: table.clone() };
+        let replica = Replica::new(site, fragment, table.clone());
         let request = whole_rows(&replica, &KeyRange::ALL);
         if !is_external(&self.moment.catalog, site) {
             return branch.scan(&replica, request);

@@ -1,11 +1,11 @@
-//! Deletes the entries of dropped indexes from this node's store. A table never reuses the number of an index, so the
-//! gaps in its numbers are the dropped ones, and no list needs to be stored.
+//! Deletes the entries of dropped indexes and the large values of dropped columns from this node's store. A table never
+//! reuses the number of either, so the gaps in its numbers are the dropped ones, and no list needs to be stored.
 //!
-//! Invariant: entries are deleted only after all transactions have ended, on all nodes, that began with the index.
+//! Invariant: they are deleted only after all transactions have ended, on all nodes, that began with the index or column.
 
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogVersion, FragmentId, IndexId, NodeId, Result, SiteId, Table};
+use atoll_model::{Catalog, CatalogVersion, ColumnId, FragmentId, IndexId, NodeId, Result, SiteId, Table};
 use atoll_ports::cluster::TransactionInfo;
 use atoll_ports::site::Site;
 use atoll_ports::supervisor::JobHandle;
@@ -22,17 +22,24 @@ const FULL_SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 type Transactions = BTreeSet<(NodeId, u64)>;
 
-/// The indexes that are missing from one catalog.
+/// A part of a table that has keys of its own in the store.
+#[derive(Clone, Copy)]
+enum Part {
+    Index(IndexId),
+    Column(ColumnId),
+}
+
+/// The parts that are missing from one catalog.
 struct Sweep {
     catalog: Arc<Catalog>,
-    indexes: Vec<(SiteId, FragmentId, IndexId)>,
+    parts: Vec<(SiteId, FragmentId, Part)>,
     /// The transactions that must end first. They are listed once all nodes have the catalog.
     readers: Option<Transactions>,
 }
 
 /// Runs the job until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
-    let mut sweep = Sweep { catalog: Arc::new(Catalog::initial()), indexes: vec![], readers: None };
+    let mut sweep = Sweep { catalog: Arc::new(Catalog::initial()), parts: vec![], readers: None };
     let mut delay = POLL_INTERVAL;
     let mut began_at = Instant::now();
     loop {
@@ -41,7 +48,7 @@ pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
         else {
             return;
         };
-        if sweep.indexes.is_empty() {
+        if sweep.parts.is_empty() {
             if began_at.elapsed() >= FULL_SWEEP_INTERVAL {
                 (sweep.catalog, began_at) = (Arc::new(Catalog::initial()), Instant::now());
             }
@@ -51,41 +58,48 @@ pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
     }
 }
 
-fn is_dropped(table: &Table, index: IndexId) -> bool {
-    index.0 < table.next_index && table.index(index).is_none()
+fn is_dropped(table: &Table, part: Part) -> bool {
+    match part {
+        Part::Index(index) => index.0 < table.next_index && table.index(index).is_none(),
+        Part::Column(column) => column.0 < table.next_column && table.position(column).is_none(),
+    }
 }
 
 impl Sweep {
     fn after(swept: &Catalog, catalog: Arc<Catalog>) -> Sweep {
-        let mut indexes = vec![];
+        let mut parts = vec![];
         for (id, table) in catalog.tables().updated_since(swept.tables()) {
-            let was_dropped = |index: IndexId| swept.tables().get(id).is_some_and(|old| is_dropped(old, index));
-            for index in (1..table.next_index).map(IndexId).filter(|own| is_dropped(table, *own) && !was_dropped(*own))
-            {
+            let was_dropped = |part: Part| swept.tables().get(id).is_some_and(|old| is_dropped(old, part));
+            let indexes = (1..table.next_index).map(IndexId).map(Part::Index);
+            let columns = (1..table.next_column).map(ColumnId).map(Part::Column);
+            for part in indexes.chain(columns).filter(|own| is_dropped(table, *own) && !was_dropped(*own)) {
                 for fragment in &table.fragments {
                     let sites = fragment.all_replicas().flat_map(|site| catalog.sites().storage_sites(site));
-                    indexes.extend(sites.map(|site| (site, fragment.id, index)));
+                    parts.extend(sites.map(|site| (site, fragment.id, part)));
                 }
             }
         }
-        Sweep { catalog, indexes, readers: None }
+        Sweep { catalog, parts, readers: None }
     }
 
     async fn step(&mut self, node: Arc<NodeContext>) -> Result<()> {
         // A node that does not respond may still read, until it has left the term.
-        if self.indexes.is_empty() || self.has_readers(&node).await.unwrap_or(true) {
+        if self.parts.is_empty() || self.has_readers(&node).await.unwrap_or(true) {
             return Ok(());
         }
         let weak = Arc::downgrade(&node);
         drop(node);
-        while let Some(&(site, fragment, index)) = self.indexes.last() {
+        while let Some(&(site, fragment, part)) = self.parts.last() {
             let site: Option<Arc<dyn Site>> = weak.upgrade().and_then(|node| Some(node.sites.get(site).ok()?.site));
             if let Some(site) = &site
                 && let Some(store) = site.local_store()
             {
-                store.purge_index(fragment, index).await?;
+                match part {
+                    Part::Index(index) => store.purge_index(fragment, index).await?,
+                    Part::Column(column) => store.purge_column(fragment, column).await?,
+                }
             }
-            self.indexes.pop();
+            self.parts.pop();
         }
         Ok(())
     }

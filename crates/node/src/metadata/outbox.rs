@@ -9,8 +9,8 @@
 
 use crate::rows;
 use atoll_model::{
-    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, RelationName, Result, Row, SiteEngine, SiteId, SqlType,
-    Table, Value,
+    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, OUTBOX_NAME, RelationName, Result, Row, SiteEngine,
+    SiteId, SqlType, Table, Value,
 };
 use atoll_ports::change_log::{OUTBOX_TABLE, Stamp};
 use atoll_ports::digest::whole_rows;
@@ -40,7 +40,7 @@ fn table(primary_key: Option<String>) -> Arc<Table> {
     let column =
         |((name, ty), id): ((&str, SqlType), u16)| Column { not_null: true, ..Column::new(ColumnId(id), name, ty) };
     let columns = columns.into_iter().zip(1..).map(column).collect();
-    let table = Table::new(OUTBOX_TABLE, RelationName::public("change log"), columns);
+    let table = Table::new(OUTBOX_TABLE, RelationName::public(OUTBOX_NAME), columns);
     Arc::new(Table { key: [1, 2, 3].map(ColumnId).into(), primary_key, ..table })
 }
 
@@ -111,7 +111,7 @@ impl Outbox {
         let fragment = *catalog.change_log().as_ref()?.outboxes.get(&site)?;
         let is_external = matches!(catalog.sites().get(&site)?.engine, SiteEngine::Postgres | SiteEngine::Mysql);
         let table = Arc::clone(if is_external { &*HIDDEN_KEY_TABLE } else { &*DECLARED_KEY_TABLE });
-        Some(Outbox { replica: Replica { site, fragment, table } })
+        Some(Outbox { replica: Replica::new(site, fragment, table) })
     }
 
     pub(crate) fn all(catalog: &Catalog) -> Vec<Outbox> {

@@ -37,7 +37,7 @@ impl Source {
         let lock_timeout = LOCK_TIMEOUT;
         let options = BranchOptions { isolation, lock_timeout, read_only: true, ..BranchOptions::default() };
         let branch = self.site.begin(options).await?;
-        let chunks = self.image.scan(&*branch, table)?;
+        let chunks = self.image.scan(&branch, table, self.is_damaged)?;
         // The stream owns the branch, which would otherwise roll back.
         let next = |(mut chunks, branch): (crate::rows::Chunks, _)| async move {
             Some((chunks.next().await?, (chunks, branch)))
@@ -203,7 +203,7 @@ impl<'a> Sources<'a> {
                 sources.extend(image.map(|image| Source { site, image, is_outdated, is_damaged }));
             }
             let Some(site) = self.sites.get(&id) else { continue };
-            let replica = Replica { site: id, fragment: fragment.id, table: table.clone() };
+            let replica = Replica::new(id, fragment.id, table.clone());
             for other in self.hosts.keys().filter(|other| table.leaderless().is_some() && **other != id) {
                 if let Err(error) = self.merge(fragment, *other, &replica).await {
                     let catalog = &self.metadata.catalog;

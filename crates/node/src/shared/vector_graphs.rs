@@ -23,7 +23,7 @@ pub(super) fn declare(node: &NodeContext, catalog: &Catalog) {
     for table in catalog.tables().values().filter(|table| has_graphs(table)) {
         for fragment in &table.fragments {
             let sites = fragment.all_replicas().flat_map(|site| catalog.sites().storage_sites(site));
-            let replica = |site| Replica { site, fragment: fragment.id, table: table.clone() };
+            let replica = |site| Replica::new(site, fragment.id, table.clone());
             replicas.extend(sites.filter(is_local).map(replica));
         }
     }

@@ -59,7 +59,7 @@ impl<'a> Route<'a> {
 pub(crate) fn replica(table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<Replica> {
     let fragment = table.fragments.get(fragment_index).ok_or_else(|| missing_fragment_error(table, fragment_index))?;
     table.check_not_lost(fragment)?;
-    Ok(Replica { site, fragment: fragment.id, table: table.clone() })
+    Ok(Replica::new(site, fragment.id, table.clone()))
 }
 
 pub(crate) fn of_fragment(table: &Table, fragment_index: usize) -> Result<Route<'_>> {

@@ -31,7 +31,7 @@ pub(super) async fn collect(table: Arc<Table>, sites: FragmentSites, effort: Sam
         for (rank, site) in sites.into_iter().enumerate() {
             let is_used = rank == 0 && candidates.binary_search(&position).is_ok_and(|nth| nth.is_multiple_of(step));
             if is_used || effort == SampleEffort::Thorough {
-                let replica = Replica { site: site.id(), fragment: table.fragments[position].id, table: table.clone() };
+                let replica = Replica::new(site.id(), table.fragments[position].id, table.clone());
                 requests.push(async move { (is_used, site.sample(&replica, effort).await) }.boxed());
             }
         }

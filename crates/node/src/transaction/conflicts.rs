@@ -13,7 +13,7 @@ use super::row_locks::RowLocker;
 use super::savepoints::Savepoints;
 use super::unique_search::UniqueSearch;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{IndexId, Result, Row, Table, Value};
+use atoll_model::{ColumnMask, IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::{FoundRow, UniqueLookup};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica};
 use atoll_ports::work::try_join_all;
@@ -30,6 +30,7 @@ pub(super) struct ConflictLookup<'a> {
     pub(super) index: Option<IndexId>,
     pub(super) values: &'a [Value],
     pub(super) row_lock: Option<LockMode>,
+    pub(super) needed: ColumnMask,
 }
 
 /// The result of one attempt at a lookup.
@@ -57,7 +58,7 @@ impl RowLocker<'_> {
     }
 
     async fn attempt(&self, lookup: ConflictLookup<'_>, held: &mut Savepoints) -> Result<Attempt> {
-        let ConflictLookup { table, index, values, row_lock } = lookup;
+        let ConflictLookup { table, index, values, row_lock, .. } = lookup;
         let mut located = None;
         if table.global_index(index).is_some() {
             located = Box::pin(self.placement.lock_entry(table, index, values, held)).await?;
@@ -83,30 +84,31 @@ impl RowLocker<'_> {
         let has_values = |latest: &Row| {
             columns.iter().filter_map(|column| table.position(*column)).all(|at| latest[at].matches(&row[at]))
         };
-        let latest = self.lock_found(table, position, table.key_of(&row), mode, held).await?;
+        let latest = self.lock_found(lookup, position, table.key_of(&row), mode, held).await?;
         Ok(latest.filter(has_values).map_or(Attempt::Outdated, |latest| Attempt::Final(Some((position, latest)))))
     }
 
     /// Locks a row, and returns its latest version. Releases the `held` locks if it has to wait.
     async fn lock_found(
         &self,
-        table: &Arc<Table>,
+        lookup: ConflictLookup<'_>,
         position: usize,
         key: Vec<Value>,
         mode: LockMode,
         held: &mut Savepoints,
     ) -> Result<Option<Row>> {
+        let ConflictLookup { table, needed, .. } = lookup;
         self.branches.catalog.check_locks(table, position)?;
         let keys = [key];
         if held.can_undo() {
-            let tried = self.lock_rows(table, position, &keys, mode, LockWait::SkipLocked).await?.pop();
+            let tried = self.lock_rows(table, position, &keys, mode, LockWait::SkipLocked, needed).await?.pop();
             if let Some(tried) = tried.filter(|tried| tried.locked) {
                 return Ok(tried.row);
             }
             held.undo();
             self.locking_branch(table, position, held).await?;
         }
-        let locked = self.lock_rows(table, position, &keys, mode, LockWait::Wait).await?.pop();
+        let locked = self.lock_rows(table, position, &keys, mode, LockWait::Wait, needed).await?.pop();
         Ok(locked.and_then(|locked| locked.row))
     }
 
@@ -132,10 +134,11 @@ impl RowLocker<'_> {
         fragments: &[usize],
         held: &mut Savepoints,
     ) -> Result<FoundRow> {
-        let ConflictLookup { table, index, values, .. } = lookup;
+        let ConflictLookup { table, index, values, needed, .. } = lookup;
         let mut lookups = Vec::with_capacity(fragments.len());
         for position in fragments {
             let (branch, replica) = self.locking_branch(table, *position, held).await?;
+            let replica = replica.needing(needed);
             lookups.push(async move { branch.find_unique(&replica, index, values, LockMode::NoKeyExclusive).await });
         }
         let rows = try_join_all(lookups).await?;
@@ -167,13 +170,14 @@ impl RowLocker<'_> {
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
         row_lock: Option<LockMode>,
+        needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>> {
         if !self.branches.has_remote_fragment(table) {
             return Ok(None);
         }
         // The phases count their own rows.
         let mut held = self.branches.savepoints_for(0);
-        let found = self.try_phases(table, lookups, row_lock, &mut held).await?;
+        let found = self.try_phases(table, lookups, row_lock, needed, &mut held).await?;
         let needs_no_lock = |found: &Vec<FoundRow>| {
             row_lock.is_none() && lookups.iter().zip(found).all(|((index, _), row)| index.is_some() && row.is_some())
         };
@@ -189,6 +193,7 @@ impl RowLocker<'_> {
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
         row_lock: Option<LockMode>,
+        needed: ColumnMask,
         held: &mut Savepoints,
     ) -> Result<Option<Vec<FoundRow>>> {
         let fragments = Box::pin(self.placement.try_lock_entries(table, lookups, held)).await?;
@@ -200,7 +205,7 @@ impl RowLocker<'_> {
         let mut phase = Phase::new(&self.branches);
         // Single lookups would ask for each entry again, also where it has shown that there is no row.
         let has_entries = lookups.iter().any(|(index, _)| table.global_index(*index).is_some());
-        if !search.add_steps(&mut phase, table, LockMode::NoKeyExclusive)?
+        if !search.add_steps(&mut phase, table, LockMode::NoKeyExclusive, needed)?
             || !(has_entries || phase.saves_round_trips())
         {
             return Ok(None);
@@ -209,7 +214,7 @@ impl RowLocker<'_> {
         let Some(results) = phase.try_run().await? else { return Ok(None) };
         let found = search.finish(&mut results.into_iter())?;
         match row_lock {
-            Some(mode) => self.try_lock_found(table, found, mode).await,
+            Some(mode) => self.try_lock_found(table, found, mode, needed).await,
             None => Ok(Some(found)),
         }
     }
@@ -220,6 +225,7 @@ impl RowLocker<'_> {
         table: &Arc<Table>,
         mut found: Vec<FoundRow>,
         mode: LockMode,
+        needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>> {
         let mut by_fragment: BTreeMap<usize, (Vec<usize>, Vec<Vec<Value>>)> = BTreeMap::new();
         for (number, lookup) in found.iter().enumerate() {
@@ -235,7 +241,7 @@ impl RowLocker<'_> {
             lookups.extend(numbers.into_iter().map(|number| (number, position)));
             sets.push((position, keys));
         }
-        let Some(locked) = self.try_lock(table, &sets, mode).await? else { return Ok(None) };
+        let Some(locked) = self.try_lock(table, &sets, mode, needed).await? else { return Ok(None) };
         for ((number, position), locked) in lookups.into_iter().zip(locked) {
             found[number] = locked.row.map(|row| (position, row));
         }

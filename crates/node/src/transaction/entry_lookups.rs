@@ -8,7 +8,7 @@ use super::savepoints::Savepoints;
 use super::unique_search::UniqueSearch;
 use crate::rows::references;
 use crate::sites::route;
-use atoll_model::{EntryTable, IndexId, Result, Row, Table, Value};
+use atoll_model::{ColumnMask, EntryTable, IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::UniqueLookup;
 use atoll_ports::site::{LockMode, Replica, StepAction};
 use std::collections::BTreeMap;
@@ -139,7 +139,7 @@ impl Placement<'_> {
         }
         let mut phase = Phase::new(&self.branches);
         for own in searches.values_mut() {
-            if !own.search.add_steps(&mut phase, &own.entries.stored, LockMode::NoKeyExclusive)? {
+            if !own.search.add_steps(&mut phase, &own.entries.stored, LockMode::NoKeyExclusive, ColumnMask::ALL)? {
                 return Ok(None);
             }
         }

@@ -11,7 +11,7 @@ use super::branches::Branches;
 use super::early_floor::EarlyFloor;
 use super::savepoints::Savepoints;
 use crate::sites::route::{self, Route};
-use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
+use atoll_model::{ColumnMask, Error, ErrorKind, Result, SiteId, Table};
 use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, Isolation, NO_LOCK_WAIT, ParticipantId, Replica, Step, StepAction, StepResult};
@@ -66,8 +66,19 @@ impl<'a> Phase<'a> {
 
     /// Adds a step for a fragment, if the phase [accepts](Phase::accepts) it. Returns false otherwise.
     pub(super) fn try_add(&mut self, table: &Arc<Table>, position: usize, action: StepAction) -> Result<bool> {
+        self.try_add_lookup(table, position, action, ColumnMask::ALL)
+    }
+
+    /// Like [`Phase::try_add`], for a step whose rows are needed only in part.
+    pub(super) fn try_add_lookup(
+        &mut self,
+        table: &Arc<Table>,
+        position: usize,
+        action: StepAction,
+        needed: ColumnMask,
+    ) -> Result<bool> {
         let Some(replica) = self.branches.sole_replica(table, position) else { return Ok(false) };
-        self.add(replica, action).map(|()| true)
+        self.add(replica.needing(needed), action).map(|()| true)
     }
 
     /// Returns one site of each participant.

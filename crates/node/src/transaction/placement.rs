@@ -12,7 +12,8 @@ use crate::rows::Describe;
 use crate::rows::references;
 use crate::sites::route;
 use atoll_model::{
-    ColumnId, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value, hash_values,
+    ColumnId, ColumnMask, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value,
+    hash_values,
 };
 use atoll_ports::site::{LockMode, RowChange};
 use parking_lot::Mutex;
@@ -159,7 +160,7 @@ impl Placement<'_> {
         };
         let mut parent_fragment = None;
         for fragment_index in fragments {
-            let replica = route::first_replica(parent, fragment_index)?;
+            let replica = route::first_replica(parent, fragment_index)?.needing(ColumnMask::NONE);
             let branch = self.branches.branch_at(replica.site).await?;
             if branch.find_unique(&replica, index, &owned, LockMode::KeyShared).await?.is_some() {
                 parent_fragment = Some(fragment_index);

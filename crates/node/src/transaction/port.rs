@@ -18,8 +18,8 @@ use crate::concurrency::snapshot_registry::ExportedSnapshot;
 use crate::shared::transaction_status::Status;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, CatalogCommand, CatalogVersion, CommitTime, EntryTable, Error, ErrorKind, IndexId, NodeId, Outcome,
-    Result, Row, SiteId, Table, Timestamp, Value, clock,
+    Catalog, CatalogCommand, CatalogVersion, ColumnMask, CommitTime, EntryTable, Error, ErrorKind, IndexId, NodeId,
+    Outcome, Result, Row, SiteId, Table, Timestamp, Value, clock,
 };
 use atoll_ports::calls::{CallCommit, CallOutcome, CallStatement};
 use atoll_ports::cluster::{
@@ -238,7 +238,11 @@ impl Transaction for Txn {
     }
 
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
-        self.reader().get(fragment, key).await
+        self.reader().get(fragment, key, ColumnMask::ALL).await
+    }
+
+    async fn get_columns(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
+        self.reader().get(fragment, key, needed).await
     }
 
     async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
@@ -246,22 +250,26 @@ impl Transaction for Txn {
     }
 
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
-        self.reader().scan_replica(fragment, request, |branch, replica, request| branch.scan(replica, request))
+        self.reader()
+            .scan_replica(fragment, request, ColumnMask::ALL, |branch, replica, request| branch.scan(replica, request))
     }
 
-    fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
+    fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest, needed: ColumnMask) -> Result<RowStream> {
         let reader = self.reader();
-        Ok(reader.scan_replica(fragment, request, |branch, replica, request| branch.scan_rows(replica, request))?.1)
+        Ok(reader
+            .scan_replica(fragment, request, needed, |branch, replica, request| branch.scan_rows(replica, request))?
+            .1)
     }
 
-    fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream> {
-        self.reader().scan_ranges(table, site, scan)
+    fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan, needed: ColumnMask) -> Result<RowStream> {
+        self.reader().scan_ranges(table, site, scan, needed)
     }
 
     fn scan_filtered(&self, fragment: &FragmentRef, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        let (_, batches) = self.reader().scan_replica(fragment, request, move |branch, replica, request| {
-            branch.scan_filtered(replica, request, filter)
-        })?;
+        let (_, batches) =
+            self.reader().scan_replica(fragment, request, ColumnMask::ALL, move |branch, replica, request| {
+                branch.scan_filtered(replica, request, filter)
+            })?;
         Ok(batches)
     }
 
@@ -343,11 +351,22 @@ impl Transaction for Txn {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
+        self.lock_columns(fragment, keys, mode, wait, ColumnMask::ALL).await
+    }
+
+    async fn lock_columns(
+        &self,
+        fragment: &FragmentRef,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+        needed: ColumnMask,
+    ) -> Result<Vec<LockedRow>> {
         // Row locks are valid only as long as their replica is not replaced. The table lock prevents that replacement.
         self.locker().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
         self.catalog_view().check_locks(&fragment.table, fragment.position)?;
         let locker = self.row_locks();
-        let lock = pin!(locker.lock_rows(&fragment.table, fragment.position, keys, mode, wait));
+        let lock = pin!(locker.lock_rows(&fragment.table, fragment.position, keys, mode, wait, needed));
         self.node.deadlocks().with_deadlock_detection(self.id, lock).await
     }
 
@@ -357,8 +376,9 @@ impl Transaction for Txn {
         key: &[Value],
         mode: LockMode,
         wait: LockWait,
+        needed: ColumnMask,
     ) -> Result<Option<Row>> {
-        super::single_row_lock::run(self, fragment, key, mode, wait).await
+        super::single_row_lock::run(self, fragment, key, mode, wait, needed).await
     }
 
     async fn lock_in_fragments(
@@ -366,12 +386,13 @@ impl Transaction for Txn {
         table: &Arc<Table>,
         sets: &[FragmentKeys],
         mode: LockMode,
+        needed: ColumnMask,
     ) -> Result<Vec<LockedRow>> {
         self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
         sets.iter().try_for_each(|(position, _)| self.catalog_view().check_locks(table, *position))?;
         self.node
             .deadlocks()
-            .with_deadlock_detection(self.id, self.row_locks().lock_in_fragments(table, sets, mode))
+            .with_deadlock_detection(self.id, self.row_locks().lock_in_fragments(table, sets, mode, needed))
             .await
     }
 
@@ -380,9 +401,13 @@ impl Transaction for Txn {
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
         row_lock: Option<LockMode>,
+        needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>> {
         let locker = self.row_locks();
-        self.node.deadlocks().with_deadlock_detection(self.id, locker.try_find_unique(table, lookups, row_lock)).await
+        self.node
+            .deadlocks()
+            .with_deadlock_detection(self.id, locker.try_find_unique(table, lookups, row_lock, needed))
+            .await
     }
 
     async fn find_unique(
@@ -391,7 +416,7 @@ impl Transaction for Txn {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
-        self.find_conflict(table, index, values, None).await
+        self.find_conflict(table, index, values, None, ColumnMask::ALL).await
     }
 
     async fn find_conflict(
@@ -400,12 +425,13 @@ impl Transaction for Txn {
         index: Option<IndexId>,
         values: &[Value],
         row_lock: Option<LockMode>,
+        needed: ColumnMask,
     ) -> Result<FoundRow> {
         if row_lock.is_some() {
             self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
         }
         let locker = self.row_locks();
-        let lookup = ConflictLookup { table, index, values, row_lock };
+        let lookup = ConflictLookup { table, index, values, row_lock, needed };
         self.node.deadlocks().with_deadlock_detection(self.id, locker.find_conflict(lookup)).await
     }
 

@@ -13,7 +13,7 @@ use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::registry::OpenSite;
 use crate::sites::route::{self, Route, missing_fragment_error};
-use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SiteEngine, SiteId, Table, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, IndexId, Result, Row, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion, ReplicaAccess};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -45,10 +45,10 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
+    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
         self.record_read(fragment);
         self.node.meters.count_key(&fragment.table, fragment.position, key);
-        let replica = self.replica_for_read(fragment)?;
+        let replica = self.replica_for_read(fragment)?.needing(needed);
         let branch = self.snapshots.branch_for_read(replica.site).await?;
         self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
         let branch = reading_branch(self.snapshots.snapshot_state, replica.site, branch);
@@ -79,7 +79,7 @@ impl Reader<'_> {
             }
         }
         self.snapshots.set_reads_announced(true);
-        self.get(fragment, key).await
+        self.get(fragment, key, ColumnMask::of(columns.iter().copied())).await
     }
 
     /// Chooses the replica of a fragment to read. The choice is stable within a statement.
@@ -119,12 +119,13 @@ impl Reader<'_> {
         &self,
         fragment: &FragmentRef,
         request: ScanRequest,
+        needed: ColumnMask,
         scan: impl FnOnce(&dyn Branch, &Replica, ScanRequest) -> Result<Chunks<T>> + Send + 'static,
     ) -> Result<(SiteId, Chunks<T>)> {
         self.check_index(&fragment.table, request.index)?;
         self.record_read(fragment);
         self.node.meters.count_scan(&fragment.table, fragment.position, Some(&request));
-        let replica = self.replica_for_read(fragment)?;
+        let replica = self.replica_for_read(fragment)?.needing(needed);
         let site = replica.site;
         let open = self.node.sites.get(site)?;
         let table = fragment.table.clone();
@@ -139,7 +140,13 @@ impl Reader<'_> {
     }
 
     /// Scans ranges of the fragments that the statement reads at `site`.
-    pub(super) fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream> {
+    pub(super) fn scan_ranges(
+        &self,
+        table: &Arc<Table>,
+        site: SiteId,
+        scan: RangeScan,
+        needed: ColumnMask,
+    ) -> Result<RowStream> {
         self.check_index(table, scan.index)?;
         let mut positions: Vec<usize> = scan.sequences.iter().map(|sequence| sequence.position as usize).collect();
         positions.dedup();
@@ -151,7 +158,7 @@ impl Reader<'_> {
                 return Err(Error::internal("the ranges of a scan are on different sites"));
             }
             self.record_read(&fragment);
-            replica = Some(chosen);
+            replica = Some(chosen.needing(needed));
         }
         let Some(replica) = replica else { return Ok(stream::empty().boxed()) };
         for sequence in &scan.sequences {

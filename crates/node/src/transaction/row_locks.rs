@@ -10,7 +10,7 @@ use super::snapshots::Snapshots;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{Result, SiteId, Table, Value};
+use atoll_model::{ColumnMask, Result, SiteId, Table, Value};
 use atoll_ports::cluster::FragmentKeys;
 use atoll_ports::site::{LockMode, LockWait, LockedRow, StepAction};
 use std::sync::Arc;
@@ -39,13 +39,15 @@ impl RowLocker<'_> {
         keys: &[Vec<Value>],
         mode: LockMode,
         wait: LockWait,
+        needed: ColumnMask,
     ) -> Result<Vec<LockedRow>> {
         let replicas = self.leaderless.route_for_locking(table, fragment_index).await?.locks;
         let first = route::replica(
             table,
             fragment_index,
             *replicas.first().ok_or_else(|| missing_fragment_error(table, fragment_index))?,
-        )?;
+        )?
+        .needing(needed);
         let locked =
             self.snapshots.branch_for_locking(first.site, replicas).await?.lock(&first, keys, mode, wait).await;
         let mut locked = self.branches.detect_site_failure(first.site, locked)?;
@@ -56,7 +58,7 @@ impl RowLocker<'_> {
                 let participant = self.node.sites.participant(*site)?;
                 if !locked_participants.contains(&participant) {
                     locked_participants.push(participant);
-                    let replica = route::replica(table, fragment_index, *site)?;
+                    let replica = route::replica(table, fragment_index, *site)?.needing(ColumnMask::NONE);
                     let replica_result = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
                     // Combine the results. The statement may have read any replica, and each replica reports only the
                     // changes since its own snapshot.
@@ -78,16 +80,17 @@ impl RowLocker<'_> {
         table: &Arc<Table>,
         sets: &[FragmentKeys],
         mode: LockMode,
+        needed: ColumnMask,
     ) -> Result<Vec<LockedRow>> {
         if sets.len() > 1
             && self.branches.has_remote_fragment(table)
-            && let Some(locked) = Box::pin(self.try_lock(table, sets, mode)).await?
+            && let Some(locked) = Box::pin(self.try_lock(table, sets, mode, needed)).await?
         {
             return Ok(locked);
         }
         let mut locked = vec![];
         for (position, keys) in sets {
-            locked.extend(self.lock_rows(table, *position, keys, mode, LockWait::Wait).await?);
+            locked.extend(self.lock_rows(table, *position, keys, mode, LockWait::Wait, needed).await?);
         }
         Ok(locked)
     }
@@ -98,10 +101,11 @@ impl RowLocker<'_> {
         table: &Arc<Table>,
         sets: &[FragmentKeys],
         mode: LockMode,
+        needed: ColumnMask,
     ) -> Result<Option<Vec<LockedRow>>> {
         let mut phase = Phase::new(&self.branches);
         for (position, keys) in sets {
-            if !phase.try_add(table, *position, StepAction::Lock(keys.clone(), mode))? {
+            if !phase.try_add_lookup(table, *position, StepAction::Lock(keys.clone(), mode), needed)? {
                 return Ok(None);
             }
         }

@@ -5,7 +5,7 @@
 
 use super::{Txn, local_replicas};
 use crate::sites::route;
-use atoll_model::{Result, Row, SiteId, Value};
+use atoll_model::{ColumnMask, Result, Row, SiteId, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction as _};
 use atoll_ports::site::{LockMode, LockWait, LockedRow};
 
@@ -16,15 +16,16 @@ pub(super) async fn run(
     key: &[Value],
     mode: LockMode,
     wait: LockWait,
+    needed: ColumnMask,
 ) -> Result<Option<Row>> {
     let locked = if let Some(group) = remote_group(txn, fragment)? {
-        Box::pin(lock_at_host(txn, group, fragment, key, mode, wait)).await?
+        Box::pin(lock_at_host(txn, group, fragment, key, mode, wait, needed)).await?
     } else {
         let key_positions = fragment.table.key_positions();
         if txn.get_single_row(fragment, key, &key_positions).await?.is_none() {
             return Ok(None);
         }
-        txn.lock(fragment, &[key.to_vec()], mode, wait).await?.pop()
+        txn.lock_columns(fragment, &[key.to_vec()], mode, wait, needed).await?.pop()
     };
     Ok(locked.filter(|locked| locked.locked).and_then(|locked| locked.row))
 }
@@ -47,6 +48,7 @@ async fn lock_at_host(
     key: &[Value],
     mode: LockMode,
     wait: LockWait,
+    needed: ColumnMask,
 ) -> Result<Option<LockedRow>> {
     let table = &fragment.table;
     let position = fragment.position;
@@ -54,7 +56,7 @@ async fn lock_at_host(
     txn.catalog_view().check_locks(table, position)?;
     txn.reader().record_read(fragment);
     txn.node.meters.count_key(table, position, key);
-    let replica = route::replica(table, position, group)?;
+    let replica = route::replica(table, position, group)?.needing(needed);
     txn.snapshots().set_reads_announced(true);
     let branch = txn.snapshots().branch_for_read(group).await?;
     let locking = branch.lock_existing(&replica, key, mode, wait);

@@ -1,7 +1,7 @@
 //! Looks up many unique values of one table within a [phase](super::phase).
 
 use super::phase::Phase;
-use atoll_model::{IndexId, Result, Table, Value};
+use atoll_model::{ColumnMask, IndexId, Result, Table, Value};
 use atoll_ports::cluster::FoundRow;
 use atoll_ports::site::{LockMode, StepAction, StepResult};
 use std::collections::BTreeMap;
@@ -38,15 +38,22 @@ impl UniqueSearch {
     }
 
     /// Adds the steps to a phase. Returns false instead if they are too many, or if a fragment has no sole replica.
-    pub(super) fn add_steps(&mut self, phase: &mut Phase<'_>, table: &Arc<Table>, mode: LockMode) -> Result<bool> {
+    pub(super) fn add_steps(
+        &mut self,
+        phase: &mut Phase<'_>,
+        table: &Arc<Table>,
+        mode: LockMode,
+        needed: ColumnMask,
+    ) -> Result<bool> {
         if self.probes > MAX_PROBES || !self.steps.keys().all(|(position, _)| phase.accepts(table, *position)) {
             return Ok(false);
         }
         for ((position, index), probes) in &mut self.steps {
-            phase.try_add(
+            phase.try_add_lookup(
                 table,
                 *position,
                 StepAction::FindUnique(*index, std::mem::take(&mut probes.values), mode),
+                needed,
             )?;
         }
         Ok(true)

@@ -46,7 +46,7 @@ async fn lose_row(node: &TestNode, table: &str, site: &str) -> Result<()> {
     let table = node.table(table);
     let engine = EmbeddedEngine::new(node.store.clone(), ParticipantId(0), 1 << 20)?;
     let branch = engine.site(site)?.begin(BranchOptions::default()).await?;
-    let replica = Replica { site, fragment: table.fragments[0].id, table };
+    let replica = Replica::new(site, table.fragments[0].id, table);
     branch.lock(&replica, &[vec![int(1)]], LockMode::Exclusive, LockWait::Wait).await?;
     branch.apply(&replica, vec![RowChange::Delete(vec![int(1)])]).await?;
     branch.commit().await.map(drop)

@@ -1,7 +1,7 @@
 //! Tests of the steps that short transactions take.
 
 use crate::fixture::{TestNode, fully_replicated, insert, int, repeatable_read_options, short_timeout_options, table};
-use atoll_model::{Error, Result};
+use atoll_model::{ColumnMask, Error, Result};
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait};
 
@@ -45,7 +45,7 @@ async fn futures_stay_within_their_budgets() -> Result<()> {
         ("begin_statement", size_of_val(&*txn.begin_statement())),
         ("get_single_row", size_of_val(&*txn.get_single_row(&fragment, &[], &[]))),
         ("lock_table", size_of_val(&*txn.lock_table(&fragment.table, TableLock::Write))),
-        ("lock", size_of_val(&*txn.lock(&fragment, &[], LockMode::Exclusive, LockWait::Wait))),
+        ("lock", size_of_val(&*txn.lock_columns(&fragment, &[], LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL))),
         ("update_row", size_of_val(&*txn.update_row(&fragment, &[], &[]))),
         ("write", size_of_val(&*txn.write(&fragment.table, Vec::new()))),
         ("commit", size_of_val(&*txn.commit())),

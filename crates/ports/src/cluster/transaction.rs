@@ -17,7 +17,9 @@ use crate::scan::{BatchStream, ScanFilter, ScanRequest};
 use crate::shipping::{ShippedQuery, ShippedResult, ShippedTable};
 use crate::site::{RangeScan, RowChange, RowStream};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, EntryTable, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
+use atoll_model::{
+    Catalog, CatalogCommand, ColumnMask, EntryTable, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value,
+};
 use std::sync::Arc;
 
 /// The position of a fragment, and the keys of some of its rows.
@@ -282,8 +284,15 @@ pub trait Transaction: Send + Sync {
     /// Any error from the site. This also applies to all methods below.
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>>;
 
+    /// Like [`Transaction::get`], but may leave large values unread. This and all other parameters called `needed` are
+    /// [`Replica::needed`](crate::site::Replica::needed).
+    ///
+    /// # Errors
+    /// As above.
+    async fn get_columns(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>>;
+
     /// Like [`Transaction::get`], for the only row that the statement reads, so its snapshot need not be consistent
-    /// with other reads. Columns whose positions are not in `projection` may be returned as NULL.
+    /// with other reads. Columns whose positions are not in `projection` may be returned as NULL or unread.
     ///
     /// # Errors
     /// As above.
@@ -299,14 +308,14 @@ pub trait Transaction: Send + Sync {
     ///
     /// # Errors
     /// As above.
-    fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream>;
+    fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest, needed: ColumnMask) -> Result<RowStream>;
 
     /// Like [`Transaction::scan`], through [`EmbeddedReads::scan_ranges`](crate::site::EmbeddedReads::scan_ranges).
     /// All fragments must be [read at](Transaction::site_for_read) `site`.
     ///
     /// # Errors
     /// As above.
-    fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream>;
+    fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan, needed: ColumnMask) -> Result<RowStream>;
 
     /// Like [`Transaction::scan`], through [`EmbeddedReads::scan_filtered`](crate::site::EmbeddedReads::scan_filtered).
     ///
@@ -410,6 +419,19 @@ pub trait Transaction: Send + Sync {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>>;
 
+    /// Like [`Transaction::lock`], but may leave large values unread.
+    ///
+    /// # Errors
+    /// As `lock`.
+    async fn lock_columns(
+        &self,
+        fragment: &FragmentRef,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+        needed: ColumnMask,
+    ) -> Result<Vec<LockedRow>>;
+
     /// Locks the only row that a statement reads, and returns its latest version. Returns `None` if the row is missing
     /// or skipped. Unlike [`Transaction::lock`], this neither locks nor waits for a key that the snapshot lacks.
     ///
@@ -421,6 +443,7 @@ pub trait Transaction: Send + Sync {
         key: &[Value],
         mode: LockMode,
         wait: LockWait,
+        needed: ColumnMask,
     ) -> Result<Option<Row>>;
 
     /// Like [`Transaction::lock`], for the rows of several fragments. Their nodes are asked concurrently. If that would
@@ -433,6 +456,7 @@ pub trait Transaction: Send + Sync {
         table: &Arc<Table>,
         sets: &[FragmentKeys],
         mode: LockMode,
+        needed: ColumnMask,
     ) -> Result<Vec<LockedRow>>;
 
     /// Finds the latest row with `values` in a unique index (`None` for the primary key). Searches the whole table, and
@@ -458,6 +482,7 @@ pub trait Transaction: Send + Sync {
         index: Option<IndexId>,
         values: &[Value],
         row_lock: Option<LockMode>,
+        needed: ColumnMask,
     ) -> Result<FoundRow>;
 
     /// Like [`Transaction::find_conflict`] for each lookup, with one concurrent request to each node. Returns `None` if
@@ -470,6 +495,7 @@ pub trait Transaction: Send + Sync {
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
         row_lock: Option<LockMode>,
+        needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>>;
 
     /// Like [`Transaction::find_unique`], for a row that would conflict with `row` under an exclusion constraint.
@@ -492,6 +518,8 @@ pub trait Transaction: Send + Sync {
     /// Writes each row to all replicas of its fragment, checks table-wide uniqueness and foreign keys, and applies
     /// cascades. The caller handles NOT NULL, CHECK, defaults and types, and must have locked the rows to update or
     /// delete. [`LockMode::NoKeyExclusive`] is sufficient, because the write upgrades the lock if necessary.
+    ///
+    /// An old row may have unread values, which its new row can repeat at the same positions.
     ///
     /// # Errors
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.

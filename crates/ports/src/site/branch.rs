@@ -114,7 +114,8 @@ pub trait Branch: Send + Sync {
     async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()>;
 
     /// Compares the replica's physical schema with the table definition, on sites where it can be changed externally.
-    /// An embedded site compares its indexes and column segments with the rows instead, and discards damaged segments.
+    /// An embedded site compares its large values, indexes and column segments with the rows instead, and discards
+    /// damaged segments.
     ///
     /// # Errors
     /// As [`Branch::get`].

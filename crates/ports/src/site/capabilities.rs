@@ -10,7 +10,7 @@ use crate::scan::ScanAdvisor;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_macros::dyn_async;
 use atoll_model::vector_search::GraphStatus;
-use atoll_model::{ClusterId, CommitTime, FragmentId, IndexId, NewSequence, Result, SiteId, SqlType};
+use atoll_model::{ClusterId, ColumnId, CommitTime, FragmentId, IndexId, NewSequence, Result, SiteId, SqlType};
 use std::sync::Arc;
 
 /// Estimates of a replica's size and contents, for the optimizer.
@@ -173,6 +173,12 @@ pub trait LocalStore: Send + Sync {
     /// # Errors
     /// As [`Site::purge`](super::Site::purge).
     async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()>;
+
+    /// Deletes the values of a dropped column that are stored apart from their rows. No transaction may still use it.
+    ///
+    /// # Errors
+    /// As [`Site::purge`](super::Site::purge).
+    async fn purge_column(&self, fragment: FragmentId, column: ColumnId) -> Result<()>;
 
     /// Checks that the store can take `bytes` more, and then still has room for replica groups to maintain their logs.
     ///

@@ -142,7 +142,7 @@ impl TableProvider for AtollTable {
             .map(|(index, statistics)| {
                 let fragment = FragmentRef { table: self.table.clone(), position: *index };
                 let site = txn.site_for_read(&fragment);
-                let replica = Replica { site, fragment: self.table.fragments[*index].id, table: self.table.clone() };
+                let replica = Replica::new(site, self.table.fragments[*index].id, self.table.clone());
                 ScanPart { fragment, site, statistics, advisor: cluster.sites().scan_advisor(&replica) }
             })
             .collect();

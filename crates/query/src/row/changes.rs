@@ -7,7 +7,7 @@ use super::plan::RowPlan;
 use crate::{datums, row_id};
 use atoll_model::leaderless::Rules;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
-use atoll_model::{Result, Row, Table, Value};
+use atoll_model::{ColumnMask, Result, Row, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentKeys, Transaction};
 use atoll_ports::site::{LockMode, RowChange};
 use atoll_sql::eval::RowId;
@@ -80,11 +80,23 @@ pub(super) struct TableChanges {
     pub(super) inserted: Vec<Row>,
     pub(super) changed: Vec<Change>,
     pub(super) memory: Reservation,
+    /// The positions that are needed in the old rows.
+    pub(super) needed: ColumnMask,
 }
 
 impl TableChanges {
     pub(super) fn new(table: &Arc<Table>) -> Self {
-        TableChanges { table: table.clone(), inserted: Vec::new(), changed: Vec::new(), memory: Reservation::default() }
+        TableChanges::needing(table, ColumnMask::ALL)
+    }
+
+    pub(super) fn needing(table: &Arc<Table>, needed: ColumnMask) -> Self {
+        TableChanges {
+            table: table.clone(),
+            inserted: Vec::new(),
+            changed: Vec::new(),
+            memory: Reservation::default(),
+            needed,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -93,7 +105,7 @@ impl TableChanges {
 
     /// Removes and returns all changes.
     pub(super) fn take(&mut self) -> Self {
-        let empty = TableChanges::new(&self.table);
+        let empty = TableChanges::needing(&self.table, self.needed);
         std::mem::replace(self, empty)
     }
 
@@ -128,7 +140,7 @@ impl TableChanges {
                 }
                 chunk.push(change);
             }
-            let rows = txn.lock_in_fragments(&self.table, &sets, mode).await?;
+            let rows = txn.lock_in_fragments(&self.table, &sets, mode, self.needed).await?;
             let is_first = locked_rows == 0;
             locked_rows += chunk.len();
             for (change, locked) in chunk.into_iter().zip(rows) {

@@ -204,7 +204,11 @@ impl<'a> Computer<'a> {
             // An expression can tell 0 from -0, which are equal values.
             let is_kept =
                 |old: &Value, new: &Value| old == new && !matches!(new, Value::Float4(0.0) | Value::Float8(0.0));
-            if old.is_some_and(|old| read.iter().map(|at| self.visible[*at]).all(|at| is_kept(&old[at], &row[at]))) {
+            let inputs = || read.iter().map(|at| self.visible[*at]);
+            // A statement that assigns one input reads all.
+            let has_unread = inputs().any(|at| row[at].is_unread());
+            let is_same = |old: &Value, new: &Value| is_kept(old, new) || (has_unread && old.is_same_as(new));
+            if old.is_some_and(|old| inputs().all(|at| is_same(&old[at], &row[at]))) {
                 continue;
             }
             self.load(evaluator, &read, row)?;

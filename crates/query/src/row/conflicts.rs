@@ -11,7 +11,7 @@ use super::plan::RowPlan;
 use super::prefetched::Prefetched;
 use super::stored_table::StoredTable;
 use crate::{datums, row_id};
-use atoll_model::{Exclusion, Index, RelationId, Result, Row, Table, Value, hash_values};
+use atoll_model::{ColumnMask, Exclusion, Index, RelationId, Result, Row, Table, Value, hash_values};
 use atoll_ports::cluster::{Cluster, Transaction, UniqueLookup};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, UniqueKey};
@@ -31,10 +31,11 @@ enum Conflict {
     Locked((usize, Row)),
 }
 
-#[derive(Default)]
 pub(super) struct Conflicts {
     /// True if the statement has DO UPDATE.
     updates: bool,
+    /// The positions that are needed in a conflicting row.
+    needed: ColumnMask,
     /// The rows that the statement has inserted or updated, by their table, a unique key and their value in it.
     written: HashMap<(u32, (Name, Vec<u8>)), RowId>,
     /// The same rows for indexes with hidden columns, by their table and their [`bucket`].
@@ -51,8 +52,18 @@ pub(super) struct Conflicts {
 }
 
 impl Conflicts {
-    pub(super) fn new(updates: bool) -> Self {
-        Conflicts { updates, ..Conflicts::default() }
+    pub(super) fn new(updates: bool, needed: ColumnMask) -> Self {
+        Conflicts {
+            updates,
+            needed,
+            written: HashMap::new(),
+            buckets: HashMap::new(),
+            uncomputed: HashMap::new(),
+            replaced: HashSet::new(),
+            found: None,
+            prefetched: Prefetched::default(),
+            remote: None,
+        }
     }
 
     /// Records a row that the statement has inserted or updated.
@@ -110,7 +121,7 @@ impl Conflicts {
             }
         }
         if !lookups.is_empty()
-            && let Some(found) = cx.txn.try_find_unique(table, &lookups, row_lock).await?
+            && let Some(found) = cx.txn.try_find_unique(table, &lookups, row_lock, self.needed).await?
         {
             lookups.into_iter().zip(found).for_each(|(lookup, found)| self.prefetched.insert(table.id, lookup, found));
         }
@@ -152,7 +163,8 @@ impl Conflicts {
         };
         let keys = [table.key_of(&found)];
         if let Some(mode) = row_lock {
-            let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await?;
+            let mut locked =
+                txn.lock_columns(&stored.fragment(position), &keys, mode, LockWait::Wait, self.needed).await?;
             let Some(latest) = locked.pop().and_then(|locked| locked.row) else { return Ok(None) };
             found = latest;
         }
@@ -190,7 +202,7 @@ impl Conflicts {
         let id = index.map(|index| index.id);
         let found = match self.prefetched.get(table.id, id, values) {
             Some(found) => found.clone(),
-            None => txn.find_conflict(table, id, values, self.row_lock(txn, index)).await?,
+            None => txn.find_conflict(table, id, values, self.row_lock(txn, index), self.needed).await?,
         };
         Ok(found.map(Conflict::Locked))
     }

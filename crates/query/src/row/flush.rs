@@ -54,7 +54,7 @@ impl TableChanges {
         let max_bytes = if is_divided && has_many_bytes { max_chunk_bytes() } else { usize::MAX };
         let max_rows = if is_divided { CHUNK_ROWS } else { usize::MAX };
         let mut may_wait = bytes > BUDGET.buffer_bytes() / 2;
-        let TableChanges { table, inserted, changed, mut memory } = self;
+        let TableChanges { table, inserted, changed, mut memory, .. } = self;
         let mut changed = changed.into_iter();
         let mut inserted = inserted.into_iter();
         // Even an empty call checks that the transaction may write.

@@ -8,7 +8,7 @@ use super::plan::{BindOptions, RowPlan};
 use crate::access::Identity;
 use crate::rows;
 use crate::schema::{Definitions, is_embedded};
-use atoll_model::{HiddenValue, Index, Result, Row, SqlType, Table, Value};
+use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
@@ -100,7 +100,7 @@ impl<'a> IndexBuild<'a> {
             }
         }
         if !keys.is_empty() {
-            self.cx.txn.lock_in_fragments(self.table, &keys, LockMode::NoKeyExclusive).await?;
+            self.cx.txn.lock_in_fragments(self.table, &keys, LockMode::NoKeyExclusive, ColumnMask::NONE).await?;
             self.write(all_old, all_new).await?;
         }
         progress.update(|state| state.rows += count);

@@ -6,7 +6,7 @@ use super::row_source::{RowSource, ScanContext};
 use super::stored_table::StoredTable;
 use crate::{datums, row_id, schema};
 use atoll_macros::dyn_async;
-use atoll_model::{Result, Value};
+use atoll_model::{ColumnMask, Result, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Subject;
 use atoll_sql::algebra::{Access, IndexKind, ROW_ADDRESS};
@@ -57,6 +57,8 @@ pub(super) struct KeyLookup {
     /// `None` once the row has been read.
     key: Option<Vec<Value>>,
     columns: Vec<usize>,
+    /// The positions whose contents are needed.
+    needed: ColumnMask,
     identifies_rows: bool,
     exact_path: Option<usize>,
 }
@@ -92,6 +94,7 @@ impl KeyLookup {
             fragment,
             key: Some(key),
             columns,
+            needed: table.needed_positions(request.needed),
             identifies_rows: request.identifies_rows,
             exact_path,
         })
@@ -140,7 +143,7 @@ impl TableRows for KeyLookup {
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         let Some(key) = self.key.take() else { return Ok(Vec::new()) };
-        let Some(row) = self.source.get(&self.fragment, &key).await? else {
+        let Some(row) = self.source.get(&self.fragment, &key, self.needed).await? else {
             self.table.misses.fetch_add(1, Ordering::Relaxed);
             return Ok(Vec::new());
         };

@@ -35,6 +35,7 @@ mod history;
 mod identities;
 mod index_build;
 mod index_keys;
+mod large_values;
 mod literals;
 mod load_size;
 mod location;

@@ -5,6 +5,7 @@
 use super::address_inputs;
 use super::choices::{self, Choices};
 use super::history::History;
+use super::large_values::LargeValues;
 use super::literals::LiteralSettings;
 use super::point_plan::{self, IndexLookup, LockingLookup, Point};
 use super::program::Programs;
@@ -104,6 +105,7 @@ pub struct RowPlan {
     pub(super) sources: Sources,
     pub(super) row_ids: Vec<algebra::ReturnedId>,
     pub(super) summary: Arc<Summary>,
+    pub(super) large_values: LargeValues,
     /// Present if the statement has ON CONFLICT, and true if it has DO UPDATE.
     pub(super) updates_on_conflict: Option<bool>,
     pub(super) writes_in_with: bool,
@@ -261,6 +263,7 @@ impl RowPlan {
             needs_proofs: false,
             programs: Programs::default(),
             is_always_short: point.is_some() || (is_plain && point_plan::is_short_insert(&algebra.root)),
+            large_values: LargeValues::of(&algebra.root, &sources, definitions.catalog(), summary.locks_ahead()),
             summary,
             literals,
             point,

@@ -7,20 +7,36 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::program::{Generation, Program, Request};
+use super::scan;
 use super::statistics::PlanStatistics;
 use crate::read::DistributionMode;
 use crate::schema::{Source, is_embedded};
 use atoll_model::{EntryTable, IndexId, Table, effort};
 use atoll_ports::cluster::Cluster;
-use atoll_sql::algebra::{self, Estimate, IndexKind};
+use atoll_sql::algebra::{self, Estimate, IndexKind, NeededColumns};
 use atoll_sql::planner::{self, Executors, Inputs, Location, Placement, Placements, Switches, Target};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
 
+/// The number of bytes that the batch executor reads in the time that it saves on one row.
+const BYTES_PER_ROW: u64 = 2048;
+
 impl RowPlan {
     /// Returns true if the batch executor can take part in a run.
     pub(super) fn may_use_batches(&self, cx: &RunContext) -> bool {
-        self.may_be_large && cx.allows_batches
+        self.may_be_large && cx.allows_batches && !self.skips_large_values(cx)
+    }
+
+    /// Returns true if the batch executor would spend most of its time on values that the row executor leaves unread.
+    fn skips_large_values(&self, cx: &RunContext) -> bool {
+        let tables = &self.large_values.skipping_tables;
+        if tables.is_empty() || !cx.small_plans || cx.partials.is_some() {
+            return false;
+        }
+        let sizes = tables.iter().filter(|table| is_embedded(&self.catalog, table)).map(|table| scan::size(cx, table));
+        let bytes: u64 = sizes.map(|size| size.bytes.saturating_sub(size.rows * BYTES_PER_ROW)).sum();
+        let rows = || self.sources.stored_tables().map(|stored| scan::size(cx, &stored.table).rows).sum::<u64>();
+        bytes > 0 && bytes >= rows() * BYTES_PER_ROW
     }
 
     /// Returns the executors from which the planner chooses for the next run.
@@ -151,7 +167,13 @@ impl RowPlan {
             parameters,
             environment: &StatementEnvironment::new(self, cx),
         };
-        planner::plan_for(request.target, &self.algebra, inputs)
+        let mut physical = planner::plan_for(request.target, &self.algebra, inputs);
+        // The planner can add uses of a column.
+        if self.large_values.may_exist {
+            let root = &mut physical.algebra.root;
+            NeededColumns::of(root, self.summary.locks_ahead()).mark_scans(root);
+        }
+        physical
     }
 }
 

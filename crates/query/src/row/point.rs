@@ -14,7 +14,7 @@ use super::point_plan::{IndexLookup, LockingLookup, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Cause, ColumnId, Error, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_model::{Cause, ColumnId, ColumnMask, Error, IndexId, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
@@ -120,7 +120,7 @@ pub(super) async fn run_local_lookup(
     let range = KeyRange::prefix(key);
     // With room for a second row, the first batch also finds the end of the range.
     let request = ScanRequest { columns, index: *index, range, reverse: false, limit: None, batch_size: 2 };
-    let mut chunks = txn.scan_rows(&fragment, request)?;
+    let mut chunks = txn.scan_rows(&fragment, request, ColumnMask::ALL)?;
     let mut rows = Vec::new();
     while let Some(chunk) = chunks.try_next().await? {
         let RowChunk::Decoded { rows: found, .. } = chunk else { return Ok(None) };
@@ -151,7 +151,8 @@ pub(super) async fn run_locking_lookup(
     let mut rows = Vec::new();
     if let Some(position) = fragments.next() {
         let fragment = point.table.fragment(position);
-        if let Some(row) = cx.txn.lock_single_row(&fragment, &key, lookup.mode, lookup.wait).await? {
+        let needed = ColumnMask::of(positions.iter().copied());
+        if let Some(row) = cx.txn.lock_single_row(&fragment, &key, lookup.mode, lookup.wait, needed).await? {
             rows.push(run.result_row(&fragment.table, row, positions)?);
         }
     }
@@ -220,7 +221,7 @@ impl Run<'_> {
             let fragment = stored.fragment(position);
             let found = match fragments.len() {
                 1 => self.cx.txn.get_single_row(&fragment, &key, positions).await?,
-                _ => self.cx.txn.get(&fragment, &key).await?,
+                _ => self.cx.txn.get_columns(&fragment, &key, ColumnMask::of(positions.iter().copied())).await?,
             };
             if let Some(row) = found {
                 return Ok(vec![self.result_row(&fragment.table, row, positions)?]);
@@ -335,6 +336,7 @@ impl Run<'_> {
         let stored = &self.point.table;
         let txn = self.cx.txn;
         let keys = [key];
+        let needed = self.plan.large_values.locked;
         if txn.options().read_only {
             // This raises the error even if no row matches.
             txn.write(&stored.table, Vec::new()).await?;
@@ -343,12 +345,13 @@ impl Run<'_> {
         let mut restarts = Restarts::default();
         loop {
             for position in fragments.clone() {
-                let mut locked = match txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await {
-                    Ok(locked) => locked,
-                    Err(error) => {
-                        return Box::pin(self.ignore_later_insert(error, &keys[0], fragments)).await.map(|()| None);
-                    }
-                };
+                let mut locked =
+                    match txn.lock_columns(&stored.fragment(position), &keys, mode, LockWait::Wait, needed).await {
+                        Ok(locked) => locked,
+                        Err(error) => {
+                            return Box::pin(self.ignore_later_insert(error, &keys[0], fragments)).await.map(|()| None);
+                        }
+                    };
                 if let Some(row) = locked.pop().and_then(|locked| locked.row) {
                     return Ok(Some(row));
                 }
@@ -382,7 +385,7 @@ impl Run<'_> {
     async fn is_in_snapshot(&self, key: &[Value], fragments: Range<usize>) -> Result<bool> {
         self.announce(&self.point.table, fragments.clone());
         for position in fragments {
-            if self.cx.txn.get(&self.point.table.fragment(position), key).await?.is_some() {
+            if self.cx.txn.get_columns(&self.point.table.fragment(position), key, ColumnMask::NONE).await?.is_some() {
                 return Ok(true);
             }
         }

@@ -3,7 +3,7 @@
 //! Invariant: all return the same rows for the same request.
 
 use super::Observer;
-use atoll_model::{Error, IndexId, Result, Row, SiteId, Table, Value};
+use atoll_model::{ColumnMask, Error, IndexId, Result, Row, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::shipping::{ReadAccess, ShippedRead};
@@ -46,11 +46,11 @@ impl RowSource {
         }
     }
 
-    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
+    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
         match self {
-            RowSource::Transaction(txn) => txn.get(fragment, key).await,
+            RowSource::Transaction(txn) => txn.get_columns(fragment, key, needed).await,
             RowSource::Observed(txn, observer) => {
-                let row = txn.get(fragment, key).await?;
+                let row = txn.get_columns(fragment, key, needed).await?;
                 // The size of the whole row would reveal the lengths of values that the role may not read.
                 let found = row.as_ref().map(|_| key.to_vec());
                 observer.record_rows(txn.site_for_read(fragment), fragment, found.as_slice());
@@ -58,16 +58,21 @@ impl RowSource {
             }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Key(key.to_vec()));
-                reader.branch.get(&reader.replica(fragment)?, key).await
+                reader.branch.get(&reader.replica(fragment)?.needing(needed), key).await
             }
         }
     }
 
-    pub(super) fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
+    pub(super) fn scan_rows(
+        &self,
+        fragment: &FragmentRef,
+        request: ScanRequest,
+        needed: ColumnMask,
+    ) -> Result<RowStream> {
         match self {
-            RowSource::Transaction(txn) => txn.scan_rows(fragment, request),
+            RowSource::Transaction(txn) => txn.scan_rows(fragment, request, needed),
             RowSource::Observed(txn, observer) => {
-                let chunks = txn.scan_rows(fragment, request)?;
+                let chunks = txn.scan_rows(fragment, request, needed)?;
                 let site = txn.site_for_read(fragment);
                 let fragment = fragment.clone();
                 let observer = observer.clone();
@@ -76,7 +81,7 @@ impl RowSource {
             }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Scan(request.clone()));
-                reader.branch.scan_rows(&reader.replica(fragment)?, request)
+                reader.branch.scan_rows(&reader.replica(fragment)?.needing(needed), request)
             }
         }
     }
@@ -90,9 +95,15 @@ impl RowSource {
     }
 
     /// Scans ranges of several fragments at their [site](RowSource::site_of).
-    pub(super) fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream> {
+    pub(super) fn scan_ranges(
+        &self,
+        table: &Arc<Table>,
+        site: SiteId,
+        scan: RangeScan,
+        needed: ColumnMask,
+    ) -> Result<RowStream> {
         match self {
-            RowSource::Transaction(txn) => txn.scan_ranges(table, site, scan),
+            RowSource::Transaction(txn) => txn.scan_ranges(table, site, scan, needed),
             RowSource::Observed(txn, observer) => {
                 let mut fragment = FragmentRef { table: table.clone(), position: 0 };
                 for sequence in &scan.sequences {
@@ -100,7 +111,7 @@ impl RowSource {
                     observer.record_rows(site, &fragment, &[]);
                 }
                 let observer = observer.clone();
-                let chunks = txn.scan_ranges(table, site, scan)?;
+                let chunks = txn.scan_ranges(table, site, scan, needed)?;
                 Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
             }
             RowSource::Branch(_) => Err(Error::internal("a shipped query has combined its ranges")),
@@ -126,7 +137,7 @@ impl BranchReader {
         if !fragment.replicas.contains(&site) {
             return Err(Error::internal("a shipped query needs a fragment of another group"));
         }
-        Ok(Replica { site, fragment: fragment.id, table: table.clone() })
+        Ok(Replica::new(site, fragment.id, table.clone()))
     }
 
     fn record(&self, fragment: &FragmentRef, access: impl FnOnce() -> ReadAccess) {

@@ -117,6 +117,10 @@ impl Sources {
         }
     }
 
+    pub(super) fn stored_tables(&self) -> impl Iterator<Item = &Arc<StoredTable>> {
+        self.tables.values().filter_map(|(_, stored)| stored.as_ref())
+    }
+
     /// Returns true if the rows of all tables are stored on sites.
     pub(super) fn are_all_stored(&self) -> bool {
         self.tables.values().all(|(source, _)| matches!(source, Source::Table(_) | Source::Fragment(..)))

@@ -7,7 +7,9 @@ use super::{collated_keys, index_keys};
 use crate::datums;
 use crate::object_names::{self, ObjectNames};
 use crate::partition_keys::PartitionKeys;
-use atoll_model::{Column, ColumnId, Domain, Fragmentation, Result, Row, RowPlacement, SqlType, Table, Value};
+use atoll_model::{
+    Column, ColumnId, ColumnMask, Domain, Fragmentation, Result, Row, RowPlacement, SqlType, Table, Value,
+};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_sql::algebra::{self, CollatedKey};
 use atoll_sql::types::{Datum, Type};
@@ -132,7 +134,20 @@ impl StoredTable {
 
     /// Converts a stored value of the column with this index.
     pub(super) fn datum(&self, index: usize, value: Value) -> Result<Datum> {
+        if let Value::Unread(unread) = value {
+            return Ok(Datum::Unread(unread));
+        }
         object_names::from_column(self.names.as_ref(), value, self.column(index), &self.types[index])
+    }
+
+    /// Converts the indexes of the columns whose contents are needed to positions.
+    pub(super) fn needed_positions(&self, indexes: ColumnMask) -> ColumnMask {
+        if indexes == ColumnMask::ALL {
+            return indexes;
+        }
+        ColumnMask::of(
+            (0..self.visible.len()).filter(|index| indexes.contains(*index)).map(|index| self.visible[index]),
+        )
     }
 
     pub(super) fn fragment(&self, position: usize) -> FragmentRef {
@@ -190,7 +205,8 @@ impl StoredTable {
         if self.fragments.len() == self.table.fragments.len() {
             return Ok(());
         }
-        self.check_bounds(&self.to_row(values)?)
+        let read = |value: &Datum| if matches!(value, Datum::Unread(_)) { Datum::Null } else { value.clone() };
+        self.check_bounds(&self.to_row(&values.iter().map(read).collect::<Vec<_>>())?)
     }
 
     /// Converts all visible columns of a stored row.

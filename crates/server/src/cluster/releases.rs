@@ -13,8 +13,10 @@ use atoll_model::Result;
 use atoll_node::membership;
 use atoll_peers::consensus::{Consensus, StoredState, UpgradeStage};
 use atoll_peers::marks::HighWaterMarks;
+use atoll_ports::cluster::Release;
+use atoll_storage::Store;
 
-/// The delay between attempts to catch up with the cluster.
+/// The delay between attempts to catch up with the cluster, or to notice its upgrade.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the stage according to a node's store, which may be behind the cluster.
@@ -43,4 +45,13 @@ pub(super) async fn prepare_cluster(consensus: &Consensus, marks: &HighWaterMark
         marks.set_upgrade_stage(UpgradeStage::Complete);
     }
     Ok(())
+}
+
+/// Lets the store use the formats of this release once all nodes run it. Never returns.
+pub(super) async fn allow_new_formats(consensus: &Consensus, store: &Store) {
+    while !consensus.all_nodes_run(Release::V0_5) {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    store.allow_large_values();
+    std::future::pending().await
 }

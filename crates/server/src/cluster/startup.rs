@@ -154,6 +154,7 @@ impl Startup {
         report_started(started);
         tokio::select! {
             biased;
+            () = releases::allow_new_formats(&terms.consensus, self.engine.store()) => {}
             () = terms.clone().run(&self.availability) => {}
             () = self.disk.run(&*self.transport, &terms.consensus, &terms.coordination) => {}
             () = identity_updates => {}

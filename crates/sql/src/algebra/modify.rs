@@ -55,6 +55,21 @@ impl Modify {
         let dependent = self.generated.iter().filter(|(_, expr)| expr.reads(is_assigned));
         assignments.values.iter().chain(dependent).map(|(index, _)| *index).collect()
     }
+
+    /// Returns the [updated columns](Modify::updated_columns) of all actions.
+    pub fn all_updated_columns(&self) -> Vec<usize> {
+        let updates = self.actions.iter().filter_map(|(_, action)| match action {
+            Action::Update(assignments) => Some(assignments),
+            Action::Insert(_, on_conflict) => Some(&on_conflict.as_ref()?.update.as_ref()?.assignments),
+            Action::Delete | Action::Nothing => None,
+        });
+        updates.flat_map(|assignments| self.updated_columns(assignments)).collect()
+    }
+
+    /// Returns the columns with the stored row that is updated or deleted. There are none for a plain insert.
+    pub fn stored_row(&self) -> &[ColumnId] {
+        self.old_row.as_ref().map(|old| old.columns.as_slice()).or(self.conflicting_row()).unwrap_or_default()
+    }
 }
 
 /// A condition that must be true for a row.

@@ -7,6 +7,7 @@ pub use crate::syntax::tree::{
     Frame, FrameBound, FrameExclusion, FrameUnit, JoinKind, LockStrength, LockWait, SetOperator,
 };
 use crate::types::Type;
+use atoll_model::ColumnMask;
 use std::sync::Arc;
 
 /// An operator that produces rows.
@@ -85,6 +86,8 @@ pub struct Scan {
     pub sample: Option<Sample>,
     /// The indexes of the columns that the plan reads. The others stay NULL.
     pub read: Vec<usize>,
+    /// The indexes of the columns whose contents the plan [needs](super::NeededColumns).
+    pub needed: ColumnMask,
     /// True if the plan reads `row_id`.
     pub identifies_rows: bool,
     /// The access paths, of which a run takes the first that applies. The last resort is the primary key.

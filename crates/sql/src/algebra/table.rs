@@ -84,7 +84,11 @@ impl Table {
     }
 
     pub(crate) fn with_failing_row(&self, error: Error, row: &[Datum], settings: &Settings) -> Error {
-        let text = |value: &Datum| if value.is_null() { "null".into() } else { value.to_text(settings) };
+        let text = |value: &Datum| match value {
+            Datum::Null => "null".into(),
+            Datum::Unread(_) => "...".into(),
+            value => value.to_text(settings),
+        };
         let row = self.without_version(row);
         let detail = format!("Failing row contains ({}).", row.iter().map(text).collect::<Vec<_>>().join(", "));
         error.detail(detail).schema(self.schema.as_str()).table(self.name.as_str())

@@ -6,7 +6,7 @@ use crate::algebra::{
 use crate::catalog::Function;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
-use atoll_model::Result;
+use atoll_model::{ColumnMask, Result};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -69,6 +69,8 @@ pub struct ScanRequest<'r> {
     pub table: &'r Table,
     /// The indexes of the columns to return.
     pub columns: &'r [usize],
+    /// See [`Scan::needed`](crate::algebra::Scan::needed).
+    pub needed: ColumnMask,
     /// True if each row must have its ID.
     pub identifies_rows: bool,
     /// See [`Scan::paths`](crate::algebra::Scan::paths).
@@ -173,6 +175,8 @@ pub struct LockRequest {
     pub wait: LockWait,
     /// True if the evaluator can handle [`Locked::Changed`]. Otherwise the backend must fail for a changed row.
     pub accepts_change: bool,
+    /// The indexes of the columns whose contents it then needs.
+    pub needed: ColumnMask,
 }
 
 /// The result of locking a row.

@@ -7,7 +7,7 @@ use super::backend::{LockRequest, Locked};
 use super::expression::{compute, is_true};
 use super::machine::Machine;
 use crate::algebra::{JoinKind, Relation, RowLock};
-use atoll_model::Result;
+use atoll_model::{ColumnMask, Result};
 
 pub(super) struct RowLocks<'a> {
     locks: &'a [RowLock],
@@ -41,7 +41,13 @@ impl<'a> RowLocks<'a> {
             if m.changed.contains(&(table.oid, id.clone())) {
                 return Ok(false);
             }
-            let request = LockRequest { strength: *strength, wait: *wait, accepts_change: self.operators.is_some() };
+            let needed = self.operators.iter().flatten().find_map(|operator| match operator {
+                Relation::Scan(scan) if scan.row_id == *row_id => Some(scan.needed),
+                _ => None,
+            });
+            let needed = needed.unwrap_or(ColumnMask::NONE);
+            let request =
+                LockRequest { strength: *strength, wait: *wait, accepts_change: self.operators.is_some(), needed };
             let values = match m.backend.lock(table, &id, request).await? {
                 Locked::Unchanged => continue,
                 Locked::Skipped => return Ok(false),

@@ -101,6 +101,7 @@ impl<'a> Requests<'a> {
         ScanRequest {
             table: &scan.table,
             columns: &scan.read,
+            needed: scan.needed,
             identifies_rows: scan.identifies_rows,
             paths: &scan.paths,
             restrictions,

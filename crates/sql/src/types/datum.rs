@@ -6,7 +6,7 @@ use super::{
     Array, Bits, Date, EnumValue, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Ranges, Record, Time, TimeTz,
     Timestamp, TimestampTz, Uuid,
 };
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, UnreadValue};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
@@ -84,6 +84,9 @@ pub enum Datum {
     Record(Record),
     /// The only value of `void`.
     Void,
+    /// A large value in a column whose contents the plan does not [need](crate::algebra::NeededColumns). It has no
+    /// text and no order.
+    Unread(UnreadValue),
 }
 
 impl Datum {

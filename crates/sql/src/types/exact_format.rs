@@ -9,7 +9,7 @@ use super::{
 use crate::catalog::TypeId;
 use crate::stack;
 use atoll_model::binary::{Reader, read_exactly};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, UnreadValue};
 use std::sync::Arc;
 
 /// A key by which a row is sorted or matched, and the row's values.
@@ -53,6 +53,7 @@ enum Kind {
     Vector(TypeId),
     Record(Arc<RowType>),
     Void,
+    Unread,
 }
 
 impl Kind {
@@ -93,6 +94,7 @@ impl Kind {
             Datum::Array(array) => Kind::Array(array.element_type()),
             Datum::Record(record) => Kind::Record(Arc::clone(record.row_type())),
             Datum::Void => Kind::Void,
+            Datum::Unread(_) => Kind::Unread,
         }
     }
 }
@@ -178,6 +180,10 @@ impl Encoder {
         self.number(index);
         match value {
             Datum::Null | Datum::Void => {}
+            Datum::Unread(unread) => {
+                self.bytes(&unread.bytes.to_be_bytes());
+                self.bytes(&unread.characters.to_be_bytes());
+            }
             Datum::NamedOid(oid, name) => {
                 self.bytes(&oid.to_be_bytes());
                 self.bytes(name.as_bytes());
@@ -266,6 +272,10 @@ impl<'a> Decoder<'a> {
         let index = self.number()?;
         Ok(match kinds.get(index).ok_or_else(malformed)? {
             Kind::Null => Datum::Null,
+            Kind::Unread => {
+                let bytes = u32::from_be_bytes(self.fixed()?);
+                Datum::Unread(UnreadValue { bytes, characters: u32::from_be_bytes(self.fixed()?) })
+            }
             Kind::Bool => Datum::Bool(u8::from_be_bytes(self.fixed()?) != 0),
             Kind::Int2 => Datum::Int2(i16::from_be_bytes(self.fixed()?)),
             Kind::Int4 => Datum::Int4(i32::from_be_bytes(self.fixed()?)),

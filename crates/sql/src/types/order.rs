@@ -118,6 +118,7 @@ impl Datum {
             Datum::Array(value) => append_array_key(value, out)?,
             Datum::Record(value) => append_record_key(value, out)?,
             Datum::JsonPath(_) | Datum::Void => return Err(incomparable(self, Purpose::Order)),
+            Datum::Unread(unread) => return Err(unread.error()),
         }
         Ok(())
     }

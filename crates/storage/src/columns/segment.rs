@@ -9,6 +9,7 @@ use super::corrupt;
 use super::footer::{Block, Footer, SegmentFile, Summary};
 use super::scan::{BlockRows, ChunkSource, ColumnScan};
 use super::statistics::Statistics;
+use crate::rows::large::inline_part;
 use crate::rows::{Cell, RowReader, decode_cell, encode_value};
 use atoll_model::{ColumnId, Error, Result, SqlType};
 use std::cmp::Ordering;
@@ -198,7 +199,7 @@ impl<'a> BlockReader<'a> {
     }
 
     /// Returns false only if the stored row `row` has the same cell in `column` as the row at `position`. The segment
-    /// must [cover](Segment::covers) the column.
+    /// must [cover](Segment::covers) the column, and the row must not store its value apart.
     pub(crate) fn differs(&mut self, position: u32, column: ColumnId, row: &[u8]) -> Result<bool> {
         let chunk = self.chunk(column)?;
         let mut scratch = [0; 8];
@@ -206,7 +207,7 @@ impl<'a> BlockReader<'a> {
             Some(chunk) => chunk.cell((position - self.block.rows.start) as usize, &mut scratch)?,
             None => Cell::Missing,
         };
-        Ok(own != RowReader::new(row)?.cell(column.0)?)
+        Ok(own != RowReader::new(inline_part(row, column.0)?)?.cell(column.0)?)
     }
 
     fn index_of(&self, column: ColumnId) -> Option<usize> {

@@ -4,6 +4,8 @@
 //! Only very large rows are left out. Merging therefore gives the same result as collecting all rows at once.
 
 use super::corrupt;
+use crate::kv::View;
+use crate::rows::large::{SplitRow, whole_size};
 use crate::rows::{Cell, RowReader, TableCodec};
 use atoll_model::{ColumnId, Error, Result, Row};
 use serde::{Deserialize, Serialize};
@@ -34,11 +36,28 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// Adds a stored row.
+    /// Adds a stored row that has all its values.
     ///
     /// # Errors
     /// Returns `DataCorrupted` if the row is invalid.
     pub fn push(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
+        self.count(payload)?;
+        if payload.len() <= MAX_SAMPLED_ROW_BYTES {
+            self.offer(xxh3_64(key), payload);
+        }
+        Ok(())
+    }
+
+    /// Adds any row of a view. Its large values are read only if it is small enough for the sample.
+    pub(crate) fn push_from(&mut self, codec: &TableCodec, view: &View, key: &[u8], payload: &[u8]) -> Result<()> {
+        match SplitRow::of(payload)? {
+            Some(row) if whole_size(payload) > MAX_SAMPLED_ROW_BYTES => self.count(&row.with_checksums()?),
+            _ => self.push(key, &codec.whole_payload(view, payload)?),
+        }
+    }
+
+    /// Adds a row to the count and the sketches.
+    fn count(&mut self, payload: &[u8]) -> Result<()> {
         let row = RowReader::new(payload)?;
         for slot in 0..u16::MAX {
             let cell = row.cell(slot)?;
@@ -57,9 +76,6 @@ impl Statistics {
             }
         }
         self.rows += 1;
-        if payload.len() <= MAX_SAMPLED_ROW_BYTES {
-            self.offer(xxh3_64(key), payload);
-        }
         Ok(())
     }
 

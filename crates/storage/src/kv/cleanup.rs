@@ -1,4 +1,5 @@
-//! Flushes and compacts a site's tree when scans spend much of their time on its tombstones and old versions.
+//! Flushes and compacts a site's tree when scans spend much of their time on its tombstones and old versions, or when
+//! much of it consists of deleted large values.
 //!
 //! The LSM engine compacts only when levels grow, and cannot compact a range on request. The whole tree is therefore
 //! compacted, provided that it is [small enough](can_compact_whole).
@@ -6,8 +7,9 @@
 //! The engine syncs a tree's manifest under a lock that reads need, so a slow disk delays reads after each flush and
 //! compaction.
 //!
-//! Invariant: scans have skipped [`SKIPS_PER_ENTRY`] entries in vain for each entry that such a compaction rewrites,
-//! which bounds the write amplification. Test: `scattered_deletes_are_compacted_once_scans_have_paid_for_it`.
+//! Invariant: scans have skipped [`SKIPS_PER_ENTRY`] entries in vain for each entry that such a compaction rewrites, or
+//! it frees about as much as it rewrites. That bounds the write amplification.
+//! Tests: `scattered_deletes_are_compacted_once_scans_have_paid_for_it`, `deleted_large_values_cause_a_compaction`.
 
 use super::compaction::can_compact_whole;
 use super::error::lsm_error;
@@ -31,6 +33,9 @@ const BYTES_PER_ENTRY: u64 = 256;
 
 /// The number of skipped entries that take as long as the syncs of a flush and a compaction.
 const MIN_SKIPS: u64 = 100_000;
+
+/// The size of deleted large values that is worth those syncs.
+const MIN_GARBAGE_BYTES: u64 = 16 << 20;
 
 /// How often, and at what interval, a cleanup checks whether the engine's own flushes and compactions have ended.
 const SETTLE_ATTEMPTS: usize = 500;
@@ -58,6 +63,7 @@ impl Cleaner {
         }
         let Some(space) = spaces.into_iter().find(|space| state.is_due(shared, space)) else { return };
         space.skips.clear_excess();
+        shared.sizes.clear_garbage(space.index);
         state.started_at.insert(space.index, shared.db.visible_seqno());
         let shared = shared.clone();
         let run = move || {
@@ -85,7 +91,8 @@ impl CleanerState {
     fn is_due(&self, shared: &Shared, space: &Space) -> bool {
         let excess = space.skips.excess();
         let keyspace = &space.keyspace;
-        if excess < MIN_SKIPS || !can_compact_whole(keyspace) {
+        let garbage = shared.sizes.garbage(space.index);
+        if (excess < MIN_SKIPS && garbage.bytes < MIN_GARBAGE_BYTES) || !can_compact_whole(keyspace) {
             return false;
         }
         let bytes = keyspace.disk_space();
@@ -93,7 +100,10 @@ impl CleanerState {
         // A compaction keeps every version that is newer than the oldest snapshot, so repeating it would be futile.
         let has_old_snapshot = |started_at: &u64| shared.snapshots.in_use().iter().any(|seqno| seqno < started_at);
         let needed_bytes = shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
-        excess >= SKIPS_PER_ENTRY * cost
+        let is_slow = excess >= MIN_SKIPS.max(SKIPS_PER_ENTRY * cost);
+        let is_bloated = garbage.bytes >= MIN_GARBAGE_BYTES.max(bytes / 2)
+            && shared.published.load().timestamps_in_use().iter().all(|timestamp| *timestamp >= garbage.deleted_at);
+        (is_slow || is_bloated)
             && !self.started_at.get(&space.index).is_some_and(has_old_snapshot)
             && fs4::available_space(&shared.dir).is_ok_and(|free| free >= needed_bytes)
     }
@@ -135,4 +145,35 @@ fn wait_until_settled(keyspace: &Keyspace) -> bool {
         thread::sleep(SETTLE_INTERVAL);
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+
+    #[tokio::test]
+    async fn deleted_large_values_cause_a_compaction() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        let is_due = || CleanerState::default().is_due(&store.shared, &space);
+        let delete = |rows: i64| {
+            let txn = store.begin(TxnOptions::default());
+            txn.record_size_change(&space, 1, -rows, -MIN_GARBAGE_BYTES.cast_signed());
+            txn.delete(&space, b"key").map(|()| txn)
+        };
+        delete(100_000)?.commit().await?;
+        assert!(!is_due());
+
+        let reader = store.begin(TxnOptions::default());
+        delete(10)?.commit().await?;
+        assert!(!is_due());
+        drop(reader);
+        // The committer may hold an earlier snapshot until its round has ended.
+        store.await_round()?;
+        store.await_round()?;
+        assert!(is_due());
+        Ok(())
+    }
 }

@@ -34,6 +34,8 @@ pub struct CopiedRange {
     pub keys: Range<Vec<u8>>,
     /// The fragment whose size the keys make up, if they are rows.
     pub rows_of: Option<u32>,
+    /// The fragment to whose size the payloads add, if they are its large values.
+    pub values_of: Option<u32>,
 }
 
 impl Export {
@@ -114,16 +116,18 @@ fn lock_items(locks: &LockOwner) -> impl Iterator<Item = Item<Slice>> + use<> {
 }
 
 fn range_items(view: &View, range: CopiedRange) -> impl Iterator<Item = Result<Item<Slice>>> + use<> {
-    let CopiedRange { keys, mut rows_of } = range;
+    let CopiedRange { keys, rows_of, values_of } = range;
+    let rows_per_key = i64::from(rows_of.is_some());
+    let mut sized = rows_of.or(values_of);
     let mut scan =
         view.scan(Bound::Included(keys.start.as_slice()), Bound::Excluded(keys.end.as_slice()), false).fuse();
     let mut size = Delta::default();
     iter::from_fn(move || match scan.next() {
         Some(Ok((key, stored))) => {
-            size = Delta { rows: size.rows + 1, bytes: size.bytes + stored.payload().len() as i64 };
+            size = Delta { rows: size.rows + rows_per_key, bytes: size.bytes + stored.payload().len() as i64 };
             Some(Ok(Item::Put(key, Slice::new(stored.payload()))))
         }
         Some(Err(error)) => Some(Err(error)),
-        None => rows_of.take().map(|fragment| Ok(Item::Size(fragment, size))),
+        None => sized.take().map(|fragment| Ok(Item::Size(fragment, size))),
     })
 }

@@ -1,18 +1,23 @@
 //! The small files of a store: `FORMAT`, which has the version of the directory's layout, and the way in which such
 //! files are read and replaced.
 //!
-//! `FORMAT` has no checksum. The next version must therefore have two digits, so that a flipped bit cannot produce it.
+//! `FORMAT` has no checksum. The versions after 2 therefore have two digits, so that a flipped bit cannot produce them
+//! from an earlier one.
 
 use crate::error::{damage_error, io_error, read_error};
 use atoll_model::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const FILE: &str = "FORMAT";
 const FORMAT: &str = "atoll-storage 1\n";
 /// The format of a store whose replica groups may use the node log. Releases before 0.4.0 reject it.
 const NODE_LOG_FORMAT: &str = "atoll-storage 2\n";
+/// The format of a store that may also have values apart from their rows. Releases before 0.5.0 reject it.
+const LARGE_VALUE_FORMAT: &str = "atoll-storage 10\n";
 
 /// Checks that this release can read the store in `dir`.
 ///
@@ -22,7 +27,7 @@ pub(super) fn check(dir: &Path) -> Result<()> {
     let path = dir.join(FILE);
     let contents = fs::read(&path).map_err(|e| read_error(&path, &e))?;
     let contents = String::from_utf8_lossy(&contents);
-    if contents == FORMAT || contents == NODE_LOG_FORMAT {
+    if contents == FORMAT || contents == NODE_LOG_FORMAT || contents == LARGE_VALUE_FORMAT {
         return Ok(());
     }
     let version = contents.strip_prefix("atoll-storage ").and_then(|rest| rest.trim_end().parse::<u32>().ok());
@@ -30,7 +35,7 @@ pub(super) fn check(dir: &Path) -> Result<()> {
         Some(10..) => Err(Error::new(
             ErrorKind::NotSupported,
             format!(
-                "{}: format {contents:?} is not supported by this version of Atoll (expected at most {NODE_LOG_FORMAT:?})",
+                "{}: format {contents:?} is not supported by this version of Atoll (expected at most {LARGE_VALUE_FORMAT:?})",
                 path.display()
             ),
         )),
@@ -49,12 +54,47 @@ pub(super) fn create(dir: &Path) -> Result<()> {
     replace_file(&dir.join(FILE), FORMAT.as_bytes()).map(drop)
 }
 
-/// See [`Store::raise_format`](super::Store::raise_format).
-pub(super) fn raise(dir: &Path) -> Result<()> {
-    let path = dir.join(FILE);
-    // The formats differ in one byte, so the write is atomic.
-    let overwrite = |mut file: File| file.write_all(NODE_LOG_FORMAT.as_bytes()).and_then(|()| file.sync_data());
-    File::options().write(true).open(&path).and_then(overwrite).map_err(|e| io_error("writing", &path, &e))
+/// Raises the format of an open store, and never lowers it.
+#[derive(Default)]
+pub(super) struct Format {
+    /// See [`Store::allow_large_values`](super::Store::allow_large_values).
+    pub(super) allows_large_values: AtomicBool,
+    /// True once the file is known to have [`LARGE_VALUE_FORMAT`]. The lock also orders the writes of the file.
+    has_large_values: Mutex<bool>,
+}
+
+impl Format {
+    /// See [`Store::raise_format`](super::Store::raise_format).
+    pub(super) fn raise_for_node_log(&self, dir: &Path) -> Result<()> {
+        let path = dir.join(FILE);
+        let _guard = self.has_large_values.lock();
+        if is_large_value_format(&path)? {
+            return Ok(());
+        }
+        // The formats differ in one byte, so the write is atomic.
+        let overwrite = |mut file: File| file.write_all(NODE_LOG_FORMAT.as_bytes()).and_then(|()| file.sync_data());
+        File::options().write(true).open(&path).and_then(overwrite).map_err(|e| io_error("writing", &path, &e))
+    }
+
+    /// Returns false if values may not be stored apart yet. Otherwise the format allows them on return.
+    pub(super) fn raise_for_large_values(&self, dir: &Path) -> Result<bool> {
+        if !self.allows_large_values.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let mut is_raised = self.has_large_values.lock();
+        if !*is_raised {
+            let path = dir.join(FILE);
+            if !is_large_value_format(&path)? {
+                replace_file(&path, LARGE_VALUE_FORMAT.as_bytes())?;
+            }
+            *is_raised = true;
+        }
+        Ok(true)
+    }
+}
+
+fn is_large_value_format(path: &Path) -> Result<bool> {
+    Ok(read_if_exists(path)?.is_some_and(|contents| contents == LARGE_VALUE_FORMAT.as_bytes()))
 }
 
 pub(super) fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>> {

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::compaction::Compactions;
 use super::damage::Damage;
 use super::error::lsm_error;
+use super::format::Format;
 use super::gaps::Gaps;
 use super::inventory::InventoryWriter;
 use super::journal::Journal;
@@ -44,6 +45,7 @@ pub(crate) struct Shared {
     pub(super) inventory: InventoryWriter,
     pub(crate) undo: UndoLog,
     pub(crate) dir: PathBuf,
+    pub(super) format: Format,
     pub(crate) options: StoreOptions,
     pub(crate) write_limits: WriteLimits,
     pub(crate) published: ArcSwap<Published>,

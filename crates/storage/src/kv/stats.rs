@@ -10,8 +10,8 @@
 //!   no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit left it.
 //!   Checked in `commit::round`.
 
-use atoll_model::invariant;
-use parking_lot::RwLock;
+use atoll_model::{MAX_INLINE_BYTES, invariant};
+use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 
 /// A change in a fragment's size.
@@ -35,10 +35,19 @@ pub struct FragmentSize {
     pub last_commit: u64,
 }
 
+/// The large values that were deleted from a space since its last [cleanup](super::cleanup).
+#[derive(Clone, Copy, Default)]
+pub(super) struct Garbage {
+    pub(super) bytes: u64,
+    /// The timestamp from which snapshots have none of them.
+    pub(super) deleted_at: u64,
+}
+
 /// The sizes of all fragments of a store.
 #[derive(Default)]
 pub(crate) struct Sizes {
     by_fragment: RwLock<HashMap<(u32, u32), (FragmentSize, bool)>>,
+    garbage: Mutex<HashMap<u32, Garbage>>,
 }
 
 impl Sizes {
@@ -63,7 +72,35 @@ impl Sizes {
             invariant!(size.last_commit < timestamp, "the version of a fragment increases with each commit");
             size.last_commit = timestamp;
             *dirty = true;
+            // The tombstones of small rows soon cause compactions themselves.
+            if delta.bytes < delta.rows.min(-1).saturating_mul(MAX_INLINE_BYTES as i64) {
+                self.add_garbage(key.0, delta.bytes.unsigned_abs(), timestamp);
+            }
         }
+    }
+
+    /// Subtracts large values that were purged up to `timestamp`.
+    pub(super) fn reduce(&self, space: u32, fragment: u32, bytes: u64, timestamp: u64) {
+        if let Some((size, dirty)) = self.by_fragment.write().get_mut(&(space, fragment)) {
+            size.bytes = size.bytes.saturating_sub(bytes);
+            *dirty = true;
+        }
+        self.add_garbage(space, bytes, timestamp);
+    }
+
+    fn add_garbage(&self, space: u32, bytes: u64, timestamp: u64) {
+        let mut all = self.garbage.lock();
+        let garbage = all.entry(space).or_default();
+        garbage.bytes = garbage.bytes.saturating_add(bytes);
+        garbage.deleted_at = garbage.deleted_at.max(timestamp);
+    }
+
+    pub(super) fn garbage(&self, space: u32) -> Garbage {
+        self.garbage.lock().get(&space).copied().unwrap_or_default()
+    }
+
+    pub(super) fn clear_garbage(&self, space: u32) {
+        self.garbage.lock().remove(&space);
     }
 
     /// Resets a fragment's size to zero after a purge.

@@ -137,6 +137,7 @@ impl Store {
             damage: Arc::default(),
             serializable: AtomicUsize::new(0),
             min_clock: AtomicU64::new(0),
+            format: format::Format::default(),
             spaces: RwLock::default(),
             prepared: Mutex::default(),
             _lock: lock,
@@ -186,7 +187,13 @@ impl Store {
     /// # Errors
     /// `Io`.
     pub fn raise_format(&self) -> Result<()> {
-        format::raise(&self.shared.dir)
+        self.shared.format.raise_for_node_log(&self.shared.dir)
+    }
+
+    /// Lets transactions store large values apart from their rows, which release 0.4.0 cannot read. Call it once no
+    /// store that imports from this one can run that release.
+    pub fn allow_large_values(&self) {
+        self.shared.format.allows_large_values.store(true, Ordering::Relaxed);
     }
 
     /// Returns the key space of a site, creating it on first use.
@@ -313,6 +320,11 @@ impl Store {
     /// Resets the recorded size of a fragment to zero after a purge.
     pub fn reset_size(&self, space: &Space, fragment: u32) {
         self.shared.sizes.reset(space.index, fragment, self.timestamp());
+    }
+
+    /// Reduces the recorded size of a fragment after a purge of some of its large values.
+    pub(crate) fn reduce_size(&self, space: &Space, fragment: u32, bytes: u64) {
+        self.shared.sizes.reduce(space.index, fragment, bytes, self.timestamp());
     }
 
     /// Returns the store's size on disk in bytes.

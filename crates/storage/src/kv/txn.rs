@@ -333,6 +333,12 @@ impl Txn {
         self.state.lock().writes.record_size_change(space, fragment, rows, bytes);
     }
 
+    /// Returns true if a value may be [stored apart](super::Store::allow_large_values). The first such result raises
+    /// the store's format, which blocks the calling thread.
+    pub(crate) fn prepare_large_value(&self) -> Result<bool> {
+        self.shared.format.raise_for_large_values(&self.shared.dir)
+    }
+
     /// Creates a savepoint.
     pub fn savepoint(&self) -> u64 {
         let mut state = self.state.lock();

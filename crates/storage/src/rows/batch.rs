@@ -5,6 +5,7 @@
 
 use super::codec::TableCodec;
 use super::column::ColumnBuilder;
+use super::large::inline_part;
 use super::row::{RowReader, corrupt};
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
@@ -92,6 +93,20 @@ impl BatchBuilder {
         self.rows += 1;
     }
 
+    pub(super) fn has_slot(&self, slot: u16) -> bool {
+        self.slots.contains(&slot)
+    }
+
+    /// Like [`BatchBuilder::push`], for a row that may have large values in other columns.
+    pub(crate) fn push_inline(&mut self, payload: &[u8]) -> Result<()> {
+        let mut inline = payload;
+        for slot in &self.slots {
+            inline = inline_part(payload, *slot)?;
+        }
+        self.push(inline)
+    }
+
+    /// Adds a row that has all its values.
     pub(crate) fn push(&mut self, payload: &[u8]) -> Result<()> {
         if payload.len() > i32::MAX as usize / 2 {
             return Err(corrupt("size"));

@@ -33,6 +33,10 @@ pub struct TableCodec {
     /// Position and type of each key column.
     pub(crate) key: Vec<(usize, SqlType)>,
     pub(crate) indexes: Vec<IndexCodec>,
+    /// The positions at which a stored row can have a reference to a large value.
+    pub(super) large: Vec<usize>,
+    /// Those of them at which a write creates one.
+    pub(super) separable: Vec<usize>,
 }
 
 pub(crate) struct IndexCodec {
@@ -126,6 +130,8 @@ impl TableCodec {
             slots: table.columns.iter().map(|c| (c.id.0, c.ty.clone())).collect(),
             key: table.key.iter().map(column).collect::<Result<_>>()?,
             indexes,
+            large: (0..table.columns.len()).filter(|position| table.columns[*position].ty.may_be_large()).collect(),
+            separable: table.separable_positions(),
             table,
         })
     }
@@ -133,6 +139,11 @@ impl TableCodec {
     /// Returns the table definition that the layout was computed from.
     pub fn table(&self) -> &Arc<Table> {
         &self.table
+    }
+
+    /// Returns false for the slot of a dropped column.
+    pub(super) fn has_slot(&self, slot: u16) -> bool {
+        self.slots.iter().any(|(own, _)| *own == slot)
     }
 
     pub(crate) fn index(&self, id: u16) -> Result<&IndexCodec> {
@@ -186,7 +197,7 @@ impl TableCodec {
         )))
     }
 
-    /// Decodes a stored row.
+    /// Decodes a stored row that has all its values. See [`large`](super::large) for the others.
     ///
     /// # Errors
     /// Returns `DataCorrupted`, with the table name, if the payload is invalid.
@@ -256,6 +267,9 @@ impl TableCodec {
         };
         let mut of_terms = Vec::new();
         if let Some(position) = index.terms.filter(|_| !is_pending) {
+            if let Value::Unread(unread) = row[position] {
+                return Err(unread.error());
+            }
             let row_key = &row_key[key_prefix(fragment, 0).len()..];
             for term in packed::items(&row[position]) {
                 let mut key = index.term_prefix(fragment);

@@ -13,7 +13,7 @@ use super::key::{ByteRange, after_prefix, byte_range_with, encode_collated, enco
 use super::row::corrupt;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{Scan, StoredValue, View};
-use atoll_model::{Error, Result, Value};
+use atoll_model::{ColumnMask, Error, Result, Value};
 use fjall::Slice;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -185,7 +185,7 @@ impl CollatedScan {
         let index = codec.index(self.index)?;
         let row_key = codec.row_key_of_entry(index, self.fragment, key, stored.payload())?;
         let row = self.view.get(&row_key)?.ok_or_else(|| corrupt("index entry without row"))?;
-        let row = codec.decode(row.payload())?;
+        let row = codec.decode_in(&self.view, row.payload(), ColumnMask::NONE)?;
         codec.full_key(index, self.fragment, &row, &row_key[KEY_PREFIX_LEN..]).map(|(key, _)| key)
     }
 }

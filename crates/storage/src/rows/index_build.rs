@@ -10,9 +10,10 @@
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
 use super::context::WriteContext;
 use super::key::describe;
+use super::large::SplitRow;
 use super::row::RowReader;
 use crate::kv::Scan;
-use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, Result, Value};
 use std::collections::HashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -73,7 +74,7 @@ impl IndexBuild<'_> {
         Err(Error::internal(format!("index \"{}\" lost entries while it was built", self.index.name)))
     }
 
-    /// Visits the index entries of all rows. Columns that the entries do not depend on are NULL in the row.
+    /// Visits the index entries of all rows. Columns that the entries do not depend on have any value in the row.
     async fn for_each_entry(&self, mut visit: impl FnMut(IndexEntry, &[Value]) -> Result<()>) -> Result<()> {
         let codec = self.codec;
         let index = self.index;
@@ -81,9 +82,14 @@ impl IndexBuild<'_> {
         let positions: Vec<usize> =
             (0..codec.slots.len()).filter(|position| is_leaderless || index.reads(*position)).collect();
         let mut row = vec![Value::Null; codec.slots.len()];
-        for (number, stored) in self.scan(0)?.enumerate() {
+        let view = self.context.txn.newest_view(self.context.space);
+        for (number, stored) in codec.scan_whole_index(&view, self.context.fragment, 0)?.enumerate() {
             let (key, stored) = stored?;
-            self.decode(stored.payload(), &positions, &mut row).map_err(|error| codec.with_table_name(error))?;
+            if SplitRow::of(stored.payload())?.is_some() {
+                row = codec.decode_in(&view, stored.payload(), ColumnMask::of(index.terms))?;
+            } else {
+                self.decode(stored.payload(), &positions, &mut row).map_err(|error| codec.with_table_name(error))?;
+            }
             if is_leaderless {
                 codec.check_mergeable(&row)?;
             }

@@ -4,8 +4,9 @@
 //! Invariant: the check needs constant memory, because it compares sums of hashes.
 
 use super::codec::{IndexCodec, TableCodec};
+use super::large::whole_size;
 use crate::kv::{Scan, View};
-use atoll_model::Result;
+use atoll_model::{ColumnMask, Result};
 use std::ops::Bound;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -14,17 +15,28 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 /// The number of entries between two pauses.
 const STEP_ENTRIES: usize = 4096;
 
+/// The number of bytes that count like one more entry.
+const BYTES_PER_ENTRY: usize = 4096;
+
 /// Divides a check into steps, and pauses between them.
-struct Steps<F> {
+pub(super) struct Steps<F> {
     pause: F,
     resumed_at: Instant,
+    entries: usize,
 }
 
 impl<F: FnMut(Duration) -> Duration> Steps<F> {
-    async fn advance(&mut self, position: usize) {
-        if !(position + 1).is_multiple_of(STEP_ENTRIES) {
+    pub(super) fn new(pause: F) -> Self {
+        Steps { pause, resumed_at: Instant::now(), entries: 0 }
+    }
+
+    /// Counts an entry of this size.
+    pub(super) async fn advance(&mut self, bytes: usize) {
+        self.entries += 1 + bytes / BYTES_PER_ENTRY;
+        if self.entries < STEP_ENTRIES {
             return;
         }
+        self.entries = 0;
         let pause = (self.pause)(self.resumed_at.elapsed());
         if pause.is_zero() {
             tokio::task::yield_now().await;
@@ -52,12 +64,13 @@ impl TableCodec {
         if expected.is_empty() {
             return Ok(vec![]);
         }
-        let mut steps = Steps { pause, resumed_at: Instant::now() };
+        let mut steps = Steps::new(pause);
+        let terms = ColumnMask::of(self.indexes.iter().filter_map(|index| index.terms));
         let mut hashes = Vec::<u64>::new();
         let mut damaged = vec![];
-        for (position, stored) in self.scan_whole_index(view, fragment, 0)?.enumerate() {
+        for stored in self.scan_whole_index(view, fragment, 0)? {
             let (key, stored) = stored?;
-            let row = self.decode(stored.payload())?;
+            let row = self.decode_in(view, stored.payload(), terms)?;
             for (index, sum) in &mut expected {
                 for entry in self.index_entries(index, fragment, &row, &key)? {
                     hashes.push(hash_entry(index, &entry.key, &entry.payload));
@@ -67,13 +80,13 @@ impl TableCodec {
                 hashes.dedup();
                 *sum = hashes.drain(..).fold(*sum, u64::wrapping_add);
             }
-            steps.advance(position).await;
+            steps.advance(whole_size(stored.payload())).await;
         }
         for (index, mut sum) in expected {
-            for (position, entry) in self.scan_whole_index(view, fragment, index.id)?.enumerate() {
+            for entry in self.scan_whole_index(view, fragment, index.id)? {
                 let (key, stored) = entry?;
                 sum = sum.wrapping_sub(hash_entry(index, &key, stored.payload()));
-                steps.advance(position).await;
+                steps.advance(key.len()).await;
             }
             if sum != 0 {
                 damaged.push(index.name.clone());

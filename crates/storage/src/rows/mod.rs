@@ -2,8 +2,8 @@
 //!
 //! Keys in a site's key space have the layout `[fragment: 4 bytes, big endian][index: 2 bytes, big endian][key]`. Index
 //! 0 holds the rows, ordered by the table's key. The other indexes hold entries that point to a row's key. A fragment
-//! is therefore one contiguous range and is dropped by purging its prefix. The additional data of leaderless tables is
-//! described in `leaderless`.
+//! is therefore one contiguous range and is dropped by purging its prefix. It also has the [`large`] values of the rows.
+//! The additional data of leaderless tables is described in `leaderless`.
 
 mod batch;
 mod codec;
@@ -16,10 +16,12 @@ pub mod fuzzing;
 mod index_build;
 mod index_check;
 mod key;
+pub mod large;
 mod leaderless;
 mod read;
 mod row;
 mod terms;
+mod value_check;
 mod write;
 
 pub(crate) use batch::BatchBuilder;
@@ -32,4 +34,5 @@ pub use leaderless::{LeaderlessReplica, Transfer};
 pub use read::{DecodedRows, RowBatches, ScanPlan};
 pub(crate) use row::decode_cell;
 pub use row::{Cell, RowEncoder, RowReader, encode_row};
+pub use value_check::ValueDamage;
 pub use write::{Change, RowLockResult};

@@ -7,13 +7,14 @@ use super::batch::{BatchBuilder, FIRST_ROWS, GROWTH, max_bytes};
 use super::codec::TableCodec;
 use super::collated::CollatedScan;
 use super::entry::EntryDecoder;
+use super::large::{LargeValues, SplitRow};
 use super::row::{RowReader, corrupt, encode_row};
 use super::terms::TermScan;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{KeySpan, Lookups, PREFETCH_KEYS, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
 use atoll_model::term_search::TermSearch;
-use atoll_model::{Column, Error, Result, Row, Value, effort};
+use atoll_model::{Column, ColumnMask, Error, Result, Row, Value, effort};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -98,6 +99,8 @@ struct StoredRows {
 pub struct RowBatches {
     source: StoredRows,
     builder: BatchBuilder,
+    /// Present if a requested column can have large values.
+    values: Option<LargeValues>,
 }
 
 /// Lists of rows decoded from stored rows. They have the sizes and values of [`RowBatches`].
@@ -107,42 +110,78 @@ pub struct DecodedRows {
     columns: Vec<(usize, Value)>,
     /// Present if the keys of the index have all these columns. The rows are then not looked up.
     entries: Option<EntryDecoder>,
+    /// Present if a requested column can have large values.
+    values: Option<LargeValues>,
+    needed: ColumnMask,
     /// The row limits of the next list and of all lists.
     row_limit: usize,
     max_rows: usize,
 }
 
 impl TableCodec {
-    /// Returns the row with primary key `key` in the transaction's view.
+    /// Returns the row with primary key `key` in the transaction's view. Large values at positions outside `needed` may
+    /// be left [unread](atoll_model::UnreadValue).
     ///
     /// # Errors
     /// Returns `DataCorrupted` or `Io` if the read fails.
-    pub fn get(&self, txn: &Txn, space: &Space, fragment: u32, key: &[Value]) -> Result<Option<Row>> {
+    pub fn get(
+        &self,
+        txn: &Txn,
+        space: &Arc<Space>,
+        fragment: u32,
+        key: &[Value],
+        needed: ColumnMask,
+    ) -> Result<Option<Row>> {
         let key = self.row_key(fragment, key)?;
-        txn.get(space, &key)?.map(|stored| self.read_row(&stored)).transpose()
+        self.read_row(txn.get(space, &key)?, needed, || txn.view(space))
     }
 
     /// Like [`TableCodec::get`], in a view.
     ///
     /// # Errors
     /// As [`TableCodec::get`].
-    pub fn get_in_view(&self, view: &View, fragment: u32, key: &[Value]) -> Result<Option<Row>> {
-        view.get(&self.row_key(fragment, key)?)?.map(|stored| self.read_row(&stored)).transpose()
+    pub fn get_in_view(&self, view: &View, fragment: u32, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
+        let Some(stored) = view.get(&self.row_key(fragment, key)?)? else { return Ok(None) };
+        count_row(&stored);
+        self.decode_in(view, stored.payload(), needed).map(Some)
     }
 
-    /// Decodes the column at a position from a row of a view.
-    pub(crate) fn read_column(&self, _view: &View, payload: &[u8], position: usize) -> Result<Value> {
+    /// Decodes the column at a position from any row of a view.
+    pub(crate) fn read_column(&self, view: &View, payload: &[u8], position: usize) -> Result<Value> {
         let column = self.table.columns.get(position).ok_or_else(|| {
             Error::internal(format!("table {} has no column at position {position}", self.table.name))
         })?;
-        let value = RowReader::new(payload).and_then(|row| row.value(column.id.0, &column.ty, &missing_value(column)?));
-        value.map_err(|error| self.with_table_name(error))
+        let read = || {
+            let mut inline = payload;
+            if let Some(row) = SplitRow::of(payload)? {
+                if let Some(value) = self.large_value(&mut LargeValues::new(view), row, position, ColumnMask::ALL)? {
+                    return Ok(value);
+                }
+                inline = row.inline;
+            }
+            RowReader::new(inline)?.value(column.id.0, &column.ty, &missing_value(column)?)
+        };
+        read().map_err(|error| self.with_table_name(error))
     }
 
-    /// Decodes a row that a lookup has found, and counts it as read.
-    pub(super) fn read_row(&self, stored: &StoredValue) -> Result<Row> {
-        count_row(stored);
-        self.decode(stored.payload())
+    /// Decodes the result of a lookup without a view, and counts it as read. A split row is read again in `view`,
+    /// because it may have changed since.
+    #[inline]
+    pub(super) fn read_row(
+        &self,
+        found: Option<StoredValue>,
+        needed: ColumnMask,
+        view: impl FnOnce() -> View,
+    ) -> Result<Option<Row>> {
+        let Some(stored) = found else { return Ok(None) };
+        count_row(&stored);
+        let Some(row) = SplitRow::of(stored.payload())? else { return self.decode(stored.payload()).map(Some) };
+        let view = view();
+        view.get(row.key)?.map(|stored| self.decode_in(&view, stored.payload(), needed)).transpose()
+    }
+
+    fn large_values(&self, view: &View, columns: &[usize]) -> Option<LargeValues> {
+        self.large.iter().any(|position| columns.contains(position)).then(|| LargeValues::new(view))
     }
 
     /// Scans rows in the transaction's current view and returns them as batches.
@@ -159,7 +198,8 @@ impl TableCodec {
     /// As [`TableCodec::scan`].
     pub fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, &plan.columns, plan.max_batch_rows())?;
-        Ok(RowBatches { source: self.stored_rows(view, fragment, plan, false)?, builder })
+        let values = self.large_values(view, &plan.columns);
+        Ok(RowBatches { source: self.stored_rows(view, fragment, plan, false)?, builder, values })
     }
 
     /// Scans rows in a view and returns them as values.
@@ -177,7 +217,9 @@ impl TableCodec {
         let source = self.stored_rows(view, fragment, plan, true)?;
         let max_rows = plan.max_batch_rows();
         let entries = source.rows.as_ref().and_then(|(_, index)| EntryDecoder::new(self, *index, &plan.columns));
-        Ok(DecodedRows { source, columns, entries, row_limit: max_rows.min(FIRST_ROWS), max_rows })
+        let values = self.large_values(view, &plan.columns);
+        let row_limit = max_rows.min(FIRST_ROWS);
+        Ok(DecodedRows { source, columns, entries, values, needed: ColumnMask::ALL, row_limit, max_rows })
     }
 
     fn stored_rows(
@@ -244,7 +286,8 @@ impl TableCodec {
     ) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, columns, batch_size)?;
         let scan = Some(Entries::Bytewise(view.scan_span(span)));
-        Ok(RowBatches { source: StoredRows::new(self, fragment, scan, usize::MAX), builder })
+        let values = self.large_values(view, columns);
+        Ok(RowBatches { source: StoredRows::new(self, fragment, scan, usize::MAX), builder, values })
     }
 }
 
@@ -369,11 +412,19 @@ impl RowBatches {
             count_row(&row);
             if self.builder.is_count_only() {
                 self.builder.count();
+            } else if let Some(split) = SplitRow::of(row.payload())? {
+                self.push_split(split, row.payload())?;
             } else {
                 self.builder.push(row.payload())?;
             }
         }
         Ok(())
+    }
+
+    fn push_split(&mut self, row: SplitRow<'_>, payload: &[u8]) -> Result<()> {
+        let Some(values) = &mut self.values else { return self.builder.push_inline(payload) };
+        let whole = values.join(row, |slot| self.builder.has_slot(slot))?;
+        self.builder.push(&whole)
     }
 }
 
@@ -391,6 +442,11 @@ impl Iterator for RowBatches {
 }
 
 impl DecodedRows {
+    /// Lets the scan leave the large values at other positions [unread](atoll_model::UnreadValue).
+    pub fn set_needed(&mut self, needed: ColumnMask) {
+        self.needed = needed;
+    }
+
     /// Returns true if the scan is known to have no further rows.
     pub fn is_finished(&self) -> bool {
         self.source.remaining == 0 && self.source.ahead.is_empty()
@@ -432,6 +488,14 @@ impl DecodedRows {
         }
         self.source.read_ahead(wanted)?;
         let Some(stored) = self.source.next_row()? else { return Ok(None) };
+        if !self.columns.is_empty()
+            && let Some(split) = SplitRow::of(stored.payload())?
+        {
+            let row = self.decode_split(split)?;
+            count_row(&stored);
+            let bytes = row.iter().map(Value::size).sum();
+            return Ok(Some((row, bytes)));
+        }
         let row = if self.columns.is_empty() { Vec::new() } else { self.decode(stored.payload())? };
         count_projection(&stored, &row);
         Ok(Some((row, stored.payload().len())))
@@ -443,13 +507,34 @@ impl DecodedRows {
         for (position, missing) in &self.columns {
             let column = &self.source.codec.table.columns[*position];
             let value = reader.value(column.id.0, &column.ty, missing)?;
-            if column.not_null && value.is_null() {
-                return Err(corrupt("NULL in a NOT NULL column"));
-            }
+            check_not_null(column, &value)?;
             row.push(value);
         }
         Ok(row)
     }
+
+    fn decode_split(&mut self, split: SplitRow<'_>) -> Result<Row> {
+        let codec = &self.source.codec;
+        let reader = RowReader::new(split.inline)?;
+        let mut row = Vec::with_capacity(self.columns.len());
+        for (position, missing) in &self.columns {
+            let column = &codec.table.columns[*position];
+            let large = match &mut self.values {
+                Some(values) => codec.large_value(values, split, *position, self.needed)?,
+                None if split.reference(column.id.0).is_some() => return Err(corrupt("reference of a small type")),
+                None => None,
+            };
+            let value = large.map_or_else(|| reader.value(column.id.0, &column.ty, missing), Ok)?;
+            check_not_null(column, &value)?;
+            row.push(value);
+        }
+        Ok(row)
+    }
+}
+
+#[inline]
+fn check_not_null(column: &Column, value: &Value) -> Result<()> {
+    if column.not_null && value.is_null() { Err(corrupt("NULL in a NOT NULL column")) } else { Ok(()) }
 }
 
 impl Iterator for DecodedRows {

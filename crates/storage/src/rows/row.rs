@@ -7,7 +7,7 @@
 //! A slot is a [`ColumnId`](atoll_model::ColumnId). Column IDs are never reused within a table, so adding or dropping a
 //! column does not rewrite rows. A slot beyond the stored ones belongs to a column that was added later, and reads as
 //! that column's `missing` value. The slot of a dropped column is skipped. The end offsets give a projection direct
-//! access to its columns. All numbers are little-endian.
+//! access to its columns. All numbers are little-endian. Version 2 is a row with [large values](super::large).
 //!
 //! Invariant: decoding arbitrary bytes returns a value or `DataCorrupted` and never panics. Property tests and fuzzing
 //! check this.
@@ -103,7 +103,7 @@ fn end_offset(data: &[u8]) -> Result<u32> {
     u32::try_from(data.len()).map_err(|_| Error::new(ErrorKind::ProgramLimit, "row is larger than 4 GiB"))
 }
 
-fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
+pub(super) fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
     match (ty, value) {
         (_, Value::Null) => {}
         (SqlType::Bool, Value::Bool(v)) => out.push(u8::from(*v)),
@@ -235,6 +235,32 @@ impl<'a> RowReader<'a> {
             Cell::Null => Ok(Value::Null),
             Cell::Bytes(bytes) => decode_cell(ty, bytes),
         }
+    }
+
+    /// Encodes the row again. For the slot of each NULL, `replace` may append a cell and return true.
+    pub(super) fn with_nulls_replaced(
+        &self,
+        mut replace: impl FnMut(u16, &mut Vec<u8>) -> Result<bool>,
+    ) -> Result<Vec<u8>> {
+        const WIDTH: usize = size_of::<u32>();
+        let ends_start = HEADER_LEN + self.present.len();
+        let data_start = ends_start + self.slots * WIDTH;
+        let mut out = vec![0; data_start];
+        out[0] = (VERSION << 4) | WIDTH as u8;
+        out[1..HEADER_LEN].copy_from_slice(&(self.slots as u16).to_le_bytes());
+        for slot in 0..self.slots {
+            let is_present = match self.cell(slot as u16)? {
+                Cell::Bytes(bytes) => {
+                    out.extend_from_slice(bytes);
+                    true
+                }
+                Cell::Null | Cell::Missing => replace(slot as u16, &mut out)?,
+            };
+            out[HEADER_LEN + slot / 8] |= u8::from(is_present) << (slot % 8);
+            let end = end_offset(&out[data_start..])?;
+            out[ends_start + slot * WIDTH..][..WIDTH].copy_from_slice(&end.to_le_bytes());
+        }
+        Ok(out)
     }
 }
 

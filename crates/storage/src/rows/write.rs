@@ -13,7 +13,7 @@ use super::context::WriteContext;
 use super::index_build::IndexBuild;
 use super::row::{RowEncoder, corrupt};
 use crate::kv::{Isolation, LockMode, Writer};
-use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, IndexId, Result, Row, Value};
 use std::ops::Bound;
 
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
@@ -25,7 +25,8 @@ const BULK_KEY_THRESHOLD: usize = 32;
 /// The number of removed index entries that are deleted together.
 const MAX_REMOVED_ENTRIES: usize = 8192;
 
-/// A change to one row.
+/// A change to one row. The old row must be the stored one. It may have [unread](atoll_model::UnreadValue) values, which
+/// the new row can repeat unless its key differs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// Inserts a row.
@@ -63,7 +64,7 @@ struct PendingRow<'a> {
 }
 
 impl TableCodec {
-    /// Locks rows by key and reads their latest versions.
+    /// Locks rows by key and reads their latest versions. `needed` is that of [`TableCodec::get`].
     ///
     /// # Errors
     /// Returns `LockTimeout`, `Deadlock` or `SerializationFailure` on a conflict, and `DataCorrupted` or `Io` if the
@@ -73,6 +74,7 @@ impl TableCodec {
         context: WriteContext<'_>,
         keys: &[Vec<Value>],
         mode: LockMode,
+        needed: ColumnMask,
     ) -> Result<Vec<RowLockResult>> {
         let WriteContext { txn, space, fragment, wait } = context;
         let mut results = Vec::with_capacity(keys.len());
@@ -85,7 +87,7 @@ impl TableCodec {
                 continue;
             }
             let (latest, changed) = txn.read_locked(space, &key, timed_fragment)?;
-            let row = latest.map(|stored| self.read_row(&stored)).transpose()?;
+            let row = self.read_row(latest, needed, || txn.newest_view(space))?;
             results.push(RowLockResult { locked: true, row, changed });
         }
         Ok(results)
@@ -102,6 +104,7 @@ impl TableCodec {
         index: u16,
         values: &[Value],
         mode: LockMode,
+        needed: ColumnMask,
     ) -> Result<Option<Row>> {
         let WriteContext { txn, space, fragment, .. } = context;
         let row_key = if index == 0 {
@@ -128,8 +131,8 @@ impl TableCodec {
                 Some(entry) => self.row_key_of_entry(codec, fragment, &key, entry.payload())?,
             }
         };
-        match txn.latest(space, &row_key)? {
-            Some(stored) => Ok(Some(self.read_row(&stored)?)),
+        match self.read_row(txn.latest(space, &row_key)?, needed, || txn.newest_view(space))? {
+            Some(row) => Ok(Some(row)),
             None if index == 0 => Ok(None),
             None => Err(self.with_table_name(corrupt("index entry without row"))),
         }
@@ -183,6 +186,9 @@ impl TableCodec {
                         self.remove_entries(context, index, old, &from, &mut removed).await?;
                     }
                     if new_key {
+                        if self.has_large_values(old) {
+                            bytes -= self.delete_large_values(context, &from)?;
+                        }
                         txn.delete(space, &from)?;
                     }
                     pending_rows.push(PendingRow { row: new, key: to, old: Some(old), new_key });
@@ -193,11 +199,15 @@ impl TableCodec {
                     for index in &self.indexes {
                         self.remove_entries(context, index, row, &key, &mut removed).await?;
                     }
+                    if self.has_large_values(row) {
+                        bytes -= self.delete_large_values(context, &key)?;
+                    } else {
+                        payload.clear();
+                        encoder.encode(&self.slots, row, &mut payload)?;
+                        bytes -= payload.len() as i64;
+                    }
                     txn.delete(space, &key)?;
-                    payload.clear();
-                    encoder.encode(&self.slots, row, &mut payload)?;
                     rows -= 1;
-                    bytes -= payload.len() as i64;
                 }
             }
         }
@@ -211,6 +221,14 @@ impl TableCodec {
         {
             let mut writer = txn.writer(space)?;
             for PendingRow { row, key, old, new_key } in &pending_rows {
+                if self.has_large_values(row) || old.is_some_and(|old| self.has_large_values(old)) {
+                    // The writer blocks the transaction's reads.
+                    drop(writer);
+                    let replaced = old.filter(|_| !*new_key).map(Vec::as_slice);
+                    bytes += self.put_large_row(context, key, row, replaced)?;
+                    writer = txn.writer(space)?;
+                    continue;
+                }
                 payload.clear();
                 encoder.encode(&self.slots, row, &mut payload)?;
                 if *new_key {
@@ -250,13 +268,23 @@ impl TableCodec {
         row_key: &[u8],
         removed: &mut Vec<Vec<u8>>,
     ) -> Result<()> {
-        for entry in self.index_entries(index, context.fragment, row, row_key)? {
+        let with_terms = match index.terms {
+            Some(position) if row[position].is_unread() => self.read_terms(context, position, row_key)?,
+            _ => None,
+        };
+        for entry in self.index_entries(index, context.fragment, with_terms.as_deref().unwrap_or(row), row_key)? {
             if entry.exclusive {
                 self.lock_key(context, index.id, &entry.key, LockMode::Exclusive).await?;
             }
             removed.push(entry.key);
         }
         if removed.len() < MAX_REMOVED_ENTRIES { Ok(()) } else { delete_in_order(context, removed) }
+    }
+
+    /// Reads a locked row again, with the packed terms at a position.
+    fn read_terms(&self, context: WriteContext<'_>, position: usize, row_key: &[u8]) -> Result<Option<Row>> {
+        let WriteContext { txn, space, .. } = context;
+        self.read_row(txn.latest(space, row_key)?, ColumnMask::of([position]), || txn.newest_view(space))
     }
 
     async fn add_entries(

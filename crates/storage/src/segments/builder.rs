@@ -178,7 +178,7 @@ impl Builder {
             if rows.is_multiple_of(STOP_CHECK_ROWS) && scheduler.is_stopped() {
                 return Err(Error::new(ErrorKind::AdminShutdown, "the store is closing"));
             }
-            writer.push(&key, value.payload())?;
+            writer.push(&key, &replica.codec.whole_payload(&view, value.payload())?)?;
         }
         if writer.rows() == 0 {
             tracker.abandon(range);

@@ -9,7 +9,8 @@ use super::segment::TrackedSegment;
 use super::strata;
 use crate::columns::Statistics;
 use crate::kv::{FragmentSize, KeySpan, Slice, View};
-use atoll_model::{Error, ErrorKind, Result, Value};
+use crate::rows::large::whole_size;
+use atoll_model::{ColumnMask, Error, ErrorKind, Result, Value};
 
 /// The maximum size of the rows that are read for statistics.
 const STATISTICS_BYTES: u64 = 32 << 20;
@@ -44,7 +45,7 @@ pub(super) fn split_keys(
         // Keys cannot be decoded, so the block must still begin with a row.
         let candidates = &starts[part * starts.len() / parts..(part + 1) * starts.len() / parts];
         if let Some(stored) = candidates.iter().take(SPLIT_ATTEMPTS).find_map(|key| view.get(key).transpose()) {
-            let row = replica.codec.decode(stored?.payload())?;
+            let row = replica.codec.decode_in(view, stored?.payload(), ColumnMask::NONE)?;
             keys.push(replica.codec.key.iter().map(|(position, _)| row[*position].clone()).collect());
         }
     }
@@ -62,7 +63,7 @@ pub(super) fn summary(
     let row_bytes = size.bytes / size.rows.max(1);
     let can_read = |rows: u64| rows <= limit.rows && rows.saturating_mul(row_bytes) <= STATISTICS_BYTES;
     if !can_read(size.rows.saturating_sub(directory.covered_rows(replica.key()))) {
-        return strata::sample(view, &replica.span(), size.rows);
+        return strata::sample(&replica.codec, view, &replica.span(), size.rows);
     }
     let uses_segments = !limit.prefers_rows || !can_read(size.rows);
     let mut total = Statistics::default();
@@ -80,8 +81,8 @@ pub(super) fn summary(
     // The size is only an estimate.
     for row in gaps.iter().flat_map(|span| view.scan_span(span)).take(limit.rows as usize) {
         let (key, value) = row?;
-        total.push(&key, value.payload())?;
-        bytes += value.payload().len() as u64;
+        total.push_from(&replica.codec, view, &key, value.payload())?;
+        bytes += whole_size(value.payload()) as u64;
         if bytes >= 2 * STATISTICS_BYTES {
             break;
         }

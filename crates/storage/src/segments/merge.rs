@@ -42,7 +42,8 @@ impl BlockReader {
         block: usize,
         view: &View,
     ) -> Result<Option<RecordBatch>> {
-        let Some(patch) = patches.get(segment, block, view)? else { return Ok(None) };
+        let patch = patches.get(segment, block, view)?;
+        let Some(patch) = patch.filter(|patch| patch.covers(&self.scan)) else { return Ok(None) };
         let edits = patch.edits(&segment.file, block, &self.scan)?;
         let unchanged = segment.file.read(&self.scan, segment.file.block_rows(block), &edits.deleted)?;
         if edits.inserted.is_empty() {

@@ -8,11 +8,13 @@
 use super::segment::TrackedSegment;
 use crate::columns::{ColumnScan, Segment};
 use crate::kv::{Slice, View};
+use crate::rows::large::SplitRow;
 use crate::rows::{BatchBuilder, TableCodec};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use atoll_model::{ColumnId, Error, Result, SqlType};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The number of keys to look up, and the size of a patch in bytes, above which the block's rows are scanned instead.
@@ -74,6 +76,8 @@ pub(super) struct Patch {
     bytes: usize,
     /// The number of changes that have a row.
     row_count: usize,
+    /// The slots in which a row has a reference to a large value.
+    large_slots: BTreeSet<u16>,
     /// The columns that have been decoded.
     columns: Mutex<Vec<(ColumnId, SqlType, ArrayRef)>>,
 }
@@ -111,8 +115,17 @@ impl Patch {
     fn push(&mut self, change: Change, comparison: Comparison) {
         self.row_count += usize::from(change.row.is_some());
         self.bytes += change.bytes();
+        // A malformed row fails when it is decoded.
+        if let Some(Ok(Some(row))) = change.row.as_deref().map(SplitRow::of) {
+            self.large_slots.extend(row.references().map(|reference| reference.slot));
+        }
         self.changes.push(change);
         self.comparisons.get_mut().push(comparison);
+    }
+
+    /// Returns false if the scan needs a large value, which a patch does not hold.
+    pub(super) fn covers(&self, scan: &ColumnScan) -> bool {
+        self.large_slots.is_empty() || !scan.column_ids().any(|id| self.large_slots.contains(&id.0))
     }
 
     /// Returns the changes that a scan can observe. Most updates change few columns, and the segment still has the
@@ -162,7 +175,10 @@ impl Patch {
     fn column(&self, codec: &TableCodec, position: usize) -> Result<ArrayRef> {
         let decode = || -> Result<ArrayRef> {
             let mut builder = BatchBuilder::new(codec, &[position], self.row_count)?;
-            self.changes.iter().filter_map(|change| change.row.as_ref()).try_for_each(|row| builder.push(row))?;
+            self.changes
+                .iter()
+                .filter_map(|change| change.row.as_ref())
+                .try_for_each(|row| builder.push_inline(row))?;
             Ok(builder.finish()?.column(0).clone())
         };
         let column = &codec.table().columns[position];

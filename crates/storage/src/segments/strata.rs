@@ -5,6 +5,8 @@
 
 use crate::columns::Statistics;
 use crate::kv::{KeySpan, Slice, StoredValue, View};
+use crate::rows::TableCodec;
+use crate::rows::large::whole_size;
 use atoll_model::Result;
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -36,7 +38,7 @@ struct Sampler<'a> {
 }
 
 /// Returns the statistics of some rows from all over a span that has about `rows` rows.
-pub(super) fn sample(view: &View, span: &KeySpan, rows: u64) -> Result<Statistics> {
+pub(super) fn sample(codec: &TableCodec, view: &View, span: &KeySpan, rows: u64) -> Result<Statistics> {
     let mut sampler = Sampler { view, total_rows: rows as f64, read_bytes: 0 };
     let run = sampler.first_rows(&span.lower, Bound::Excluded(&*span.upper))?;
     let last = sampler.last_key(&span.lower, &span.upper)?;
@@ -65,7 +67,7 @@ pub(super) fn sample(view: &View, span: &KeySpan, rows: u64) -> Result<Statistic
         let random = xxh3_64(&stratum.last);
         let (key, value) = &stratum.run[random as usize % stratum.run.len()];
         if (random as f64 / u64::MAX as f64) * average_rows <= stratum.rows {
-            statistics.push(key, value.payload())?;
+            statistics.push_from(codec, view, key, value.payload())?;
         }
     }
     Ok(statistics)
@@ -74,7 +76,7 @@ pub(super) fn sample(view: &View, span: &KeySpan, rows: u64) -> Result<Statistic
 impl Sampler<'_> {
     fn first_rows(&mut self, lower: &[u8], upper: Bound<&[u8]>) -> Result<Vec<(Slice, StoredValue)>> {
         let run = self.view.scan(Bound::Included(lower), upper, false).take(RUN_ROWS).collect::<Result<Vec<_>>>()?;
-        self.read_bytes += run.iter().map(|(_, value)| value.payload().len()).sum::<usize>();
+        self.read_bytes += run.iter().map(|(_, value)| whole_size(value.payload())).sum::<usize>();
         Ok(run)
     }
 

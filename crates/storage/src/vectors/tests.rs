@@ -6,7 +6,8 @@ use crate::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use crate::segments::ReplicaRef;
 use atoll_model::vector_search::{GraphState, GraphStatus, VectorSearch};
 use atoll_model::{
-    Column, ColumnId, Index, IndexDefinition, IndexId, KeyEncoding, RelationId, SqlType, Table, Value, effort,
+    Column, ColumnId, ColumnMask, Index, IndexDefinition, IndexId, KeyEncoding, RelationId, SqlType, Table, Value,
+    effort,
 };
 use std::fs;
 use std::ops::{Bound, Range};
@@ -88,11 +89,13 @@ impl Fixture {
         let mut changes = Vec::new();
         for id in ids {
             let new = value(id).map(|value| vec![Value::Int8(id), value]);
-            changes.extend(match (self.codec.get(txn, &self.space, FRAGMENT, &[Value::Int8(id)])?, new) {
-                (Some(old), Some(new)) => Some(Change::Update { old, new }),
-                (Some(old), None) => Some(Change::Delete(old)),
-                (None, new) => new.map(Change::Insert),
-            });
+            changes.extend(
+                match (self.codec.get(txn, &self.space, FRAGMENT, &[Value::Int8(id)], ColumnMask::ALL)?, new) {
+                    (Some(old), Some(new)) => Some(Change::Update { old, new }),
+                    (Some(old), None) => Some(Change::Delete(old)),
+                    (None, new) => new.map(Change::Insert),
+                },
+            );
         }
         let context = WriteContext { txn, space: &self.space, fragment: FRAGMENT, wait: LockWait::Never };
         Ok(self.codec.apply(context, &changes).await?)

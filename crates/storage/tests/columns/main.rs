@@ -1,6 +1,7 @@
 //! Tests that scans through column segments return the same rows as scans of the row store.
 
 mod builds;
+mod large;
 mod model;
 mod past;
 mod recovery;
@@ -9,7 +10,7 @@ mod sampling;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, RecordBatch};
-use atoll_model::{Column, ColumnId, RelationId, SqlType, Table, Value};
+use atoll_model::{Column, ColumnId, ColumnMask, RelationId, SqlType, Table, Value};
 use atoll_storage::columns::Filter;
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::segments::{MergedScan, ReplicaRef, Segments};
@@ -133,11 +134,13 @@ impl Fixture {
         let mut changes = Vec::new();
         for id in ids {
             let new = n.map(|n| self.codec.table().columns.iter().map(|column| value(column, id, n)).collect());
-            changes.extend(match (self.codec.get(txn, &self.space, self.fragment, &[Value::Int8(id)])?, new) {
-                (Some(old), Some(new)) => Some(Change::Update { old, new }),
-                (Some(old), None) => Some(Change::Delete(old)),
-                (None, new) => new.map(Change::Insert),
-            });
+            changes.extend(
+                match (self.codec.get(txn, &self.space, self.fragment, &[Value::Int8(id)], ColumnMask::ALL)?, new) {
+                    (Some(old), Some(new)) => Some(Change::Update { old, new }),
+                    (Some(old), None) => Some(Change::Delete(old)),
+                    (None, new) => new.map(Change::Insert),
+                },
+            );
         }
         let context = WriteContext { txn, space: &self.space, fragment: self.fragment, wait: LockWait::Never };
         Ok(self.codec.apply(context, &changes).await?)

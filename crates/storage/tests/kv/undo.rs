@@ -343,7 +343,7 @@ async fn copied_or_purged_fragment_rejects_earlier_times() -> TestResult {
     let source = Fixture::open(dirs[0].path())?;
     let copy = Fixture::open(dirs[1].path())?;
     source.commit([0], 10).await?;
-    let range = CopiedRange { keys: key(0)..key(2), rows_of: Some(FRAGMENT) };
+    let range = CopiedRange { keys: key(0)..key(2), rows_of: Some(FRAGMENT), values_of: None };
     let export = source.begin(Isolation::ReadCommitted).export_ranges(&source.space, vec![range]);
     let txn = copy.begin(Isolation::ReadCommitted);
     txn.import(&copy.space, &export.split_piece(usize::MAX)?.0)?;

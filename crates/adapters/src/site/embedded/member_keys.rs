@@ -8,7 +8,7 @@ use super::storage::SiteStorage;
 use atoll_model::{Error, ErrorKind, FragmentId, Result};
 use atoll_ports::group::{Applied, CommitMarker, MemberId};
 use atoll_storage::kv::{CopiedRange, Export};
-use atoll_storage::rows::key_prefix;
+use atoll_storage::rows::{key_prefix, large};
 use atoll_storage::{LockMode, LockWait, Space, Store, Txn};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -98,10 +98,12 @@ impl MemberKeys {
         let range = |fragment: u32, first: u16, end: u16, rows_of: Option<u32>| CopiedRange {
             keys: key_prefix(fragment, first)..key_prefix(fragment, end),
             rows_of,
+            values_of: None,
         };
         let mut ranges = vec![range(self.fragment, DEFINITIONS, MARKERS + 1, None)];
         for (FragmentId(fragment), _) in self.definitions(txn)? {
             ranges.extend([range(fragment, 0, 1, Some(fragment)), range(fragment, 1, u16::MAX, None)]);
+            ranges.push(CopiedRange { keys: large::key_range(fragment), rows_of: None, values_of: Some(fragment) });
         }
         Ok(txn.export_ranges(&self.space, ranges))
     }

@@ -1,7 +1,7 @@
 //! Reads the ranges of one sequence of a [`RangeScan`], all in the same view.
 
 use super::segments::scan_plan;
-use atoll_model::{Result, Row, Value};
+use atoll_model::{ColumnMask, Result, Row, Value};
 use atoll_ports::site::{KeyRange, RangeScan, RowChunk};
 use atoll_storage::View;
 use atoll_storage::rows::{DecodedRows, TableCodec};
@@ -18,6 +18,7 @@ pub(super) struct SequenceScan {
     fragment: u32,
     /// The request, without its sequence.
     scan: RangeScan,
+    needed: ColumnMask,
     /// The value that is appended to each row.
     position: Option<Value>,
     current: Option<DecodedRows>,
@@ -26,7 +27,7 @@ pub(super) struct SequenceScan {
 }
 
 impl SequenceScan {
-    pub(super) fn new(codec: Arc<TableCodec>, view: View, mut scan: RangeScan) -> SequenceScan {
+    pub(super) fn new(codec: Arc<TableCodec>, view: View, mut scan: RangeScan, needed: ColumnMask) -> SequenceScan {
         let sequence = scan.sequences.pop().expect("each sequence is started separately");
         SequenceScan {
             codec,
@@ -34,6 +35,7 @@ impl SequenceScan {
             fragment: sequence.fragment.0,
             position: scan.appends_position.then_some(Value::Int4(sequence.position.cast_signed())),
             scan,
+            needed,
             current: None,
             rest: sequence.ranges.into_iter(),
             has_ended: false,
@@ -50,7 +52,9 @@ impl SequenceScan {
             return Ok(self.current.take());
         }
         let Some(range) = self.rest.next() else { return Ok(None) };
-        self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range))).map(Some)
+        let mut rows = self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range)))?;
+        rows.set_needed(self.needed);
+        Ok(Some(rows))
     }
 
     /// Returns further rows of the current range, or the first ones of the next.

@@ -165,7 +165,7 @@ mod tests {
         let columns = vec![Column { not_null: true, ..Column::new(ColumnId(1), "id", SqlType::Int8) }];
         let table = Table::new(RelationId(MEMBER_TABLE_BIT), RelationName::public("t"), columns);
         let table = Arc::new(Table { next_column: 2, key: [ColumnId(1)].into(), ..table });
-        let replica = |id| Replica { site: SiteId(1), fragment: FragmentId(id), table: table.clone() };
+        let replica = |id| Replica::new(SiteId(1), FragmentId(id), table.clone());
         let follower = replica(1);
         let leader = replica(2);
         for (replica, ids) in [(&follower, 0..10), (&leader, 10..20)] {

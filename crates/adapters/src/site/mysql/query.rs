@@ -286,6 +286,7 @@ impl SqlWriter for Writer<'_> {
                 temporal_literal(ty, value)?
             }
             Value::Array(_) => return not_pushable("an array constant"),
+            Value::Unread(unread) => return Err(unread.error()),
         })
     }
 

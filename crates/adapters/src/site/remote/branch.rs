@@ -618,7 +618,7 @@ impl Shipping for RemoteBranch {
     }
 
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
-        self.state.lock().locked_rows.locked(replica, key, LockMode::NoKeyExclusive).is_some()
+        self.state.lock().locked_rows.holds(replica, key, LockMode::NoKeyExclusive)
     }
 
     async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {

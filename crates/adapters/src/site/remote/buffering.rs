@@ -39,7 +39,7 @@ pub(super) fn cannot_fail(replica: &Replica, change: &RowChange, locked: &Locked
             keeps(&table.key) && unique.all(|index| keeps(&index.columns)) && has_short_entries(table, new)
         }
         RowChange::Delete(old) => {
-            unique.next().is_none() && locked.locked(replica, &table.key_of(old), LockMode::Exclusive).is_some()
+            unique.next().is_none() && locked.holds(replica, &table.key_of(old), LockMode::Exclusive)
         }
     }
 }

@@ -95,14 +95,14 @@ pub(super) fn is_unknown_definition(error: &Error) -> bool {
 pub(super) struct PinnedDefinitions(HashMap<u64, Arc<Table>>);
 
 impl PinnedDefinitions {
-    /// Like [`DefinitionCache::replica`], and pins the definition.
+    /// Like [`DefinitionCache::replica`], for a write, and pins the definition.
     pub(super) fn replica(&mut self, cache: &DefinitionCache, replica_ref: ReplicaRef) -> Result<Replica> {
         let ReplicaRef { site, fragment, table: number, .. } = replica_ref;
         let table = match self.0.entry(number) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(cache.replica(replica_ref)?.table),
         };
-        Ok(Replica { site, fragment, table: table.clone() })
+        Ok(Replica::new(site, fragment, table.clone()))
     }
 
     /// Pins the definitions of a request that locks rows.
@@ -139,11 +139,12 @@ impl DefinitionCache {
     /// `SiteUnavailable` if the number is unknown, for example because the client sent the definition to an earlier
     /// process.
     pub(super) fn replica(&self, replica_ref: ReplicaRef) -> Result<Replica> {
+        let needed = replica_ref.definition.needed();
         let entry = self.0.read().tables.get(&replica_ref.table).cloned();
         let table = entry
             .or_else(|| Some(self.insert(replica_ref.table, *replica_ref.definition.table()?)))
             .ok_or_else(Error::unknown_definition)?;
-        Ok(Replica { site: replica_ref.site, fragment: replica_ref.fragment, table })
+        Ok(Replica { site: replica_ref.site, fragment: replica_ref.fragment, table, needed })
     }
 
     fn insert(&self, number: u64, table: Table) -> Arc<Table> {

@@ -24,6 +24,17 @@ struct Entry {
     is_written: bool,
 }
 
+impl Entry {
+    fn holds(&self, mode: LockMode) -> bool {
+        mode == self.mode || mode == LockMode::NoKeyExclusive
+    }
+
+    fn has_needed_values(&self, replica: &Replica) -> bool {
+        let mut values = self.result.row.iter().flatten().enumerate();
+        !values.any(|(position, value)| value.is_unread() && replica.needed.contains(position))
+    }
+}
+
 impl LockedRowCache {
     /// Returns a number that changes with each write and rollback.
     pub(super) fn generation(&self) -> u64 {
@@ -58,16 +69,21 @@ impl LockedRowCache {
         }
     }
 
-    /// Returns the result of locking a row, if the branch already holds that lock.
+    /// Returns the result of locking a row, if the branch already holds that lock and has read the needed values.
     pub(super) fn locked(&self, replica: &Replica, key: &[Value], mode: LockMode) -> Option<&LockedRow> {
         let entry = &self.entries[self.position(replica, key)?];
-        (mode == entry.mode || mode == LockMode::NoKeyExclusive).then_some(&entry.result)
+        (entry.holds(mode) && entry.has_needed_values(replica)).then_some(&entry.result)
+    }
+
+    /// Returns true if the branch is known to hold a lock.
+    pub(super) fn holds(&self, replica: &Replica, key: &[Value], mode: LockMode) -> bool {
+        self.position(replica, key).is_some_and(|position| self.entries[position].holds(mode))
     }
 
     /// Returns a row that the branch has updated. Every snapshot of the branch has that version.
     pub(super) fn written(&self, replica: &Replica, key: &[Value]) -> Option<&Row> {
         let entry = &self.entries[self.position(replica, key)?];
-        entry.result.row.as_ref().filter(|_| entry.is_written)
+        entry.result.row.as_ref().filter(|_| entry.is_written && entry.has_needed_values(replica))
     }
 
     /// Applies a [buffered](super::buffering) change, which keeps the key of its row.

@@ -22,12 +22,12 @@
 use self::branch_stream::BranchStream;
 use self::definitions::NumberedDefinition;
 use self::peer::Peer;
-use self::wire::{ColumnMask, Outcome, ReplicaRef, Request, RowRequest, SenderHeader, SiteRequest};
+use self::wire::{Outcome, ReplicaRef, Request, RowRequest, SenderHeader, SiteRequest};
 use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::Batcher;
 use crate::site::clock::Clock;
 use crate::site::statistics::StatisticsCache;
-use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteId, Value};
+use atoll_model::{ColumnMask, ErrorKind, FragmentId, Result, Row, SiteId, Value};
 use atoll_ports::site::{BranchOptions, FragmentStatistics, ParticipantId, Site};
 use atoll_ports::transport::{Service, Transport};
 use parking_lot::Mutex;

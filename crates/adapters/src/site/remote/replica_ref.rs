@@ -2,19 +2,22 @@
 
 use std::sync::atomic::Ordering;
 
+use atoll_model::ColumnMask;
 use atoll_ports::site::Replica;
 
 use super::definitions::{MAX_ATTACHED_BYTES, NumberedDefinition};
 use super::peer::Peer;
-use super::wire::{Definition, ReplicaRef};
+use super::wire::{Definition, JsonTable, PROJECTION_VERSION, ReplicaRef};
 
 impl NumberedDefinition {
     /// Returns the wire reference to a replica. It includes the definition unless the node already has it.
     pub(super) fn replica_ref(&self, replica: &Replica, node: &Peer) -> ReplicaRef {
-        self.reference(
-            replica,
-            if self.is_sent.load(Ordering::Relaxed) { Definition::None } else { self.definition(node) },
-        )
+        let definition = (!self.is_sent.load(Ordering::Relaxed)).then(|| self.definition(node));
+        if replica.needed != ColumnMask::ALL && node.protocol_version() >= PROJECTION_VERSION {
+            let table = definition.and_then(Definition::table).map(JsonTable);
+            return self.reference(replica, Definition::Projected(replica.needed, table));
+        }
+        self.reference(replica, definition.unwrap_or(Definition::None))
     }
 
     /// Returns a reference that the node can resolve whatever its cache has evicted.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use atoll_macros::dyn_async;
 use atoll_model::vector_search::GraphStatus;
-use atoll_model::{CommitTime, FragmentId, Result, Row, SiteEngine, SiteId, Value};
+use atoll_model::{ColumnMask, CommitTime, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::group::{LogCommand, LogRequest, LogResponse, MemberId, ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
@@ -20,7 +20,7 @@ use atoll_ports::task;
 use super::branch::RemoteBranch;
 use super::branch_stream::BranchStream;
 use super::definitions::is_unknown_definition;
-use super::wire::{ColumnMask, Request, SiteRequest};
+use super::wire::{Request, SiteRequest};
 use super::{MAX_SHARED_INSERT_BYTES, PointRead, RemoteSite, wire};
 use crate::site::postgres::display_query;
 
@@ -70,7 +70,7 @@ impl Site for RemoteSite {
             replica: table.replica_ref(replica, peer),
             table,
             key: key.to_vec(),
-            columns: ColumnMask::new(columns),
+            columns: ColumnMask::of(columns.iter().copied()),
         };
         self.node.reads.submit(read, |reads| self.node.read_batch(reads)).await
     }

@@ -13,7 +13,7 @@
 //!
 //! Invariant: a table definition is sent to a node once and is referred to by its number afterwards.
 
-use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
+use atoll_model::{ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
 use atoll_ports::calls::{CallCommit, ShippedCall};
 use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
@@ -40,6 +40,8 @@ pub(super) const STEPS_VERSION: u16 = 12;
 pub(super) const CALL_COMMIT_VERSION: u16 = 12;
 /// The first version with [`Request::LockExisting`].
 pub(super) const LOCK_EXISTING_VERSION: u16 = 12;
+/// The first version with [`Definition::Projected`].
+pub(super) const PROJECTION_VERSION: u16 = 12;
 
 /// The version in every [`SenderHeader`], including those of release 0.4.0.
 pub(super) const MIN_VERSION: u16 = 2;
@@ -255,20 +257,6 @@ pub(super) struct RowRequest<'a> {
     pub(super) columns: ColumnMask,
 }
 
-/// A set of column positions, with one bit for each of the first 63 and one bit for all others.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct ColumnMask(u64);
-
-impl ColumnMask {
-    pub(super) fn new(positions: &[usize]) -> Self {
-        ColumnMask(positions.iter().fold(0, |bits, position| bits | 1 << (*position).min(63)))
-    }
-
-    pub(super) fn contains(self, position: usize) -> bool {
-        self.0 >> position.min(63) & 1 == 1
-    }
-}
-
 /// A reference to one replica of a fragment.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReplicaRef {
@@ -290,7 +278,13 @@ pub(super) enum Definition {
     Json(#[serde(with = "stored")] Box<Table>),
     /// The same JSON, which the node parses only if it lacks the definition.
     Unparsed(String),
+    /// `None` or `Json`, with the replica's [needed](atoll_ports::site::Replica::needed) columns. Since version 12.
+    Projected(ColumnMask, Option<JsonTable>),
 }
+
+/// A table in the format of [`Definition::Json`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct JsonTable(#[serde(with = "stored")] pub(super) Box<Table>);
 
 impl Definition {
     pub(super) fn new(table: &Table) -> Definition {
@@ -304,7 +298,12 @@ impl Definition {
             Definition::RetiredPositional(retired) => match retired {},
             Definition::Json(table) => Some(table),
             Definition::Unparsed(json) => Table::from_json(&json).ok().map(Box::new),
+            Definition::Projected(_, table) => table.map(|table| table.0),
         }
+    }
+
+    pub(super) fn needed(&self) -> ColumnMask {
+        if let Definition::Projected(needed, _) = self { *needed } else { ColumnMask::ALL }
     }
 }
 

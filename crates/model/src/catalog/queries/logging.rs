@@ -1,6 +1,8 @@
 //! Which tables are logged, for whom, and where sites store their changes.
 
-use crate::{CHANGE_STREAM_TABLE, DatabaseId, FragmentId, RelationId, SchemaId, SiteId, StreamedTables, Table};
+use crate::{
+    CHANGE_STREAM_TABLE, DatabaseId, Fragment, FragmentId, RelationId, SchemaId, SiteId, StreamedTables, Table,
+};
 use std::sync::Arc;
 
 queries! {
@@ -31,6 +33,16 @@ impl<'a> Logging<'a> {
     /// Returns true if the archive or the change stream needs the changes of a table.
     pub fn is_captured(self, table: &Table) -> bool {
         if self.archive().is_some() { self.is_logged(table) } else { self.is_streamed(table) }
+    }
+
+    /// Returns true if a change to a row is copied to a place that needs all its values: the change log, a replica or
+    /// fragment that is being filled, or an external database.
+    pub fn copies_whole_rows(self, table: &Table) -> bool {
+        let sites = self.catalog.sites();
+        let is_copied = |fragment: &Fragment| {
+            !fragment.joining.is_empty() || fragment.replicas.iter().any(|site| !sites.is_stored_embedded(*site))
+        };
+        self.is_captured(table) || !table.target_fragments().is_empty() || table.fragments.iter().any(is_copied)
     }
 
     /// Returns the tables of a database that the change stream covers.

@@ -46,7 +46,7 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
             if fragment.adopted.contains_key(&id) || !fragment.all_replicas().any(|replica_site| replica_site == id) {
                 continue;
             }
-            let replica = Replica { site: id, fragment: fragment.id, table: table.clone() };
+            let replica = Replica::new(id, fragment.id, table.clone());
             let branch = site.begin(maintenance_options()).await?;
             let failure = read_run(&*branch, &replica, None, 1).await.err();
             branch.rollback();

@@ -230,7 +230,7 @@ async fn replica_with_most_rows(
         let mut total = 0;
         let mut table_rows = 0;
         for related in catalog.placement().co_located_tables(table.id) {
-            let replica = Replica { site, fragment: related.fragments[position].id, table: related.clone() };
+            let replica = Replica::new(site, related.fragments[position].id, related.clone());
             let rows = count_rows(node, &replica).await.map_err(|error| {
                 let fragment = &fragment.name;
                 let site = catalog.sites().name_of(site);
@@ -275,8 +275,7 @@ async fn have_same_rows(
     sites: [SiteId; 2],
 ) -> Result<bool> {
     for related in catalog.placement().co_located_tables(table.id) {
-        let [first, second] =
-            sites.map(|site| Replica { site, fragment: related.fragments[position].id, table: related.clone() });
+        let [first, second] = sites.map(|site| Replica::new(site, related.fragments[position].id, related.clone()));
         if digest(node, &first).await? != digest(node, &second).await? {
             return Ok(false);
         }

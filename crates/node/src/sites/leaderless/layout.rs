@@ -170,7 +170,7 @@ impl LeaderlessFragment {
     }
 
     pub(super) fn replica(&self, site: SiteId) -> Replica {
-        Replica { site, fragment: self.id(), table: self.table.clone() }
+        Replica::new(site, self.id(), self.table.clone())
     }
 
     /// Returns a site's allocation status for this fragment. A stale replica counts as unallocated, because it must be

@@ -262,6 +262,11 @@ impl Capture<'_> {
         if replaced.is_some_and(|id| !is_logged(id)) {
             return Ok(vec![]);
         }
+        // The log can have been widened since the writer has asked whether it needs these values.
+        if placed.iter().any(|own| own.change.has_unread_values()) {
+            let message = format!("the change log has begun to cover table \"{}\" during a write", table.name);
+            return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
+        }
         audience.encode(table, replaced, placed)
     }
 

@@ -16,7 +16,8 @@ use crate::sites::route;
 use crate::transaction::foreign_keys::SCAN_BATCH_ROWS;
 use crate::transaction::row_locks::RowLocker;
 use atoll_model::{
-    Catalog, ColumnId, Error, ErrorKind, Exclusion, FragmentId, Fragmentation, Result, Row, SqlType, Table, Value,
+    Catalog, ColumnId, ColumnMask, Error, ErrorKind, Exclusion, FragmentId, Fragmentation, Result, Row, SqlType, Table,
+    Value,
 };
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, LockMode, LockWait, Replica, ScanRequest};
@@ -252,7 +253,14 @@ impl ConflictSearch<'_> {
     /// Waits for a transaction that is changing a row, and returns the outcome.
     async fn latest(&self, fragment_index: usize, key: Key) -> Result<Option<Row>> {
         let keys = [key];
-        let locked = self.row_locks.lock_rows(self.table, fragment_index, &keys, LockMode::Shared, LockWait::Wait);
+        let locked = self.row_locks.lock_rows(
+            self.table,
+            fragment_index,
+            &keys,
+            LockMode::Shared,
+            LockWait::Wait,
+            ColumnMask::ALL,
+        );
         Ok(locked.await?.pop().and_then(|locked| locked.row))
     }
 

@@ -15,7 +15,9 @@ use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows::Describe;
 use crate::shared::context::NodeContext;
 use crate::sites::route;
-use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, Table, Value};
+use atoll_model::{
+    ColumnId, ColumnMask, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, Table, Value,
+};
 use atoll_ports::site::{Branch, LockMode, Replica};
 use atoll_ports::work::{join_all, try_join_all};
 use deferred::DeferredChecks;
@@ -45,6 +47,7 @@ struct GlobalUniqueIndex<'a> {
 impl GlobalUniqueIndex<'_> {
     /// Locks `values`, and fails if a row of the replica has them.
     async fn check_absent(&self, branch: Arc<dyn Branch>, replica: Replica, values: &[Value]) -> Result<()> {
+        let replica = replica.needing(ColumnMask::NONE);
         if branch.find_unique(&replica, self.index, values, LockMode::Exclusive).await?.is_none() {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use crate::rows::references;
 use crate::transaction::phase::Phase;
 use crate::transaction::placement::{LockedParents, candidate_fragments, unique_columns};
 use crate::transaction::unique_search::UniqueSearch;
-use atoll_model::{Result, Value};
+use atoll_model::{ColumnMask, Result, Value};
 use atoll_ports::site::{LockMode, StepResult};
 
 /// The lookups that a phase makes for [`PendingChecks`].
@@ -44,7 +44,7 @@ impl ConstraintChecker<'_> {
             let others = (0..checks.table.fragments.len()).filter(|other| other != fragment_index);
             search.add(checks.indexes[*constraint].index, values, others);
         }
-        let unique = search.add_steps(phase, checks.table, LockMode::Exclusive)?.then_some(search);
+        let unique = search.add_steps(phase, checks.table, LockMode::Exclusive, ColumnMask::NONE)?.then_some(search);
         let parent_keys = if checks_parents { checks.parent_keys.as_slice() } else { &[] };
         Ok(CheckSteps {
             unique,
@@ -110,7 +110,9 @@ impl ConstraintChecker<'_> {
             if checks.table.foreign_keys[reference.foreign_key_index].deferral.is_never() {
                 let lookups: Vec<_> = parent_keys.iter().filter(|lookup| lookup.constraint == constraint).collect();
                 let mut own = self.parent_search(checks, reference, &lookups, likely)?;
-                if !own.keys.is_empty() && own.search.add_steps(phase, &reference.parent, LockMode::KeyShared)? {
+                if !own.keys.is_empty()
+                    && own.search.add_steps(phase, &reference.parent, LockMode::KeyShared, ColumnMask::NONE)?
+                {
                     parents.push(own);
                 }
             }

@@ -13,7 +13,7 @@ use crate::sites::route::{self, Route};
 use crate::transaction::foreign_keys::{self, CoveringIndex};
 use crate::transaction::phase::Phase;
 use crate::transaction::row_locks::RowLocker;
-use atoll_model::{ColumnId, EntryTable, Result, Row, SiteId, SqlType, Table, Value, hash_values};
+use atoll_model::{ColumnId, ColumnMask, EntryTable, Result, Row, SiteId, SqlType, Table, Value, hash_values};
 use atoll_ports::cluster::{FragmentKeys, TableLock};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::join::try_join_all;
@@ -179,7 +179,8 @@ impl<'a> ChildSearch<'a> {
     }
 
     async fn lock(&self, set: &ParentSet<'_>, keys: &[FragmentKeys], mode: LockMode) -> Result<Vec<Children>> {
-        let mut locked = self.row_locks.lock_in_fragments(set.query.child, keys, mode).await?.into_iter();
+        let mut locked =
+            self.row_locks.lock_in_fragments(set.query.child, keys, mode, ColumnMask::ALL).await?.into_iter();
         let mut children = vec![vec![]; set.parents.len()];
         for (fragment, keys) in keys {
             for row in locked.by_ref().take(keys.len()).filter_map(|locked| locked.row) {

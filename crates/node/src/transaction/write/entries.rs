@@ -10,7 +10,7 @@ use super::Writer;
 use super::repartition::target_writes;
 use crate::rows;
 use crate::transaction::placement::PlacedChange;
-use atoll_model::{Catalog, EntryTable, Error, ErrorKind, Result, Row, RowPlacement, Table};
+use atoll_model::{Catalog, ColumnMask, EntryTable, Error, ErrorKind, Result, Row, RowPlacement, Table};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{LockMode, RowChange};
 use std::collections::BTreeMap;
@@ -129,7 +129,7 @@ impl Writer<'_> {
             keys.dedup_by(|a, b| rows::same_values(a, b));
         }
         let sets = Vec::from_iter(keys);
-        let locked = self.row_locks.lock_in_fragments(stored, &sets, LockMode::Exclusive).await?;
+        let locked = self.row_locks.lock_in_fragments(stored, &sets, LockMode::Exclusive, ColumnMask::ALL).await?;
         Ok(locked.into_iter().filter_map(|locked| locked.row).collect())
     }
 

@@ -14,6 +14,7 @@ mod in_phase;
 pub(super) mod repartition;
 mod replica_identity;
 pub(super) mod row_version;
+mod unread_values;
 
 use super::branches::Branches;
 use super::capture::Capture;
@@ -30,7 +31,7 @@ use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
-use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
@@ -186,7 +187,7 @@ impl<'w> Writer<'w> {
     ) -> Result<Option<bool>> {
         let table = &fragment.table;
         let fragment_index = fragment.position;
-        let replica = route::first_replica(table, fragment_index)?;
+        let mut replica = route::first_replica(table, fragment_index)?;
         // The update of a row that is already locked can be buffered instead.
         let open_branch = self.branches.existing_branch(self.node.sites.participant(replica.site)?)?;
         if open_branch.is_some_and(|branch| branch.has_cached_lock(&replica, key)) {
@@ -213,6 +214,10 @@ impl<'w> Writer<'w> {
             Box::pin(self.capture.record(table, self.capture.encode(table, placed.as_slice())?)).await?;
             Ok(placed.is_some())
         } else {
+            // Arithmetic uses no large value.
+            if set.iter().all(|(_, expr)| matches!(expr, SiteExpr::Arithmetic(..) | SiteExpr::Value(..))) {
+                replica.needed = ColumnMask::NONE;
+            }
             branch.update_row(&replica, key, set).await
         };
         if outcome.as_ref().is_err_and(has_become_local) {
@@ -275,9 +280,12 @@ impl<'w> Writer<'w> {
     async fn write_placed(
         &self,
         table: &Arc<Table>,
-        placed: Vec<PlacedChange>,
+        mut placed: Vec<PlacedChange>,
         depth: usize,
     ) -> Result<Option<ChangedParents>> {
+        if self.lacks_values(table, &placed) {
+            Box::pin(self.read_missing_values(table, &mut placed)).await?;
+        }
         let definitions = self.catalog.definitions();
         let children = definitions.children(table);
         let mut checks = PendingChecks::new(table, &definitions)?;

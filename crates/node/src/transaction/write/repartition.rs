@@ -81,7 +81,7 @@ pub(crate) fn misplaced_row_error(table: &Table) -> Error {
 }
 
 pub(crate) fn replicas_of<'a>(table: &'a Arc<Table>, target: &'a Fragment) -> impl Iterator<Item = Replica> + 'a {
-    target.replicas.iter().map(|site| Replica { site: *site, fragment: target.id, table: table.clone() })
+    target.replicas.iter().map(|site| Replica::new(*site, target.id, table.clone()))
 }
 
 /// Repeats the writes to source fragments in their target fragments.

@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     fn replica(&self, node_index: usize, table: &Arc<Table>, fragment: FragmentId) -> Replica {
-        Replica { site: self.sites[node_index], fragment, table: table.clone() }
+        Replica::new(self.sites[node_index], fragment, table.clone())
     }
 
     fn replica_of_key(&self, node_index: usize, key: i64) -> Replica {

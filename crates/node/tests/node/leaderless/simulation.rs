@@ -158,7 +158,7 @@ impl Simulation {
     }
 
     fn replica(&self, replica_index: usize) -> Replica {
-        Replica { site: site(replica_index), fragment: self.table.fragments[0].id, table: self.table.clone() }
+        Replica::new(site(replica_index), self.table.fragments[0].id, self.table.clone())
     }
 
     fn progress(&self, replica_index: usize) -> Result<ReplicaProgress> {

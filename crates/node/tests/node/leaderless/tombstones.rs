@@ -35,7 +35,7 @@ impl ReplicaPair {
     fn open(directory: &Path) -> Result<ReplicaPair> {
         let store = Store::open(directory, StoreOptions::default())?;
         let table = table(Conflict::Lww)?;
-        let replica = |site| Replica { site: SiteId(site), fragment: table.fragments[0].id, table: table.clone() };
+        let replica = |site| Replica::new(SiteId(site), table.fragments[0].id, table.clone());
         Ok(ReplicaPair {
             engine: EmbeddedEngine::new(Arc::new(store), ParticipantId(0), 0)?,
             local: replica(1),

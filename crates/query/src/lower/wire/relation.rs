@@ -9,7 +9,7 @@
 use super::expr::WireExpr;
 use super::types::{self, TypeTable, WireType};
 use super::values::{read_item, to_binary, write_item};
-use atoll_model::VectorDistance;
+use atoll_model::{ColumnMask, VectorDistance};
 use atoll_sql::algebra::{
     Access, Aggregate, AggregateCall, ArgumentOrder, CollatedKey, Column, ColumnId, CommonTable, CommonTableId,
     Computed, ComputedIndex, ComputedKey, Estimate, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameOffset,
@@ -169,7 +169,7 @@ macro_rules! converted {
     )+};
 }
 
-items!(bool, u16, f64, u32, usize, String, [u8; 32], WireExpr);
+items!(bool, u16, f64, u32, usize, String, [u8; 32], ColumnMask, WireExpr);
 
 converted! {
     ColumnId as u32: |id| Some(id.0), |id| Some(ColumnId(id));
@@ -196,7 +196,7 @@ structs! {
     Computed { indexes, collated_keys; generated, partition_keys, error }
     ComputedIndex { keys, predicate, member, is_exclusion, is_deferred; name, has_all_rows }
     ComputedKey { expr, collation_key, search, terms }
-    Scan { table, columns, row_id, sample, read, identifies_rows, paths, filter_only, hashed_rows; alias, part_index }
+    Scan { table, columns, row_id, sample, read, needed, identifies_rows, paths, filter_only, hashed_rows; alias, part_index }
     TableFunction { expr, columns, expand }
     Join { kind, left, right, condition, lateral, lookup, merge }
     MergeKey { left, right, order }

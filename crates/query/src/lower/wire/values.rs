@@ -2,6 +2,7 @@
 //!
 //! Invariant: a value is encoded only if decoding yields an equal value.
 
+use atoll_model::UnreadValue;
 use atoll_sql::types::{Datum, NO_MODIFIER, Settings, Type};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,7 @@ enum WireValue<'a> {
     Bytea(&'a [u8]),
     /// Any other value, in the binary format of its type.
     Binary(&'a [u8]),
+    Unread(UnreadValue),
 }
 
 /// Appends an item.
@@ -44,6 +46,7 @@ pub(crate) fn write_value(value: &Datum, ty: &Type, settings: &Settings, out: &m
         Datum::Bpchar(text) => WireValue::Bpchar(text.as_str()),
         Datum::Json(text) => WireValue::Json(text.as_str()),
         Datum::Bytea(bytes) => WireValue::Bytea(bytes),
+        Datum::Unread(unread) => WireValue::Unread(*unread),
         _ => return write_item(&WireValue::Binary(&to_binary(value, ty, settings)?), out),
     };
     write_item(&item, out)
@@ -61,6 +64,7 @@ pub(crate) fn read_value(bytes: &mut &[u8], ty: &Type, settings: &Settings) -> O
         WireValue::Json(text) => Datum::Json(text.into()),
         WireValue::Bytea(own) => Datum::Bytea(own.into()),
         WireValue::Binary(own) => from_binary(own, ty, settings)?,
+        WireValue::Unread(unread) => Datum::Unread(unread),
     })
 }
 

@@ -62,7 +62,7 @@ impl QueryBlock {
         };
         let mut ids = fragments.iter().map(|fragment_index| table.table.fragments[*fragment_index].id);
         let fragment = ids.next().ok_or("scan without fragments")?;
-        let replica = Replica { site, fragment, table: table.table.clone() };
+        let replica = Replica::new(site, fragment, table.table.clone());
         let column =
             |position: usize| SiteExpr::Column { source: 0, position, ty: table.table.columns[position].ty.clone() };
         Ok(QueryBlock {

@@ -52,7 +52,7 @@ impl ReplicaProvider {
     /// Reads views of the fragments of one table. Returns `None` if there are none.
     pub(in crate::read) fn of_views(views: Vec<Arc<dyn ReplicaView>>, index: Option<IndexId>) -> Option<Self> {
         let part = |view: &Arc<dyn ReplicaView>| {
-            let Replica { site, fragment, table } = view.replica().clone();
+            let Replica { site, fragment, table, .. } = view.replica().clone();
             let fragment = FragmentRef { position: table.fragment_position(fragment).unwrap_or(0), table };
             ScanPart { fragment, site, statistics: view.statistics(), advisor: view.scan_advisor() }
         };

@@ -187,6 +187,7 @@ impl TableScan {
             source: cx.source(),
             stored: stored.clone(),
             positions,
+            needed: stored.needed_positions(request.needed),
             first_value,
             requested: request.columns.to_vec(),
             identifies_rows: request.identifies_rows,

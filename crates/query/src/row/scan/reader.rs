@@ -7,7 +7,7 @@ use crate::row::mixed_order::{self, Run, Runs, SortKey};
 use crate::row::row_source::RowSource;
 use crate::row::stored_table::StoredTable;
 use crate::{row_id, rows};
-use atoll_model::{IndexId, Result, Row, SiteId, Value};
+use atoll_model::{ColumnMask, IndexId, Result, Row, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Subject;
 use atoll_ports::site::{KeyRange, RangeScan, RangeSequence, RowChunk, RowStream, ScanRequest};
@@ -124,6 +124,8 @@ pub(super) struct Reader {
     pub stored: Arc<StoredTable>,
     /// The positions that are read.
     pub positions: Vec<usize>,
+    /// The positions whose contents are needed, apart from those in keys.
+    pub needed: ColumnMask,
     /// The offset of the first requested column in a row that is read.
     pub first_value: usize,
     /// The indexes of the requested columns.
@@ -229,14 +231,14 @@ impl Reader {
 
     /// Returns some columns of the row with a primary key.
     pub async fn get(&self, fragment: usize, key: &[Value], positions: &[usize]) -> Result<Option<Row>> {
-        let row = self.source.get(&self.stored.fragment(fragment), key).await?;
+        let row = self.source.get(&self.stored.fragment(fragment), key, self.needed).await?;
         Ok(row.map(|row| positions.iter().map(|position| row[*position].clone()).collect()))
     }
 
     fn open(&self, part: &Part, range: KeyRange, reverse: bool, limit: Option<usize>) -> Result<RowStream> {
         let columns = self.positions.clone();
         let request = ScanRequest { columns, index: part.index, range, reverse, limit, batch_size: self.batch_size };
-        self.scan(&self.stored.fragment(part.fragment), request)
+        self.scan(&self.stored.fragment(part.fragment), request, self.needed)
     }
 
     /// Like [`Reader::scan`], for each range of a set.
@@ -261,18 +263,18 @@ impl Reader {
         if let subject @ Subject::Index(..) = self.subject(index) {
             self.source.counters().add_scans(subject, scan.range_count() as u64, 0);
         }
-        self.source.scan_ranges(table, set.site, scan)
+        self.source.scan_ranges(table, set.site, scan, self.needed)
     }
 
     /// Starts a scan, and counts it for its index.
-    pub fn scan(&self, fragment: &FragmentRef, mut request: ScanRequest) -> Result<RowStream> {
+    pub fn scan(&self, fragment: &FragmentRef, mut request: ScanRequest, needed: ColumnMask) -> Result<RowStream> {
         if let Some(order) = request.index.and_then(|id| fragment.table.index(id)?.collated.as_deref()) {
             collated_keys::restore_strings(order, &mut request.range);
         }
         if let subject @ Subject::Index(..) = self.subject(request.index) {
             self.source.counters().add_scans(subject, 1, 0);
         }
-        self.source.scan_rows(fragment, request)
+        self.source.scan_rows(fragment, request, needed)
     }
 
     async fn read_run(&self, part: &mut Part, run: Run) -> Result<()> {

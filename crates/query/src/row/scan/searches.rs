@@ -7,7 +7,7 @@ use super::reader::{Part, Reader};
 use crate::row::changes::compare_keys;
 use crate::row::usage::Usage;
 use crate::row_id;
-use atoll_model::{IndexId, Result, Row};
+use atoll_model::{ColumnMask, IndexId, Result, Row};
 use atoll_ports::site::{KeyRange, ScanRequest};
 use atoll_sql::eval::RowId;
 use futures::TryStreamExt;
@@ -120,7 +120,7 @@ async fn read(
 ) -> Result<bool> {
     let index = request.index;
     let positions = request.columns.clone();
-    let mut chunks = reader.scan(&reader.stored.fragment(fragment), request)?;
+    let mut chunks = reader.scan(&reader.stored.fragment(fragment), request, ColumnMask::ALL)?;
     while let Some(chunk) = chunks.try_next().await? {
         let start = rows.len();
         rows.extend(reader.rows_of(index, chunk, &positions)?);

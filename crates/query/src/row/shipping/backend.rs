@@ -10,7 +10,7 @@ use crate::row::row_source::BranchReader;
 use crate::row::scan::{self, TableScan};
 use crate::row_id;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, Value};
+use atoll_model::{ColumnMask, Error, Result, Value};
 use atoll_ports::shipping::{MAX_CACHED_BYTES, MAX_CACHED_ROWS, ShippedLock, ShippedOutcome, ShippedResult};
 use atoll_ports::site::{LockMode, LockWait, LockedRow};
 use atoll_sql::algebra::{Table, UniqueKey};
@@ -61,7 +61,7 @@ impl<'a> BranchBackend<'a> {
         for (position, mut keys) in by_fragment {
             keys.sort_by(|a, b| compare_keys(a, b));
             keys.dedup();
-            self.lock_rows(target.table, position, &keys, target.mode, LockWait::Wait).await?;
+            self.lock_rows(target.table, position, &keys, target.mode, LockWait::Wait, target.needed).await?;
         }
         Ok(())
     }
@@ -73,8 +73,9 @@ impl<'a> BranchBackend<'a> {
         keys: &[Vec<Value>],
         mode: LockMode,
         wait: LockWait,
+        needed: ColumnMask,
     ) -> Result<Vec<LockedRow>> {
-        let replica = self.reader.replica(&self.plan.tables[table].fragment(position))?;
+        let replica = self.reader.replica(&self.plan.tables[table].fragment(position))?.needing(needed);
         let result = self.reader.branch.lock(&replica, keys, mode, wait).await;
         self.has_failed_lock |= result.is_err();
         let rows = result?;
@@ -123,7 +124,8 @@ impl Backend for BranchBackend<'_> {
         let number = table.oid as usize;
         let (position, key) = row_id::decode(id)?;
         let (mode, wait) = lock_options(request.strength, request.wait);
-        let locked = self.lock_rows(number, position, &[key], mode, wait).await?.pop();
+        let needed = self.plan.tables[number].needed_positions(request.needed);
+        let locked = self.lock_rows(number, position, &[key], mode, wait, needed).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         match locked.row {
             Some(_) if !locked.changed => Ok(Locked::Unchanged),

@@ -15,6 +15,7 @@ use crate::row::program::Program;
 use crate::row::shipment::{Pause, Shipment};
 use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
+use atoll_model::ColumnMask;
 use atoll_ports::group::Blob;
 use atoll_ports::shipping::ShippedTable;
 use atoll_ports::site::{LockMode, LockWait, Replica};
@@ -39,6 +40,8 @@ pub(super) struct Target {
     /// The position of the row ID among the result's columns.
     pub(super) column: usize,
     pub(super) mode: LockMode,
+    /// The positions that the change needs.
+    pub(super) needed: ColumnMask,
 }
 
 /// What precedes the parameters of an execution.
@@ -82,7 +85,7 @@ impl Shipment {
         let columns = relation.columns();
         let operators = relation.operators();
         let target = match change {
-            Some(modify) => Some(Target::of(modify, &bound, &columns)?),
+            Some(modify) => Some(Target::of(modify, &bound, &columns, plan.large_values.locked)?),
             None => None,
         };
         let locks: Vec<&RowLock> = operators.iter().copied().flat_map(row_locks).collect();
@@ -143,7 +146,7 @@ fn repeats_lookups(operator: &Relation) -> bool {
 
 impl Target {
     /// Returns `None` unless the change locks every row of its input.
-    fn of(modify: &Modify, tables: &[Arc<algebra::Table>], columns: &[ColumnId]) -> Option<Target> {
+    fn of(modify: &Modify, tables: &[Arc<algebra::Table>], columns: &[ColumnId], needed: ColumnMask) -> Option<Target> {
         let mode = match modify.actions.as_slice() {
             [(None, Action::Update(_))] => LockMode::NoKeyExclusive,
             [(None, Action::Delete)] => LockMode::Exclusive,
@@ -151,7 +154,7 @@ impl Target {
         };
         let row_id = modify.old_row.as_ref()?.row_id;
         let table = tables.iter().position(|table| table.oid == modify.table.oid)?;
-        Some(Target { table, column: columns.iter().position(|column| *column == row_id)?, mode })
+        Some(Target { table, column: columns.iter().position(|column| *column == row_id)?, mode, needed })
     }
 }
 

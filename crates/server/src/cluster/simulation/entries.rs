@@ -38,7 +38,7 @@ impl LocalEntry {
         let found = codes.find_map(|code| {
             let fragment = &entries.stored.fragments[entries.fragment_with(&[Value::Int4(code)])?];
             let site = *fragment.replicas.first()?;
-            let replica = Replica { site, fragment: fragment.id, table: entries.stored.clone() };
+            let replica = Replica::new(site, fragment.id, entries.stored.clone());
             Some(LocalEntry { entries: entries.clone(), group: node.group(site).ok()?, replica, code })
         });
         found.ok_or_else(|| Error::internal("this node leads none of the entries"))

@@ -12,7 +12,7 @@ use crate::bind::typing::{coerce, type_name};
 use crate::bind::{annotations, lenient, policies, rules};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, Alias, FromItem, Name, TableReference};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{ColumnMask, Error, ErrorKind, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -229,6 +229,7 @@ pub(crate) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Sc
             row_id,
             sample: None,
             read,
+            needed: ColumnMask::ALL,
             identifies_rows: true,
             paths: Vec::new(),
             part_index: None,

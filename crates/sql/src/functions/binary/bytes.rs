@@ -10,7 +10,10 @@ use atoll_model::{Error, ErrorKind, Result, check_value_size};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
-        "byteaoctetlen" (bytes: &[u8]) => integer(bytes.len())?;
+        "byteaoctetlen" (bytes: &Datum) => match bytes {
+            Datum::Unread(unread) => integer(unread.bytes as usize)?,
+            bytes => integer(bytes.get::<&[u8]>()?.len())?,
+        };
         "bit_length(bytea)" (bytes: &[u8]) => integer(bytes.len().saturating_mul(8))?;
         "bytea_bit_count" (bytes: &[u8]) => count_ones(bytes);
         "byteacat" (left: &[u8], right: &[u8]) => concatenate(&[left, right])?;

@@ -5,13 +5,20 @@
 use super::concat::concatenate;
 use super::unpadded;
 use crate::functions::registry::{Registry, scalar_functions};
+use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
-        "textlen" (text: &str) => length(text)?;
+        "textlen" (text: &Datum) => match text {
+            Datum::Unread(unread) => integer(unread.characters as usize)?,
+            text => length(text.get()?)?,
+        };
         "bpcharlen" (text: &str) => length(unpadded(text))?;
-        "textoctetlen" | "bpcharoctetlen" (text: &str) => integer(text.len())?;
+        "textoctetlen" | "bpcharoctetlen" (text: &Datum) => match text {
+            Datum::Unread(unread) => integer(unread.bytes as usize)?,
+            text => integer(text.get::<&str>()?.len())?,
+        };
         "bit_length(text)" (text: &str) => integer(text.len().saturating_mul(8))?;
         "textpos" (text: &str, part: &str) => position(text, part)?;
         "text_substr" | "text_substr_no_len" (text: &str, start: i32, count: Option<i32>) =>

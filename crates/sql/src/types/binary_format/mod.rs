@@ -101,6 +101,7 @@ impl Datum {
             Datum::Multirange(value) => range::encode_multirange(value, out),
             Datum::Array(value) => composite::encode_array(value, value.element_type().oid(), out),
             Datum::Record(value) => stack::grow(|| composite::encode_record(value, out)),
+            Datum::Unread(unread) => unread.reject(),
         }
     }
 

@@ -157,6 +157,7 @@ fn write(value: &Datum, settings: &Settings, out: &mut String) -> Result<()> {
         Datum::Array(value) if value.is_vector() => vector::write(value, settings, out),
         Datum::Array(value) => array::write(value, settings, out)?,
         Datum::Record(value) => stack::grow(|| record::write(value, settings, out))?,
+        Datum::Unread(unread) => unread.reject(),
     }
     Ok(())
 }

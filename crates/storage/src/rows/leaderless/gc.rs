@@ -10,6 +10,7 @@ use super::{BASE_CHECKED, EncodedVersion, LOG, LeaderlessReplica, ROWS, TOMBSTON
 use super::{decode, parse_log_key, requests, scan_prefix};
 use crate::kv::{LockMode, LockWait, Space, Store, Txn, TxnOptions};
 use crate::rows::key::key_prefix;
+use crate::rows::large::column_prefix;
 use crate::rows::write::KEY_PREFIX_LEN;
 use atoll_model::leaderless::{Clock, GcBounds, ReplicaProgress, ReplicaRole, TransferItemKind};
 use atoll_model::{FragmentId, RelationId, Result};
@@ -145,6 +146,9 @@ impl LeaderlessReplica {
             [TRUST, BASE_CHECKED, LOG, ROWS, VERSIONS, TOMBSTONES].into_iter().chain(indexes).collect::<Vec<_>>()
         {
             self.store.purge(&self.space, &self.key(index, &[]), 0).await?;
+        }
+        for position in &self.codec.large {
+            self.store.purge(&self.space, &column_prefix(self.fragment, self.codec.slots[*position].0), 0).await?;
         }
         self.store.reset_size(&self.space, self.fragment);
         let txn = begin_async_commit(&self.store);

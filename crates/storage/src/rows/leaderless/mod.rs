@@ -56,7 +56,7 @@ const SCHEMA_FINGERPRINT: u16 = 0xFFFB;
 const VERSIONS: u16 = 0xFFFC;
 const TOMBSTONES: u16 = 0xFFFD;
 const LOG: u16 = 0xFFFE;
-/// Sorts last, so that an interrupted purge leaves the replica state in place.
+/// Only large values follow it, so an interrupted purge leaves the replica state in place while there are rows.
 const REPLICA_STATE: u16 = 0xFFFF;
 
 /// Offsets of the position (`LOG_POSITION_OFFSET`) and the kind (`LOG_KIND_OFFSET`) in a log key.
@@ -233,6 +233,8 @@ impl LeaderlessReplica {
         let Some(row) = get(&self.key(ROWS, key))? else {
             return get(&self.key(TOMBSTONES, key))?.map(|stored| Ok((decode(stored.payload())?, None))).transpose();
         };
+        // A base row is written like that of any table, so its large values may be stored apart.
+        let row = self.codec.whole_row(row, &mut |chunk| get(&chunk))?;
         let version = match get(&self.key(VERSIONS, key))? {
             Some(stored) => decode::<EncodedVersion>(stored.payload())?,
             None => Version::initial(vec![]),

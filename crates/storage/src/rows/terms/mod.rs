@@ -12,11 +12,12 @@ mod intersection;
 
 use super::codec::{IndexCodec, TableCodec};
 use super::key::key_prefix;
-use super::row::{RowReader, corrupt};
+use super::large::LargeValues;
+use super::row::corrupt;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{Lookups, StoredValue, View};
 use atoll_model::term_search::{TermClause, TermSearch};
-use atoll_model::{Result, SqlType, Value, packed};
+use atoll_model::{Result, SqlType, packed};
 use clause_scan::ClauseScan;
 use cursor::TermEntries;
 use fjall::Slice;
@@ -30,6 +31,7 @@ const ENTRIES_PER_LISTED_KEY: usize = 8;
 /// The rows that a search finds.
 pub(super) struct TermScan {
     rows: Lookups,
+    values: LargeValues,
     fragment: u32,
     /// The slot of the packed terms in a row.
     slot: u16,
@@ -82,7 +84,8 @@ impl TermScan {
         }
         let slot = codec.slots[position].0;
         let rows = Lookups::new(view.clone(), KEY_PREFIX_LEN);
-        Ok(sources.into_iter().next().map(|source| TermScan { rows, fragment, slot, source }))
+        let values = LargeValues::new(view);
+        Ok(sources.into_iter().next().map(|source| TermScan { rows, values, fragment, slot, source }))
     }
 
     /// Returns the storage key and the value of the next row.
@@ -100,9 +103,9 @@ impl TermScan {
     }
 
     /// Returns true if an earlier term has led to the row. The row's own terms tell, so no keys need to be kept.
-    fn is_repeated(&self, row: &StoredValue) -> Result<bool> {
+    fn is_repeated(&mut self, row: &StoredValue) -> Result<bool> {
         let Source::Scanned(scan) = &self.source else { return Ok(false) };
-        let terms = RowReader::new(row.payload())?.value(self.slot, &SqlType::Bytea, &Value::Null)?;
+        let terms = self.values.value_in(row.payload(), self.slot, &SqlType::Bytea)?;
         Ok(packed::items(&terms).any(|term| scan.has_passed(term)))
     }
 }

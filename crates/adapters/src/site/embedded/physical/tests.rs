@@ -29,7 +29,7 @@ fn replica(member: MemberId) -> Replica {
     let columns = vec![id, Column::new(ColumnId(2), "body", SqlType::Bytea)];
     let table = Table::new(RelationId(7), RelationName::public("t"), columns);
     let table = Table { key: [ColumnId(1)].into(), primary_key: Some("t_pkey".to_owned()), ..table };
-    Replica { site: member.site, fragment: FRAGMENT, table: Arc::new(table) }
+    Replica::new(member.site, FRAGMENT, Arc::new(table))
 }
 
 async fn pieces(branch: &dyn Branch, mut request: PhysicalRequest, next: PhysicalRequest) -> Result<Vec<Blob>> {

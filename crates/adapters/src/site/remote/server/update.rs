@@ -41,9 +41,10 @@ pub(super) fn small_new_row(change: &RowChange) -> Option<Row> {
 
 fn evaluate(row: &[Value], expr: &SiteExpr) -> Result<Value> {
     match expr {
-        SiteExpr::Column { position, .. } => {
-            row.get(*position).cloned().ok_or_else(|| malformed_message(&"column position is out of range"))
-        }
+        SiteExpr::Column { position, .. } => match row.get(*position) {
+            Some(Value::Unread(unread)) => Err(unread.error()),
+            value => value.cloned().ok_or_else(|| malformed_message(&"column position is out of range")),
+        },
         SiteExpr::Value(_, value) => Ok(value.clone()),
         SiteExpr::Arithmetic(operator, left, right, ty) => {
             let left = evaluate(row, left)?;

@@ -115,7 +115,7 @@ fn requests() -> Vec<Request<'static>> {
         SiteRequest::Read(vec![RowRequest {
             replica_ref: replica_ref(),
             key: key(),
-            columns: ColumnMask::new(&[0, 70]),
+            columns: ColumnMask::of([0, 70]),
         }]),
         SiteRequest::Statistics(SiteId(3), FragmentId(4)),
         SiteRequest::Purge(SiteId(3), FragmentId(4)),
@@ -232,6 +232,7 @@ fn definitions_are_compatible_across_versions() -> Result<()> {
 fn retired_variants_keep_their_positions() -> Result<()> {
     assert!(read::<Definition>(&mut &[1_u8, 0, 0][..]).is_err());
     assert_eq!(encode(&Definition::Unparsed(String::new()))?, [3, 0]);
+    assert_eq!(encode(&Definition::Projected(ColumnMask::of([0, 2]), None))?, [4, 5, 0]);
     assert!(read::<SiteRequest<'_>>(&mut &[6_u8, 3, 0, 0][..]).is_err());
     assert_eq!(encode(&SiteRequest::SegmentUsage(SiteId(3)))?, [9, 3]);
     Ok(())

@@ -4,6 +4,9 @@ use crate::{DatabaseId, FragmentId, RelationId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The name of the table in which a site stores logged changes. The catalog does not have it.
+pub const OUTBOX_NAME: &str = "change log";
+
 /// The system table that holds the changes that replication slots have yet to confirm. It exists while they need it.
 pub const CHANGE_STREAM_TABLE: &str = "atoll.change_stream";
 

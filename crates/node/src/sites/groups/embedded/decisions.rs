@@ -92,7 +92,7 @@ fn loss_key(group: ParticipantId) -> Vec<u8> {
 
 /// Returns the replica that holds a group's decisions. Its fragment ID is above those of the catalog.
 pub(crate) fn replica(group: SiteId) -> Replica {
-    Replica { site: group, fragment: FragmentId((1 << 31) | group.0), table: TABLE.clone() }
+    Replica::new(group, FragmentId((1 << 31) | group.0), TABLE.clone())
 }
 
 /// Returns the committed decisions.

@@ -89,7 +89,7 @@ impl MemberStore {
         // Only embedded sites need a declared primary key to reject duplicates. On external databases it would cost an
         // extra value lock.
         let table = log_table(id, group, site.engine() == SiteEngine::Embedded);
-        let replica = Replica { site: owner.member, fragment: log_fragment(owner.group), table };
+        let replica = Replica::new(owner.member, log_fragment(owner.group), table);
         MemberStore { site, replica, owner, written_promise: Mutex::default() }
     }
 

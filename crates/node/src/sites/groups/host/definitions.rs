@@ -167,7 +167,7 @@ fn allocated_replicas(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, 
     for table in catalog.tables().values() {
         for fragment in table.fragments.iter().chain(table.target_fragments()) {
             if fragment.all_replicas().any(|site| site == group) {
-                replicas.insert(fragment.id, Replica { site: group, fragment: fragment.id, table: table.clone() });
+                replicas.insert(fragment.id, Replica::new(group, fragment.id, table.clone()));
             }
         }
     }

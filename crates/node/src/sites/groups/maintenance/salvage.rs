@@ -14,12 +14,13 @@ use crate::sites::groups::log::log_store::{Inspection, LogStore as _};
 use crate::sites::groups::replication::member::Member;
 use crate::sites::groups::replication::replay::{Key, MemberReplicas};
 use atoll_model::{
-    ClusterId, Column, CommitId, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteId, Table, text,
+    ClusterId, Column, ColumnMask, CommitId, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteId,
+    Table, Value, text,
 };
 use atoll_ports::group::{LogEntry, LogHeader, PhysicalRequest, Pieces};
-use atoll_ports::site::{Branch, BranchOptions, PreparedName, Replica, Site};
+use atoll_ports::site::{Branch, BranchOptions, KeyRange, PreparedName, Replica, RowChunk, ScanRequest, Site};
 use atoll_protocol::group::{Epoch, Index, MemberRole};
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -277,24 +278,73 @@ impl FragmentImage {
         Ok(())
     }
 
-    /// Returns the rows with the columns of `target`. The changed rows come first.
-    pub(crate) fn scan(&self, branch: &dyn Branch, target: &Arc<Table>) -> Result<Chunks> {
+    /// Returns the rows with the columns of `target`. The changed rows come first. If the store `is_damaged`, a row
+    /// that has lost a large value is left out, like one that was lost itself.
+    pub(crate) fn scan(&self, branch: &Arc<dyn Branch>, target: &Arc<Table>, is_damaged: bool) -> Result<Chunks> {
         let changed = self.changes.values().flatten().map(|(table, row)| convert(row.clone(), table, target));
         let changed = stream::iter(changed.collect::<Result<Vec<Row>>>()?).chunks(CHUNK_ROWS).map(Ok);
         let Some(replica) = &self.stored else { return Ok(changed.boxed()) };
-        let table = replica.table.clone();
+        // The large values of a column that the catalog has dropped may have been deleted.
+        let mut table = Table::clone(&replica.table);
+        table.columns.retain(|column| target.position(column.id).is_some() || replica.table.key.contains(&column.id));
         let target = target.clone();
         let changes = self.changes.clone();
-        let positions: Vec<usize> = (0..table.columns.len()).collect();
-        let branch: &dyn Branch = match &self.overlay {
-            Some(overlay) => &**overlay,
-            None => branch,
+        let positions: Vec<usize> =
+            table.columns.iter().filter_map(|column| replica.table.position(column.id)).collect();
+        let branch = self.overlay.as_ref().unwrap_or(branch);
+        let stored = if is_damaged && branch.embedded_reads().is_some() {
+            let scan = IntactRows { branch: branch.clone(), replica: replica.clone(), table: table.clone(), positions };
+            scan.start()?
+        } else {
+            rows::scan_columns(&**branch, replica, None, &positions)?
         };
-        let stored = rows::scan_columns(branch, replica, None, &positions)?.map(move |chunk| -> Result<Vec<Row>> {
+        let stored = stored.map(move |chunk| -> Result<Vec<Row>> {
             let is_unchanged = |row: &Row| changes.is_empty() || !changes.contains_key(&Key(table.key_of(row)));
             chunk?.into_iter().filter(is_unchanged).map(|row| convert(row, &table, &target)).collect()
         });
         Ok(changed.chain(stored).boxed())
+    }
+}
+
+/// A scan of an embedded replica that reads each row with large values separately, and skips it if one is damaged.
+struct IntactRows {
+    branch: Arc<dyn Branch>,
+    replica: Replica,
+    /// The definition with only the columns at `positions`.
+    table: Table,
+    positions: Vec<usize>,
+}
+
+impl IntactRows {
+    fn start(self) -> Result<Chunks> {
+        let chunks = self.scan(KeyRange::ALL, ColumnMask::NONE)?;
+        let this = Arc::new(self);
+        let complete = move |chunk: Vec<Row>| {
+            let (partial, whole): (Vec<Row>, Vec<Row>) =
+                chunk.into_iter().partition(|row| row.iter().any(Value::is_unread));
+            let this = this.clone();
+            stream::iter([Ok(whole)]).chain(stream::iter(partial).then(move |row| this.clone().read(row)))
+        };
+        Ok(chunks.map_ok(complete).try_flatten().boxed())
+    }
+
+    async fn read(self: Arc<Self>, row: Row) -> Result<Vec<Row>> {
+        let chunks = self.scan(KeyRange::prefix(self.table.key_of(&row)), ColumnMask::ALL)?;
+        match chunks.try_concat().await {
+            Err(error) if error.kind() == ErrorKind::DataCorrupted => Ok(vec![]),
+            outcome => outcome,
+        }
+    }
+
+    fn scan(&self, range: KeyRange, needed: ColumnMask) -> Result<Chunks> {
+        let columns = self.positions.clone();
+        let request = ScanRequest { columns, index: None, range, reverse: false, limit: None, batch_size: CHUNK_ROWS };
+        let chunks = self.branch.scan_rows(&self.replica.clone().needing(needed), request)?;
+        let rows = |chunk: Result<RowChunk>| match chunk? {
+            RowChunk::Decoded { rows, .. } => Ok(rows),
+            RowChunk::Batch(_) => Err(Error::internal("an embedded site has returned a batch")),
+        };
+        Ok(chunks.map(rows).boxed())
     }
 }
 

@@ -110,13 +110,7 @@ impl GroupDraft<'_> {
             {
                 return Err(Error::new(ErrorKind::ObjectInUse, format!("table {name} is already adopted")));
             }
-            member
-                .check_adopted_table(&member.replica(&Replica {
-                    site: group,
-                    fragment: fragment.id,
-                    table: Arc::clone(table),
-                }))
-                .await?;
+            member.check_adopted_table(&member.replica(&Replica::new(group, fragment.id, Arc::clone(table)))).await?;
         }
         Ok(has_log)
     }

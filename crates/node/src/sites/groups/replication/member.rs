@@ -13,8 +13,8 @@ use crate::sites::groups::external::store::{LogOwner, MemberStore};
 use crate::sites::groups::log::entry::corruption_error;
 use crate::sites::groups::log::log_store::LogStore;
 use atoll_model::{
-    ClusterId, Error, FragmentId, ParticipantId, RelationId, Result, Site as Definition, SiteEngine, SiteId, Table,
-    Value, hash_values,
+    ClusterId, ColumnMask, Error, FragmentId, ParticipantId, RelationId, Result, Site as Definition, SiteEngine,
+    SiteId, Table, Value, hash_values,
 };
 use atoll_ports::group::{MEMBER_TABLE_BIT, MemberId};
 use atoll_ports::site::{Branch, BranchOptions, Capacity, Replica, Site};
@@ -122,7 +122,9 @@ impl Member {
 
     /// Translates a replica of the group to the member's replica.
     pub(crate) fn replica(&self, replica: &Replica) -> Replica {
-        Replica { site: self.id(), fragment: replica.fragment, table: self.table(&replica.table) }
+        // Any other log has whole rows, which an external member may have to apply.
+        let needed = if self.node_log.is_some() { replica.needed } else { ColumnMask::ALL };
+        Replica::new(self.id(), replica.fragment, self.table(&replica.table)).needing(needed)
     }
 
     fn table(&self, table: &Arc<Table>) -> Arc<Table> {
@@ -152,7 +154,7 @@ impl Member {
     /// Returns the member's replica of a fragment, given a table definition encoded by [`encode_table`].
     pub(crate) fn replica_from_log(&self, fragment: FragmentId, table: &str) -> Result<Replica> {
         let table = Table::from_json(table).map_err(corruption_error)?;
-        Ok(Replica { site: self.id(), fragment, table: Arc::new(self.translate(&table)) })
+        Ok(Replica::new(self.id(), fragment, Arc::new(self.translate(&table))))
     }
 
     /// Checks that the member has an adopted table that matches its declaration and is suitable for a group. Returns

@@ -1,0 +1,60 @@
+//! Completes rows whose large values were [not read](atoll_model::UnreadValue), if a write has to copy them.
+//!
+//! A statement reads whole rows if its plan expects that. This is the fallback for a plan that has become outdated.
+//!
+//! Invariant: an unread value is written only to the replicas that already store it under the same key.
+
+use super::Writer;
+use crate::transaction::placement::PlacedChange;
+use atoll_model::{ColumnMask, Error, ErrorKind, Result, Table, Value};
+use atoll_ports::site::{LockMode, LockWait, RowChange};
+use std::sync::Arc;
+
+/// The size of the values that one write may read.
+const MAX_MISSING_BYTES: u64 = 1 << 30;
+
+impl Writer<'_> {
+    /// Returns true if the changes have unread values that the write needs.
+    pub(super) fn lacks_values(&self, table: &Table, placed: &[PlacedChange]) -> bool {
+        let moves = |own: &PlacedChange| match &own.change {
+            RowChange::Update { old, new } => own.from != own.to || table.key_of(old) != table.key_of(new),
+            RowChange::Insert(_) | RowChange::Delete(_) => false,
+        };
+        placed.iter().any(|own| own.change.has_unread_values())
+            && (placed.iter().any(moves)
+                || self.capture.covers(table)
+                || self.catalog.definitions().logging().copies_whole_rows(table))
+    }
+
+    /// Replaces the unread values with those of the locked rows.
+    pub(super) async fn read_missing_values(&self, table: &Arc<Table>, placed: &mut [PlacedChange]) -> Result<()> {
+        let mut bytes = 0;
+        for PlacedChange { change, from, .. } in placed.iter_mut().filter(|own| own.change.has_unread_values()) {
+            let (old, mut new) = match change {
+                RowChange::Update { old, new } => (old, Some(new)),
+                RowChange::Delete(old) => (old, None),
+                RowChange::Insert(_) => continue,
+            };
+            let position = from.ok_or_else(|| Error::internal("row change has no fragment"))?;
+            let keys = [table.key_of(old)];
+            let mode = LockMode::NoKeyExclusive;
+            let mut locked =
+                self.row_locks.lock_rows(table, position, &keys, mode, LockWait::Wait, ColumnMask::ALL).await?;
+            let stored = locked.pop().and_then(|locked| locked.row);
+            let stored = stored.ok_or_else(|| Error::internal("a locked row has disappeared"))?;
+            for (position, value) in stored.into_iter().enumerate() {
+                let Value::Unread(unread) = old[position] else { continue };
+                bytes += u64::from(unread.bytes);
+                if let Some(new) = new.as_mut().filter(|new| new[position] == old[position]) {
+                    new[position] = value.clone();
+                }
+                old[position] = value;
+            }
+            if bytes > MAX_MISSING_BYTES {
+                let message = format!("table \"{}\" has changed since the statement was planned", table.name);
+                return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
+            }
+        }
+        Ok(())
+    }
+}
