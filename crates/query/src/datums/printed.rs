@@ -25,8 +25,8 @@ pub fn is_readable(ty: &Type) -> bool {
 pub fn has_text_equality(ty: &Type) -> bool {
     use TypeId as T;
     let ambiguous =
-        [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD, T::VECTOR];
-    !ty.any(&|part| ambiguous.contains(&part.id) || !part.id.is_ordered())
+        [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD];
+    !ty.any(&|part| ambiguous.contains(&part.id) || part.id.is_pgvector() || !part.id.is_ordered())
 }
 
 /// Converts a value of a column whose type in SQL is `ty`.

@@ -84,7 +84,7 @@ impl Form {
         match (stored, ty.id) {
             (_, TypeId::OID) => None,
             _ if ty.reference().holds_object_ids() => None,
-            (_, TypeId::VECTOR) => Some(Form::Encoded),
+            (_, id) if id.is_pgvector() => Some(Form::Encoded),
             (SqlType::Text, id) if !matches!(id, TypeId::TEXT | TypeId::NAME) => Some(Form::Printed(ty.base().clone())),
             _ => Some(Form::of_column(stored)),
         }

@@ -21,7 +21,7 @@ pub(crate) const METHODS: [(&str, u32); 9] = [
 ];
 
 /// The classes that are not a default, as their method, name, input type and extension.
-const ALTERNATIVES: [(&str, &str, TypeId, Option<&str>); 22] = [
+const ALTERNATIVES: [(&str, &str, TypeId, Option<&str>); 33] = [
     ("btree", "bpchar_pattern_ops", TypeId::BPCHAR, None),
     ("btree", "cidr_ops", TypeId::INET, None),
     ("btree", "citext_pattern_ops", TypeId::CITEXT, Some("citext")),
@@ -36,11 +36,22 @@ const ALTERNATIVES: [(&str, &str, TypeId, Option<&str>); 22] = [
     ("hash", "varchar_pattern_ops", TypeId::TEXT, None),
     ("hnsw", "bit_hamming_ops", TypeId::BIT, Some("vector")),
     ("hnsw", "bit_jaccard_ops", TypeId::BIT, Some("vector")),
+    ("hnsw", "halfvec_cosine_ops", TypeId::HALFVEC, Some("vector")),
+    ("hnsw", "halfvec_ip_ops", TypeId::HALFVEC, Some("vector")),
+    ("hnsw", "halfvec_l1_ops", TypeId::HALFVEC, Some("vector")),
+    ("hnsw", "halfvec_l2_ops", TypeId::HALFVEC, Some("vector")),
+    ("hnsw", "sparsevec_cosine_ops", TypeId::SPARSEVEC, Some("vector")),
+    ("hnsw", "sparsevec_ip_ops", TypeId::SPARSEVEC, Some("vector")),
+    ("hnsw", "sparsevec_l1_ops", TypeId::SPARSEVEC, Some("vector")),
+    ("hnsw", "sparsevec_l2_ops", TypeId::SPARSEVEC, Some("vector")),
     ("hnsw", "vector_cosine_ops", TypeId::VECTOR, Some("vector")),
     ("hnsw", "vector_ip_ops", TypeId::VECTOR, Some("vector")),
     ("hnsw", "vector_l1_ops", TypeId::VECTOR, Some("vector")),
     ("hnsw", "vector_l2_ops", TypeId::VECTOR, Some("vector")),
     ("ivfflat", "bit_hamming_ops", TypeId::BIT, Some("vector")),
+    ("ivfflat", "halfvec_cosine_ops", TypeId::HALFVEC, Some("vector")),
+    ("ivfflat", "halfvec_ip_ops", TypeId::HALFVEC, Some("vector")),
+    ("ivfflat", "halfvec_l2_ops", TypeId::HALFVEC, Some("vector")),
     ("ivfflat", "vector_cosine_ops", TypeId::VECTOR, Some("vector")),
     ("ivfflat", "vector_ip_ops", TypeId::VECTOR, Some("vector")),
     ("ivfflat", "vector_l2_ops", TypeId::VECTOR, Some("vector")),
@@ -145,7 +156,8 @@ pub fn check_operator_class(
     let accepts = match input {
         TypeId::ANYRANGE => ty.subtype().is_some(),
         TypeId::ANYMULTIRANGE => ty.range().is_some(),
-        TypeId::ANYARRAY | TypeId::ANYENUM | TypeId::VECTOR => input == input_type(ty.id),
+        TypeId::ANYARRAY | TypeId::ANYENUM => input == input_type(ty.id),
+        _ if input.is_pgvector() => input == ty.id,
         // A class stays with its key if the column changes to a related type.
         _ => input == TypeId::RECORD || input.info().category == ty.id.info().category,
     };
@@ -171,7 +183,8 @@ fn class_input(method: &str, class: &str) -> Option<TypeId> {
     let stem = affixes.iter().find_map(|(prefix, suffix)| name.strip_prefix(prefix)?.strip_suffix(suffix));
     let stem = stem.unwrap_or(name);
     let of_extensions =
-        [TypeId::CITEXT, TypeId::HSTORE, TypeId::LTREE, TypeId::VECTOR].into_iter().chain(TypeId::LTREE.array());
+        [TypeId::CITEXT, TypeId::HSTORE, TypeId::LTREE, TypeId::VECTOR, TypeId::HALFVEC, TypeId::SPARSEVEC];
+    let of_extensions = of_extensions.into_iter().chain(TypeId::LTREE.array());
     let mut types = POLYMORPHIC.into_iter().chain(of_extensions).chain(catalog::types().iter().map(|ty| ty.id));
     types.find(|ty| ty.info().name.trim_start_matches("any") == stem)
 }

@@ -65,7 +65,7 @@ type_ids! {
     HSTORE = 14_200 "hstore", LTREE = 14_300 "ltree", LQUERY = 14_302 "lquery", LTXTQUERY = 14_304 "ltxtquery",
     ENUM = 1 "enum", RANGE = 3 "range", MULTIRANGE = 5 "multirange", POINT = 600 "point", MACADDR8 = 774 "macaddr8",
     TID = 27 "tid", MONEY = 790 "money", MACADDR = 829 "macaddr", XML = 142 "xml", PG_LSN = 3220 "pg_lsn",
-    VECTOR = 16_000 "vector",
+    VECTOR = 16_000 "vector", HALFVEC = 16_002 "halfvec", SPARSEVEC = 16_004 "sparsevec",
     LSEG = 601 "lseg", PATH = 602 "path", BOX = 603 "box", POLYGON = 604 "polygon", LINE = 628 "line",
     CIRCLE = 718 "circle",
 }
@@ -146,6 +146,11 @@ impl TypeId {
     /// Returns true for `int2vector` and `oidvector`, which have elements but are not the array type of those.
     pub fn is_vector(self) -> bool {
         matches!(self, TypeId::INT2VECTOR | TypeId::OIDVECTOR)
+    }
+
+    /// Returns true for `vector`, `halfvec` and `sparsevec`.
+    pub fn is_pgvector(self) -> bool {
+        matches!(self, TypeId::VECTOR | TypeId::HALFVEC | TypeId::SPARSEVEC)
     }
 
     /// Returns the character between the elements in the text of this array type, or of an array of this type.

@@ -115,7 +115,8 @@ fn extended_type(value: &Extended) -> TypeId {
         Extended::Point(_) => TypeId::POINT,
         Extended::Tid(_) => TypeId::TID,
         Extended::Lsn(_) => TypeId::PG_LSN,
-        Extended::Vector(_) => TypeId::VECTOR,
+        Extended::Vector(vector) => vector.ty(),
+        Extended::SparseVector(_) => TypeId::SPARSEVEC,
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a modifier is encoded as in `pg_attribute.atttypmod`, and that of an array applies to its elements.
 
-use super::extended::Vector;
+use super::extended::vector_modifier;
 use super::{Datum, Extended, Interval, NO_MODIFIER, Numeric, RowType, Time, TimeTz, Timestamp, TimestampTz, Type};
 use crate::catalog::{Category, TypeId};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
@@ -46,7 +46,7 @@ impl Type {
             TypeId::VARCHAR => declared_length(arguments, "varchar", MAX_CHARACTERS)? + MODIFIER_OFFSET,
             TypeId::BIT => declared_length(arguments, "bit", MAX_BITS)?,
             TypeId::VARBIT => declared_length(arguments, "varbit", MAX_BITS)?,
-            TypeId::VECTOR => Vector::modifier(arguments)?,
+            TypeId::VECTOR | TypeId::HALFVEC | TypeId::SPARSEVEC => vector_modifier(base, arguments)?,
             TypeId::NUMERIC => Numeric::modifier(arguments)?,
             TypeId::TIME => Time::modifier(arguments)?,
             TypeId::TIMETZ => TimeTz::modifier(arguments)?,
@@ -168,6 +168,10 @@ impl Datum {
             Datum::Extended(Extended::Vector(value)) => {
                 value.check_modifier(modifier)?;
                 Datum::Extended(Extended::Vector(value))
+            }
+            Datum::Extended(Extended::SparseVector(value)) => {
+                value.check_modifier(modifier)?;
+                Datum::Extended(Extended::SparseVector(value))
             }
             Datum::Numeric(value) => value.with_modifier(modifier)?.into(),
             Datum::Time(value) => value.with_modifier(modifier)?.into(),

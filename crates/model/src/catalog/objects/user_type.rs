@@ -18,6 +18,9 @@ const OPTIONAL_DECLARATIONS: [u32; 5] = [18, 19, 26, 1042, 1186];
 /// `regproc`, `regprocedure`, `regclass`, `regtype`, `regnamespace` and `regcollation`. The IDs of roles can change.
 const OBJECT_ID_TYPES: [u32; 6] = [24, 2202, 2205, 2206, 4089, 4191];
 
+/// `halfvec` and `sparsevec`.
+const TYPES_OF_FORMAT_12: [u32; 2] = [16_002, 16_004];
+
 /// Returns the object ID of the array type of a user-defined type or a row type.
 pub fn array_oid(element: u32) -> u32 {
     element | ARRAY_FLAG
@@ -53,6 +56,10 @@ impl TypeRef {
     /// Returns true for an alias of `oid`, or an array of one, that a column stores as object IDs.
     pub fn holds_object_ids(&self) -> bool {
         OBJECT_ID_TYPES.contains(&self.oid)
+    }
+
+    pub(crate) fn needs_format_12(&self) -> bool {
+        TYPES_OF_FORMAT_12.contains(&self.oid)
     }
 
     /// Returns the user-defined type, table or view that defines the type.

@@ -27,10 +27,10 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
         tags.extend(
             routine.settings.iter().any(|(name, value)| is_new_in_format_12(name, value)).then_some(Tag::Format(12)),
         );
-        tags.extend(routine.types().filter_map(TypeRef::object).map(Tag::UsesType));
+        tags.extend(routine.types().filter_map(type_tag));
     }
     if let Some(ty) = catalog.types.get(&id) {
-        tags.extend(ty.components().iter().filter_map(TypeRef::object).map(Tag::UsesType));
+        tags.extend(ty.components().iter().filter_map(type_tag));
     }
     tags.extend(catalog.sequences.get(&id).and_then(|own| own.owned_by).map(|(table, _)| Tag::OwnedBy(table)));
     tags.extend(catalog.triggers.of(id).iter().filter_map(|trigger| trigger.referenced_table).map(Tag::TriggerFrom));
@@ -72,12 +72,17 @@ fn add_identifiers(catalog: &Catalog, id: RelationId, tags: &mut BTreeSet<Tag>) 
     tags.extend(catalog.publishing().members(id).iter().map(|member| Tag::Part(member.id.0)));
 }
 
+/// Returns the tag of an object that uses a type.
+fn type_tag(ty: &TypeRef) -> Option<Tag> {
+    ty.object().map(Tag::UsesType).or_else(|| ty.needs_format_12().then_some(Tag::Format(12)))
+}
+
 fn add_column(collations: &Collations, column: &Column, tags: &mut BTreeSet<Tag>) {
     if let Some(Generated::Always(sequence) | Generated::ByDefault(sequence)) = column.generated {
         tags.insert(Tag::UsesSequence(sequence));
     }
     if let Some(declared) = column.declared {
-        tags.extend(declared.ty.object().map(Tag::UsesType));
+        tags.extend(type_tag(&declared.ty));
         tags.extend(declared.is_required().then_some(Tag::DeclaredType));
     }
     let collation = column.collation.as_ref();

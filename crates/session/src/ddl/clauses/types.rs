@@ -158,7 +158,7 @@ pub(crate) fn storage(ty: &Type) -> Option<ColumnType> {
         (Some(native), _) => (native, StoredComparison::Order),
         (None, TypeId::OID) => (SqlType::Int8, StoredComparison::Order),
         // A search reads all values, and their binary format needs no parsing.
-        (None, TypeId::VECTOR) => (SqlType::Bytea, StoredComparison::Nothing),
+        (None, id) if id.is_pgvector() => (SqlType::Bytea, StoredComparison::Nothing),
         (None, TypeId::NAME) => (SqlType::Text, StoredComparison::Order),
         (None, _) if datums::has_text_equality(ty) => (SqlType::Text, StoredComparison::Equality),
         (None, _) => (SqlType::Text, StoredComparison::Nothing),

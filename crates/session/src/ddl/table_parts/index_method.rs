@@ -124,14 +124,18 @@ pub(super) fn encoding(
 
 /// Returns true if the values of a type all have the same dimensions, and not too many for a graph.
 fn fits_graph(ty: &Type) -> bool {
-    let limit = if ty.id == TypeId::VECTOR { MAX_GRAPH_DIMENSIONS } else { MAX_GRAPH_BITS };
+    let limit = match ty.id {
+        TypeId::VECTOR | TypeId::HALFVEC => MAX_GRAPH_DIMENSIONS,
+        TypeId::SPARSEVEC => i32::MAX,
+        _ => MAX_GRAPH_BITS,
+    };
     (1..=limit).contains(&ty.modifier)
 }
 
 /// Chooses the form of a scalar key in an index that is not declared as a B-tree.
 fn scalar_encoding(definition: &IndexDefinition<String>, values: &KeyValues<'_>) -> Result<KeyEncoding> {
     let id = values.ty.id;
-    let is_scalar = id.is_ordered() && !matches!(id, TypeId::RECORD | TypeId::TSQUERY | TypeId::VECTOR);
+    let is_scalar = id.is_ordered() && !matches!(id, TypeId::RECORD | TypeId::TSQUERY) && !id.is_pgvector();
     // A B-tree needs no hidden column, but rejects long values and the earlier form of intervals.
     let is_short = (id.info().length > 0 && id != TypeId::INTERVAL) || id == TypeId::NUMERIC;
     // Only terms serve the distances of GiST.

@@ -42,6 +42,10 @@ pub(super) fn choose<T, P: Clone + Into<Type>>(
             slots.iter().all(|slot| slot.accepts(&as_type(&declared(candidate)[slot.index])))
         });
     }
+    // Such a call is ambiguous in pgvector, but release 0.4 had only `vector` and accepted it.
+    keep_best(&mut candidates, |candidate| {
+        !unknown.iter().any(|i| matches!(as_type(&declared(candidate)[*i]).id, TypeId::HALFVEC | TypeId::SPARSEVEC))
+    });
     // As a last resort, assume that the untyped arguments have the type that all others share.
     if candidates.len() > 1
         && let Some(first) = known.first().map(|i| actual[*i].base())

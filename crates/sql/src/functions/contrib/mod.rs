@@ -8,6 +8,7 @@ mod crypto;
 mod hstore;
 mod ltree;
 mod password;
+mod sparse_vector;
 pub(super) mod trigram;
 pub(super) mod unaccent;
 mod vector;
@@ -21,6 +22,7 @@ pub(super) fn register(registry: &mut Registry) {
     hstore::register(registry);
     ltree::register(registry);
     password::register(registry);
+    sparse_vector::register(registry);
     trigram::register(registry);
     vector::register(registry);
 }

@@ -1,4 +1,4 @@
-//! The functions of the extension `vector`.
+//! The functions of the extension `vector` on the types `vector`, `halfvec` and `bit`.
 //!
 //! Invariant: distances are summed in single precision and in a fixed order, so all nodes compute the same result.
 
@@ -19,21 +19,23 @@ pub(super) fn register(registry: &mut Registry) {
         "l1_distance" (a: &Vector, b: &Vector) => sum_pairs(a, b, |x, y| (x - y).abs())?;
         "inner_product" (a: &Vector, b: &Vector) => dot(a, b)?;
         "vector_negative_inner_product" (a: &Vector, b: &Vector) => -dot(a, b)?;
-        "cosine_distance" (a: &Vector, b: &Vector) =>
-            1.0 - (dot(a, b)? / (dot(a, a)? * dot(b, b)?).sqrt()).clamp(-1.0, 1.0);
+        "cosine_distance" (a: &Vector, b: &Vector) => cosine_distance(dot(a, b)?, dot(a, a)?, dot(b, b)?);
         "vector_dims" (a: &Vector) => a.elements().len() as i32;
-        "vector_norm" (a: &Vector) => norm(a);
+        "vector_norm" (a: &Vector) => norm(a.elements());
         "l2_normalize" (a: &Vector) => normalize(a)?;
         "binary_quantize" (a: &Vector) => quantize(a);
         "subvector" (a: &Vector, start: i64, count: i64) => {
             let [end, first] = [start + count, start].map(|position| (position - 1).max(0) as usize);
-            Vector::new(a.elements().iter().take(end).skip(first).copied().collect())?
+            Vector::new(a.ty(), a.elements().iter().take(end).skip(first).copied().collect())?
         };
-        "vector_add" (a: &Vector, b: &Vector) => computed(pairs(a, b)?.map(|(x, y)| x + y).collect())?;
-        "vector_sub" (a: &Vector, b: &Vector) => computed(pairs(a, b)?.map(|(x, y)| x - y).collect())?;
+        "vector_add" (a: &Vector, b: &Vector) => computed(a.ty(), pairs(a, b)?.map(|(x, y)| x + y).collect())?;
+        "vector_sub" (a: &Vector, b: &Vector) => computed(a.ty(), pairs(a, b)?.map(|(x, y)| x - y).collect())?;
         "vector_mul" (a: &Vector, b: &Vector) => multiply(a, b)?;
-        "vector_concat" (a: &Vector, b: &Vector) => Vector::new([a.elements(), b.elements()].concat())?;
-        "array_to_vector" (array: &Array, modifier: i32) => from_array(array, modifier)?;
+        "vector_concat" (a: &Vector, b: &Vector) => Vector::new(a.ty(), [a.elements(), b.elements()].concat())?;
+        "array_to_vector" (array: &Array, modifier: i32) => cast(TypeId::VECTOR, array_elements(array)?, modifier)?;
+        "array_to_halfvec" (array: &Array, modifier: i32) => cast(TypeId::HALFVEC, array_elements(array)?, modifier)?;
+        "halfvec_to_vector" (a: &Vector, modifier: i32) => cast(TypeId::VECTOR, a.elements().to_vec(), modifier)?;
+        "vector_to_halfvec" (a: &Vector, modifier: i32) => cast(TypeId::HALFVEC, a.elements().to_vec(), modifier)?;
         "vector_to_float4" (a: &Vector) =>
             Array::from_elements(TypeId::FLOAT4, a.elements().iter().copied().map(Datum::Float4).collect());
         "hamming_distance" (a: &Bits, b: &Bits) => count_ones(a, b, |x, y| x ^ y)?;
@@ -44,17 +46,21 @@ pub(super) fn register(registry: &mut Registry) {
     registry.aggregate(&["avg(vector)"], || Box::new(Sum { is_average: true, ..Sum::default() }));
 }
 
-fn check_same(what: &str, a: usize, b: usize) -> Result<()> {
-    if a == b { Ok(()) } else { Err(Error::new(ErrorKind::DataException, format!("different {what} {a} and {b}"))) }
+pub(super) fn check_same_dimensions(ty: TypeId, a: usize, b: usize) -> Result<()> {
+    if a == b {
+        return Ok(());
+    }
+    let what = if ty == TypeId::BIT { "lengths" } else { "dimensions" };
+    Err(Error::new(ErrorKind::DataException, format!("different {ty} {what} {a} and {b}")))
 }
 
 fn pairs(a: &Vector, b: &Vector) -> Result<impl Iterator<Item = (f32, f32)>> {
-    check_same("vector dimensions", a.elements().len(), b.elements().len())?;
+    check_same_dimensions(a.ty(), a.elements().len(), b.elements().len())?;
     Ok(a.elements().iter().copied().zip(b.elements().iter().copied()))
 }
 
 fn sum_pairs(a: &Vector, b: &Vector, term: impl Fn(f32, f32) -> f32) -> Result<f64> {
-    check_same("vector dimensions", a.elements().len(), b.elements().len())?;
+    check_same_dimensions(a.ty(), a.elements().len(), b.elements().len())?;
     let (a, a_rest) = a.elements().as_chunks::<LANES>();
     let (b, b_rest) = b.elements().as_chunks::<LANES>();
     let mut sums = [0_f32; LANES];
@@ -75,13 +81,19 @@ fn dot(a: &Vector, b: &Vector) -> Result<f64> {
     sum_pairs(a, b, |x, y| x * y)
 }
 
-fn norm(a: &Vector) -> f64 {
-    a.elements().iter().map(|x| f64::from(*x) * f64::from(*x)).sum::<f64>().sqrt()
+/// Returns the distance of two vectors from their dot product, and from that of each with itself.
+pub(super) fn cosine_distance(product: f64, first_square: f64, second_square: f64) -> f64 {
+    1.0 - (product / (first_square * second_square).sqrt()).clamp(-1.0, 1.0)
+}
+
+pub(super) fn norm(elements: &[f32]) -> f64 {
+    elements.iter().fold(0_f64, |sum, x| sum + f64::from(*x) * f64::from(*x)).sqrt()
 }
 
 fn normalize(a: &Vector) -> Result<Vector> {
-    let norm = norm(a);
-    computed(a.elements().iter().map(|x| if norm > 0.0 { (f64::from(*x) / norm) as f32 } else { 0.0 }).collect())
+    let norm = norm(a.elements());
+    let scaled = a.elements().iter().map(|x| if norm > 0.0 { (f64::from(*x) / norm) as f32 } else { 0.0 });
+    computed(a.ty(), scaled.collect())
 }
 
 fn quantize(a: &Vector) -> Bits {
@@ -90,18 +102,18 @@ fn quantize(a: &Vector) -> Bits {
 }
 
 fn multiply(a: &Vector, b: &Vector) -> Result<Vector> {
-    if pairs(a, b)?.any(|(x, y)| x * y == 0.0 && x != 0.0 && y != 0.0) {
+    if pairs(a, b)?.any(|(x, y)| Vector::round(a.ty(), x * y) == 0.0 && x != 0.0 && y != 0.0) {
         return Err(Error::new(ErrorKind::NumericOutOfRange, "value out of range: underflow"));
     }
-    computed(pairs(a, b)?.map(|(x, y)| x * y).collect())
+    computed(a.ty(), pairs(a, b)?.map(|(x, y)| x * y).collect())
 }
 
 /// Returns the result of arithmetic on each element, which can only be invalid by an overflow.
-fn computed(elements: Vec<f32>) -> Result<Vector> {
-    Vector::new(elements).map_err(|_| Error::new(ErrorKind::NumericOutOfRange, "value out of range: overflow"))
+fn computed(ty: TypeId, elements: Vec<f32>) -> Result<Vector> {
+    Vector::new(ty, elements).map_err(|_| Error::new(ErrorKind::NumericOutOfRange, "value out of range: overflow"))
 }
 
-fn from_array(array: &Array, modifier: i32) -> Result<Vector> {
+pub(super) fn array_elements(array: &Array) -> Result<Vec<f32>> {
     if array.dimensions().len() > 1 {
         return Err(Error::new(ErrorKind::DataException, "array must be 1-D"));
     }
@@ -111,42 +123,49 @@ fn from_array(array: &Array, modifier: i32) -> Result<Vector> {
         Datum::Numeric(value) => value.to_f32(),
         float => float.get::<f64>().map(|value| value as f32),
     });
-    let vector = Vector::new(elements.collect::<Result<_>>()?)?;
+    elements.collect()
+}
+
+fn cast(ty: TypeId, elements: Vec<f32>, modifier: i32) -> Result<Vector> {
+    let vector = Vector::new(ty, elements)?;
     vector.check_modifier(modifier).map(|()| vector)
 }
 
 fn count_ones(a: &Bits, b: &Bits, combine: impl Fn(u8, u8) -> u8) -> Result<f64> {
-    check_same("bit lengths", a.length(), b.length())?;
+    check_same_dimensions(TypeId::BIT, a.length(), b.length())?;
     Ok(a.bytes().iter().zip(b.bytes()).map(|(x, y)| u64::from(combine(*x, *y).count_ones())).sum::<u64>() as f64)
 }
 
-/// The state of `sum`, which adds in single precision, or of `avg`, which adds in double precision.
+/// The state of `sum`, which adds in the precision of its type, or of `avg`, which adds in double precision.
 #[derive(Default)]
 struct Sum {
     is_average: bool,
+    /// The type of the values, once there is one.
+    ty: Option<TypeId>,
     sums: Vec<f64>,
     count: u64,
 }
 
 impl Accumulator for Sum {
     fn add(&mut self, call: &Call<'_>) -> Result<()> {
-        let elements = call.argument::<&Vector>(0)?.elements();
-        if self.count == 0 {
+        let vector = call.argument::<&Vector>(0)?;
+        let elements = vector.elements();
+        let ty = vector.ty();
+        if self.ty.is_none() {
+            self.ty = Some(ty);
             self.sums = vec![-0.0; elements.len()];
         }
-        check_same("vector dimensions", self.sums.len(), elements.len())?;
+        check_same_dimensions(ty, self.sums.len(), elements.len())?;
         for (sum, element) in self.sums.iter_mut().zip(elements) {
-            *sum = if self.is_average { *sum + f64::from(*element) } else { f64::from(*sum as f32 + *element) };
+            *sum = if self.is_average { *sum + f64::from(*element) } else { f64::from(Vector::round(ty, *sum as f32 + *element)) };
         }
         self.count += 1;
         Ok(())
     }
 
     fn finish(&self, _: &Call<'_>) -> Result<Datum> {
-        if self.count == 0 {
-            return Ok(Datum::Null);
-        }
+        let Some(ty) = self.ty else { return Ok(Datum::Null) };
         let divisor = if self.is_average { self.count as f64 } else { 1.0 };
-        computed(self.sums.iter().map(|sum| (sum / divisor) as f32).collect()).map(Datum::from)
+        computed(ty, self.sums.iter().map(|sum| (sum / divisor) as f32).collect()).map(Datum::from)
     }
 }

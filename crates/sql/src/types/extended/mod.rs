@@ -12,6 +12,7 @@ mod mac_address;
 mod money;
 mod point;
 mod scanner;
+mod sparse_vector;
 #[cfg(test)]
 mod tests;
 mod tid;
@@ -27,10 +28,12 @@ pub use ltree::{Lquery, Ltree, Ltxtquery};
 pub use mac_address::MacAddress;
 pub use money::Money;
 pub use point::Point;
+pub use sparse_vector::SparseVector;
 pub use tid::Tid;
 pub use tsquery::TsQuery;
 pub use tsvector::TsVector;
 pub use vector::Vector;
+pub(crate) use vector::vector_modifier;
 
 use super::bytes_key::append_bytes_key;
 use super::{Datum, FromDatum};
@@ -73,8 +76,10 @@ pub enum Extended {
     Tid(Arc<Tid>),
     /// `pg_lsn`
     Lsn(Arc<Lsn>),
-    /// `vector`
+    /// `vector` and `halfvec`
     Vector(Arc<Vector>),
+    /// `sparsevec`
+    SparseVector(Arc<SparseVector>),
     /// `lseg`, `line`, `box`, `path`, `polygon` and `circle`
     Geometry(Arc<Geometry>),
 }
@@ -96,7 +101,8 @@ macro_rules! conversions {
     )*};
 }
 
-conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn, Vector, Geometry);
+conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn, Geometry);
+conversions!(Vector, SparseVector);
 
 impl Extended {
     /// Returns true if this module reads the values of the type. These include `regconfig` and `regdictionary`.
@@ -104,7 +110,7 @@ impl Extended {
         matches!(ty, TypeId::CITEXT | TypeId::HSTORE | TypeId::LTREE | TypeId::LQUERY | TypeId::LTXTQUERY)
             || matches!(ty, TypeId::TSVECTOR | TypeId::TSQUERY | TypeId::REGCONFIG | TypeId::REGDICTIONARY)
             || matches!(ty, TypeId::MACADDR | TypeId::MACADDR8 | TypeId::MONEY | TypeId::POINT | TypeId::TID)
-            || matches!(ty, TypeId::PG_LSN | TypeId::VECTOR)
+            || matches!(ty, TypeId::PG_LSN | TypeId::VECTOR | TypeId::HALFVEC | TypeId::SPARSEVEC)
             || Geometry::reads(ty)
     }
 
@@ -124,7 +130,8 @@ impl Extended {
             _ if Geometry::reads(ty) => Geometry::parse(text, ty)?.into(),
             TypeId::TID => Tid::parse(text)?.into(),
             TypeId::PG_LSN => Lsn::parse(text)?.into(),
-            TypeId::VECTOR => Vector::parse(text)?.into(),
+            TypeId::VECTOR | TypeId::HALFVEC => Vector::parse(text, ty)?.into(),
+            TypeId::SPARSEVEC => SparseVector::parse(text)?.into(),
             TypeId::REGCONFIG => Language::of_configuration(text)?.configuration(),
             TypeId::REGDICTIONARY => language::parse_dictionary(text)?,
             _ => return Err(Error::internal(format!("type {ty} has another input function"))),
@@ -138,7 +145,8 @@ impl Extended {
             }
             (TypeId::MONEY, _) => Ok(Money(i64::from_be_bytes(read_exactly(bytes)?)).into()),
             (TypeId::PG_LSN, _) => Ok(Lsn(u64::from_be_bytes(read_exactly(bytes)?)).into()),
-            (TypeId::VECTOR, _) => Vector::decode(bytes).map(Datum::from),
+            (TypeId::VECTOR | TypeId::HALFVEC, _) => Vector::decode(bytes, ty).map(Datum::from),
+            (TypeId::SPARSEVEC, _) => SparseVector::decode(bytes).map(Datum::from),
             (TypeId::TID, _) => Tid::decode(bytes).map(Datum::from),
             (TypeId::POINT, _) => Point::decode(bytes).map(Datum::from),
             _ if Geometry::reads(ty) => Geometry::decode(bytes, ty).map(Datum::from),
@@ -172,6 +180,7 @@ impl Extended {
             Extended::Tid(value) => value.write(out),
             Extended::Lsn(value) => value.write(out),
             Extended::Vector(value) => value.write(out),
+            Extended::SparseVector(value) => value.write(out),
         }
     }
 
@@ -188,6 +197,7 @@ impl Extended {
             Extended::Geometry(value) => value.encode(out),
             Extended::Tid(value) => value.encode(out),
             Extended::Vector(value) => value.encode(out),
+            Extended::SparseVector(value) => value.encode(out),
             Extended::TsVector(value) => value.encode(out),
             Extended::TsQuery(value) => value.encode(out),
             Extended::MacAddress(value) => out.extend(&value.0),
@@ -209,6 +219,7 @@ impl Extended {
             Extended::Geometry(value) => value.size(),
             Extended::Tid(value) => value.size(),
             Extended::Vector(value) => size_of_val(value.elements()),
+            Extended::SparseVector(value) => 2 * size_of_val(value.values()),
             Extended::MacAddress(_) | Extended::Money(_) | Extended::Point(_) | Extended::Lsn(_) => size_of::<Point>(),
             Extended::TsVector(value) => value.size() + size_of_val(value.lexemes()),
             Extended::TsQuery(value) => value.size() + value.nodes().count() * size_of::<TsQuery>(),
@@ -245,6 +256,7 @@ impl Extended {
             Extended::Money(value) => return out.extend((value.0 ^ i64::MIN).to_be_bytes()),
             Extended::Tid(value) => return value.append_key(out),
             Extended::Vector(value) => return value.append_key(out),
+            Extended::SparseVector(value) => return value.append_key(out),
             Extended::Lsn(value) => return out.extend(value.0.to_be_bytes()),
             // In a path, the dot sorts before every character of a label.
             Extended::Ltree(_)

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 /// Values as PostgreSQL prints them.
-const SAMPLES: [(TypeId, &str); 20] = [
+const SAMPLES: [(TypeId, &str); 22] = [
     (TypeId::TID, "(4294967295,7)"),
     (TypeId::MACADDR, "08:00:2b:01:02:03"),
     (TypeId::MACADDR8, "08:00:2b:01:02:03:04:05"),
@@ -28,6 +28,8 @@ const SAMPLES: [(TypeId, &str); 20] = [
     (TypeId::REGCONFIG, "english"),
     (TypeId::PG_LSN, "16/B374D848"),
     (TypeId::VECTOR, "[1.5,-0,2e-30]"),
+    (TypeId::HALFVEC, "[1.5,-0,65504]"),
+    (TypeId::SPARSEVEC, "{1:-2,30:1.5}/500"),
 ];
 
 fn encoded(value: &Datum) -> Vec<u8> {
@@ -53,6 +55,24 @@ fn deep_queries_do_not_overflow_the_stack() {
         let error = Extended::parse(&"(".repeat(100_000), ty).err();
         assert_eq!(error.map(|error| error.kind()), Some(ErrorKind::ProgramLimit));
     }
+}
+
+#[test]
+fn sparse_vectors_have_the_order_of_dense_ones() -> Result<()> {
+    let mut dense: Vec<Vec<f32>> = vec![vec![]];
+    for _ in 0..3 {
+        let longer = dense.iter().flat_map(|start| [-2.0, -1.0, 0.0, 1.0, 2.0].map(|last| [&start[..], &[last]].concat()));
+        dense = longer.chain([vec![]]).collect();
+    }
+    dense.retain(|elements| !elements.is_empty());
+    assert_eq!(dense.len(), 155);
+    let sparse = |elements: &[f32]| SparseVector::from_dense(elements).map(|own| Extended::SparseVector(Arc::new(own)));
+    for a in &dense {
+        for b in &dense {
+            assert_eq!(Some(sparse(a)?.compare(&sparse(b)?)), a.partial_cmp(b), "{a:?} {b:?}");
+        }
+    }
+    Ok(())
 }
 
 proptest! {

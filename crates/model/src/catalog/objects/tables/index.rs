@@ -71,8 +71,12 @@ impl Index {
     }
 
     pub(crate) fn needs_format_12(&self) -> bool {
-        let is_new =
-            |own: &IndexDefinition| own.without_overlaps || own.keys.iter().any(|key| key.encoding.needs_format_12());
+        let is_new_class = |class: &str| class.starts_with("halfvec_") || class.starts_with("sparsevec_");
+        let is_new = |own: &IndexDefinition| {
+            own.without_overlaps
+                || own.keys.iter().any(|key| key.encoding.needs_format_12())
+                || own.keys.iter().filter_map(|key| key.operator_class.as_deref()).any(is_new_class)
+        };
         self.collated.is_some() || self.global_parameter().is_some() || self.definition.as_deref().is_some_and(is_new)
     }
 
