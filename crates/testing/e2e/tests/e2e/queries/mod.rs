@@ -15,3 +15,4 @@ mod small_plans;
 mod statistics;
 mod tpch;
 mod work_counts;
+mod vectors;
