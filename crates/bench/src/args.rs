@@ -40,6 +40,9 @@ pub struct BenchArgs {
     /// The scale factor for the demo's reads: 1 is a million rows
     #[arg(long, default_value_t = 1.0, value_name = "N")]
     pub(crate) copy_scale: f64,
+    /// The number of rows of `vectors`
+    #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = clap::value_parser!(i32).range(2000..=10_000_000))]
+    pub(crate) vectors: i32,
     /// The directory of PostgreSQL's programs [default: version 18 under /usr/lib/postgresql, or else the newest]
     #[arg(long, value_name = "DIR")]
     pub(crate) pg_bin: Option<PathBuf>,
@@ -84,7 +87,7 @@ impl BenchArgs {
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Benchmark {
-    /// All benchmarks except `oltp`, `tpcds` and `control`
+    /// All benchmarks except `oltp`, `tpcds`, `vectors` and `control`
     All,
     /// Point reads and TPC-B with PostgreSQL's own pgbench
     Pgbench,
@@ -112,6 +115,8 @@ pub(crate) enum Benchmark {
     Tpcds,
     /// The dashboard and reporting queries of a shop, by CPU time, also compared with DuckDB
     Reports,
+    /// Building and searching hnsw indexes, compared with pgvector, which PostgreSQL must have
+    Vectors,
     /// Atoll over two PostgreSQL servers, compared with one server and with postgres_fdw over both
     Sites,
     /// Point reads through the nodes of a cluster, compared with a standalone server

@@ -36,6 +36,7 @@ mod statements;
 mod tpcb;
 mod tpcds;
 mod tpch;
+mod vectors;
 
 use std::io;
 use std::process::ExitCode;
@@ -129,7 +130,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     for benchmark in Benchmark::value_variants().iter().copied().filter(|benchmark| *benchmark != Benchmark::All) {
         if args.what != benchmark
             && (args.what != Benchmark::All
-                || matches!(benchmark, Benchmark::Oltp | Benchmark::Tpcds | Benchmark::Control))
+                || matches!(benchmark, Benchmark::Oltp | Benchmark::Tpcds | Benchmark::Vectors | Benchmark::Control))
         {
             continue;
         }
@@ -150,6 +151,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Scale => scale::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
+            Benchmark::Vectors => Box::pin(vectors::run(&postgres, args.vectors, &pgbench)).await,
             Benchmark::Tpcds => {
                 analytics::run(tpcds::workload(&args.analytics.python, args.tpcds_scale)?, args, baseline).await
             }

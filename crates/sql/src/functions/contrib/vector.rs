@@ -157,7 +157,11 @@ impl Accumulator for Sum {
         }
         check_same_dimensions(ty, self.sums.len(), elements.len())?;
         for (sum, element) in self.sums.iter_mut().zip(elements) {
-            *sum = if self.is_average { *sum + f64::from(*element) } else { f64::from(Vector::round(ty, *sum as f32 + *element)) };
+            *sum = if self.is_average {
+                *sum + f64::from(*element)
+            } else {
+                f64::from(Vector::round(ty, *sum as f32 + *element))
+            };
         }
         self.count += 1;
         Ok(())

@@ -108,8 +108,8 @@ impl SparseVector {
     pub(super) fn decode(bytes: &[u8]) -> Result<SparseVector> {
         let mut reader = Reader::new(bytes);
         let dimensions = usize::try_from(reader.i32()?).unwrap_or(0);
-        let count = usize::try_from(reader.i32()?)
-            .map_err(|_| invalid("sparsevec cannot have negative number of elements"))?;
+        let count =
+            usize::try_from(reader.i32()?).map_err(|_| invalid("sparsevec cannot have negative number of elements"))?;
         check_count(count)?;
         check_unused(reader.i32()?)?;
         let (positions, _) = reader.take(4 * count)?.as_chunks::<4>();

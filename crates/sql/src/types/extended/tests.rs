@@ -61,7 +61,8 @@ fn deep_queries_do_not_overflow_the_stack() {
 fn sparse_vectors_have_the_order_of_dense_ones() -> Result<()> {
     let mut dense: Vec<Vec<f32>> = vec![vec![]];
     for _ in 0..3 {
-        let longer = dense.iter().flat_map(|start| [-2.0, -1.0, 0.0, 1.0, 2.0].map(|last| [&start[..], &[last]].concat()));
+        let longer =
+            dense.iter().flat_map(|start| [-2.0, -1.0, 0.0, 1.0, 2.0].map(|last| [&start[..], &[last]].concat()));
         dense = longer.chain([vec![]]).collect();
     }
     dense.retain(|elements| !elements.is_empty());

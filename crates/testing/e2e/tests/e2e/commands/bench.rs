@@ -90,6 +90,24 @@ fn measures_every_target() -> io::Result<()> {
 }
 
 #[test]
+#[ignore = "long tier: builds a graph of 100,000 vectors, and starts six nodes"]
+fn vector_searches_reach_their_recall_on_servers_and_clusters() -> io::Result<()> {
+    let bin = require!(postgres_programs(), "PostgreSQL");
+    let output = atoll_command()?
+        .args(["bench", "vectors", "--vectors=10000", "--rounds=1", "--seconds=1", "--pg-bin"])
+        .arg(bin)
+        .output()?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    require!((!errors.contains("extension \"vector\" is not available")).then_some(&errors), "pgvector");
+    assert!(output.status.success(), "{errors}");
+    let report = String::from_utf8_lossy(&output.stdout);
+    let rows = table(&report, "The ten nearest");
+    assert_eq!(rows.len(), 9, "{report}");
+    assert!(rows.iter().all(|row| row[2] >= "0.95" && row[7].starts_with("10 /")), "{report}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "long tier: needs sysbench"]
 fn lost_row_fails_the_benchmark() -> io::Result<()> {
     require!(Command::new("sysbench").arg("--version").output().ok(), "sysbench");

@@ -14,5 +14,5 @@ mod segments;
 mod small_plans;
 mod statistics;
 mod tpch;
-mod work_counts;
 mod vectors;
+mod work_counts;
