@@ -198,7 +198,8 @@ proptest! {
                 let array = batch.column(1);
                 prop_assert_eq!(array.is_null(row), values[n].is_null());
                 let single = array.slice(row, 1);
-                let row = codec.get(&txn, &space, FRAGMENT, &[Value::Int4(n as i32)], ColumnMask::ALL).expect("get").expect("row");
+                let key = [Value::Int4(n as i32)];
+                let row = codec.get(&txn, &space, FRAGMENT, &key, ColumnMask::ALL).expect("get").expect("row");
                 prop_assert!(values_equal(&row[1], &values[n]));
                 prop_assert!(array_equals(&single, &values[n]), "{:?} {:?}", single, values[n]);
                 n += 1;

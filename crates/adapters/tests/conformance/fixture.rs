@@ -56,6 +56,7 @@ const EMBEDDED: EngineCapabilities = EngineCapabilities {
 pub fn engine() -> CheckResult<(Arc<EmbeddedEngine>, TempDir)> {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+    store.allow_large_values();
     Ok((EmbeddedEngine::new(Arc::new(store), ParticipantId(1), 16 << 20)?, dir))
 }
 

@@ -16,6 +16,7 @@ mod faults_postgres;
 mod fencing;
 mod fixture;
 mod hung_servers;
+mod large_values;
 mod locks;
 mod maria;
 mod members;

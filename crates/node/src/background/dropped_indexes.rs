@@ -1,7 +1,7 @@
 //! Deletes the entries of dropped indexes and the large values of dropped columns from this node's store. A table never
 //! reuses the number of either, so the gaps in its numbers are the dropped ones, and no list needs to be stored.
 //!
-//! Invariant: they are deleted only after all transactions have ended, on all nodes, that began with the index or column.
+//! Invariant: a part is deleted only after all transactions have ended, on all nodes, that began with it.
 
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;

@@ -27,9 +27,17 @@ impl LargeValues {
         if !may_exist {
             return values;
         }
+        let operators = root.operators();
+        let reads_rows = |operator: &&Relation| match operator {
+            Relation::Modify(_, modify) => !modify.stored_row().is_empty(),
+            other => matches!(other, Relation::Scan(_)),
+        };
+        if !operators.iter().any(reads_rows) {
+            return LargeValues { locked: ColumnMask::NONE, ..values };
+        }
         let needed = NeededColumns::of(root, exposes_rows);
         let mut changes = Vec::<&Modify>::new();
-        for operator in root.operators() {
+        for operator in operators {
             match operator {
                 Relation::Scan(scan) => {
                     let Ok(stored) = sources.stored(&scan.table) else { continue };

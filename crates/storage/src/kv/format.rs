@@ -1,8 +1,7 @@
 //! The small files of a store: `FORMAT`, which has the version of the directory's layout, and the way in which such
 //! files are read and replaced.
 //!
-//! `FORMAT` has no checksum. The versions after 2 therefore have two digits, so that a flipped bit cannot produce them
-//! from an earlier one.
+//! `FORMAT` has no checksum. A new version must therefore differ from each earlier one in more than one bit.
 
 use crate::error::{damage_error, io_error, read_error};
 use atoll_model::{Error, ErrorKind, Result};
@@ -31,11 +30,13 @@ pub(super) fn check(dir: &Path) -> Result<()> {
         return Ok(());
     }
     let version = contents.strip_prefix("atoll-storage ").and_then(|rest| rest.trim_end().parse::<u32>().ok());
+    let flipped_bits: u32 = contents.bytes().zip(LARGE_VALUE_FORMAT.bytes()).map(|(a, b)| (a ^ b).count_ones()).sum();
     match version {
-        Some(10..) => Err(Error::new(
+        Some(10..) if flipped_bits > 1 => Err(Error::new(
             ErrorKind::NotSupported,
             format!(
-                "{}: format {contents:?} is not supported by this version of Atoll (expected at most {LARGE_VALUE_FORMAT:?})",
+                "{}: format {contents:?} is not supported by this version of Atoll \
+                 (expected at most {LARGE_VALUE_FORMAT:?})",
                 path.display()
             ),
         )),

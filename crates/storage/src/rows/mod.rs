@@ -2,7 +2,7 @@
 //!
 //! Keys in a site's key space have the layout `[fragment: 4 bytes, big endian][index: 2 bytes, big endian][key]`. Index
 //! 0 holds the rows, ordered by the table's key. The other indexes hold entries that point to a row's key. A fragment
-//! is therefore one contiguous range and is dropped by purging its prefix. It also has the [`large`] values of the rows.
+//! is therefore one contiguous range and is dropped by purging its prefix. That includes its [`large`] values.
 //! The additional data of leaderless tables is described in `leaderless`.
 
 mod batch;

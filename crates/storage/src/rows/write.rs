@@ -25,8 +25,8 @@ const BULK_KEY_THRESHOLD: usize = 32;
 /// The number of removed index entries that are deleted together.
 const MAX_REMOVED_ENTRIES: usize = 8192;
 
-/// A change to one row. The old row must be the stored one. It may have [unread](atoll_model::UnreadValue) values, which
-/// the new row can repeat unless its key differs.
+/// A change to one row. The old row must be the stored one. It may have [unread](atoll_model::UnreadValue) values,
+/// which the new row can repeat unless its key differs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// Inserts a row.

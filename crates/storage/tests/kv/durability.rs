@@ -78,6 +78,9 @@ async fn rejects_locked_directory_and_unknown_format() -> TestResult {
     Store::open(dir.path(), options())?;
     std::fs::write(dir.path().join("FORMAT"), "atoll-storage 99\n")?;
     assert_eq!(Store::open(dir.path(), options()).err().map(|e| e.kind()), Some(ErrorKind::NotSupported));
+    // This is version 10 with a flipped bit.
+    std::fs::write(dir.path().join("FORMAT"), "atoll-storage 11\n")?;
+    assert_eq!(Store::open(dir.path(), options()).err().map(|e| e.kind()), Some(ErrorKind::DataCorrupted));
     Ok(())
 }
 

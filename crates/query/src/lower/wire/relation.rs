@@ -196,7 +196,10 @@ structs! {
     Computed { indexes, collated_keys; generated, partition_keys, error }
     ComputedIndex { keys, predicate, member, is_exclusion, is_deferred; name, has_all_rows }
     ComputedKey { expr, collation_key, search, terms }
-    Scan { table, columns, row_id, sample, read, needed, identifies_rows, paths, filter_only, hashed_rows; alias, part_index }
+    Scan {
+        table, columns, row_id, sample, read, needed, identifies_rows, paths, filter_only, hashed_rows;
+        alias, part_index
+    }
     TableFunction { expr, columns, expand }
     Join { kind, left, right, condition, lateral, lookup, merge }
     MergeKey { left, right, order }

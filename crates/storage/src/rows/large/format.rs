@@ -6,8 +6,8 @@
 //! chunk key: [fragment][FFFF][slot: u16][row key without its prefix][number: u32]
 //! ```
 //!
-//! The inline row has the ordinary encoding, with NULL for each reference. Numbers in a row are little-endian, and those
-//! in a key are big-endian. No index has the number FFFF.
+//! The inline row has the ordinary encoding, with NULL for each reference. Numbers in a row are little-endian, and
+//! those in a key are big-endian. No index has the number FFFF.
 
 use crate::rows::key::key_prefix;
 use crate::rows::row::corrupt;

@@ -11,8 +11,8 @@
 //!
 //! Invariants (test: `rows_with_large_values_match_the_model`):
 //! - In every snapshot, the chunks of a live column are exactly those of its references.
-//! - A transaction that changes chunks also writes or deletes their row. Locks, conflicts, read sets and the tracking of
-//!   changed rows therefore cover the chunks.
+//! - A transaction that changes chunks also writes or deletes their row. Locks, conflicts, read sets and the tracking
+//!   of changed rows therefore cover the chunks.
 //! - A value is read in the same view as its row, and checked against the reference.
 //!
 //! Nothing reads the references of a dropped column. [`purge_column`] deletes its chunks.

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The number of chunks to measure before other tasks may run.
 const STEP_CHUNKS: usize = 64;
 
-/// Deletes a column's large values in a fragment, like [`Store::purge_index`]. No transaction may still have the column.
+/// Deletes a column's large values in a fragment, like [`Store::purge_index`]. No transaction may still use them.
 ///
 /// # Errors
 /// Any read or commit error.

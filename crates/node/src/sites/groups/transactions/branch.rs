@@ -403,6 +403,9 @@ impl Branch for GroupBranch {
         if changes.is_empty() {
             return Ok(());
         }
+        if !self.handle.driver.uses_node_log && changes.iter().any(RowChange::has_unread_values) {
+            return Err(Error::internal("a log of whole rows has received a value that was not read"));
+        }
         row_limit::check(&self.handle, &replica.table, &changes).await?;
         self.check_free_space(replica)?;
         if let Some(inserts) = self.unlocked_inserts(replica) {

@@ -97,7 +97,7 @@ fn prepared_transactions_move_to_the_end_of_the_log() -> TestResult {
     let client = &mut connect(cluster.node(2));
     assert_eq!(rows(client, "SELECT id FROM t"), ["1"]);
     run(client, "COMMIT PREPARED 'parts'");
-    assert_eq!(rows(client, "SELECT count(*), sum(length(body)) FROM t"), ["16,1500001"]);
+    assert_eq!(rows(client, "SELECT count(*), sum(length(reverse(body))) FROM t"), ["16,1500001"]);
     Ok(())
 }
 

@@ -40,6 +40,14 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     assert_eq!(rows(client, global), [""; 0]);
     assert_eq!(expect_sql_error(client, make_global).0, "0A000");
 
+    // Node 3 could not read a value that is stored apart from its row.
+    let body = "repeat('x', 50000)";
+    let intact = format!("SELECT sum(views) FROM docs WHERE body = {body}");
+    client.query("CREATE TABLE docs (id int PRIMARY KEY, views int, body text) WITH (fragments = 6)")?;
+    client.query(&format!("INSERT INTO docs SELECT g, 1, {body} FROM generate_series(1, 10) g"))?;
+    client.query("UPDATE docs SET views = views + 1")?;
+    assert_eq!(rows(&mut cluster.node(3).connect()?, &intact), ["20"]);
+
     // The last release can still open a directory that this one has used.
     cluster.stop(2)?;
     cluster.set_earlier_version(2, true);
@@ -55,6 +63,8 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     let client = &mut cluster.node(1).connect()?;
     client.query(STORE_MD5_HASH)?;
     assert_eq!(rows(client, "SELECT id FROM t ORDER BY id"), ["1", "2"]);
+    client.query("UPDATE docs SET views = views + 1; UPDATE docs SET views = views + 1")?;
+    assert_eq!(rows(client, &intact), ["40"]);
     client.query("REINDEX TABLE names")?;
     assert_eq!(rows(client, outdated), [""; 0]);
     assert_eq!(rows(client, "SELECT min(name) FROM names"), ["a"]);

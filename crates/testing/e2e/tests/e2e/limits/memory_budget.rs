@@ -100,7 +100,7 @@ fn load_and_update_in_parallel(layout: &str, budget_mib: u64, row_count: usize, 
 #[test]
 #[ignore = "long tier: saturates the CPU for three nodes"]
 fn parallel_writes_stay_within_the_budget_of_three_nodes() {
-    DEFAULT_LAYOUTS.into_iter().for_each(|layout| load_and_update_in_parallel(layout, 768, 8_000, 16_000));
+    DEFAULT_LAYOUTS.into_iter().for_each(|layout| load_and_update_in_parallel(layout, 768, 32_000, 4_000));
 }
 
 #[test]
@@ -139,8 +139,9 @@ fn four_loads_of_a_gigabyte_stay_within_the_budget_of_three_nodes() {
 fn open_transactions_share_the_budget() {
     let cluster = start(1, SMALL_BUDGET_MIB);
     let mut client = connect(cluster.node(1));
-    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, pad text)");
-    run(&mut client, "INSERT INTO t SELECT g, '' FROM generate_series(0, 4000) g");
+    // The long key keeps the values in their rows. New values that are stored apart would spill to disk.
+    run(&mut client, "CREATE TABLE t (id int, name text, pad text, PRIMARY KEY (id, name))");
+    run(&mut client, "INSERT INTO t SELECT g, repeat('k', 1100), '' FROM generate_series(0, 4000) g");
     let widen = |part: usize| format!("UPDATE t SET pad = repeat('x', 100000) WHERE id / 500 = {part}");
     let mut holders: Vec<_> = (0..8).map(|_| connect(cluster.node(1))).collect();
     let error = holders
@@ -162,11 +163,11 @@ fn constraints_see_all_rows_of_a_large_statement() {
     for sql in [
         "CREATE TABLE t (id int PRIMARY KEY, u int UNIQUE, e int, n int, pad text)",
         "INSERT INTO t SELECT g, g, g, g, repeat('x', 20000) FROM generate_series(1, 600) g",
-        "UPDATE t SET n = n + 1",
+        "UPDATE t SET n = n + 1, pad = pad",
         "UPDATE t SET id = id + 1",
-        "UPDATE t SET u = u + 1",
+        "UPDATE t SET u = u + 1, pad = pad",
         "CREATE UNIQUE INDEX ON t ((e * 2))",
-        "UPDATE t SET e = e + 1",
+        "UPDATE t SET e = e + 1, pad = pad",
     ] {
         run(&mut client, sql);
     }

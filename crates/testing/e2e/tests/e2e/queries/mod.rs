@@ -5,6 +5,7 @@ mod deleted_rows;
 mod explain;
 mod inverted_indexes;
 mod large_results;
+mod large_values;
 mod nearest;
 mod optimizer;
 mod plan_cache;

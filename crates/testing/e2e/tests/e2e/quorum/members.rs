@@ -97,7 +97,7 @@ fn member_behind_truncated_log(fixture: &mut GroupFixture) {
     fixture.take_down(1);
     fixture.await_leader(3);
     assert_eq!(fixture.rows("SELECT count(*) FROM t"), ["1200"]);
-    assert_eq!(fixture.rows("SELECT sum(length(filler)) FROM wide"), ["3840000"]);
+    assert_eq!(fixture.rows("SELECT sum(length(reverse(filler))) FROM wide"), ["3840000"]);
 }
 
 fn member_modified_externally(fixture: &mut GroupFixture) {

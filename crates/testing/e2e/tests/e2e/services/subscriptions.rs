@@ -240,7 +240,7 @@ fn deferrable_constraints_identities_and_large_transactions_are_followed() {
         "SELECT * FROM keyed ORDER BY pos",
         "SELECT * FROM late ORDER BY pos",
         "SELECT * FROM numbered ORDER BY id",
-        "SELECT count(*), sum(length(body)) FROM large",
+        "SELECT count(*), sum(length(reverse(body))) FROM large",
     ];
     let atoll = Atoll::start();
     let postgres = PostgreSql::start_with(&["wal_level=logical", "work_mem=64kB", "temp_file_limit=1MB"]);

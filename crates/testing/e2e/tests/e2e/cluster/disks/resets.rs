@@ -258,10 +258,11 @@ fn node_heals_after_a_failed_compaction() -> TestResult {
     let mut client = connect(cluster.node(1));
     PLAIN.create(&mut client, "");
     flush(&cluster)?;
-    // Node 2 leads another group, and only follows that of the table. The updated rows are in intact blocks.
+    // Node 2 leads another group, and only follows that of the table. The updated rows are in intact blocks, and their
+    // values are too short to be stored apart.
     damage(&cluster, 2, PLAIN)?;
     repeat_until_logged(&cluster, 2, DAMAGE_NOTICED, || {
-        run(&mut client, "UPDATE plain SET t = repeat(md5(random()::text), 200) WHERE id <= 100");
+        run(&mut client, "UPDATE plain SET t = repeat(md5(random()::text), 125) WHERE id <= 100");
     });
     cluster.wait_for_log_line(2, &["store no longer accepts writes"])?;
     assert_healed(&cluster, 2)
