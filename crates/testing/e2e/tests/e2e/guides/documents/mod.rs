@@ -123,6 +123,11 @@ fn query_plan_guide_examples_work() {
 }
 
 #[test]
+fn vector_guide_examples_work() {
+    assert!(check_document("docs/develop/vectors.md", &[]) > 1, "examples are missing");
+}
+
+#[test]
 fn readme_examples_work() {
     assert!(check_document("README.md", &[]) > 0, "the page's example was not found");
 }
