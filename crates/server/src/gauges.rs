@@ -41,7 +41,7 @@ async fn update_store(store: Weak<Store>, directory: PathBuf, open_transactions:
     describe_counter!("atoll_storage_skipped_entries_total", "Deleted keys and other versions that scans have passed");
     describe_counter!(
         "atoll_storage_cleanups_total",
-        "Compactions that were started because scans skipped many entries"
+        "Compactions that were started by slow scans or by deleted large values"
     );
     describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");
     describe_gauge!("atoll_storage_refuses_writes", "1 if the store is rejecting writes");
