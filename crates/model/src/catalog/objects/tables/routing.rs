@@ -13,12 +13,18 @@ impl Table {
     pub fn place(&self, row: &[Value]) -> RowPlacement {
         match &self.fragmentation {
             Fragmentation::None => RowPlacement::Fragment(0),
+            Fragmentation::Hash(_) if self.is_one_hash_fragment() => RowPlacement::Fragment(0),
             Fragmentation::Derived { direct: false, .. } => RowPlacement::WithParent,
             _ => {
                 let key: Vec<&Value> = self.placement_positions().into_iter().map(|p| &row[p]).collect();
                 self.place_key(&key).map_or(RowPlacement::Nowhere, RowPlacement::Fragment)
             }
         }
+    }
+
+    /// Returns true for the layout of a default table that has not spread.
+    fn is_one_hash_fragment(&self) -> bool {
+        matches!(self.fragments.as_slice(), [only] if matches!(only.bounds, FragmentBounds::Hash { modulus: 1, .. }))
     }
 
     /// Returns the positions of the fragmentation key columns.
