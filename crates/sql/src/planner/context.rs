@@ -11,6 +11,10 @@ use crate::types::{Datum, Type};
 /// The [effort](Planner::effort) from which the rest of a statement is planned as it is written.
 const MAX_EFFORT: usize = 10_000;
 
+/// The number of matches, and their share of the table, from which a search is [wide](Placement::is_wide_search).
+const MIN_WIDE_ROWS: f64 = 4096.0;
+const MIN_WIDE_SHARE: f64 = 0.02;
+
 /// Everything besides the statement that steers the planner.
 #[derive(Clone, Copy)]
 pub struct Inputs<'a> {
@@ -75,6 +79,12 @@ impl Placement {
     /// Returns the cost that a request has in addition to reading its rows.
     pub fn request_cost(self) -> f64 {
         if self.location >= Location::Remote { cost::ROUND_TRIP } else { 0.0 }
+    }
+
+    /// Returns true if an equality finds so many rows on other nodes that a part should be computed there, instead of
+    /// fetching them through an index.
+    pub(super) fn is_wide_search(self, matches: f64, table_rows: f64) -> bool {
+        self.location == Location::Remote && matches >= MIN_WIDE_ROWS.max(MIN_WIDE_SHARE * table_rows)
     }
 
     /// Returns the cost of bringing one row to this node.

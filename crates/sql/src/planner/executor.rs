@@ -175,7 +175,8 @@ impl Chooser<'_, '_> {
         let column_scan = table_rows * row + cost::penalty(switches.seqscan).total;
         let has_remote_lookups = placement.location == Location::Remote
             && !demand.is_repeated
-            && all_rows <= MAX_LOOKUP_FRAGMENT_ROWS * placement.fragments as f64;
+            && all_rows <= MAX_LOOKUP_FRAGMENT_ROWS * placement.fragments as f64
+            && !placement.is_wide_search(estimate.rows, all_rows);
         let reading = match search {
             // A join without an equality compares all pairs of rows.
             Some(Search { has_equality: false, is_computed, .. }) if demand.is_repeated => {

@@ -113,7 +113,8 @@ fn only_narrow_reads_fetch_rows_from_other_nodes() -> Result<()> {
     let filter = "SELECT id FROM customers WHERE region + id = 7";
     let lookup = ("SELECT note FROM orders WHERE customer = 7", "orders_customer");
     check(Setting::default(), &[(filter, "customers"), lookup])?;
-    check(Setting { placement: REMOTE, ..Setting::default() }, &[(filter, "batches"), lookup])
+    let wide = ("SELECT count(note) FROM orders WHERE status = 'open'", "batches");
+    check(Setting { placement: REMOTE, ..Setting::default() }, &[(filter, "batches"), lookup, wide])
 }
 
 #[test]

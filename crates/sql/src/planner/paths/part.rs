@@ -33,6 +33,11 @@ pub(super) fn index(p: &Planner<'_>, scan: &Scan, goal: &Goal) -> Option<usize> 
     }
     let search_cost = |own: &Reading| own.ranges * own.range_cost + own.share * reader.table_rows * own.row_cost;
     let best = readings.iter().filter(is_secondary).min_by(|a, b| search_cost(a).total_cmp(&search_cost(b)))?;
+    // Without an index the part is pushed down, and each site chooses between its indexes and its segments.
+    let is_wide = reader.placement.is_wide_search(best.share * reader.table_rows, reader.table_rows);
+    if is_wide && best.read.equalities > 0 && switches.seqscan {
+        return None;
+    }
     // Only a run can see whether the table has segments. It leaves an index that has too many entries for them.
     let row_cost = if best.is_narrow { cost::BATCHED_ROW } else { cost::batch_row(reader.table_rows, scan.read.len()) };
     let by_key = readings.iter().find(|reading| !is_secondary(reading));
