@@ -100,8 +100,10 @@ impl Cursor {
     fn start(&mut self) -> Result<()> {
         self.is_started = true;
         let snapshot = self.snapshot.clone();
-        let sources = snapshot.trees.sources(&self.space).unwrap_or_default();
-        sources.iter().try_for_each(|source| self.add_reader(source.clone()))
+        for source in snapshot.trees.sources_of(&self.space, &self.keys) {
+            self.add_reader(source.clone())?;
+        }
+        Ok(())
     }
 
     /// Continues after the absent key `first` up to the next live one, and records the range between them as a gap.

@@ -65,6 +65,23 @@ pub(super) fn is_empty(range: &(Bound<&Slice>, Bound<&Slice>)) -> bool {
     }
 }
 
+/// The leading bytes of a key. In the row layer, they identify a fragment and an index.
+pub(super) type Prefix = [u8; 6];
+
+/// Returns the prefix that all keys of a range have, if its bounds show one.
+pub(super) fn common_prefix((lower, upper): &KeyBounds) -> Option<Prefix> {
+    let (Bound::Included(first) | Bound::Excluded(first)) = lower else { return None };
+    let prefix: Prefix = *first.first_chunk()?;
+    let mut next = prefix;
+    next[5] = next[5].saturating_add(1);
+    let is_common = match upper {
+        Bound::Included(last) => last.starts_with(&prefix),
+        Bound::Excluded(end) => end.starts_with(&prefix) || end[..] == next[..],
+        Bound::Unbounded => false,
+    };
+    is_common.then_some(prefix)
+}
+
 /// Converts a lower bound to one that the LSM engine accepts, because it panics on keys longer than the maximum.
 /// Truncating the bound selects the same keys, since no stored key can sort between the truncated and the full bound.
 pub(crate) fn lower_bound(bound: Bound<&[u8]>) -> Bound<Slice> {

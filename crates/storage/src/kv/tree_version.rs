@@ -7,11 +7,13 @@
 //! Invariant: a complete version has every commit to its tree so far. The committer is the only writer, and refreshes
 //! the versions of the trees that it has written before it publishes a snapshot. Test: `scans_match_each_snapshot`.
 
-use super::keys::{KeyBounds, is_above, is_below};
+use super::keys::{KeyBounds, Prefix, common_prefix, is_above, is_below};
 use super::space::Space;
+use fjall::util::prefix_to_range;
 use fjall::{AbstractTree as _, AnyTree, Slice};
 use lsm_tree::{InternalValue, Memtable, MemtableId, SeqNo, Table};
-use std::collections::VecDeque;
+use parking_lot::RwLock;
+use std::collections::{HashMap, VecDeque};
 use std::iter;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,6 +21,9 @@ use std::sync::Arc;
 /// The number of entries that an ascending scan first copies from a memtable, and the most that it copies at a time.
 const FIRST_BATCH: usize = 8;
 const MAX_BATCH: usize = 128;
+
+/// The number of prefixes for which a version remembers the runs that lack them.
+const MAX_PREFIXES: usize = 16_384;
 
 /// Values and tombstones in key order, with all of their versions.
 pub(super) type RawEntries = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + Send>;
@@ -134,6 +139,8 @@ struct TreeVersion {
     sources: Vec<Source>,
     /// False if a memtable is missing, because it was sealed before the committer saw it.
     is_complete: bool,
+    /// For each prefix that has been scanned, a bit for each of the first 64 sources that is a run without such keys.
+    lacking: RwLock<HashMap<Prefix, u64>>,
 }
 
 impl TreeVersion {
@@ -159,7 +166,31 @@ impl TreeVersion {
         for run in tables.iter_levels().flat_map(|level| level.iter()) {
             sources.push(Source::Run(run.iter().cloned().collect()));
         }
-        TreeVersion { id, sources, is_complete }
+        TreeVersion { id, sources, is_complete, lacking: RwLock::default() }
+    }
+
+    /// Returns the bits of the runs that have no key with a prefix. The key range of an SSTable does not show that: one
+    /// that a load or an index build has written spans all other indexes of the table's fragments.
+    fn runs_without(&self, prefix: Prefix) -> u64 {
+        {
+            let lacking = self.lacking.read();
+            if let Some(runs) = lacking.get(&prefix) {
+                return *runs;
+            }
+            if lacking.len() >= MAX_PREFIXES {
+                return 0;
+            }
+        }
+        let keys = prefix_to_range(&prefix);
+        let mut runs = 0;
+        for (position, source) in self.sources.iter().enumerate().take(64) {
+            // A run with an unreadable block stays, so that the scan reports the error if it needs that block.
+            if matches!(source, Source::Run(_)) && source.read(&keys, false).next().is_none() {
+                runs |= 1 << position;
+            }
+        }
+        self.lacking.write().insert(prefix, runs);
+        runs
     }
 }
 
@@ -175,6 +206,16 @@ impl TreeVersions {
     /// Returns the sources of a space, or `None` if they are not all known.
     pub(super) fn sources(&self, space: &Space) -> Option<&[Source]> {
         self.of(space).filter(|version| version.is_complete).map(|version| version.sources.as_slice())
+    }
+
+    /// Returns those of the [sources](TreeVersions::sources) that may have keys in a range.
+    pub(super) fn sources_of(&self, space: &Space, keys: &KeyBounds) -> impl Iterator<Item = &Source> + use<'_> {
+        let sources = self.sources(space).unwrap_or_default();
+        // The active memtable and one run leave nothing to choose.
+        let version = self.of(space).filter(|_| sources.len() > 2);
+        let omitted = version.and_then(|version| Some(version.runs_without(common_prefix(keys)?))).unwrap_or(0);
+        let is_kept = move |position: usize| position >= 64 || (omitted >> position) & 1 == 0;
+        sources.iter().enumerate().filter(move |(position, _)| is_kept(*position)).map(|(_, source)| source)
     }
 
     /// Returns false if the engine has changed the sources of a space since the last refresh.

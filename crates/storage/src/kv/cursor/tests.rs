@@ -1,7 +1,8 @@
 //! Compares scans with a model, and counts the entries that they skip.
 
+use crate::kv::tree_version::Source;
 use crate::kv::{Scan, Space, Store, StoreOptions, TxnOptions, View};
-use fjall::AbstractTree as _;
+use fjall::{AbstractTree as _, Slice};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -77,6 +78,29 @@ impl Fixture {
         let rows = read(view.scan(Bound::Unbounded, Bound::Unbounded, reverse), limit)?;
         Ok((rows, self.space.skips.total() - before))
     }
+}
+
+#[tokio::test]
+async fn scan_omits_the_runs_that_span_its_prefix_without_having_it() -> TestResult {
+    let fixture = Fixture::open(StoreOptions { bulk_keys: 2, ..StoreOptions::default() })?;
+    let space = &fixture.space;
+    fixture.load(&[1, 2], 7).await?;
+    let txn = fixture.store.begin(TxnOptions::default());
+    for other in [[0, 0, 0, 0, 0, 9, 1], [0, 0, 0, 1, 0, 1, 1]] {
+        txn.put_new(space, &other, &[0; 4])?;
+    }
+    txn.commit().await?;
+
+    let view = fixture.view();
+    let runs = |lower: &[u8], upper: &[u8]| {
+        let keys = (Bound::Included(Slice::new(lower)), Bound::Included(Slice::new(upper)));
+        view.snapshot.trees.sources_of(space, &keys).filter(|source| matches!(source, Source::Run(_))).count()
+    };
+    assert_eq!(runs(&key(0), &key(9)), 1);
+    assert_eq!(runs(&key(0), &[0, 0, 0, 1, 0, 1]), 2);
+    let scan = view.scan(Bound::Included(&key(0)), Bound::Included(&key(9)), false);
+    assert_eq!(read(scan, usize::MAX)?, [(1, 7), (2, 7)]);
+    Ok(())
 }
 
 const MODEL_ROWS: u32 = 300;
