@@ -33,6 +33,18 @@ impl ScalarEvaluator {
     pub fn evaluate<'v>(&self, plan: &RowPlan, parameter: &dyn Fn(usize) -> &'v Datum) -> Option<Result<Datum>> {
         only_expression(plan).map(|expr| eval::evaluate_in_place(expr, parameter, &self.0))
     }
+
+    /// Like [`ScalarEvaluator::evaluate`], for the new value of the variable at index `target`.
+    pub fn assignment<'v>(
+        &self,
+        plan: &RowPlan,
+        target: usize,
+        parameter: &dyn Fn(usize) -> &'v Datum,
+    ) -> Option<Result<eval::Assignment>> {
+        let variables = &plan.algebra.variables;
+        let is_target = |index: usize| variables[index].index == target && variables[index].field.is_none();
+        only_expression(plan).map(|expr| eval::Assignment::evaluate(expr, &is_target, parameter, &self.0))
+    }
 }
 
 /// Like [`evaluate_scalar`], but returns a function of the routine's variables.

@@ -18,6 +18,7 @@ use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
+use atoll_sql::eval::Assignment;
 use atoll_sql::syntax::plpgsql::{Program, Scope, VariableConflict};
 use atoll_sql::syntax::tree::{Dml, Execute, Expr, ObjectKind, Statement};
 use atoll_sql::types::{Collation, Datum, Field, RowType, Type};
@@ -210,8 +211,30 @@ pub(super) fn try_evaluate(frame: &mut Frame<'_>, id: usize, source: &Source<'_>
 #[inline]
 pub(super) fn try_evaluate_as(frame: &mut Frame<'_>, id: usize, values: &[Typed], ty: &Type) -> Option<Result<Datum>> {
     frame.revalidate();
+    evaluate(frame, plan_of_type(frame, id, values, ty)?, values)
+}
+
+/// Like [`try_evaluate_as`], for the new value of the variable at index `target`.
+pub(super) fn try_assignment(
+    frame: &mut Frame<'_>,
+    id: usize,
+    values: &[Typed],
+    ty: &Type,
+    target: usize,
+) -> Option<Result<Assignment>> {
+    frame.revalidate();
+    let plan = plan_of_type(frame, id, values, ty)?;
+    effort::add_steps(1);
+    let variables = plan.algebra.variables.as_slice();
+    let evaluator = frame.valid_plans.evaluator(plan, &frame.run);
+    evaluator.assignment(plan, target, &|index| value_of(&variables[index], values))
+}
+
+/// Returns the plan of an expression, if it is valid and has type `ty`.
+#[inline]
+fn plan_of_type<'f>(frame: &'f Frame<'_>, id: usize, values: &[Typed], ty: &Type) -> Option<&'f RowPlan> {
     let (plan, actual) = single_column(frame.valid_plans.expression(id)?)?;
-    if actual == ty && has_types_of(plan, values) { evaluate(frame, plan, values) } else { None }
+    (actual == ty && has_types_of(plan, values)).then_some(plan)
 }
 
 /// Returns a plan that has one column and needs no privilege, with the type of that column.

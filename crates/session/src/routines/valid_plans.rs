@@ -63,6 +63,11 @@ impl ValidPlans {
         run: &RunContext,
         parameter: &dyn Fn(usize) -> &'v Datum,
     ) -> Option<Result<Datum>> {
-        self.evaluator.get_or_init(|| ScalarEvaluator::new(plan, run)).evaluate(plan, parameter)
+        self.evaluator(plan, run).evaluate(plan, parameter)
+    }
+
+    /// Returns the evaluator of all the plans, given any of them.
+    pub fn evaluator(&self, plan: &RowPlan, run: &RunContext) -> &ScalarEvaluator {
+        self.evaluator.get_or_init(|| ScalarEvaluator::new(plan, run))
     }
 }

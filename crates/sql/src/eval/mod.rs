@@ -7,6 +7,7 @@
 //! - The evaluator needs no particular runtime. It waits only for its [`Backend`], and yields during long work.
 
 mod aggregate;
+mod assignment;
 mod backend;
 mod buffer;
 mod constant_cache;
@@ -60,6 +61,7 @@ mod upsert;
 mod values;
 mod window;
 
+pub use assignment::Assignment;
 pub use backend::{
     Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile,
     StoredRow, TableRows, TableSize,

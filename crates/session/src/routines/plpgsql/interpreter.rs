@@ -177,6 +177,11 @@ impl<'a> Interpreter<'a> {
         if target.field.is_some() || declared.id == TypeId::RECORD || is_required {
             return Ok(false);
         }
+        if matches!(self.variables[target.variable].value, Datum::Array(_)) {
+            let change = statements::try_assignment(&mut self.frame, value.id, &self.variables, declared, target.variable);
+            let Some(change) = change else { return Ok(false) };
+            return change?.apply(&mut self.variables[target.variable].value).map(|()| true);
+        }
         let result = statements::try_evaluate_as(&mut self.frame, value.id, &self.variables, declared);
         let Some(result) = result else { return Ok(false) };
         self.variables[target.variable].value = result?;

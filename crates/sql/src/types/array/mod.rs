@@ -43,7 +43,7 @@ impl Dimension {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Array(Arc<Contents>);
 
-#[derive(PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 struct Contents {
     element_type: TypeId,
     dimensions: Vec<Dimension>,
@@ -143,6 +143,38 @@ impl Array {
         Ok(Array::from_parts(element_type, self.dimensions().to_vec(), elements))
     }
 
+    /// Returns true for an array with exactly one dimension, other than a vector.
+    pub(crate) fn is_list(&self) -> bool {
+        self.dimensions().len() == 1 && !self.is_vector()
+    }
+
+    /// Appends elements to a [list](Array::is_list). It is copied only if another value shares it.
+    ///
+    /// # Errors
+    /// 54000 if the result is too large. The array is then unchanged.
+    pub(crate) fn extend_list(&mut self, elements: Vec<Datum>) -> Result<()> {
+        assert!(self.is_list(), "only a list should grow");
+        let dimension = Dimension::with_length(self.dimensions()[0].lower, self.elements().len() + elements.len());
+        Array::element_count(&[dimension])?;
+        let size = self.size().saturating_add(Datum::total_size(&elements));
+        check_value_size(size)?;
+        let contents = Arc::make_mut(&mut self.0);
+        contents.dimensions[0] = dimension;
+        contents.elements.extend(elements);
+        contents.size = size;
+        Ok(())
+    }
+
+    /// Like [`Array::extend_list`], but replaces the element at an offset.
+    pub(crate) fn replace_element(&mut self, offset: usize, element: Datum) -> Result<()> {
+        let size = self.size().saturating_sub(self.elements()[offset].size()).saturating_add(element.size());
+        check_value_size(size)?;
+        let contents = Arc::make_mut(&mut self.0);
+        contents.elements[offset] = element;
+        contents.size = size;
+        Ok(())
+    }
+
     /// Applies [`Datum::relabel`] to the elements.
     pub(super) fn relabel(self, element_type: TypeId) -> Array {
         if element_type == self.element_type() {
@@ -215,6 +247,25 @@ mod tests {
         assert_eq!(stack(&[Some("{1}"), None]), Err(ErrorKind::ArraySubscript));
         assert_eq!(stack(&[Some("{1}"), Some("[2:2]={1}")]), Err(ErrorKind::ArraySubscript));
         assert_eq!(stack(&[Some("{{{{{{1}}}}}}")]), Err(ErrorKind::ProgramLimit));
+    }
+
+    #[test]
+    fn lists_change_in_place_unless_they_are_shared() -> Result<()> {
+        let original = Array::of_integers("[0:1]={1,2}");
+        let mut list = original.clone();
+        list.extend_list(vec![Datum::Int4(3)])?;
+        let address = Arc::as_ptr(&list.0);
+        list.extend_list(vec![Datum::Null, Datum::Int4(5)])?;
+        list.replace_element(0, Datum::Int4(7))?;
+        assert_eq!(Arc::as_ptr(&list.0), address);
+        assert_eq!(list, Array::of_integers("[0:4]={7,2,3,NULL,5}"));
+        assert_eq!(original, Array::of_integers("[0:1]={1,2}"));
+
+        let last = "[2147483646:2147483646]={1}";
+        let mut full = Array::of_integers(last);
+        assert_eq!(full.extend_list(vec![Datum::Null]).map_err(|error| error.kind()), Err(ErrorKind::ProgramLimit));
+        assert_eq!(full, Array::of_integers(last));
+        Ok(())
     }
 
     #[test]
