@@ -170,20 +170,54 @@ impl TermSet {
 fn by_axis(a: &[u8], b: &[u8], axes: u8, choose: fn(Vec<u8>, Vec<u8>) -> Vec<u8>) -> Vec<u8> {
     let mut point = vec![0_u8; a.len()];
     for axis in 0..axes {
-        let mask = (axis..8).step_by(usize::from(axes)).fold(0_u8, |mask, position| mask | (0x80 >> position));
+        let mask = axis_mask(1 << axis, usize::from(axes));
         let coordinate = |point: &[u8]| point.iter().map(|byte| byte & mask).collect::<Vec<u8>>();
         point.iter_mut().zip(choose(coordinate(a), coordinate(b))).for_each(|(byte, bits)| *byte |= bits);
     }
     point
 }
 
+/// Returns the bits of each byte that belong to some axes. `selected` has a bit for each of those.
+fn axis_mask(selected: u8, axes: usize) -> u8 {
+    let positions = (0..8_usize).filter(|position| selected & (1_u8 << (position % axes)) != 0);
+    positions.fold(0_u8, |mask, position| mask | (0x80_u8 >> position))
+}
+
+fn byte(bytes: &[u8], offset: usize) -> u8 {
+    bytes.get(offset).copied().unwrap_or(0)
+}
+
 fn bit(bytes: &[u8], position: usize) -> bool {
-    bytes.get(position / 8).is_some_and(|byte| byte & (0x80 >> (position % 8)) != 0)
+    byte(bytes, position / 8) & (0x80 >> (position % 8)) != 0
+}
+
+/// Returns true if no coordinate of `a` exceeds that of `b`. Points have `length` bytes.
+fn is_at_most(a: &[u8], b: &[u8], length: usize, axes: usize) -> bool {
+    let first_axis = axis_mask(1, axes);
+    // The bits of the axes on which the points are equal so far.
+    let mut tied = u8::MAX;
+    for offset in 0..length {
+        let own = byte(a, offset);
+        let mut different = (own ^ byte(b, offset)) & tied;
+        while different != 0 {
+            let position = different.leading_zeros() as usize;
+            if own & (0x80 >> position) != 0 {
+                return false;
+            }
+            tied &= !(first_axis >> (position % axes));
+            different &= tied;
+        }
+    }
+    true
 }
 
 /// Descends through the cells that contain `point`. If one is outside the region, the result is in the last cell that
 /// was passed over. This is BIGMIN in Tropf and Herzog, *Multidimensional Range Search in Dynamically Balanced Trees*.
 fn first_in_region<'t>(low: &[u8], high: &[u8], axes: usize, point: &'t [u8]) -> Option<Cow<'t, [u8]>> {
+    // Most entries that a scan reads are inside, and only those would take the descent to its end.
+    if is_at_most(low, point, low.len(), axes) && is_at_most(point, high, low.len(), axes) {
+        return Some(Cow::Borrowed(point));
+    }
     // These have a bit for each axis on which the cell still contains the corner's coordinate.
     let mut at_low = u8::MAX;
     let mut at_high = u8::MAX;
@@ -213,15 +247,15 @@ fn first_in_region<'t>(low: &[u8], high: &[u8], axes: usize, point: &'t [u8]) ->
 
 /// Returns the region's first point in the cell that has the bits of `point` before `split`, and then a one.
 fn first_in_upper_half(low: &[u8], axes: usize, point: &[u8], split: usize, at_low: u8) -> Vec<u8> {
-    let mut first = vec![0_u8; low.len()];
-    for position in 0..8 * low.len() {
-        let is_set = if position < split {
-            bit(point, position)
-        } else {
-            position == split || (at_low & (1 << (position % axes)) != 0 && bit(low, position))
-        };
-        first[position / 8] |= u8::from(is_set) << (7 - position % 8);
+    let mask = axis_mask(at_low, axes);
+    let mut first: Vec<u8> = low.iter().map(|corner| corner & mask).collect();
+    let offset = split / 8;
+    for (earlier, own) in first[..offset].iter_mut().enumerate() {
+        *own = byte(point, earlier);
     }
+    let split_bit = 0x80_u8 >> (split % 8);
+    let later_bits = split_bit - 1;
+    first[offset] = (byte(point, offset) & !later_bits) | split_bit | (first[offset] & later_bits);
     first
 }
 
@@ -247,6 +281,26 @@ mod tests {
                 assert_eq!(region.first_from(&[10]), None);
             }
         }
+    }
+
+    #[test]
+    fn coordinates_span_bytes() {
+        let is_below = |a: u16, b: u16| [0xaaaa_u16, 0x5555].iter().all(|mask| a & mask <= b & mask);
+        for (low, high) in [(0x00f7, 0x0308), (0x01fe, 0x0d21), (0x0233, 0x02fc)] {
+            let region = TermSet::Region { low: term(low), high: term(high), axes: 2 };
+            let mut expected = None;
+            for point in (0..0x1000).rev() {
+                if is_below(low, point) && is_below(point, high) {
+                    expected = Some(term(point));
+                }
+                assert_eq!(region.first_from(&term(point)).map(Cow::into_owned), expected, "{region:?} {point}");
+            }
+            assert_eq!(expected, Some(term(low)));
+        }
+    }
+
+    fn term(point: u16) -> Vec<u8> {
+        point.to_be_bytes().to_vec()
     }
 
     #[test]
