@@ -5,7 +5,7 @@
 //!
 //! Invariant: the remaining ranges are disjoint, and have exactly the rows that have not been returned.
 
-use atoll_model::{Row, Value};
+use atoll_model::{Result, Row, Value};
 use atoll_ports::site::{KeyRange, SortOrder};
 use atoll_sql::algebra::Order;
 use std::cmp::Ordering;
@@ -82,16 +82,30 @@ impl Runs {
     }
 
     /// Takes the first `limit` rows of a run that is not sorted. Returns those whose place is known, in order.
-    pub(super) fn sort(&mut self, keys: &[SortKey], mut run: Run, mut rows: Vec<Row>, limit: usize) -> Vec<Row> {
-        if let Some(last) = rows.get(limit - 1).cloned() {
-            rows.retain(|row| compare(&keys[run.key..=run.key], row, &last).is_ne());
+    /// `collate` computes the collation keys of a row. Only rows that tie in the run's first key need them.
+    pub(super) fn sort(
+        &mut self,
+        keys: &[SortKey],
+        mut run: Run,
+        mut rows: Vec<Row>,
+        limit: usize,
+        collate: impl Fn(&mut Row) -> Result<()>,
+    ) -> Result<Vec<Row>> {
+        let first_key = &keys[run.key..=run.key];
+        let are_tied = |a: &Row, b: &Row| compare(first_key, a, b).is_eq();
+        if let Some(mut last) = rows.get(limit - 1).cloned() {
+            rows.retain(|row| !are_tied(row, &last));
+            collate(&mut last)?;
             let ties = run.narrowed(last[keys[run.key].0].clone());
             let start = if run.is_reversed(keys) { &mut run.range.upper } else { &mut run.range.lower };
             *start = Bound::Excluded(ties.prefix.clone());
             self.0.extend([run, ties]);
         }
-        rows.sort_by(|a, b| compare(keys, a, b));
-        rows
+        for ties in rows.chunk_by_mut(are_tied).filter(|ties| ties.len() > 1) {
+            ties.iter_mut().try_for_each(&collate)?;
+            ties.sort_by(|a, b| compare(keys, a, b));
+        }
+        Ok(rows)
     }
 }
 
@@ -122,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn returns_every_order_and_reads_little_before_the_first_row() {
+    fn returns_every_order_and_reads_little_before_the_first_row() -> Result<()> {
         let value = |n: i32| if n % 4 == 3 { Value::Null } else { Value::Int4(n % 4) };
         let index: Vec<Row> = (0..64).map(|n| vec![value(n / 16), value(n / 4), value(n)]).collect();
         for (keys, limit) in (0..64).flat_map(|flags| [1, 3, 16, 21, 100].map(|limit| (keys(flags, 3), limit))) {
@@ -134,7 +148,7 @@ mod tests {
                 if !run.is_sorted(&keys) {
                     rows.truncate(limit);
                     wasted += if result.is_empty() { rows.len() } else { 0 };
-                    rows = runs.sort(&keys, run, rows, limit);
+                    rows = runs.sort(&keys, run, rows, limit, |_| Ok(()))?;
                 }
                 result.extend(rows);
             }
@@ -143,5 +157,23 @@ mod tests {
             assert_eq!(result, expected, "{keys:?}, {limit}");
             assert!(wasted <= 2 * limit);
         }
+        Ok(())
+    }
+
+    #[test]
+    fn collates_only_tied_rows_and_the_last() -> Result<()> {
+        let keys = keys(0b0100, 2);
+        let row = |first: i32, second: i32| vec![Value::Int4(first), Value::Int4(second)];
+        let rows = vec![row(1, 1), row(2, 1), row(2, 2), row(3, 1), row(4, 1)];
+        let mut runs = Runs::new(KeyRange::ALL, 0, 0);
+        let run = runs.next(&keys).expect("the range has not been read");
+        let calls = std::cell::Cell::new(0);
+        let collate = |_: &mut Row| {
+            calls.set(calls.get() + 1);
+            Ok(())
+        };
+        assert_eq!(runs.sort(&keys, run, rows, 5, collate)?, [row(1, 1), row(2, 2), row(2, 1), row(3, 1)]);
+        assert_eq!(calls.get(), 3);
+        Ok(())
     }
 }

@@ -195,6 +195,7 @@ impl TableScan {
             is_by_distance,
             order: compared.iter().map(|(_, order)| *order).enumerate().collect::<Vec<SortKey>>(),
             collated: compared.iter().enumerate().filter_map(collated).collect(),
+            defers_collation: is_mixed && !is_merged,
             mixed: order.filter(|_| is_mixed).map(|order| (route.fixed_columns, order.fixed_keys)),
             reverse: order.is_some_and(ScanOrder::is_backward),
             batch_size,

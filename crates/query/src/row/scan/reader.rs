@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// The greatest number of rows that are read at a time.
 pub(super) const MAX_BATCH_ROWS: usize = 1024;
+/// The least number of rows by which a batch in a mixed order exceeds the wanted ones.
+const MIN_SPARE_ROWS: usize = 16;
 
 /// Key ranges of one index. Either they are in one fragment and are read in turn, or they are a [`RangeSet`].
 pub(super) struct Part {
@@ -139,6 +141,8 @@ pub(super) struct Reader {
     pub order: Vec<SortKey>,
     /// The offsets of the sort columns that are collated keys, with their locales.
     pub collated: Vec<(usize, String)>,
+    /// True for a single part in a mixed order, where only the rows that it must sort need their collation keys.
+    pub defers_collation: bool,
     /// For a mixed order, the numbers of index columns and of sort keys that have only one value in each range.
     pub mixed: Option<(usize, usize)>,
     pub reverse: bool,
@@ -278,8 +282,9 @@ impl Reader {
     }
 
     async fn read_run(&self, part: &mut Part, run: Run) -> Result<()> {
-        // The last row of a batch is always read again.
-        let limit = (!run.is_sorted(&self.order)).then_some(2 * self.batch_size);
+        // The rows that tie with the last one of a batch are read again.
+        let spare_rows = (self.batch_size / 4).max(MIN_SPARE_ROWS);
+        let limit = (!run.is_sorted(&self.order)).then_some(self.batch_size + spare_rows);
         let mut chunks = self.open(part, run.range.clone(), run.is_reversed(&self.order), limit)?;
         let Some(limit) = limit else {
             part.state = PartState::Open(chunks);
@@ -289,7 +294,8 @@ impl Reader {
         while let Some(chunk) = chunks.try_next().await? {
             rows.extend(self.sortable_rows(part.index, chunk)?);
         }
-        part.rows = part.runs.sort(&self.order, run, rows, limit).into();
+        let collate = |row: &mut Row| if self.defers_collation { self.collate(row) } else { Ok(()) };
+        part.rows = part.runs.sort(&self.order, run, rows, limit, collate)?.into();
         Ok(())
     }
 
@@ -298,15 +304,21 @@ impl Reader {
         Subject::of_scan(table.id, table.declared_index_id(index), self.uses_key)
     }
 
-    /// Decodes a chunk of a part, so that its rows can be compared by their sort columns.
+    /// Decodes a chunk of a part, with the collation keys of its rows unless they are deferred.
     fn sortable_rows(&self, index: Option<IndexId>, chunk: RowChunk) -> Result<Vec<Row>> {
         let mut rows = self.rows_of(index, chunk, &self.positions)?;
-        for (offset, locale) in &self.collated {
-            for row in &mut rows {
-                row[*offset] = collated_keys::of_stored(locale, &row[*offset])?;
-            }
+        if !self.defers_collation && !self.collated.is_empty() {
+            rows.iter_mut().try_for_each(|row| self.collate(row))?;
         }
         Ok(rows)
+    }
+
+    /// Replaces the strings in the collated sort columns of a row with their keys.
+    fn collate(&self, row: &mut Row) -> Result<()> {
+        for (offset, locale) in &self.collated {
+            row[*offset] = collated_keys::of_stored(locale, &row[*offset])?;
+        }
+        Ok(())
     }
 
     /// Decodes a chunk with the columns at these positions, and counts its rows for the table or an index.

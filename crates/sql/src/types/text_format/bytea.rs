@@ -53,7 +53,8 @@ impl Datum {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         out.reserve(bytes.len() * 2);
         for &byte in bytes {
-            out.extend([byte >> 4, byte & 15].map(|digit| char::from(DIGITS[usize::from(digit)])));
+            out.push(char::from(DIGITS[usize::from(byte >> 4)]));
+            out.push(char::from(DIGITS[usize::from(byte & 15)]));
         }
     }
 
