@@ -254,16 +254,23 @@ fn streamed(plan: &RowPlan, stream: BatchStream) -> Execution {
 }
 
 /// Starts a query for a cursor. See [`LockingCursor`] for one that locks its rows as they are fetched.
+/// `reads_all` is true if the caller is known to need every row.
 ///
 /// # Errors
 /// 0A000 if the query changes a table, and those of the query.
-pub fn open_cursor(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> BoxFuture<'_, Result<BatchStream>> {
+pub fn open_cursor(
+    plan: &Arc<RowPlan>,
+    cx: RunContext,
+    parameters: Vec<Datum>,
+    reads_all: bool,
+) -> BoxFuture<'_, Result<BatchStream>> {
     Box::pin(async move {
         if plan.writes() {
             return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
         }
         let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
-        let program = plan.program(&cx, &parameters, plan.executors(&cx));
+        let program =
+            if reads_all { plan.program(&cx, &parameters, plan.executors(&cx)) } else { plan.cursor_program(&cx, &parameters) };
         if plan.may_use_batches(&cx) {
             return run_large(plan.clone(), program, cx, parameters).await;
         }
@@ -282,7 +289,7 @@ pub fn run_to_batches(
 ) -> BoxFuture<'static, Result<BatchStream>> {
     Box::pin(async move {
         if !plan.writes_or_locks() {
-            return open_cursor(&plan, cx, parameters).await;
+            return open_cursor(&plan, cx, parameters, true).await;
         }
         let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
         let (_, rows) = run_to_completion(&plan, &cx, &parameters).await?;

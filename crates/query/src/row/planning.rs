@@ -13,13 +13,15 @@ use crate::read::DistributionMode;
 use crate::schema::{Source, is_embedded};
 use atoll_model::{EntryTable, IndexId, Table, effort};
 use atoll_ports::cluster::Cluster;
-use atoll_sql::algebra::{self, Estimate, IndexKind, NeededColumns};
+use atoll_sql::algebra::{self, Estimate, IndexKind, NeededColumns, Relation};
 use atoll_sql::planner::{self, Executors, Inputs, Location, Placement, Placements, Switches, Target};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
 
 /// The number of bytes that the batch executor reads in the time that it saves on one row.
 const BYTES_PER_ROW: u64 = 2048;
+/// The share of its rows that a cursor is assumed to fetch, as in PostgreSQL.
+const CURSOR_SHARE: f64 = 0.1;
 
 impl RowPlan {
     /// Returns true if the batch executor can take part in a run.
@@ -77,6 +79,20 @@ impl RowPlan {
             observer.record_restart(program.clone());
         }
         program
+    }
+
+    /// Returns the program for a cursor, which may be closed early. A sort would read all rows before the first.
+    pub(super) fn cursor_program(&self, cx: &RunContext, parameters: &[Datum]) -> Arc<Program> {
+        let executors = self.executors(cx);
+        let whole = self.program(cx, parameters, executors);
+        let sorts = || whole.algebra.root.operators().into_iter().any(|own| matches!(own, Relation::Sort(..)));
+        if executors != Executors::Cheapest || !whole.uses_batches || !sorts() {
+            return whole;
+        }
+        // Rounding lets similar runs share a program.
+        let max_rows = 1_usize << (whole.estimate.rows * CURSOR_SHARE).log2().clamp(0.0, 30.0) as u32;
+        let early = self.program(cx, parameters, Target { executors, max_rows: Some(max_rows) });
+        if early.uses_batches { whole } else { early }
     }
 
     /// Returns the program that replaces one for the row executor whose estimate has proved wrong.

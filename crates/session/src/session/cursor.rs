@@ -81,7 +81,7 @@ impl Cursors {
             let (locking, stream) = LockingCursor::open(plan, run, parameters);
             (Some(locking), stream)
         } else {
-            (None, row::open_cursor(plan, run, parameters).await?)
+            (None, row::open_cursor(plan, run, parameters, reads_all || hold).await?)
         };
         let mut rows = CursorRows::new(stream, scroll);
         if reads_all {
