@@ -269,8 +269,11 @@ pub fn open_cursor(
             return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
         }
         let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
-        let program =
-            if reads_all { plan.program(&cx, &parameters, plan.executors(&cx)) } else { plan.cursor_program(&cx, &parameters) };
+        let program = if reads_all {
+            plan.program(&cx, &parameters, plan.executors(&cx))
+        } else {
+            plan.cursor_program(&cx, &parameters)
+        };
         if plan.may_use_batches(&cx) {
             return run_large(plan.clone(), program, cx, parameters).await;
         }

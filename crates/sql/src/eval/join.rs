@@ -14,14 +14,17 @@ use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
 use super::row_batch::{MAX_BATCH_BYTES, RowBatch};
 use super::{read_ahead, scalar};
-use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
+use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Order, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'a>) -> Result<Cursor<'a>> {
+pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, mut hints: Hints<'a>) -> Result<Cursor<'a>> {
+    if join.kind == JoinKind::Inner && !hints.order.is_empty() && join.left.estimate().sorted_keys > 0 {
+        use_left_columns(join, &mut hints.order);
+    }
     let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
     let expected_rows = hints.expected_rows;
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
@@ -47,6 +50,16 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         error: None,
     };
     Ok(Cursor::new(joined).sorted_by(sorted_keys).approximate(is_approximate))
+}
+
+/// Replaces the right columns in an order with the left ones that equal them in each row of an inner join.
+fn use_left_columns(join: &Join, order: &mut [(ColumnId, Order)]) {
+    let (left, right) = join.hash_keys();
+    for (column, _) in order {
+        let mut pairs = left.iter().zip(&right);
+        let equal = pairs.find_map(|(left, right)| left.as_column().filter(|_| right.as_column() == Some(*column)));
+        *column = equal.unwrap_or(*column);
+    }
 }
 
 struct Joined<'a> {

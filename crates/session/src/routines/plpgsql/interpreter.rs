@@ -178,7 +178,8 @@ impl<'a> Interpreter<'a> {
             return Ok(false);
         }
         if matches!(self.variables[target.variable].value, Datum::Array(_)) {
-            let change = statements::try_assignment(&mut self.frame, value.id, &self.variables, declared, target.variable);
+            let change =
+                statements::try_assignment(&mut self.frame, value.id, &self.variables, declared, target.variable);
             let Some(change) = change else { return Ok(false) };
             return change?.apply(&mut self.variables[target.variable].value).map(|()| true);
         }

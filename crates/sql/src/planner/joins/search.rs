@@ -155,8 +155,7 @@ impl<'s> Search<'s> {
     /// Returns the ways to begin with an input, apart from those for a merge join.
     fn plain_starts(&mut self, p: &mut Planner<'_>, input: usize) -> Vec<Pipeline> {
         let graph = self.graph;
-        let is_own = |key: &&SortKey| graph.inputs_of(&key.expr) == only(input);
-        let order: Vec<SortKey> = self.goal.order.iter().take_while(is_own).cloned().collect();
+        let order: Vec<SortKey> = self.goal.order.iter().map_while(|key| self.own_key(input, key)).collect();
         let passes_order = graph.inputs.iter().flat_map(|own| &own.binding).all(|binding| keeps_order(binding.kind));
         let can_stop_early = self.goal.rows.is_some() && order.is_empty() == self.goal.order.is_empty();
         if !passes_order || (order.is_empty() && !can_stop_early) {
@@ -183,6 +182,20 @@ impl<'s> Search<'s> {
             starts.push(self.start(p, input, first));
         }
         starts
+    }
+
+    /// Returns a sort key as an expression over an input. If the reader may stop early, an equal column serves as well.
+    fn own_key(&self, input: usize, key: &SortKey) -> Option<SortKey> {
+        let graph = self.graph;
+        if graph.inputs_of(&key.expr) == only(input) {
+            return Some(key.clone());
+        }
+        let column = key.expr.as_column().filter(|_| self.goal.rows.is_some())?;
+        let equalities = graph.conditions.iter().filter(|condition| condition.class.is_some());
+        let mut pairs = equalities.flat_map(|condition| merge::column_pairs(&condition.expr));
+        let (own, _) =
+            pairs.find(|(own, other)| other.as_column() == Some(column) && graph.inputs_of(own) == only(input))?;
+        Some(SortKey { expr: own.clone(), order: key.order })
     }
 
     fn start(&self, p: &Planner<'_>, input: usize, first: usize) -> Pipeline {

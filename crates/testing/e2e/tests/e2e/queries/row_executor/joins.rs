@@ -19,10 +19,15 @@ const SCHEMA: &str = "
     ANALYZE";
 
 /// Queries with the most rows that they may read.
-const QUERIES: [(&str, u64); 28] = [
+const QUERIES: [(&str, u64); 32] = [
     // An index has the order, or a filter leaves few rows to sort.
     ("SELECT o.id, u.name FROM users u JOIN orders o ON u.id = o.user_id ORDER BY o.at DESC LIMIT 20", 100),
     ("SELECT o.id FROM orders o JOIN users u ON u.id = o.user_id WHERE org = 7 ORDER BY o.at DESC LIMIT 20", 150),
+    // An equal column of another table has the order too, but not in an outer join.
+    ("SELECT o.id, total FROM orders o JOIN users u ON u.boss = o.id ORDER BY o.id DESC LIMIT 8", 60),
+    ("SELECT o.id FROM orders o JOIN users u ON u.id = o.at WHERE org < 100 ORDER BY o.at DESC LIMIT 8", 400),
+    ("SELECT u.boss FROM users u JOIN profiles p ON p.user_id = u.boss JOIN orders o ON o.id = p.user_id ORDER BY o.id DESC LIMIT 9", 90),
+    ("SELECT p.user_id FROM orders o LEFT JOIN profiles p ON p.user_id = o.id ORDER BY p.user_id DESC LIMIT 3", 16_100),
     // Only the first rows of a sort are joined.
     ("SELECT o.total, u.name FROM orders o JOIN users u ON u.id = o.user_id ORDER BY o.total LIMIT 5", 8100),
     // A value and an equality pass through other equalities.
@@ -105,6 +110,20 @@ fn joins_read_few_rows_and_agree_with_each_method() {
         assert!(plan.contains("Merge Cond") && !plan.contains("Hash Cond") && !plan.contains("Nested"), "{plan}");
         assert_eq!(rows(client, sql), rows(reference, sql), "{plan}");
     }
+}
+
+#[test]
+fn cursor_follows_an_index_instead_of_sorting_all_rows() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    SCHEMA.split(';').for_each(|statement| run(client, statement));
+    run(client, "BEGIN");
+    run(client, "DECLARE c CURSOR FOR SELECT id, total FROM orders ORDER BY at");
+    assert_eq!(rows(client, "FETCH 2 FROM c"), ["1,31", "2,62"]);
+    run(client, "CLOSE c");
+    let read =
+        "SELECT seq_tup_read, idx_tup_fetch BETWEEN 2 AND 4000 FROM pg_stat_xact_user_tables WHERE relname = 'orders'";
+    assert_eq!(rows(client, read), ["0,t"]);
 }
 
 #[test]
