@@ -60,7 +60,7 @@ pub(crate) struct GroupSite {
     is_dropped: AtomicBool,
     /// Round-robin counter for follower reads.
     next_follower: AtomicUsize,
-    /// The branches and point reads of all nodes since [`GroupSite::take_requests`].
+    /// The branches, point reads and follower reads of all nodes since [`GroupSite::take_requests`].
     requests: AtomicU64,
 }
 
@@ -519,6 +519,10 @@ impl ReplicaGroup for GroupSite {
     }
 
     async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse> {
+        // This is all that the host sees of a follower read.
+        if matches!(request, ResolveRequest::Close(_) | ResolveRequest::CloseFor(..)) {
+            self.requests.fetch_add(1, Ordering::Relaxed);
+        }
         loop {
             let leader = self.leader().await?;
             match leader.clone().resolve(request).await {

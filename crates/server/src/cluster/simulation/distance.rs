@@ -82,13 +82,13 @@ fn fails_over(console: &mut Console<'_>) -> Result<(), String> {
 }
 
 /// No statement fails during the handovers.
-fn follows_its_clients(console: &mut Console<'_>) -> Result<(), String> {
+fn follows_its_clients(console: &mut Console<'_>, statements: &[String]) -> Result<(), String> {
+    console.query(2, "ALTER CLUSTER RESET leaders_follow_clients")?;
     let deadline = console.sim.elapsed() + Duration::from_secs(60);
     while !console.query(2, "SELECT 1 FROM atoll.groups WHERE leader IS DISTINCT FROM 'node2'")?.is_empty() {
         assert!(console.sim.elapsed() < deadline, "{:?}", console.query(2, GROUP_ROLES));
-        console.query(2, UPDATE_ALL)?;
-        for id in 1..=ROWS {
-            console.submit(2, format!("SELECT n FROM t WHERE id = {id}"));
+        for sql in statements {
+            console.submit(2, sql.clone());
         }
         console.finish()?;
     }
@@ -117,8 +117,12 @@ fn simulate(seed: u64) -> Result<u64, String> {
     keeps_its_leaders(console)?;
     ignores_a_returning_node(console)?;
     fails_over(console)?;
-    console.query(2, "ALTER CLUSTER RESET leaders_follow_clients")?;
-    follows_its_clients(console)?;
+    let mut statements = vec![UPDATE_ALL.to_owned()];
+    statements.extend((1..=ROWS).map(|id| format!("SELECT n FROM t WHERE id = {id}")));
+    follows_its_clients(console, &statements)?;
+    // Follower reads attract the leaders too, because each waits for a round trip.
+    console.query(2, "SET atoll.local_reads = on")?;
+    follows_its_clients(console, &vec!["SELECT n FROM t WHERE n >= 0".to_owned(); 10])?;
     Ok(console.sim.elapsed().as_secs())
 }
 
