@@ -11,10 +11,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// Statements count as rare while the pauses are below this fraction of the work (1/10).
+const RARE_PAUSE_DIVISOR: u32 = 10;
+
 /// What the graphs of a store may use.
 pub struct GraphLimits {
     /// Returns the memory for all graphs, in bytes.
     pub memory: fn() -> usize,
+    /// The number of threads that link nodes while statements are rare. Otherwise one does.
+    pub threads: usize,
     /// Returns the pause that follows work of a given duration.
     pub pacer: Box<dyn FnMut(Duration) -> Duration + Send>,
 }
@@ -34,13 +39,17 @@ impl Builder {
 
     /// Works until the registry is stopped.
     pub(super) fn run(mut self) {
+        let mut threads = 1;
         while !self.registry.is_stopped() {
             if let Some(graphs) = self.registry.take_new() {
                 self.adopt(graphs);
             }
             let started = Instant::now();
-            let is_busy = self.step_all();
-            self.registry.pause((self.limits.pacer)(started.elapsed()));
+            let is_busy = self.step_all(threads);
+            let worked = started.elapsed();
+            let pause = (self.limits.pacer)(worked);
+            threads = if pause < worked / RARE_PAUSE_DIVISOR { self.limits.threads } else { 1 };
+            self.registry.pause(pause);
             if !is_busy {
                 self.registry.wait_for_work();
             }
@@ -51,13 +60,14 @@ impl Builder {
     }
 
     /// Returns true if some graph may need more work.
-    fn step_all(&mut self) -> bool {
+    fn step_all(&mut self, threads: usize) -> bool {
         let mut used_bytes: usize = self.upkeeps.values().map(Upkeep::bytes).sum();
         let mut is_busy = false;
         for upkeep in self.upkeeps.values_mut() {
             used_bytes -= upkeep.bytes();
             let available_bytes = (self.limits.memory)().saturating_sub(used_bytes);
-            is_busy |= upkeep.step(StepContext { store: &self.store, registry: &self.registry, available_bytes });
+            let cx = StepContext { store: &self.store, registry: &self.registry, available_bytes, threads };
+            is_busy |= upkeep.step(cx);
             used_bytes += upkeep.bytes();
         }
         is_busy

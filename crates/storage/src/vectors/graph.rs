@@ -2,17 +2,25 @@
 //! approximate nearest neighbor search using Hierarchical Navigable Small World graphs*, TPAMI 2020).
 //!
 //! Adding a node is cheap, and linking it is not. Nodes are therefore linked later, in their order, and a search
-//! compares the unlinked ones one by one. One thread can link while others search. Nodes are never removed.
+//! compares the unlinked ones one by one. Searches can run while nodes are linked. Nodes are never removed.
 
 use super::point::{Distance, Point};
 use atoll_model::{VectorIndex, effort};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_LAYERS: usize = 16;
+
+/// The fewest linked nodes from which several threads link. Nodes that are linked at the same time miss each other,
+/// which only a small graph would notice.
+const MIN_PARALLEL_NODES: usize = 2048;
+
+/// The fewest nodes for which a thread is started.
+const MIN_NODES_PER_THREAD: usize = 32;
 
 /// The approximate memory of a node apart from its elements and its neighbors, in bytes.
 const NODE_BYTES: usize = 144;
@@ -90,7 +98,8 @@ impl Graph {
     /// Adds a linked node to a graph that has no others. Its neighbors must be added before any search.
     pub(super) fn restore(&mut self, point: Point, layers: Vec<Box<[NodeId]>>) {
         let id = self.push(hash(&point), point, layers);
-        self.mark_linked(id);
+        self.offer_as_entry(id);
+        *self.linked.get_mut() = self.nodes.len();
     }
 
     fn push(&mut self, hash: u64, point: Point, layers: Vec<Box<[NodeId]>>) -> NodeId {
@@ -101,11 +110,28 @@ impl Graph {
         id
     }
 
-    /// Links the next node. Returns false if all are linked.
-    pub(super) fn link_next(&self) -> bool {
-        let position = self.linked_count();
-        let Some(node) = self.nodes.get(position) else { return false };
-        let id = position as NodeId;
+    /// Links up to `count` further nodes, with up to `threads` threads. Calls must not overlap.
+    pub(super) fn link_next(&self, count: usize, threads: usize) {
+        let first = self.linked_count();
+        let end = self.nodes.len().min(first + count);
+        let threads = if first < MIN_PARALLEL_NODES { 1 } else { threads.min((end - first) / MIN_NODES_PER_THREAD) };
+        let next = AtomicUsize::new(first);
+        let link_all = || {
+            let positions = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            positions.take_while(|position| *position < end).for_each(|position| self.link(position as NodeId));
+        };
+        thread::scope(|scope| {
+            for _ in 1..threads {
+                // The other threads do the work of one that cannot be started.
+                let _ = thread::Builder::new().spawn_scoped(scope, link_all);
+            }
+            link_all();
+        });
+        self.linked.store(end, Ordering::Release);
+    }
+
+    fn link(&self, id: NodeId) {
+        let node = &self.nodes[id as usize];
         if let Some(mut start) = self.descend(&node.point, node.layers.len() - 1) {
             let breadth = (self.index.build_breadth as usize).max(self.max_neighbors(0));
             for layer in (0..node.layers.len().min(self.layer_count(start))).rev() {
@@ -118,22 +144,22 @@ impl Graph {
         for (layer, neighbors) in self.layers(id).iter().enumerate() {
             neighbors.iter().for_each(|neighbor| self.add_neighbor(*neighbor, layer, id));
         }
-        self.mark_linked(id);
-        true
+        self.offer_as_entry(id);
     }
 
-    fn mark_linked(&self, id: NodeId) {
+    fn offer_as_entry(&self, id: NodeId) {
         let mut entry = self.entry.lock();
         if entry.is_none_or(|entry| self.layer_count(entry) < self.layer_count(id)) {
             *entry = Some(id);
         }
-        self.linked.store(id as usize + 1, Ordering::Release);
     }
 
     fn add_neighbor(&self, id: NodeId, layer: usize, new: NodeId) {
         let node = &self.nodes[id as usize];
         let Some(list) = node.layers.get(layer) else { return };
-        let mut neighbors: Vec<NodeId> = list.read().iter().copied().chain([new]).collect();
+        // This excludes the other threads that link, but no search.
+        let list = list.upgradable_read();
+        let mut neighbors: Vec<NodeId> = list.iter().copied().chain([new]).collect();
         if neighbors.len() > self.max_neighbors(layer) {
             neighbors.iter().for_each(|other| self.point(*other).prefetch());
             let mut candidates: Vec<Neighbor> =
@@ -141,7 +167,7 @@ impl Graph {
             candidates.sort_unstable();
             neighbors = self.choose_neighbors(&candidates, layer);
         }
-        *list.write() = neighbors.into();
+        *RwLockUpgradableReadGuard::upgrade(list) = neighbors.into();
     }
 
     /// Chooses among sorted candidates. It prefers those that are not nearer to another chosen one, because they lead

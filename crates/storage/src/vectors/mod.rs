@@ -11,6 +11,7 @@ mod builder;
 mod file;
 mod graph;
 mod point;
+mod product;
 mod registry;
 mod replica_graph;
 mod row_graph;

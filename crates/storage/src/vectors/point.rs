@@ -3,6 +3,7 @@
 //! A distance only has to sort like the operator's result. The Euclidean distance is therefore squared, and the cosine
 //! distance is that of the normalized vectors.
 
+use super::product::product;
 use atoll_model::{VectorDistance, VectorFormat};
 use half::f16;
 use serde::{Deserialize, Serialize};
@@ -162,11 +163,6 @@ impl Point {
 
 fn length(values: impl Iterator<Item = f32>) -> f64 {
     values.map(|value| f64::from(value) * f64::from(value)).sum::<f64>().sqrt()
-}
-
-/// The result cannot overflow, but checks for that would keep the compiler from using SIMD instructions.
-fn product(a: &[i16], b: &[i16]) -> i32 {
-    a.iter().zip(b).fold(0_i32, |sum, (x, y)| sum.wrapping_add(i32::from(*x).wrapping_mul(i32::from(*y))))
 }
 
 fn sum<T: Copy>(a: &[T], b: &[T], term: impl Fn(T, T) -> f32) -> f32 {

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// The number of nodes that one step links.
-const STEP_NODES: usize = 32;
+/// The number of nodes that one step links for each thread.
+const STEP_NODES: usize = 128;
 /// The number of rows that are read between two checks of the limits.
 const CHUNK_ROWS: usize = 256;
 /// The number of changed keys beyond which the log is abandoned.
@@ -43,6 +43,15 @@ pub(super) struct StepContext<'a> {
     pub(super) registry: &'a Registry,
     /// The memory that the other graphs leave for this one.
     pub(super) available_bytes: usize,
+    /// The number of threads that may link nodes.
+    pub(super) threads: usize,
+}
+
+impl StepContext<'_> {
+    /// Returns the number of nodes that the step links.
+    fn nodes(self) -> usize {
+        STEP_NODES * self.threads
+    }
 }
 
 /// A graph without dead nodes that is being built.
@@ -132,12 +141,12 @@ impl Upkeep {
         let is_replacing = self.advance_successor(cx)?;
         let contents = shared.contents.read();
         let graph = contents.rows.graph();
-        let is_linking = (0..STEP_NODES).all(|_| graph.link_next());
+        graph.link_next(cx.nodes(), cx.threads);
         self.save_if_due(cx.store, graph);
         if graph.linked_count() >= self.initial_nodes {
             *shared.state.lock() = GraphState::Ready;
         }
-        Ok(is_linking || is_replacing)
+        Ok(graph.linked_count() < graph.node_count() || is_replacing)
     }
 
     /// Finds the nodes of all rows. Searches read the rows themselves meanwhile.
@@ -218,10 +227,10 @@ impl Upkeep {
         let start = || Successor { graph: Graph::new(shared.source.index), next: 0 };
         let Successor { mut graph, next } = self.successor.take().unwrap_or_else(start);
         let mut live = (next..node_count).filter(|id| rows.is_live(*id as NodeId));
-        for id in live.by_ref().take(STEP_NODES) {
+        for id in live.by_ref().take(cx.nodes()) {
             graph.add(rows.graph().point(id as NodeId).clone());
-            graph.link_next();
         }
+        graph.link_next(cx.nodes(), cx.threads);
         if let Some(next) = live.next() {
             self.successor = Some(Successor { graph, next });
             return self.check_limits(cx, rows).map(|()| true);

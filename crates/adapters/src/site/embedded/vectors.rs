@@ -19,10 +19,14 @@ use std::time::Duration;
 /// All graphs together get this fraction of the node's memory (1/3).
 const MEMORY_DIVISOR: usize = 3;
 
+/// The most threads that build graphs.
+const MAX_THREADS: usize = 4;
+
 pub(super) fn open(store: Arc<Store>) -> VectorIndexes {
     let mut pacer = Pacer::unattended();
     let pacer = Box::new(move |worked: Duration| pacer.record_step(worked));
-    VectorIndexes::new(store, GraphLimits { memory: || BUDGET.total() / MEMORY_DIVISOR, pacer })
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
+    VectorIndexes::new(store, GraphLimits { memory: || BUDGET.total() / MEMORY_DIVISOR, threads, pacer })
 }
 
 /// See [`LocalStore::keep_graphs`](atoll_ports::site::LocalStore::keep_graphs).
