@@ -317,11 +317,17 @@ impl Catalog {
     /// Returns true if a table has the same rules in both catalogs.
     pub fn has_same_rules(&self, other: &Catalog, table: RelationId) -> bool {
         std::ptr::eq(self, other)
-            || (self.triggers.of(table) == other.triggers.of(table)
-                && self.row_security.get(&table) == other.row_security.get(&table)
-                && self.unchecked_tables.contains(&table) == other.unchecked_tables.contains(&table)
+            || (self.has_same_write_rules(other, table)
                 && self.table_publishing.get(&table) == other.table_publishing.get(&table)
                 && self.has_same_schema_publications(other, table))
+    }
+
+    /// Like [`Catalog::has_same_rules`], but ignores publications, which each write looks up in the latest catalog.
+    pub fn has_same_write_rules(&self, other: &Catalog, table: RelationId) -> bool {
+        std::ptr::eq(self, other)
+            || (self.triggers.of(table) == other.triggers.of(table)
+                && self.row_security.get(&table) == other.row_security.get(&table)
+                && self.unchecked_tables.contains(&table) == other.unchecked_tables.contains(&table))
     }
 
     /// Returns false if only one of the catalogs publishes all tables of a table's schema.

@@ -167,7 +167,7 @@ impl CatalogView<'_> {
         // of its consumers.
         let current = newest.tables().get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
             && newest.topics().get(&table.id) == state.definitions.topics().get(&table.id)
-            && has_same_write_rules(&newest, &state.definitions, table.id);
+            && newest.has_same_write_rules(&state.definitions, table.id);
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
 
@@ -417,14 +417,6 @@ impl CatalogView<'_> {
         // A transaction without table locks has only read, so it has had no effect yet.
         if self.lock_set.is_empty() { error.before_any_effect() } else { error }
     }
-}
-
-/// Like [`Catalog::has_same_rules`], but ignores publications, which each write looks up in the latest catalog.
-pub(super) fn has_same_write_rules(one: &Catalog, other: &Catalog, table: RelationId) -> bool {
-    std::ptr::eq(one, other)
-        || (one.triggers().of(table) == other.triggers().of(table)
-            && one.row_security().get(&table) == other.row_security().get(&table)
-            && one.unchecked_tables().contains(&table) == other.unchecked_tables().contains(&table))
 }
 
 /// Returns the error for a table definition that changed during a statement (40001).

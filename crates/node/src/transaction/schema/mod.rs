@@ -13,7 +13,7 @@ pub(super) mod storage;
 pub(super) mod visibility;
 
 use super::capture::Capture;
-use super::catalog::{CatalogState, has_same_write_rules};
+use super::catalog::CatalogState;
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
 use super::placement::LockedParents;
@@ -259,7 +259,7 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
         changed.extend(previous.sequence(&new.name).map(|sequence| sequence.id));
     }
     let has_new_rules =
-        |id: &RelationId| previous.tables().contains_key(id) && !has_same_write_rules(previous, next, *id);
+        |id: &RelationId| previous.tables().contains_key(id) && !previous.has_same_write_rules(next, *id);
     changed.extend(next.relations_with_changed_rules(previous).filter(has_new_rules));
     // Updates and deletions must be sent with the identity under which they were checked.
     if let CatalogCommand::Publication(PublicationCommand::SetIdentity(name, _)) = command {
