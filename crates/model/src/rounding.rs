@@ -4,12 +4,10 @@
 //! PostgreSQL's timestamp epoch is 2000-01-01, so ties before that date round to the earlier time. Rounding is
 //! idempotent.
 
+use crate::datetime::calendar::POSTGRES_EPOCH_MICROS;
 use crate::types::MAX_SECOND_DIGITS;
 use crate::value::{TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY};
 use crate::{Error, ErrorKind, Result};
-
-/// 2000-01-01 in microseconds since 1970-01-01.
-const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 
 /// Rounds a timestamp (microseconds since the Unix epoch) to `digits` fractional digits.
 ///
@@ -18,8 +16,8 @@ const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 pub fn round_timestamp(micros: i64, digits: Option<u8>) -> Result<i64> {
     let is_finite = !matches!(micros, TIMESTAMP_INFINITY | TIMESTAMP_NEG_INFINITY);
     let Some(unit) = rounding_unit(digits).filter(|_| is_finite) else { return Ok(micros) };
-    let from_epoch = i128::from(micros) - i128::from(POSTGRES_EPOCH);
-    i64::try_from(round_to_multiple(from_epoch, unit.into()) + i128::from(POSTGRES_EPOCH))
+    let from_epoch = i128::from(micros) - i128::from(POSTGRES_EPOCH_MICROS);
+    i64::try_from(round_to_multiple(from_epoch, unit.into()) + i128::from(POSTGRES_EPOCH_MICROS))
         .map_err(|_| Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range"))
 }
 

@@ -3,6 +3,7 @@
 
 use crate::publisher::Lsn;
 use atoll_macros::dyn_async;
+use atoll_model::datetime::calendar::POSTGRES_EPOCH_MICROS;
 use atoll_model::{Error, ErrorKind, Result, text};
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// 2000-01-01, from which the protocol counts its times, in microseconds since the Unix epoch.
-pub const PROTOCOL_EPOCH: i64 = 946_684_800_000_000;
+pub const PROTOCOL_EPOCH: i64 = POSTGRES_EPOCH_MICROS;
 
 /// An option of an output plugin or a replication command.
 #[derive(Clone, Debug, PartialEq, Eq)]

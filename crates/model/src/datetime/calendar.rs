@@ -20,6 +20,8 @@ pub(super) const DAYS_PER_CYCLE: i64 = 146_097;
 pub const JULIAN_EPOCH: i64 = -2_451_545;
 /// The day 1970-01-01.
 pub const UNIX_EPOCH: i64 = -10_957;
+/// The start of day 0, in microseconds since 1970-01-01.
+pub const POSTGRES_EPOCH_MICROS: i64 = -UNIX_EPOCH * DAY;
 
 /// The English month names. The first three letters are the abbreviation.
 pub const MONTH_NAMES: [&str; 12] = [

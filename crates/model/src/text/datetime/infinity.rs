@@ -5,6 +5,7 @@
 use std::ops::RangeInclusive;
 
 use super::DAY;
+use crate::datetime::calendar::{POSTGRES_EPOCH_MICROS, UNIX_EPOCH};
 use crate::value::{TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY};
 use crate::{Error, ErrorKind, Result};
 
@@ -17,8 +18,7 @@ const INFINITE_DATES: [i32; 2] = [DATE_NEG_INFINITY, DATE_INFINITY];
 const INFINITE_TIMESTAMPS: [i64; 2] = [TIMESTAMP_NEG_INFINITY, TIMESTAMP_INFINITY];
 
 /// PostgreSQL's epoch, counted from 1970-01-01.
-const EPOCH_DAYS: i32 = 10_957;
-const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * DAY;
+const EPOCH_DAYS: i32 = -UNIX_EPOCH as i32;
 
 /// The finite timestamps: from the start of the first supported date to the limit of an `i64` of microseconds.
 pub const TIMESTAMPS: RangeInclusive<i64> = -2_440_588 * DAY..=TIMESTAMP_INFINITY - 1;
@@ -51,11 +51,11 @@ pub fn timestamp_from_postgres(micros: i64) -> Result<i64> {
     if INFINITE_TIMESTAMPS.contains(&micros) {
         return Ok(micros);
     }
-    let micros = micros.checked_add(EPOCH_MICROS).filter(|micros| TIMESTAMPS.contains(micros));
+    let micros = micros.checked_add(POSTGRES_EPOCH_MICROS).filter(|micros| TIMESTAMPS.contains(micros));
     micros.ok_or_else(|| Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range"))
 }
 
 /// Converts a timestamp to PostgreSQL's binary format.
 pub fn timestamp_to_postgres(micros: i64) -> i64 {
-    if INFINITE_TIMESTAMPS.contains(&micros) { micros } else { micros.saturating_sub(EPOCH_MICROS) }
+    if INFINITE_TIMESTAMPS.contains(&micros) { micros } else { micros.saturating_sub(POSTGRES_EPOCH_MICROS) }
 }
