@@ -1,8 +1,8 @@
 //! What a query needs to run on several nodes: views of its snapshot, and the connections between the nodes.
 //!
-//! There is no global read timestamp, so a task on another node cannot open the statement's snapshot itself. Instead,
-//! each branch freezes a *view* of the replicas that the statement reads, and registers it under a token on the node
-//! that stores the rows.
+//! A task on another node cannot open the statement's snapshot itself, because a read timestamp does not show the
+//! transaction's own writes. Instead, each branch freezes a *view* of the replicas that the statement reads, and
+//! registers it under a token on the node that stores the rows.
 //!
 //! Invariant: a token resolves to the view that it was issued for, or to an error.
 
