@@ -119,6 +119,28 @@ impl RemoteBranch {
         outcome
     }
 
+    /// Sends a request that locks rows, and caches the rows that `rows_of` finds in its response.
+    async fn call_to_lock<'a, T: DeserializeOwned>(
+        &self,
+        replica: &Replica,
+        mode: LockMode,
+        wait: LockWait,
+        request: impl Fn(ReplicaRef) -> Request<'a>,
+        rows_of: fn(&T) -> &[LockedRow],
+    ) -> Result<T> {
+        self.node.peer.rollbacks.wait_before_locking(wait).await;
+        let table = self.numbered_definition(replica);
+        let generation = self.state.lock().locked_rows.generation();
+        let response: T = self.call_with_definition(replica, &table, request).await?;
+        let mut state = self.state.lock();
+        state.pinned.insert(table.number);
+        let rows = rows_of(&response);
+        if rows.len() < MAX_CACHED_ROWS {
+            rows.iter().for_each(|row| state.locked_rows.insert(generation, replica, mode, row));
+        }
+        Ok(response)
+    }
+
     /// Like [`RemoteBranch::call_for_replica`], for several replicas. Also returns the numbers of their definitions.
     async fn call_for_replicas<'a, T: DeserializeOwned>(
         &self,
@@ -265,17 +287,8 @@ impl Branch for RemoteBranch {
         if let Some(rows) = cached.filter(|rows| !rows.is_empty()) {
             return Ok(rows);
         }
-        self.node.peer.rollbacks.wait_before_locking(wait).await;
-        let table = self.numbered_definition(replica);
-        let generation = self.state.lock().locked_rows.generation();
         let request = |replica| Request::Lock(replica, Cow::Borrowed(keys), mode, wait);
-        let rows: Vec<LockedRow> = self.call_with_definition(replica, &table, request).await?;
-        let mut state = self.state.lock();
-        state.pinned.insert(table.number);
-        if rows.len() < MAX_CACHED_ROWS {
-            rows.iter().for_each(|row| state.locked_rows.insert(generation, replica, mode, row));
-        }
-        Ok(rows)
+        self.call_to_lock(replica, mode, wait, request, Vec::<LockedRow>::as_slice).await
     }
 
     async fn find_unique(
@@ -604,17 +617,8 @@ impl Shipping for RemoteBranch {
             let branch: &dyn Branch = self;
             return branch.get_and_lock(replica, key, mode, wait).await;
         }
-        self.node.peer.rollbacks.wait_before_locking(wait).await;
-        let table = self.numbered_definition(replica);
-        let generation = self.state.lock().locked_rows.generation();
         let request = |replica| Request::LockExisting(replica, Cow::Borrowed(key), mode, wait);
-        let locked: Option<LockedRow> = self.call_with_definition(replica, &table, request).await?;
-        let mut state = self.state.lock();
-        state.pinned.insert(table.number);
-        if let Some(row) = &locked {
-            state.locked_rows.insert(generation, replica, mode, row);
-        }
-        Ok(locked)
+        self.call_to_lock(replica, mode, wait, request, Option::<LockedRow>::as_slice).await
     }
 
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
