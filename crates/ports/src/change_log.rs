@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The ID of the table in which a site stores logged changes. It is below those of the catalog's objects.
-pub const OUTBOX_TABLE: RelationId = RelationId(2);
-
 /// A message from `pg_logical_emit_message`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogicalMessage {

@@ -3,7 +3,7 @@
 use crate::fixture::{Fixture, TestResult, account, error_kind_of, full_scan, insert, key, lock, rows, text, update};
 use crate::remote::in_memory;
 use atoll_model::{ErrorKind, Result, Row};
-use atoll_ports::site::{Branch, Isolation, LockMode, LockWait, PreparedName, Replica, RowChange};
+use atoll_ports::site::{Branch, Buffering, Isolation, LockMode, LockWait, PreparedName, Replica, RowChange};
 
 fn first_account(balance: i64) -> Row {
     account(1, "1@x", balance)
@@ -29,11 +29,17 @@ async fn later_requests_see_buffered_writes() -> TestResult {
     lock(&*branch, &replica, 1).await?;
     for balance in 100..103 {
         assert_eq!(lock_for_update(&*branch, &replica).await?, Some(first_account(balance)));
-        branch.apply_buffered(&replica, vec![update(first_account(balance), first_account(balance + 1))]).await?;
+        branch
+            .apply_buffered(
+                &replica,
+                vec![update(first_account(balance), first_account(balance + 1))],
+                Buffering::IfInfallible,
+            )
+            .await?;
         assert!(branch.has_writes());
     }
     let savepoint = branch.savepoint();
-    let outcome = branch.apply_buffered(&replica, vec![rejected_change()]).await;
+    let outcome = branch.apply_buffered(&replica, vec![rejected_change()], Buffering::IfInfallible).await;
     assert_eq!(error_kind_of(outcome), Some(ErrorKind::DatatypeMismatch), "nothing is buffered after a savepoint");
     branch.rollback_to(savepoint);
     branch.commit().await?;
@@ -52,9 +58,21 @@ async fn violations_are_reported_by_their_own_call() -> TestResult {
         let replica = fixture.accounts(2).await?;
         let branch = fixture.begin(Isolation::ReadCommitted).await?;
         lock(&*branch, &replica, 1).await?;
-        let outcome = branch.apply_buffered(&replica, vec![change]).await;
+        let outcome = branch.apply_buffered(&replica, vec![change], Buffering::IfInfallible).await;
         assert_eq!(error_kind_of(outcome), Some(ErrorKind::UniqueViolation));
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn violation_by_a_fallible_write_fails_the_commit() -> TestResult {
+    let fixture = Fixture::remote(in_memory).await?;
+    let replica = fixture.accounts(1).await?;
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    lock(&*branch, &replica, 1).await?;
+    branch.apply_buffered(&replica, vec![insert(1, "new", 0)], Buffering::EvenIfFallible).await?;
+    assert_eq!(error_kind_of(branch.commit().await), Some(ErrorKind::UniqueViolation));
+    assert_eq!(fixture.rows(&replica).await?, [first_account(100)]);
     Ok(())
 }
 
@@ -67,7 +85,7 @@ async fn failed_buffered_write_prevents_the_commit() -> TestResult {
         let branch = fixture.begin(Isolation::ReadCommitted).await?;
         branch.apply(&replica, vec![insert(2, "2@x", 0)]).await?;
         lock(&*branch, &replica, 1).await?;
-        branch.apply_buffered(&replica, vec![rejected_change()]).await?;
+        branch.apply_buffered(&replica, vec![rejected_change()], Buffering::IfInfallible).await?;
         let savepoint = branch.savepoint();
         assert_eq!(error_kind_of(rows(&*branch, &replica, full_scan(&replica)).await), failure);
         branch.rollback_to(savepoint);

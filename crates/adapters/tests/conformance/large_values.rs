@@ -3,7 +3,7 @@
 use crate::fixture::{Fixture, TestResult, column, full_scan, key, table, text, update};
 use crate::remote::in_memory;
 use atoll_model::{ColumnMask, Result, Row, SqlType, UnreadValue, Value};
-use atoll_ports::site::{Branch, Isolation, LockMode, LockWait, Replica, RowChange, RowChunk};
+use atoll_ports::site::{Branch, Buffering, Isolation, LockMode, LockWait, Replica, RowChange, RowChunk};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ async fn only_needed_values_are_returned() -> TestResult {
         let chunk = branch.scan_rows(&narrow, full_scan(&narrow))?.try_next().await?;
         assert!(matches!(chunk, Some(RowChunk::Decoded { rows, .. }) if rows == [row(0, &unread)]));
         assert_eq!(lock(&*branch, &narrow).await?, Some(row(0, &unread)));
-        branch.apply_buffered(&whole, vec![update(row(0, &unread), row(1, &unread))]).await?;
+        branch.apply_buffered(&whole, vec![update(row(0, &unread), row(1, &unread))], Buffering::IfInfallible).await?;
         // A remote branch has cached the row without its value.
         assert_eq!(branch.get(&whole, &key(1)).await?, Some(row(1, &body)));
         assert_eq!(lock(&*branch, &whole).await?, Some(row(1, &body)));

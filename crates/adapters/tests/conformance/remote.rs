@@ -24,7 +24,7 @@ use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, FenceTarget, FinishOutcome, Isolation, PreparedName, Replica, RowChange, Site,
+    Branch, BranchOptions, Buffering, FenceTarget, FinishOutcome, Isolation, PreparedName, Replica, RowChange, Site,
 };
 use atoll_ports::transport::{RpcError, RpcHandlers, RpcStream, Service, Transport};
 use bytes::Bytes;
@@ -418,8 +418,8 @@ async fn buffered_writes_survive_the_eviction_of_definitions() -> TestResult {
         other_client.read(&copy, &[Value::Int8(1)], &[0]).await?;
     }
     let change = RowChange::Update { old: account(1, "1@x", 100), new: account(1, "1@x", 7) };
-    branch.apply_buffered(&accounts, vec![change]).await?;
-    branch.apply_buffered(&log, vec![RowChange::Insert(vec![Value::Int8(1)])]).await?;
+    branch.apply_buffered(&accounts, vec![change], Buffering::IfInfallible).await?;
+    branch.apply_buffered(&log, vec![RowChange::Insert(vec![Value::Int8(1)])], Buffering::IfInfallible).await?;
     branch.commit().await?;
     assert!(other_client.read(&log, &[Value::Int8(1)], &[0]).await?.is_some());
     assert_eq!(other_client.read(&accounts, &key(1), &[0, 1, 2]).await?, Some(account(1, "1@x", 7)));

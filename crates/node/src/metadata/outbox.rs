@@ -9,12 +9,14 @@
 
 use crate::rows;
 use atoll_model::{
-    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, OUTBOX_NAME, RelationName, Result, Row, SiteEngine,
-    SiteId, SqlType, Table, Value,
+    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, OUTBOX_NAME, RelationId, RelationName, Result, Row,
+    SiteEngine, SiteId, SqlType, Table, Value,
 };
-use atoll_ports::change_log::{OUTBOX_TABLE, Stamp};
+use atoll_ports::change_log::Stamp;
 use atoll_ports::digest::whole_rows;
-use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
+use atoll_ports::site::{
+    Branch, BranchOptions, Buffering, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site,
+};
 use futures::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -30,6 +32,9 @@ const PAGE_BYTES: usize = 4 << 20;
 /// Number of pieces that one transaction deletes.
 const DELETED_PIECES: u32 = 16;
 
+/// An ID below those of the catalog's objects.
+const TABLE_ID: RelationId = RelationId(2);
+
 // An external database rejects duplicate keys anyway. There, a declared key would only cost a value lock.
 static DECLARED_KEY_TABLE: LazyLock<Arc<Table>> = LazyLock::new(|| table(Some("change_log_pkey".to_owned())));
 static HIDDEN_KEY_TABLE: LazyLock<Arc<Table>> = LazyLock::new(|| table(None));
@@ -40,7 +45,7 @@ fn table(primary_key: Option<String>) -> Arc<Table> {
     let column =
         |((name, ty), id): ((&str, SqlType), u16)| Column { not_null: true, ..Column::new(ColumnId(id), name, ty) };
     let columns = columns.into_iter().zip(1..).map(column).collect();
-    let table = Table::new(OUTBOX_TABLE, RelationName::public(OUTBOX_NAME), columns);
+    let table = Table::new(TABLE_ID, RelationName::public(OUTBOX_NAME), columns);
     Arc::new(Table { key: [1, 2, 3].map(ColumnId).into(), primary_key, ..table })
 }
 
@@ -155,7 +160,9 @@ impl Outbox {
 
     /// Like [`Outbox::write_record`], for a group of embedded members. The record may travel with the commit.
     pub(crate) async fn buffer_record(&self, branch: &dyn Branch, record: CommitRecord) -> Result<()> {
-        branch.apply_buffered(&self.replica, insertion(self.record_key(record.stamp), record.body()?)).await
+        let changes = insertion(self.record_key(record.stamp), record.body()?);
+        // Only a seal can have taken the key, and then the commit must fail.
+        branch.apply_buffered(&self.replica, changes, Buffering::EvenIfFallible).await
     }
 
     /// Writes a seal unless the stamp has a commit record. A transaction with this stamp can then no longer commit.

@@ -154,6 +154,15 @@ pub trait UpdatePushdown: Send + Sync {
     ) -> Result<Option<RowChange>>;
 }
 
+/// Which changes [`Shipping::apply_buffered`] may send with a later request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Buffering {
+    /// Those that can neither violate a constraint nor wait for a lock.
+    IfInfallible,
+    /// All of them. The caller is about to commit, and the commit must fail if they do.
+    EvenIfFallible,
+}
+
 /// Saving round trips to another node, which then does several steps in one request.
 #[dyn_async]
 pub trait Shipping: Send + Sync {
@@ -196,13 +205,13 @@ pub trait Shipping: Send + Sync {
     /// Returns true if a branch on another node needs no request to lock this row for an update.
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool;
 
-    /// Like [`Branch::apply`](super::Branch::apply), for a replica in the embedded engine. If the changes can neither
-    /// violate a constraint nor wait for a lock, a branch on another node may send them with its next request.
+    /// Like [`Branch::apply`](super::Branch::apply), for a replica in the embedded engine. A branch on another node
+    /// may send the changes with its next request, if `when` allows it.
     ///
     /// # Errors
     /// As `apply`. If the site cannot store buffered changes, as when its disk is full, the branch is rolled back. All
     /// its later requests then fail with that error.
-    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()>;
+    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>, when: Buffering) -> Result<()>;
 
     /// Performs steps in order. A branch on another node sends them in one request.
     ///

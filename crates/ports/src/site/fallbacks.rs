@@ -4,9 +4,9 @@
 //! The methods are inherent, so no implementation can override them, and their futures need no further box.
 
 use super::{
-    Branch, BranchOptions, CommitTiming, GuardedInsert, KeyRange, PlacementCheck, RangeScan, Replica, RowChange,
-    RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, Step, StepResult, StoredOwnershipMarker,
-    perform_steps, scan_rows_in_batches,
+    Branch, BranchOptions, Buffering, CommitTiming, GuardedInsert, KeyRange, PlacementCheck, RangeScan, Replica,
+    RowChange, RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, Step, StepResult,
+    StoredOwnershipMarker, perform_steps, scan_rows_in_batches,
 };
 use crate::calls::{CallCommit, CallOutcome, ShippedCall};
 use crate::digest::{self, Digest};
@@ -351,9 +351,9 @@ impl dyn Branch + '_ {
     }
 
     /// Applies changes. Only a branch on another node may buffer them.
-    pub async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+    pub async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>, when: Buffering) -> Result<()> {
         match self.shipping() {
-            Some(shipping) => shipping.apply_buffered(replica, changes).await,
+            Some(shipping) => shipping.apply_buffered(replica, changes, when).await,
             None => self.apply(replica, changes).await,
         }
     }

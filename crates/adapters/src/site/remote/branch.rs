@@ -23,9 +23,9 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
-    LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica, RowChange,
-    RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting, perform_steps,
+    Branch, BranchOptions, Buffering, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation,
+    KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
+    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting, perform_steps,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -188,7 +188,7 @@ impl RemoteBranch {
     }
 
     /// Takes changes and queues them for the next request. Leaves them and returns false if they need a response.
-    fn try_buffer(&self, replica: &Replica, changes: &mut Vec<RowChange>) -> bool {
+    fn try_buffer(&self, replica: &Replica, changes: &mut Vec<RowChange>, when: Buffering) -> bool {
         let table = self.numbered_definition(replica);
         let peer = &self.node.peer;
         let mut state = self.state.lock();
@@ -201,7 +201,8 @@ impl RemoteBranch {
             && state.oldest_savepoint.is_none()
             && state.written_bytes <= buffering::MAX_BRANCH_BYTES
             && self.stream.close_reason().is_none()
-            && changes.iter().all(|change| buffering::cannot_fail(replica, change, &state.locked_rows));
+            && (when == Buffering::EvenIfFallible
+                || changes.iter().all(|change| buffering::cannot_fail(replica, change, &state.locked_rows)));
         if can_buffer && let Some(reference) = table.reliable_ref(replica, peer, state.pinned.contains(&table.number)) {
             self.stream.send_command(&Command::Write(reference, Cow::Borrowed(changes.as_slice())));
             state.pinned.insert(table.number);
@@ -625,9 +626,9 @@ impl Shipping for RemoteBranch {
         self.state.lock().locked_rows.holds(replica, key, LockMode::NoKeyExclusive)
     }
 
-    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>, when: Buffering) -> Result<()> {
         let mut changes = changes;
-        if self.try_buffer(replica, &mut changes) { Ok(()) } else { self.apply(replica, changes).await }
+        if self.try_buffer(replica, &mut changes, when) { Ok(()) } else { self.apply(replica, changes).await }
     }
 
     async fn run_steps(&self, steps: &[Step]) -> Result<Vec<StepResult>> {

@@ -1,12 +1,10 @@
 //! Decides which writes to the embedded engine can travel with a branch's next request.
 //!
-//! Invariant: a buffered write takes no new lock, checks no unique value, and is far below the size limits of keys and
-//! transactions. Only a failure of the site, or its lack of disk space or memory, can make the write fail. The exception is
-//! a commit record of the change log. Its key is taken only to cancel its commit, which then must fail.
+//! Invariant: a write that `cannot_fail` takes no new lock, checks no unique value, and is far below the size limits
+//! of keys and transactions. Only a failure of the site, or its lack of disk space or memory, can make the write fail.
 
 use super::locked_rows::LockedRowCache;
 use atoll_model::{ColumnId, Row, Table, Value};
-use atoll_ports::change_log::OUTBOX_TABLE;
 use atoll_ports::site::{LockMode, Replica, RowChange};
 
 /// The size of a branch's changes beyond which it buffers no more of them.
@@ -32,7 +30,6 @@ pub(super) fn cannot_fail(replica: &Replica, change: &RowChange, locked: &Locked
     }
     let mut unique = table.indexes.iter().filter(|index| index.unique);
     match change {
-        RowChange::Insert(_) if table.id == OUTBOX_TABLE => true,
         RowChange::Insert(new) => table.has_hidden_key() && unique.next().is_none() && has_short_entries(table, new),
         RowChange::Update { old, new } => {
             let keeps = |columns: &[ColumnId]| values(table, old, columns).eq(values(table, new, columns));

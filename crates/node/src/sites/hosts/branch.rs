@@ -19,9 +19,9 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
-    LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica, RowChange,
-    RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting,
+    Branch, BranchOptions, Buffering, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
+    LockMode, LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
+    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -542,7 +542,7 @@ impl Shipping for RoutedBranch {
         self.0.attempt().branch.has_cached_lock(replica, key)
     }
 
-    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>, when: Buffering) -> Result<()> {
         // Buffered changes could not follow the branch to another host.
         let is_pinned = self.0.state.lock().is_pinned;
         if !is_pinned {
@@ -550,7 +550,7 @@ impl Shipping for RoutedBranch {
         }
         let Attempt { host, branch } = &*self.changing().attempt();
         let _timer = self.0.write_time.start();
-        host.call(branch.apply_buffered(replica, changes))
+        host.call(branch.apply_buffered(replica, changes, when))
             .await
             .map_err(|error| if host.is_host_failure(&error) { self.0.router.host_lost(&error) } else { error })
     }

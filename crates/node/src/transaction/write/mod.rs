@@ -35,7 +35,7 @@ use atoll_model::{ColumnMask, Error, ErrorKind, Fragmentation, RelationId, Resul
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
-use atoll_ports::site::RowChange;
+use atoll_ports::site::{Buffering, RowChange};
 use atoll_ports::work::join_all;
 use backfill::BackfillWriter;
 use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks};
@@ -461,7 +461,7 @@ impl<'w> Writer<'w> {
             && self.catalog.definitions().sites().is_stored_embedded(*last);
         let branch = self.branches.branch_at(*last).await?;
         let outcome = if may_buffer {
-            branch.apply_buffered(&replica, changes).await
+            branch.apply_buffered(&replica, changes, Buffering::IfInfallible).await
         } else {
             branch.apply(&replica, changes).await
         };
