@@ -3,6 +3,7 @@
 //! Invariant: a vector depends only on its number, so all servers get the same ones.
 
 use std::error::Error;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::BytesMut;
@@ -23,14 +24,34 @@ const DIRECTIONS: usize = 32;
 const DIRECTED_SPREAD: f32 = 0.3;
 const NOISE: f32 = 0.1;
 
+/// The number of rows in one transaction.
+const COPY_ROWS: i32 = 20_000;
 const COPY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 const COPY_TRAILER: [u8; 2] = [0xff; 2];
 
 /// The centers of the clusters, and then the directions.
-static BASIS: LazyLock<Vec<[f32; DIMENSIONS]>> = LazyLock::new(|| {
+static BASIS: LazyLock<Vec<Elements>> = LazyLock::new(|| {
     let mut random = StdRng::seed_from_u64(u64::MAX);
     (0..CLUSTERS + DIRECTIONS).map(|_| std::array::from_fn(|_| random.random_range(-1.0_f32..1.0))).collect()
 });
+
+pub(super) type Elements = [f32; DIMENSIONS];
+
+/// Returns the elements of the vector with this number.
+pub(super) fn elements(number: i32) -> Elements {
+    let mut random = StdRng::seed_from_u64(number.cast_unsigned().into());
+    let (centers, directions) = BASIS.split_at(CLUSTERS);
+    let mut elements = centers[random.random_range(0..CLUSTERS)];
+    for direction in directions {
+        let weight: f32 = random.random_range(-DIRECTED_SPREAD..DIRECTED_SPREAD);
+        elements.iter_mut().zip(direction).for_each(|(element, step)| *element += weight * step);
+    }
+    for element in &mut elements {
+        let noise: f32 = random.random_range(-NOISE..NOISE);
+        *element += noise;
+    }
+    elements
+}
 
 /// A `vector` in binary format.
 #[derive(Debug)]
@@ -38,17 +59,9 @@ pub(super) struct Vector(Vec<u8>);
 
 impl Vector {
     pub(super) fn numbered(number: i32) -> Vector {
-        let mut random = StdRng::seed_from_u64(number.cast_unsigned().into());
-        let (centers, directions) = BASIS.split_at(CLUSTERS);
-        let mut elements = centers[random.random_range(0..CLUSTERS)];
-        for direction in directions {
-            let weight: f32 = random.random_range(-DIRECTED_SPREAD..DIRECTED_SPREAD);
-            elements.iter_mut().zip(direction).for_each(|(element, step)| *element += weight * step);
-        }
         let mut bytes = [DIMENSIONS as u16, 0].map(u16::to_be_bytes).concat();
-        for element in elements {
-            let noise: f32 = random.random_range(-NOISE..NOISE);
-            bytes.extend((element + noise).to_be_bytes());
+        for element in elements(number) {
+            bytes.extend_from_slice(&element.to_be_bytes());
         }
         Vector(bytes)
     }
@@ -68,7 +81,15 @@ impl ToSql for Vector {
 }
 
 /// Adds the rows with these IDs to the table `items`.
-pub(super) async fn copy(server: &Server, ids: std::ops::Range<i32>) -> Result<(), BenchError> {
+pub(super) async fn copy(server: &Server, ids: Range<i32>) -> Result<(), BenchError> {
+    let end = ids.end;
+    for first in ids.step_by(COPY_ROWS as usize) {
+        copy_at_once(server, first..end.min(first + COPY_ROWS)).await?;
+    }
+    Ok(())
+}
+
+async fn copy_at_once(server: &Server, ids: Range<i32>) -> Result<(), BenchError> {
     let mut client = server.target.connect().await?;
     client.copy_start("COPY items FROM STDIN (FORMAT binary)").await?;
     client.copy_data(COPY_HEADER).await?;

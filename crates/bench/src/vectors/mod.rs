@@ -4,6 +4,7 @@
 //! Invariant: each search is timed at the same recall, or else the report shows the recall that it has reached.
 
 mod data;
+mod exact;
 mod search;
 
 use std::time::{Duration, Instant};
@@ -18,12 +19,16 @@ use crate::ratio::INTERVAL;
 use crate::report::{Table, ratio};
 use crate::servers::{Process, Server};
 use data::{DIMENSIONS, PARTS};
-use search::{INSERT_INTERVAL, QUERIES, RECALL, Search, keep_inserting};
+use exact::{Nearest, QUERIES};
+use search::{INSERT_INTERVAL, RECALL, Search, keep_inserting};
 
 const ALL_ROWS: &str = "true";
 /// The factor by which the larger table has more rows.
 const GROWTH: i32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A server, and the exact results of the searches in its table.
+type Searched<'a> = (&'a Server, &'a Nearest);
 
 /// Runs the benchmark on a table with `rows` vectors. `postgres` must have pgvector.
 pub async fn run(postgres: &Server, rows: i32, options: &Options<'_>) -> Result<Vec<Table>, BenchError> {
@@ -31,58 +36,80 @@ pub async fn run(postgres: &Server, rows: i32, options: &Options<'_>) -> Result<
     let reference_seconds = load(postgres, rows, "").await?;
     let mut atoll = Server::atoll().await?;
     report.add_work("CREATE INDEX", load(&atoll, rows, "").await?, reference_seconds);
-    report.compare("all rows", [&atoll, postgres], ALL_ROWS).await?;
-    report.compare("a fifth of the rows", [&atoll, postgres], &format!("part < {}", PARTS / 5)).await?;
-    report.compare("a thousandth of the rows", [&atoll, postgres], "part = 7").await?;
+    let nearest = Nearest::among(0..rows);
+    report.compare("all rows", [(&atoll, &nearest), (postgres, &nearest)], ALL_ROWS).await?;
+    for (name, parts) in [("a fifth of the rows", PARTS / 5), ("a thousandth of the rows", 1)] {
+        let nearest = Nearest::among((0..rows).filter(|id| id % PARTS < parts));
+        report.compare(name, [(&atoll, &nearest), (postgres, &nearest)], &format!("part < {parts}")).await?;
+    }
 
     let killed_at = Instant::now();
     process(&mut atoll)?.kill()?;
     process(&mut atoll)?.restart_if_exited()?;
     wait_for_graphs(&atoll).await?;
     report.add_work("restart after kill -9, until the graph is ready", killed_at.elapsed().as_secs_f64(), 0.0);
-    report.compare("after a crash of Atoll", [&atoll, postgres], ALL_ROWS).await?;
+    let servers = [(&atoll, &nearest), (postgres, &nearest)];
+    report.compare("after a crash of Atoll", servers, ALL_ROWS).await?;
 
-    compare_clusters(&mut report, postgres, rows).await?;
-    compare_sizes(&mut report, &atoll, rows).await?;
-
-    report.next_inserted_id = Some(2 * rows);
-    report.compare("during inserts", [&atoll, postgres], ALL_ROWS).await?;
+    report.next_inserted_id = Some(rows);
+    report.compare("during inserts", servers, ALL_ROWS).await?;
     report.next_inserted_id = None;
+    for (server, _) in servers {
+        query_values(server, &format!("DELETE FROM items WHERE id >= {rows}")).await?;
+    }
 
-    let reference_seconds = replace_half(postgres, rows).await?;
-    let started_at = Instant::now();
-    replace_half(&atoll, rows).await?;
-    wait_for_graphs(&atoll).await?;
-    let seconds = started_at.elapsed().as_secs_f64();
-    report.add_work("replacing half of the rows, until the graph has them", seconds, reference_seconds);
-    report.compare("after half of the rows have changed", [&atoll, postgres], ALL_ROWS).await?;
+    compare_sizes(&mut report, (&atoll, &nearest), rows).await?;
+    compare_after_changes(&mut report, &atoll, (postgres, &nearest), rows).await?;
+    drop(atoll);
+    compare_clusters(&mut report, (postgres, &nearest), rows).await?;
     Ok(vec![report.searches, report.work])
 }
 
-async fn compare_clusters(report: &mut Report<'_>, postgres: &Server, rows: i32) -> Result<(), BenchError> {
+/// Replaces half of Atoll's rows. pgvector would take minutes for that, and search no faster afterwards.
+async fn compare_after_changes(
+    report: &mut Report<'_>,
+    atoll: &Server,
+    postgres: Searched<'_>,
+    rows: i32,
+) -> Result<(), BenchError> {
+    let half = rows / 2;
+    let started_at = Instant::now();
+    query_values(atoll, &format!("DELETE FROM items WHERE id < {half}")).await?;
+    data::copy(atoll, rows..rows + half).await?;
+    wait_for_graphs(atoll).await?;
+    report.add_work("replacing half of the rows, until the graph has them", started_at.elapsed().as_secs_f64(), 0.0);
+    let nearest = Nearest::among(half..rows + half);
+    report.compare("after half of Atoll's rows have changed", [(atoll, &nearest), postgres], ALL_ROWS).await
+}
+
+async fn compare_clusters(report: &mut Report<'_>, postgres: Searched<'_>, rows: i32) -> Result<(), BenchError> {
+    let (_, nearest) = postgres;
+    let nodes = start_spread_cluster(report.options.memory).await?;
+    load(&nodes[0], rows, "").await?;
+    report.compare("on twelve fragments and three nodes", [(&nodes[0], nearest), postgres], ALL_ROWS).await?;
+    drop(nodes);
+
     let mut nodes = start_default_cluster(report.options.memory).await?;
     load(&nodes[0], rows, "WITH (fragments = 1, sites = 'default_2')").await?;
     // The second node leads that group.
     process(&mut nodes[1])?.kill()?;
     retry_until_ok(async || query_values(&nodes[0], "SELECT id FROM items WHERE id = 1").await).await?;
-    report.compare("after a failover of Atoll", [&nodes[0], postgres], ALL_ROWS).await?;
-    drop(nodes);
-
-    let nodes = start_spread_cluster(report.options.memory).await?;
-    load(&nodes[0], rows, "").await?;
-    report.compare("on twelve fragments and three nodes", [&nodes[0], postgres], ALL_ROWS).await
+    report.compare("after a failover of Atoll", [(&nodes[0], nearest), postgres], ALL_ROWS).await
 }
 
-async fn compare_sizes(report: &mut Report<'_>, atoll: &Server, rows: i32) -> Result<(), BenchError> {
+async fn compare_sizes(report: &mut Report<'_>, atoll: Searched<'_>, rows: i32) -> Result<(), BenchError> {
     let larger = Server::atoll().await?;
     report.add_work("CREATE INDEX on ten times the rows", load(&larger, GROWTH * rows, "").await?, 0.0);
-    report.compare("ten times the rows, compared with Atoll", [&larger, atoll], ALL_ROWS).await?;
+    let nearest = Nearest::among(0..GROWTH * rows);
+    report.compare("ten times the rows, compared with Atoll", [(&larger, &nearest), atoll], ALL_ROWS).await?;
     let graph = query_values(&larger, "SELECT sum(bytes)::int8 >> 20 FROM atoll.vector_indexes").await?.concat();
-    report.work.note(format!(
+    let memory = format!(
         "With ten times the rows, the graph took {graph} MiB, and the server at most {} MiB of a budget of {} MiB.",
         larger.peak_resident_bytes().unwrap_or(0) >> 20,
         report.options.memory >> 20
-    ));
+    );
+    term::eprint_line(format_args!("vectors: {memory}"));
+    report.work.note(memory);
     Ok(())
 }
 
@@ -111,14 +138,6 @@ async fn load(server: &Server, rows: i32, layout: &str) -> Result<f64, BenchErro
         wait_for_graphs(server).await?;
     }
     Ok(seconds)
-}
-
-/// Deletes half of the first rows and adds as many. Returns the seconds that this takes.
-async fn replace_half(server: &Server, rows: i32) -> Result<f64, BenchError> {
-    let started_at = Instant::now();
-    query_values(server, &format!("DELETE FROM items WHERE id < {}", rows / 2)).await?;
-    data::copy(server, rows..rows + rows / 2).await?;
-    Ok(started_at.elapsed().as_secs_f64())
 }
 
 /// Waits until the graphs of an Atoll server have all rows.
@@ -166,12 +185,17 @@ better. In parentheses is the least `hnsw.ef_search` that reaches a recall of {R
     /// `reference_seconds` is 0 if pgvector has not done the same.
     fn add_work(&mut self, name: &str, seconds: f64, reference_seconds: f64) {
         let reference = if reference_seconds > 0.0 { format!("{reference_seconds:.1}") } else { "-".to_owned() };
-        self.work.row([name.to_owned(), format!("{seconds:.1}"), reference, ratio(seconds, reference_seconds)]);
+        let cells = [name.to_owned(), format!("{seconds:.1}"), reference, ratio(seconds, reference_seconds)];
+        term::eprint_line(format_args!("vectors: {}", cells.join(" | ")));
+        self.work.row(cells);
     }
 
     /// Compares the search of the first server with that of the second.
-    async fn compare(&mut self, name: &str, servers: [&Server; 2], condition: &str) -> Result<(), BenchError> {
-        let searches = [Search::tune(servers[0], condition).await?, Search::tune(servers[1], condition).await?];
+    async fn compare(&mut self, name: &str, servers: [Searched<'_>; 2], condition: &str) -> Result<(), BenchError> {
+        let mut searches = Vec::new();
+        for (server, nearest) in servers {
+            searches.push(Search::tune(server, condition, nearest).await?);
+        }
         let duration = Duration::from_secs(self.options.round_seconds.into());
         let mut times = Comparison::new(format!("vectors, {name}"), self.options.rule, servers.len(), &[1]);
         let mut next_ids = [self.next_inserted_id; 2];
@@ -181,7 +205,7 @@ better. In parentheses is the least `hnsw.ef_search` that reaches a recall of {R
                     None => searches[system].time(duration).await,
                     Some(next_id) => tokio::select! {
                         milliseconds = searches[system].time(duration) => milliseconds,
-                        failure = keep_inserting(servers[system], next_id) => failure,
+                        failure = keep_inserting(servers[system].0, next_id) => failure,
                     },
                 };
                 times.record(system, milliseconds?);
@@ -193,6 +217,7 @@ better. In parentheses is the least `hnsw.ef_search` that reaches a recall of {R
         }
         let fewest_rows = format!("{} / {}", searches[0].fewest_rows, searches[1].fewest_rows);
         cells.extend([times.ratio(0, 1).cell(), times.interval_cell(0, 1), fewest_rows]);
+        term::eprint_line(format_args!("vectors: {}", cells.join(" | ")));
         self.searches.row(cells);
         Ok(())
     }

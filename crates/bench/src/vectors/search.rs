@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{Client, Statement};
 
 use super::data::{PARTS, Vector};
+use super::exact::{LIMIT, Nearest, origins};
 use crate::driver::{client_error, connect};
 use crate::error::BenchError;
 use crate::servers::Server;
 
 pub(super) const RECALL: f64 = 0.95;
-pub(super) const QUERIES: i32 = 50;
 pub(super) const INSERT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The values of `hnsw.ef_search` that are tried.
@@ -29,28 +29,20 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Prepares a search among the rows that satisfy a condition.
-    pub(super) async fn tune(server: &Server, condition: &str) -> Result<Search, BenchError> {
+    /// Prepares a search among the rows that satisfy a condition, which has the exact results `nearest`.
+    pub(super) async fn tune(server: &Server, condition: &str, nearest: &Nearest) -> Result<Search, BenchError> {
         let client = connect(&server.url(server.database())).await?;
         // Without this, pgvector filters only its first candidates.
         client.batch_execute("SET hnsw.iterative_scan = strict_order").await.map_err(client_error)?;
-        let query = |order: &str| format!("SELECT id FROM items WHERE {condition} ORDER BY {order} LIMIT 10");
-        let statement = client.prepare(&query("v <-> $1")).await.map_err(client_error)?;
-        // No index serves this order.
-        let exact = client.prepare(&query("(v <-> $1) + 0")).await.map_err(client_error)?;
-        let origins = (-QUERIES..0).map(Vector::numbered).collect();
+        let query = format!("SELECT id FROM items WHERE {condition} ORDER BY v <-> $1 LIMIT {LIMIT}");
+        let statement = client.prepare(&query).await.map_err(client_error)?;
+        let origins = origins().map(Vector::numbered).collect();
         let mut search = Search { client, statement, origins, breadth: 0, recall: 0.0, fewest_rows: 0 };
-        let nearest = search.run(&exact).await?;
-        let wanted: usize = nearest.iter().map(Vec::len).sum();
         for breadth in BREADTHS {
             search.client.batch_execute(&format!("SET hnsw.ef_search = {breadth}")).await.map_err(client_error)?;
-            let results = search.run(&search.statement).await?;
-            let mut found = 0;
-            for (result, nearest) in results.iter().zip(&nearest) {
-                found += nearest.iter().filter(|id| result.contains(id)).count();
-            }
+            let results = search.run().await?;
             search.breadth = breadth;
-            search.recall = found as f64 / wanted as f64;
+            search.recall = nearest.recall(&results);
             search.fewest_rows = results.iter().map(Vec::len).min().unwrap_or(0);
             if search.recall >= RECALL {
                 break;
@@ -59,11 +51,11 @@ impl Search {
         Ok(search)
     }
 
-    /// Returns the IDs that a statement finds for each origin.
-    async fn run(&self, statement: &Statement) -> Result<Vec<Vec<i32>>, BenchError> {
+    /// Returns the IDs that the search finds for each origin.
+    async fn run(&self) -> Result<Vec<Vec<i32>>, BenchError> {
         let mut results = Vec::new();
         for origin in &self.origins {
-            let rows = self.client.query(statement, &[origin]).await.map_err(client_error)?;
+            let rows = self.client.query(&self.statement, &[origin]).await.map_err(client_error)?;
             results.push(rows.iter().map(|row| row.get::<_, i32>(0)).collect());
         }
         Ok(results)
@@ -74,7 +66,7 @@ impl Search {
         let started_at = Instant::now();
         let mut count = 0;
         while started_at.elapsed() < duration {
-            count += self.run(&self.statement).await?.len();
+            count += self.run().await?.len();
         }
         Ok(started_at.elapsed().as_secs_f64() * 1e3 / count as f64)
     }
