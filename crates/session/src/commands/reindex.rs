@@ -14,7 +14,7 @@ use atoll_ports::session::Execution;
 use atoll_sql::syntax::tree::Reindex;
 use std::sync::Arc;
 
-/// Evaluates the expressions of indexes again, and upgrades those that are outdated.
+/// Evaluates the expressions of indexes again, rebuilds their graphs, and upgrades those that are outdated.
 pub(super) async fn run(cx: &StatementContext, reindex: &Reindex) -> Result<Execution> {
     let targets = loop {
         let targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
@@ -79,10 +79,10 @@ fn new_index_names<'t>(old: Option<&Table>, table: &'t Table) -> Vec<&'t String>
     table.declared_indexes().filter(|index| index.id.0 >= old.next_index).map(|index| &index.name).collect()
 }
 
-/// Returns the upgrade that an index needs in the transaction's catalog.
+/// Returns the upgrade that an index needs in the transaction's catalog. A vector index is always replaced.
 pub(super) fn find_upgrade(cx: &StatementContext, id: RelationId, name: &str) -> Result<Option<Upgrade>> {
     let table = current_table(&cx.catalog(), id)?;
-    Ok(with_binder(cx, |binder| ddl::upgrade(binder, &table, name)))
+    Ok(with_binder(cx, |binder| ddl::upgrade(binder, &table, name).or_else(|| ddl::new_graph(binder, &table, name))))
 }
 
 pub(super) async fn upgrade_at_once(

@@ -43,7 +43,7 @@ pub(crate) use steps::{BoundDdl, CatalogPreview, CopyRole, DdlStep};
 pub(crate) use table_parts::column::columns_from_query;
 pub(crate) use table_parts::index::reindex_targets;
 pub(crate) use table_parts::index_constraint::constraint_names;
-pub(crate) use table_parts::index_upgrade::{Upgrade, missing_order, outdated_indexes, upgrade};
+pub(crate) use table_parts::index_upgrade::{Upgrade, missing_order, new_graph, outdated_indexes, upgrade};
 pub(crate) use table_parts::sequence::check_within_limits;
 
 use atoll_model::Result;

@@ -206,6 +206,10 @@ async fn upgrade(cx: &StatementContext, table: RelationId, name: &str, progress:
     let Some((old, new)) = phase::exclusive(cx, declare).await? else { return Ok(()) };
     Target { table, index: new }.complete(cx, progress).await?;
     let Some(old) = old else { return Ok(()) };
+    let session = &cx.view.session;
+    for message in session.new_graphs.wait(&*cx.shared.cluster, &session.commands).await? {
+        cx.notice(Notice::new("WARNING", "01000", message));
+    }
     let replace = |cx: StatementContext| async move {
         cx.txn.wait_for_writers(table).await?;
         locks::lock_relations(&cx, &[table]).await?;

@@ -36,6 +36,12 @@ pub(crate) fn upgrade(binder: &Binder<'_>, table: &Table, name: &str) -> Option<
     missing_order(binder, table, name).map(Upgrade::Order)
 }
 
+/// Returns the replacement of the vector index with this name. A graph belongs to an ID, so a new ID gets a new graph.
+pub(crate) fn new_graph(binder: &Binder<'_>, table: &Table, name: &str) -> Option<Upgrade> {
+    let index = table.indexes.iter().find(|index| index.name == name && index.vector_index().is_some())?;
+    Some(Upgrade::Layout(index.id, under_free_name(binder, table, index, table.new_index(index))))
+}
+
 /// Returns the collated order that the index or primary key with this name should have, unless it has it.
 pub(crate) fn missing_order(binder: &Binder<'_>, table: &Table, name: &str) -> Option<CollatedOrder> {
     // A primary key is found here only if another index enforces it.
@@ -97,9 +103,13 @@ fn new_layout(binder: &Binder<'_>, table: &Table, index: &Index) -> Option<NewIn
     if new.declared().keys.iter().zip(&stored.keys).all(|(key, old)| key.encoding == old.encoding) {
         return None;
     }
+    Some(under_free_name(binder, table, index, new))
+}
+
+fn under_free_name(binder: &Binder<'_>, table: &Table, old: &Index, new: NewIndex) -> NewIndex {
     let is_taken =
         |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name)) || table.has_constraint(name);
-    Some(NewIndex { name: Some(choose_name(&index.name, "", "ccnew", is_taken)), ..new })
+    NewIndex { name: Some(choose_name(&old.name, "", "ccnew", is_taken)), ..new }
 }
 
 /// Returns the collated order of an index or of the primary key, if one of its keys sorts by an ICU locale.
