@@ -197,11 +197,7 @@ impl NodePair {
     }
 
     fn site_with_incarnations(&self, incarnations: watch::Receiver<Incarnations>, caller: Caller) -> Arc<dyn Site> {
-        let timing = ProbeTiming {
-            probe_interval: Duration::from_millis(50),
-            max_skipped_probes: 0,
-            outcome_timeout: Duration::from_secs(2),
-        };
+        let timing = ProbeTiming { probe_interval: Duration::from_millis(50), outcome_timeout: Duration::from_secs(2) };
         let address = || Some(REMOTE_ADDRESS.to_owned());
         RemoteNode::new(self.transport.clone(), address, || false, ParticipantId(1), caller, timing, incarnations)
             .site(SiteId(1))
@@ -377,8 +373,7 @@ async fn reconnects_after_restart_between_requests() -> TestResult {
     let nodes = NodePair::new()?;
     let transport = nodes.network.transport(NodeId(1), LOCAL_ADDRESS);
     let address = || Some(REMOTE_ADDRESS.to_owned());
-    let timing =
-        ProbeTiming { probe_interval: Duration::from_secs(3600), max_skipped_probes: 0, outcome_timeout: TEST_TIMEOUT };
+    let timing = ProbeTiming { probe_interval: Duration::from_secs(3600), outcome_timeout: TEST_TIMEOUT };
     let site = RemoteNode::new(
         transport,
         address,

@@ -62,7 +62,7 @@ impl ClusterEnvironment {
             has_left,
             target,
             caller,
-            ProbeTiming::for_cluster_size(manager.consensus.members().len()),
+            ProbeTiming::default(),
             manager.sites.incarnations(),
         )
     }

@@ -27,6 +27,10 @@ impl Incarnations {
         incarnation <= self.last && !self.live.contains(&incarnation)
     }
 
+    pub(super) fn live_count(&self) -> usize {
+        self.live.len()
+    }
+
     /// Merges two states.
     pub(super) fn merge(&self, other: &Incarnations) -> Incarnations {
         let live = self.live.union(&other.live).copied();

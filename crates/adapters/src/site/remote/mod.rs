@@ -29,12 +29,14 @@ use crate::site::clock::Clock;
 use crate::site::statistics::StatisticsCache;
 use atoll_model::{ColumnMask, ErrorKind, FragmentId, Result, Row, SiteId, Value};
 use atoll_ports::site::{BranchOptions, FragmentStatistics, ParticipantId, Site};
+use atoll_ports::task::spawn_essential;
+use atoll_ports::ticks;
 use atoll_ports::transport::{Service, Transport};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -58,9 +60,12 @@ pub use incarnations::Incarnations;
 pub use peer::ProbeTiming;
 pub use server::{SiteHost, SiteServer};
 
-/// How long the shared stream is used before it is replaced. A connection that the transport has retired stays open
-/// until its last stream ends.
+/// How long the shared stream is used before it is closed. Until its last stream ends, a connection is pinged often,
+/// and stays open even if the transport has retired it.
 const SHARED_STREAM_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The interval at which expired shared streams are closed, unless a request has replaced them.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The maximum size of an insert or append on the shared stream. A larger one would delay the other requests there.
 const MAX_SHARED_INSERT_BYTES: usize = 64 << 10;
@@ -140,7 +145,7 @@ impl RemoteNode {
             Target::Group(group) => (Service::Groups, ParticipantId(group.0)),
         };
         let sender = SenderHeader { version: wire::MIN_VERSION, epoch: caller.epoch, incarnation: caller.incarnation };
-        Arc::new(RemoteNode {
+        let node = Arc::new(RemoteNode {
             participant,
             peer: Peer::new(
                 transport,
@@ -155,7 +160,9 @@ impl RemoteNode {
             reads: Batcher::default(),
             statistics: StatisticsCache::default(),
             commit_ids: Clock::default(),
-        })
+        });
+        spawn_essential(close_expired_streams(Arc::downgrade(&node)));
+        node
     }
 
     /// Returns one of the node's sites.
@@ -238,6 +245,17 @@ impl RemoteNode {
         tables.iter().zip(&rows).for_each(|(table, row)| self.update_definition_state(table, row));
         rows.resize_with(tables.len(), || Err(wire::malformed_message(&"response has too few rows")));
         rows
+    }
+}
+
+/// Closes a client's expired shared streams for as long as it exists. Requests in progress keep theirs open.
+async fn close_expired_streams(node: Weak<RemoteNode>) {
+    loop {
+        ticks::pause(EXPIRY_INTERVAL).await;
+        let Some(node) = node.upgrade() else { return };
+        for slot in node.shared_streams.all() {
+            slot.lock().take_if(|(created, ..)| created.elapsed() >= SHARED_STREAM_LIFETIME);
+        }
     }
 }
 

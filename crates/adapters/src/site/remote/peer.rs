@@ -25,6 +25,10 @@ use tokio::time::Instant;
 /// The probe interval while a node is down.
 const DOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// For each node beyond this number, one more probe in a row is skipped while no request waits. The rate of an idle
+/// node's probes then does not grow with the cluster.
+const FULLY_PROBED_NODES: usize = 5;
+
 /// The least number of probes that are skipped in a row while no request waits for a replica group. A failover ends
 /// the requests to a group's old host, so an idle node need not know that the host hangs.
 const MIN_SKIPPED_GROUP_PROBES: usize = 5;
@@ -45,26 +49,13 @@ pub(super) trait OpenStream: Send + Sync {
 pub struct ProbeTiming {
     /// The probe interval while the node is up and a request is waiting for it.
     pub probe_interval: Duration,
-    /// The number of probes that are skipped in a row while no request is waiting for the node.
-    pub max_skipped_probes: usize,
     /// How long to keep querying the outcome of a commit whose response was lost.
     pub outcome_timeout: Duration,
 }
 
 impl Default for ProbeTiming {
     fn default() -> Self {
-        ProbeTiming::for_cluster_size(1)
-    }
-}
-
-impl ProbeTiming {
-    /// Returns a timing with which the rate of an idle node's probes does not grow beyond that of five nodes.
-    pub fn for_cluster_size(nodes: usize) -> ProbeTiming {
-        ProbeTiming {
-            probe_interval: Duration::from_secs(1),
-            max_skipped_probes: nodes.saturating_sub(5),
-            outcome_timeout: Duration::from_secs(10),
-        }
+        ProbeTiming { probe_interval: Duration::from_secs(1), outcome_timeout: Duration::from_secs(10) }
     }
 }
 
@@ -302,12 +293,12 @@ async fn monitor(peer: Weak<Peer>, probe_requested: Arc<Notify>, mut incarnation
         let (interval, max_skipped) = {
             let Some(peer) = peer.upgrade() else { return };
             peer.probe_and_update().await;
-            let ProbeTiming { probe_interval, max_skipped_probes, .. } = peer.timing;
+            let further_nodes = incarnations.borrow().live_count().saturating_sub(FULLY_PROBED_NODES);
             let min_skipped = if peer.is_for_groups() { MIN_SKIPPED_GROUP_PROBES } else { 0 };
             if peer.is_down() {
                 (DOWN_PROBE_INTERVAL, 0)
             } else {
-                (probe_interval, max_skipped_probes.max(min_skipped))
+                (peer.timing.probe_interval, further_nodes.max(min_skipped))
             }
         };
         let probe_is_due = async {

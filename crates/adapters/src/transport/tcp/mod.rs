@@ -9,6 +9,7 @@
 
 mod client;
 mod connection;
+mod connection_count;
 mod disconnect;
 mod dispatch;
 mod envelope;
@@ -21,6 +22,7 @@ mod tls;
 mod traffic;
 
 pub use client::TcpTransport;
+pub use connection_count::ConnectionCount;
 pub use disconnect::DisconnectSignal;
 pub use identity::Versions;
 pub use server::{RpcServer, listen};
@@ -61,8 +63,11 @@ pub struct Options {
     pub disconnect_signal: DisconnectSignal,
     /// The timeout for connecting, including name resolution and the TLS handshake.
     pub connect_timeout: Duration,
-    /// The time without any traffic, including ping responses, after which a connection is closed.
+    /// The time without any traffic, including ping responses, after which a connection is closed. It is longer for
+    /// an unused connection of a node that has many.
     pub keepalive_timeout: Duration,
+    /// The count of the node's connections.
+    pub connection_count: ConnectionCount,
     /// How long [`RpcServer::shutdown`] waits for calls in progress.
     pub shutdown_timeout: Duration,
 }
@@ -81,6 +86,7 @@ impl Options {
             disconnect_signal: DisconnectSignal::default(),
             connect_timeout: Duration::from_secs(3),
             keepalive_timeout: Duration::from_secs(4),
+            connection_count: ConnectionCount::default(),
             shutdown_timeout: Duration::from_secs(5),
         }
     }

@@ -83,6 +83,10 @@ const TAIL: Duration = Duration::from_millis(300);
 /// Time after the set-up in which background work ends. Nodes compare their marks for this long after a request.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
 
+/// Replaces [`SETTLE_TIME`] in the long tier. The streams that statements have shared stay open for this long, and their
+/// pings grow with the cluster.
+const LARGE_SETTLE_TIME: Duration = Duration::from_secs(14);
+
 /// The period in which the idle cluster is measured. It is a multiple of the intervals of frequent background traffic.
 const IDLE_PERIOD: Duration = Duration::from_secs(6);
 
@@ -194,7 +198,7 @@ fn simulate(size: u64) -> Result<Measurement, String> {
     for operation in &OPERATIONS {
         run_everywhere(console, size, operation.sql, 2, rng)?;
     }
-    console.wait(SETTLE_TIME)?;
+    console.wait(if size > 9 { LARGE_SETTLE_TIME } else { SETTLE_TIME })?;
 
     take_requests(&recorder);
     traffic::take();

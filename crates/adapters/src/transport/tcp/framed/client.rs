@@ -42,7 +42,7 @@ impl Connection {
             multiplexer.send_control(Frame::with_text(kind::TARGET, 0, address));
             multiplexer.permits.clone()
         });
-        let driver = Driver::new(link.clone(), socket, options.keepalive_timeout, move |event| {
+        let driver = Driver::new(link.clone(), socket, options, move |event| {
             if matches!(event, Event::Misdirected) {
                 on_misdirected();
             }

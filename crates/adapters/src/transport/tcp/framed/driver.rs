@@ -6,6 +6,8 @@
 use super::frame::{Frame, kind};
 use super::multiplexer::{BATCH_BYTES, Effects, Event, Multiplexer, Role};
 use crate::transport::sockets::Connection;
+use crate::transport::tcp::Options;
+use crate::transport::tcp::connection_count::CountedConnection;
 use crate::transport::tcp::envelope::Codec;
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -88,6 +90,7 @@ pub(super) struct Driver {
     written: usize,
     needs_flush: bool,
     keepalive_timeout: Duration,
+    counted: CountedConnection,
     /// The steps that have begun since the last ping, or 0 if anything has arrived after it.
     silent_steps: u32,
 }
@@ -96,7 +99,7 @@ impl Driver {
     pub fn new(
         link: Arc<Link>,
         socket: Box<dyn Connection>,
-        keepalive_timeout: Duration,
+        options: &Options,
         on_event: impl FnMut(Event) + Send + 'static,
     ) -> Driver {
         Driver {
@@ -108,7 +111,8 @@ impl Driver {
             output: Vec::new(),
             written: 0,
             needs_flush: false,
-            keepalive_timeout,
+            keepalive_timeout: options.keepalive_timeout,
+            counted: options.connection_count.add(),
             silent_steps: 0,
         }
     }
@@ -202,6 +206,10 @@ impl Driver {
             return Ok(state.last_read + interval);
         }
         if self.silent_steps == 0 {
+            if state.multiplexer.is_unused() && now < state.last_read + self.counted.unused_interval(interval) {
+                // A call may begin at any time, and must not wait longer than usual for a dead peer.
+                return Ok(now + interval);
+            }
             state.multiplexer.send_control(Frame::empty(kind::PING, 0));
         }
         self.silent_steps += 1;

@@ -145,6 +145,10 @@ impl Multiplexer {
         self.channels.values_mut().filter_map(|channel| channel.close(reason.clone())).collect()
     }
 
+    pub fn is_unused(&self) -> bool {
+        self.channels.is_empty()
+    }
+
     fn is_drained(&self) -> bool {
         self.phase == Phase::Draining && self.channels.values().all(|channel| channel.is_closed())
     }

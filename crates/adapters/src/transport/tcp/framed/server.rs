@@ -34,7 +34,7 @@ pub(in crate::transport::tcp) async fn serve(
     let name = format!("connection from {}", dispatcher.client_address);
     let link = Link::new(Role::Server, options.codec());
     let mut acceptor = Acceptor { link: link.clone(), dispatcher, identity: None, target: String::new() };
-    let driver = Driver::new(link.clone(), socket, options.keepalive_timeout, move |event| acceptor.handle(event));
+    let driver = Driver::new(link.clone(), socket, options, move |event| acceptor.handle(event));
     let tasks = options.event_loop.clone().filter(|_| carries_data).map(TaskScope::on).unwrap_or_default();
     let mut task = tasks.spawn(driver.run(name)).abort_on_drop();
     tokio::select! {

@@ -1,15 +1,19 @@
-//! Tests of the protocol without sockets: batching, fairness, flow control, and seeded fuzzing of the input.
+//! Tests of the protocol without sockets: batching, fairness, flow control, pings, and seeded fuzzing of the input.
 
 use super::channel::{Channel, Interruption};
+use super::driver::{Driver, Link};
 use super::frame::{Frame, HEADER_BYTES, MAX_PAYLOAD_BYTES, kind};
 use super::multiplexer::{Effects, Multiplexer, Role};
-use crate::transport::tcp::STREAM_WINDOW;
 use crate::transport::tcp::envelope::{Codec, Envelope, SealedEnvelope};
 use crate::transport::tcp::traffic::CallKind;
+use crate::transport::tcp::{Options, STREAM_WINDOW};
 use atoll_e2e::rng::Rng;
+use atoll_model::NodeId;
 use atoll_ports::transport::{STREAM_BUFFER_MESSAGES, Service};
 use std::io;
 use std::task::{Context, Poll, Waker};
+use tokio::io::AsyncReadExt as _;
+use tokio::time::Instant;
 
 fn client_and_server() -> (Multiplexer, Multiplexer) {
     (Multiplexer::new(Role::Client), Multiplexer::new(Role::Server))
@@ -59,6 +63,28 @@ fn small_messages_share_one_write_and_overtake_a_large_one() -> io::Result<()> {
     assert_eq!(receive(&mut server, large), None);
     for id in small {
         assert_eq!(receive(&mut server, id), Some(b"small".to_vec()));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_many_connections_pings_the_unused_ones_less_often() -> io::Result<()> {
+    let options = Options::new(NodeId(1), "node");
+    for (connections, is_used, seconds) in [(100, false, 6), (100, true, 2), (10, false, 2)] {
+        let _others: Vec<_> = (1..connections).map(|_| options.connection_count.add()).collect();
+        let link = Link::new(Role::Client, Codec::default());
+        if is_used {
+            link.with(|client| {
+                open(client, b"");
+                next_write(client);
+            });
+        }
+        let (socket, mut peer) = tokio::io::duplex(1024);
+        let driver = Driver::new(link, Box::new(socket), &options, drop);
+        let started_at = Instant::now();
+        let ping = async { peer.read_u8().await.map(|_| started_at.elapsed()) };
+        let ((), delay) = tokio::join!(driver.run(String::new()), ping);
+        assert_eq!(delay?.as_secs(), seconds, "{connections} connections, used: {is_used}");
     }
     Ok(())
 }
