@@ -31,6 +31,8 @@ pub struct UnreadValue {
     pub bytes: u32,
     /// The number of characters, if the value is a string.
     pub characters: u32,
+    /// A hash of the stored form, by which a statement notices that the value has changed.
+    pub checksum: u64,
 }
 
 impl UnreadValue {

@@ -16,7 +16,6 @@ async fn lock(branch: &dyn Branch, replica: &Replica) -> Result<Option<Row>> {
 async fn only_needed_values_are_returned() -> TestResult {
     let row = |views: i32, body: &Value| vec![Value::Int4(1), Value::Int4(views), body.clone()];
     let body = text(&"é".repeat(2500));
-    let unread = Value::Unread(UnreadValue { bytes: 5000, characters: 2500 });
     for fixture in [Fixture::embedded().await?, Fixture::remote(in_memory).await?] {
         let columns = vec![
             column(1, "id", SqlType::Int4, true),
@@ -28,7 +27,10 @@ async fn only_needed_values_are_returned() -> TestResult {
         fixture.write(&whole, vec![RowChange::Insert(row(0, &body))]).await?;
 
         let branch = fixture.begin(Isolation::ReadCommitted).await?;
-        assert_eq!(branch.get(&narrow, &key(1)).await?, Some(row(0, &unread)));
+        let found = branch.get(&narrow, &key(1)).await?.unwrap_or_default();
+        let unread = found[2].clone();
+        assert!(matches!(unread, Value::Unread(UnreadValue { bytes: 5000, characters: 2500, .. })), "{unread:?}");
+        assert_eq!(found, row(0, &unread));
         let chunk = branch.scan_rows(&narrow, full_scan(&narrow))?.try_next().await?;
         assert!(matches!(chunk, Some(RowChunk::Decoded { rows, .. }) if rows == [row(0, &unread)]));
         assert_eq!(lock(&*branch, &narrow).await?, Some(row(0, &unread)));

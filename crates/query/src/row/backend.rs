@@ -29,7 +29,7 @@ use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
-use atoll_model::{ColumnMask, Error, RelationId, Result, Row, Value, effort};
+use atoll_model::{Error, RelationId, Result, Row, Value, effort};
 use atoll_ports::site::{Isolation, LockWait};
 use atoll_sql::algebra::{self, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::{Function, Volatility};
@@ -57,8 +57,6 @@ pub(super) struct TransactionBackend<'a> {
     /// Present if the statement has routines or triggers, or if other statements wait for its writes.
     frame: Option<Arc<Frame>>,
     locked_rows: LockedRows,
-    /// The positions that are needed in the rows that the statement changes.
-    needed: ColumnMask,
     /// Present if the statement has ON CONFLICT.
     conflicts: Option<Conflicts>,
     /// `None` if identity columns get placeholders.
@@ -89,8 +87,7 @@ impl<'a> TransactionBackend<'a> {
     pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, is_cursor: bool) -> Self {
         plan.declare_reads(&*cx.txn, plan.sources.scans > 1);
         let needs_frame = plan.summary.needs_frame() || (plan.writes() && cx.nesting.records_writes());
-        // Other statements can read the old rows that a frame records.
-        let needed = if needs_frame { ColumnMask::ALL } else { plan.large_values.locked };
+        let needed = plan.large_values.locked;
         TransactionBackend {
             plan,
             cx,
@@ -98,7 +95,6 @@ impl<'a> TransactionBackend<'a> {
             changes: plan.targets.iter().map(|table| TableChanges::needing(table, needed)).collect(),
             usage: Usage::default(),
             frame: needs_frame.then(|| Frame::new(plan, cx)),
-            needed,
             locked_rows: LockedRows::default(),
             conflicts: plan.updates_on_conflict.map(|updates| Conflicts::new(updates, needed)),
             identities: Some(Identities::default()),
@@ -394,7 +390,8 @@ impl Backend for TransactionBackend<'_> {
             // Nested statements may have changed the statement's earlier rows, so only the table is up to date.
             let _suspension = frame.suspend(&mut self.changes);
             self.cx.nesting.settle(self.cx).await?;
-            self.conflicts = self.plan.updates_on_conflict.map(|updates| Conflicts::new(updates, self.needed));
+            self.conflicts =
+                self.plan.updates_on_conflict.map(|updates| Conflicts::new(updates, self.plan.large_values.locked));
         }
         let Some(conflicts) = &mut self.conflicts else { return Ok(None) };
         conflicts.find(self.plan, self.cx, self.plan.table(table)?, key, row).await
@@ -525,8 +522,10 @@ impl Backend for TransactionBackend<'_> {
         self.has_flushed = true;
         self.write_postponed().await?;
         self.write().await?;
-        self.changes = self.plan.targets.iter().map(|table| TableChanges::needing(table, self.needed)).collect();
-        self.conflicts = self.plan.updates_on_conflict.map(|updates| Conflicts::new(updates, self.needed));
+        self.changes =
+            self.plan.targets.iter().map(|table| TableChanges::needing(table, self.plan.large_values.locked)).collect();
+        self.conflicts =
+            self.plan.updates_on_conflict.map(|updates| Conflicts::new(updates, self.plan.large_values.locked));
         Ok(())
     }
 

@@ -103,6 +103,11 @@ impl TableChanges {
         self.inserted.is_empty() && self.changed.is_empty()
     }
 
+    /// Returns true if a locked row has an [unread](atoll_model::UnreadValue) value.
+    pub(super) fn has_unread_values(&self) -> bool {
+        self.changed.iter().flat_map(|change| &change.old).flatten().any(Value::is_unread)
+    }
+
     /// Removes and returns all changes.
     pub(super) fn take(&mut self) -> Self {
         let empty = TableChanges::needing(&self.table, self.needed);

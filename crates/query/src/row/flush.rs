@@ -5,8 +5,8 @@ use super::changes::{CHUNK_ROWS, Change, TableChanges, assign_hidden_keys, max_c
 use super::computed;
 use super::context::RunContext;
 use super::plan::RowPlan;
-use atoll_model::Result;
 use atoll_model::memory::{BUDGET, SMALL_BYTES};
+use atoll_model::{ColumnMask, Result};
 use atoll_ports::cluster::RowRules;
 use atoll_ports::site::RowChange;
 
@@ -32,8 +32,14 @@ pub(super) async fn write(
     while !pending.is_empty() {
         let next = pending.iter().position(|table| !pending.iter().any(|other| must_precede(other, table)));
         let mut table = pending.remove(next.unwrap_or(0));
-        if std::mem::replace(&mut has_written, true) && (rules.is_some() || !table.table.foreign_keys.is_empty()) {
-            // A cascade from an earlier table may have changed or deleted these rows.
+        // A cascade from an earlier table may have changed or deleted these rows.
+        let may_be_outdated =
+            std::mem::replace(&mut has_written, true) && (rules.is_some() || !table.table.foreign_keys.is_empty());
+        let is_kept = table.needed != ColumnMask::ALL && cx.nesting.keeps_old_rows(&table.table);
+        if may_be_outdated || (is_kept && table.has_unread_values()) {
+            if is_kept {
+                table.needed = ColumnMask::ALL;
+            }
             table.changed.iter_mut().for_each(|change| change.old = None);
             table.lock(&*cx.txn).await?;
         }

@@ -4,7 +4,9 @@
 
 use super::sources::Sources;
 use super::stored_table::StoredTable;
-use atoll_model::{Catalog, ColumnMask, Table};
+use super::summary::Summary;
+use super::trigger_columns::triggered_columns;
+use atoll_model::{ColumnMask, Table};
 use atoll_sql::algebra::{Modify, NeededColumns, Relation};
 use std::sync::Arc;
 
@@ -19,8 +21,7 @@ pub(super) struct LargeValues {
 }
 
 impl LargeValues {
-    /// See [`NeededColumns::of`] for `exposes_rows`.
-    pub(super) fn of(root: &Relation, sources: &Sources, catalog: &Catalog, exposes_rows: bool) -> LargeValues {
+    pub(super) fn of(root: &Relation, sources: &Sources, summary: &Summary) -> LargeValues {
         let may_exist =
             sources.stored_tables().any(|stored| stored.table.columns.iter().any(|own| own.ty.may_be_large()));
         let mut values = LargeValues { may_exist, locked: ColumnMask::ALL, skipping_tables: Vec::new() };
@@ -35,7 +36,7 @@ impl LargeValues {
         if !operators.iter().any(reads_rows) {
             return LargeValues { locked: ColumnMask::NONE, ..values };
         }
-        let needed = NeededColumns::of(root, exposes_rows);
+        let needed = NeededColumns::of(root, |modify| triggered_columns(summary, modify));
         let mut changes = Vec::<&Modify>::new();
         for operator in operators {
             match operator {
@@ -54,7 +55,7 @@ impl LargeValues {
         if let [modify] = changes.as_slice()
             && let Ok(stored) = sources.stored(&modify.table)
             && !may_move_rows(modify, stored)
-            && !catalog.logging().copies_whole_rows(&stored.table)
+            && !summary.rules.catalog().logging().copies_whole_rows(&stored.table)
         {
             values.locked = stored.needed_positions(needed.mask(modify.stored_row()));
         }

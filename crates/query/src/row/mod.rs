@@ -80,6 +80,7 @@ mod stored_table;
 mod summary;
 mod system_time;
 mod tracking;
+mod trigger_columns;
 mod triggers;
 mod usage;
 mod violations;

@@ -31,6 +31,9 @@ pub(super) trait WaitingStatement: Send + Sync {
     /// Lets nested statements take new snapshots, because one of them may have waited for another transaction.
     fn release_snapshot(&self);
 
+    /// Returns true if the statement or its STABLE functions may read a table, which DDL has not changed since.
+    fn may_read(&self, table: &Table) -> bool;
+
     /// Returns the rows of a table that have been written while the statement waited, if there are any.
     fn originals(&self, table: &Table) -> Result<Option<Arc<OriginalRows>>>;
 
@@ -94,6 +97,11 @@ impl Nesting {
                 .lock()
                 .iter()
                 .any(|frame| frame.summary().calls_stable_routines || !frame.summary().scanned.is_empty())
+    }
+
+    /// Returns true if a waiting statement keeps the old rows of a table's changes, which must then have all values.
+    pub(super) fn keeps_old_rows(&self, table: &Table) -> bool {
+        self.frames.lock().iter().any(|frame| frame.may_read(table))
     }
 
     /// Returns the writes to a table that the running statement must not see. `own` is its frame. Within STABLE

@@ -263,7 +263,7 @@ impl RowPlan {
             needs_proofs: false,
             programs: Programs::default(),
             is_always_short: point.is_some() || (is_plain && point_plan::is_short_insert(&algebra.root)),
-            large_values: LargeValues::of(&algebra.root, &sources, definitions.catalog(), summary.locks_ahead()),
+            large_values: LargeValues::of(&algebra.root, &sources, &summary),
             summary,
             literals,
             point,

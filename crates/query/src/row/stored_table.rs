@@ -205,7 +205,7 @@ impl StoredTable {
         if self.fragments.len() == self.table.fragments.len() {
             return Ok(());
         }
-        let read = |value: &Datum| if matches!(value, Datum::Unread(_)) { Datum::Null } else { value.clone() };
+        let read = |value: &Datum| if value.is_unread() { Datum::Null } else { value.clone() };
         self.check_bounds(&self.to_row(&values.iter().map(read).collect::<Vec<_>>())?)
     }
 

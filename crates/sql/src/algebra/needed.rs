@@ -17,8 +17,9 @@ const LENGTH_FUNCTIONS: [&str; 3] = ["textlen", "textoctetlen", "byteaoctetlen"]
 pub struct NeededColumns(Vec<bool>);
 
 impl NeededColumns {
-    /// Analyzes a plan. `exposes_rows` is true if its changes pass their rows to code that it does not contain.
-    pub fn of(root: &Relation, exposes_rows: bool) -> NeededColumns {
+    /// Analyzes a plan. `triggered` returns the indexes of the columns that the triggers of a change may read or
+    /// assign, or `None` for all.
+    pub fn of(root: &Relation, triggered: impl Fn(&Modify) -> Option<Vec<usize>>) -> NeededColumns {
         let mut needed = NeededColumns(Vec::new());
         needed.extend(&root.columns());
         let operators = root.operators();
@@ -27,7 +28,7 @@ impl NeededColumns {
         }
         for operator in operators {
             if let Relation::Modify(_, modify) = operator {
-                needed.add_stored_row(modify, exposes_rows);
+                needed.add_stored_row(modify, triggered(modify));
             }
         }
         needed
@@ -122,17 +123,24 @@ impl NeededColumns {
     }
 
     /// Adds the values that a change takes from the stored row. Call it once the uses of the new row are known.
-    fn add_stored_row(&mut self, modify: &Modify, exposes_rows: bool) {
+    fn add_stored_row(&mut self, modify: &Modify, triggered: Option<Vec<usize>>) {
         let row = modify.stored_row();
         let table = &modify.table;
         // An upsert computes such keys for each row that it has written.
         let has_computed_keys = modify.conflicting_row().is_some()
             && table.unique_keys.iter().any(|key| table.computed.index(&key.name).is_some());
-        if exposes_rows || has_computed_keys || table.view.is_some() {
+        let Some(triggered) = triggered.filter(|_| !has_computed_keys && table.view.is_none()) else {
             return self.extend(row);
+        };
+        let mut updated = modify.all_updated_columns();
+        let is_triggered = |column: ColumnId| triggered.iter().any(|at| modify.new_row.get(*at) == Some(&column));
+        for (index, expr) in modify.generated.iter().filter(|(_, expr)| expr.reads(is_triggered)) {
+            updated.push(*index);
+            self.add_expr(expr);
         }
-        let updated = modify.all_updated_columns();
-        let mut read: Vec<usize> = (0..modify.new_row.len()).filter(|at| self.contains(modify.new_row[*at])).collect();
+        updated.extend(&triggered);
+        let mut read = triggered;
+        read.extend((0..modify.new_row.len()).filter(|at| self.contains(modify.new_row[*at])));
         read.extend(inputs(table.computed.partition_keys.iter().map(|(_, expr)| expr)));
         for index in &table.computed.indexes {
             let own = inputs(index.keys.iter().map(|key| &key.expr).chain(&index.predicate));

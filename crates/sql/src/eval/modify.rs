@@ -133,7 +133,7 @@ pub(super) async fn complete<'a>(
             let has_changed =
                 |column| modify.new_row.iter().zip(*old).any(|(own, old)| *own == column && m.get(column) != old);
             // NaN seems to have changed. If a value has changed, the plan has read all inputs.
-            let is_unread = |column| matches!(m.get(column), Datum::Unread(_));
+            let is_unread = |column| m.get(column).is_unread();
             !updated.contains(index) && (!expr.reads(has_changed) || expr.reads(is_unread))
         });
         row[*index] = match kept {
@@ -267,7 +267,9 @@ async fn update<'a>(
     }
     let row = complete(m, modify, row, Some((old.as_slice(), targets.as_slice()))).await?;
     check_row(m, modify, CheckedRow::Written).await?;
-    let is_kept = |index: usize| !has_triggers && !targets.contains(&index) && row[index] == old[index];
+    let is_kept = |index: usize| {
+        (!has_triggers || row[index].is_unread()) && !targets.contains(&index) && row[index] == old[index]
+    };
     let generated = modify.generated.iter().filter(|(index, _)| !is_kept(*index));
     let mut assigned: Vec<usize> = assignments.values.iter().chain(generated).map(|(index, _)| *index).collect();
     if has_triggers {

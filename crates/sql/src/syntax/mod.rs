@@ -23,6 +23,7 @@ mod template;
 #[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests;
 pub mod tree;
+mod trigger_fields;
 pub mod visit;
 
 pub use body::split_body;
@@ -36,6 +37,7 @@ pub use pattern::Pattern;
 pub use redact::{RedactedText, redact, redact_error};
 pub use secrets::may_contain_password;
 pub use template::{Constant, Template};
+pub use trigger_fields::trigger_fields;
 
 use atoll_model::{ErrorKind, Result};
 use lexer::TokenKind;

@@ -90,6 +90,12 @@ pub enum Datum {
 }
 
 impl Datum {
+    /// Returns true for an [unread](Datum::Unread) value.
+    #[inline]
+    pub fn is_unread(&self) -> bool {
+        matches!(self, Datum::Unread(_))
+    }
+
     /// Returns true if the value is NULL.
     #[inline]
     pub fn is_null(&self) -> bool {

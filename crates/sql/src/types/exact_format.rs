@@ -184,6 +184,7 @@ impl Encoder {
             Datum::Unread(unread) => {
                 self.bytes(&unread.bytes.to_be_bytes());
                 self.bytes(&unread.characters.to_be_bytes());
+                self.bytes(&unread.checksum.to_be_bytes());
             }
             Datum::NamedOid(oid, name) => {
                 self.bytes(&oid.to_be_bytes());
@@ -275,7 +276,8 @@ impl<'a> Decoder<'a> {
             Kind::Null => Datum::Null,
             Kind::Unread => {
                 let bytes = u32::from_be_bytes(self.fixed()?);
-                Datum::Unread(UnreadValue { bytes, characters: u32::from_be_bytes(self.fixed()?) })
+                let characters = u32::from_be_bytes(self.fixed()?);
+                Datum::Unread(UnreadValue { bytes, characters, checksum: u64::from_be_bytes(self.fixed()?) })
             }
             Kind::Bool => Datum::Bool(u8::from_be_bytes(self.fixed()?) != 0),
             Kind::Int2 => Datum::Int2(i16::from_be_bytes(self.fixed()?)),

@@ -12,7 +12,8 @@ use crate::rows::{self, Describe};
 use crate::transaction::foreign_keys::ParentIndex;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{
-    ColumnId, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Value,
+    ColumnId, ColumnMask, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row,
+    Table, Value,
 };
 use atoll_ports::site::{LockMode, RowChange};
 use futures::future::BoxFuture;
@@ -36,8 +37,17 @@ struct Reference<'a> {
 }
 
 impl Reference<'_> {
-    fn query(&self) -> ChildQuery<'_> {
-        ChildQuery { child: self.child, columns: self.key.compared_columns(), is_co_located: self.is_co_located }
+    fn query(&self, needed: ColumnMask) -> ChildQuery<'_> {
+        let Reference { child, key, is_co_located, .. } = *self;
+        ChildQuery { child, columns: key.compared_columns(), is_co_located, needed }
+    }
+
+    /// Returns true if a change of the referencing columns can give a row another key or fragment.
+    fn moves_children(&self) -> bool {
+        let Reference { child, key, .. } = *self;
+        let placement = child.placement_positions();
+        let is_placing = |column: &ColumnId| child.position(*column).is_some_and(|at| placement.contains(&at));
+        key.columns.iter().any(|column| child.key.contains(column) || is_placing(column))
     }
 
     /// Returns the referenced values that a change removes from a parent row, if any.
@@ -122,12 +132,17 @@ impl<'a> Cascades<'a> {
         let action = if is_update { reference.key.on_update } else { reference.key.on_delete };
         let deletes = action == ReferentialAction::Cascade && !is_update;
         let mode = if deletes { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
+        // Triggers and constraints can read any value.
+        let needs_values = self.writer.rules.is_some()
+            || (!deletes && reference.moves_children())
+            || self.writer.catalog.definitions().logging().copies_whole_rows(reference.child);
+        let query = reference.query(if needs_values { ColumnMask::ALL } else { ColumnMask::NONE });
         let mut done = 0;
         while action != ReferentialAction::NoAction && done < lost.len() {
             let found = if is_update {
-                search.all(reference.query(), &lost, mode).await?
+                search.all(query, &lost, mode).await?
             } else {
-                search.first(reference.query(), &lost[done..], mode).await?
+                search.first(query, &lost[done..], mode).await?
             };
             let set = &changes[done..done + found.len()];
             done += set.len();
@@ -136,7 +151,7 @@ impl<'a> Cascades<'a> {
         // The default may be the value that was removed.
         let mut checked = 0;
         while matches!(action, ReferentialAction::NoAction | ReferentialAction::SetDefault) && checked < lost.len() {
-            for children in search.first(reference.query(), &lost[checked..], LockMode::Shared).await? {
+            for children in search.first(reference.query(ColumnMask::NONE), &lost[checked..], LockMode::Shared).await? {
                 if !children.is_empty() {
                     self.report_referenced(reference, changes[checked], &lost[checked].values).await?;
                 }
@@ -213,7 +228,7 @@ impl<'a> Cascades<'a> {
             });
         }
         let columns = [column];
-        let query = ChildQuery { child, columns: &columns, is_co_located: true };
+        let query = ChildQuery { child, columns: &columns, is_co_located: true, needed: ColumnMask::ALL };
         let mut moved = vec![];
         for (children, to) in search.all(query, &lost, LockMode::Exclusive).await?.into_iter().zip(targets) {
             for (from, row) in children {

@@ -40,6 +40,8 @@ pub(super) struct ChildQuery<'a> {
     pub(super) columns: &'a [ColumnId],
     /// True if the children are co-located with their parent rows.
     pub(super) is_co_located: bool,
+    /// The positions whose large values are needed in the children.
+    pub(super) needed: ColumnMask,
 }
 
 /// The referenced values that a parent row has lost.
@@ -180,7 +182,7 @@ impl<'a> ChildSearch<'a> {
 
     async fn lock(&self, set: &ParentSet<'_>, keys: &[FragmentKeys], mode: LockMode) -> Result<Vec<Children>> {
         let mut locked =
-            self.row_locks.lock_in_fragments(set.query.child, keys, mode, ColumnMask::ALL).await?.into_iter();
+            self.row_locks.lock_in_fragments(set.query.child, keys, mode, set.query.needed).await?.into_iter();
         let mut children = vec![vec![]; set.parents.len()];
         for (fragment, keys) in keys {
             for row in locked.by_ref().take(keys.len()).filter_map(|locked| locked.row) {

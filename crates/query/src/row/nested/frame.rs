@@ -11,7 +11,7 @@ use crate::row::plan::RowPlan;
 use crate::row::summary::Summary;
 use crate::row::triggers::{Cascades, EventQueue};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
+use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table, Value};
 use atoll_ports::cluster::ParentChanges;
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::RoutineCall;
@@ -97,13 +97,6 @@ impl Frame {
         self.has_flushed.load(Ordering::Relaxed)
     }
 
-    /// Returns true if the statement or its STABLE functions may read a table, which DDL has not changed since.
-    fn may_read(&self, table: &Table) -> bool {
-        let own = self.summary.rules.catalog().tables().get(&table.id);
-        (self.summary.calls_stable_routines || self.summary.scanned.contains(&table.id))
-            && own.is_some_and(|own| own.columns == table.columns && own.key == table.key)
-    }
-
     /// Writes locked changes. If they are not `is_partial`, also checks the foreign keys of the earlier ones.
     pub async fn write(&self, plan: &RowPlan, mut pending: Vec<TableChanges>, is_partial: bool) -> Result<()> {
         if self.cx.nesting.writes() != self.writes_at_start {
@@ -137,7 +130,12 @@ impl Frame {
 
 /// Returns true if two rows are identical, or both absent.
 pub(in crate::row) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
-    a == b || a.zip(b).is_some_and(|(a, b)| a.iter().zip(b).all(|(a, b)| a == b || a.is_same_as(b)))
+    a == b || a.zip(b).is_some_and(|(a, b)| a.iter().zip(b).all(|(a, b)| is_same_value(a, b)))
+}
+
+fn is_same_value(a: &Value, b: &Value) -> bool {
+    // A site may return a value that is not needed. The write then keeps whichever is stored.
+    if a.is_unread() == b.is_unread() { a.is_same_as(b) } else { !a.is_null() && !b.is_null() }
 }
 
 /// Returns the error for a row that a nested statement has changed before the enclosing one could.
@@ -172,6 +170,12 @@ impl WaitingStatement for Frame {
 
     fn release_snapshot(&self) {
         self.holds_snapshot.store(false, Ordering::Relaxed);
+    }
+
+    fn may_read(&self, table: &Table) -> bool {
+        let own = self.summary.rules.catalog().tables().get(&table.id);
+        (self.summary.calls_stable_routines || self.summary.scanned.contains(&table.id))
+            && own.is_some_and(|own| own.columns == table.columns && own.key == table.key)
     }
 
     fn originals(&self, table: &Table) -> Result<Option<Arc<OriginalRows>>> {

@@ -10,7 +10,7 @@ use crate::row::plan::RowPlan;
 use atoll_model::{Result, Row};
 use atoll_sql::algebra::{self, Action, Modify};
 use atoll_sql::eval::RowId;
-use atoll_sql::types::Datum;
+use atoll_sql::types::{Datum, Settings};
 use std::collections::BTreeMap;
 
 /// The locked rows that a statement has yet to change, by table and ID.
@@ -31,13 +31,12 @@ impl LockedRows {
         let deletes = matches!(modify.actions.as_slice(), [(_, Action::Delete)]);
         let rows: BTreeMap<RowId, Vec<Datum>> = rows.into_iter().collect();
         let changed = rows.keys().map(|id| Change { id: id.clone(), old: None, assigned: (!deletes).then(Vec::new) });
-        let mut changes = TableChanges { changed: changed.collect(), ..TableChanges::new(&stored.table) };
+        let mut changes = TableChanges::needing(&stored.table, plan.large_values.locked);
+        changes.changed.extend(changed);
         changes.lock(txn).await?;
         for (Change { id, old, .. }, read) in changes.changed.iter().zip(rows.into_values()) {
-            // NaN is not equal to itself, but prints alike.
-            let text = |value: &Datum| (!value.is_null()).then(|| value.to_text(&plan.settings));
             if let Some(row) = old
-                && stored.to_datums(row.clone())?.iter().zip(&read).all(|(a, b)| a == b || text(a) == text(b))
+                && stored.to_datums(row.clone())?.iter().zip(&read).all(|(a, b)| is_same(a, b, &plan.settings))
             {
                 continue;
             }
@@ -54,5 +53,22 @@ impl LockedRows {
 
     pub fn take(&mut self, table: &algebra::Table, id: &RowId) -> Option<Row> {
         self.0.remove(&(table.oid, id.clone()))
+    }
+}
+
+/// Returns true if a statement cannot tell two values apart. Of an unread value, it can only use the lengths.
+fn is_same(a: &Datum, b: &Datum, settings: &Settings) -> bool {
+    match (a, b) {
+        _ if a == b => true,
+        (Datum::Null, _) | (_, Datum::Null) | (Datum::Unread(_), Datum::Unread(_)) => false,
+        (Datum::Unread(unread), value) | (value, Datum::Unread(unread)) => match value {
+            Datum::Text(text) => {
+                text.len() == unread.bytes as usize && text.chars().count() == unread.characters as usize
+            }
+            Datum::Bytea(bytes) => bytes.len() == unread.bytes as usize,
+            _ => true,
+        },
+        // NaN is not equal to itself, but prints alike.
+        _ => a.to_text(settings) == b.to_text(settings),
     }
 }

@@ -10,8 +10,9 @@ use crate::row::environment::StatementEnvironment;
 use crate::row::partition_router::left_partition;
 use crate::row::plan::RowPlan;
 use crate::row::rules::{BoundTrigger, Scope, TableRules};
+use crate::row::trigger_columns::{accepts_unread, restore_unread, without_unread};
 use crate::schema;
-use atoll_model::{Error, Result, TriggerEvent, TriggerFunction, TriggerTiming};
+use atoll_model::{Error, ErrorKind, Result, TriggerEvent, TriggerFunction, TriggerTiming};
 use atoll_sql::algebra::Relation;
 use atoll_sql::eval::{Evaluator, RowEvent};
 use atoll_sql::types::Datum;
@@ -102,6 +103,12 @@ impl TableRules {
     ) -> Result<Option<Vec<Datum>>> {
         cx.interrupt.check()?;
         tokio::task::coop::consume_budget().await;
+        let has_unread = row.old.into_iter().chain(row.new).flatten().any(Datum::is_unread);
+        if has_unread && !accepts_unread(&cx.txn.catalog(), &trigger.definition, row) {
+            let name = trigger.definition.declared_name();
+            let message = format!("the function of trigger \"{name}\" has changed since the statement began");
+            return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
+        }
         let function = match &trigger.definition.function {
             TriggerFunction::Routine(function) => *function,
             TriggerFunction::BuiltIn(name) => return built_in::call(cx, self, trigger, name, row).await,
@@ -116,12 +123,15 @@ impl TableRules {
         }
         let table = &self.table;
         let row_type = &self.row_type;
-        let old = row.old;
-        let new = row.new;
+        let masked_old = row.old.filter(|_| has_unread).map(without_unread);
+        let masked_new = row.new.filter(|_| has_unread).map(without_unread);
+        let old = masked_old.as_deref().or(row.old);
+        let new = masked_new.as_deref().or(row.new);
         let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row))?;
         let _depth = DepthGuard::enter(&cx.nesting.trigger_depth);
         let call = TriggerCall { function, trigger, event, table, row_type, partition, old, new, transition_tables };
-        cx.session.call_trigger(call).await
+        let returned = cx.session.call_trigger(call).await?;
+        Ok(if has_unread { returned.map(|values| restore_unread(values, row)) } else { returned })
     }
 }
 

@@ -37,8 +37,7 @@ const INDEX_PREFIX_LEN: usize = 6;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Reference {
     pub(crate) slot: u16,
-    pub(crate) lengths: UnreadValue,
-    pub(crate) checksum: u64,
+    pub(crate) value: UnreadValue,
 }
 
 impl Reference {
@@ -47,15 +46,15 @@ impl Reference {
         let bytes =
             u32::try_from(cell.len()).map_err(|_| Error::new(ErrorKind::ProgramLimit, "value is larger than 4 GiB"))?;
         let characters = std::str::from_utf8(cell).map_or(0, |text| text.chars().count() as u32);
-        Ok(Reference { slot, lengths: UnreadValue { bytes, characters }, checksum: xxh3_64(cell) })
+        Ok(Reference { slot, value: UnreadValue { bytes, characters, checksum: xxh3_64(cell) } })
     }
 
     pub(crate) fn bytes(self) -> usize {
-        self.lengths.bytes as usize
+        self.value.bytes as usize
     }
 
     pub(crate) fn chunks(self) -> u32 {
-        self.lengths.bytes.div_ceil(CHUNK_BYTES as u32)
+        self.value.bytes.div_ceil(CHUNK_BYTES as u32)
     }
 
     fn decode(encoded: &[u8; REFERENCE_LEN]) -> Reference {
@@ -64,11 +63,8 @@ impl Reference {
         }
         let bytes = u32::from_le_bytes(field(encoded, 2));
         let characters = u32::from_le_bytes(field(encoded, 6));
-        Reference {
-            slot: u16::from_le_bytes(field(encoded, 0)),
-            lengths: UnreadValue { bytes, characters },
-            checksum: u64::from_le_bytes(field(encoded, 10)),
-        }
+        let checksum = u64::from_le_bytes(field(encoded, 10));
+        Reference { slot: u16::from_le_bytes(field(encoded, 0)), value: UnreadValue { bytes, characters, checksum } }
     }
 }
 
@@ -108,9 +104,9 @@ impl<'a> SplitRow<'a> {
         out.extend((key.len() as u16).to_le_bytes());
         for reference in references {
             out.extend(reference.slot.to_le_bytes());
-            out.extend(reference.lengths.bytes.to_le_bytes());
-            out.extend(reference.lengths.characters.to_le_bytes());
-            out.extend(reference.checksum.to_le_bytes());
+            out.extend(reference.value.bytes.to_le_bytes());
+            out.extend(reference.value.characters.to_le_bytes());
+            out.extend(reference.value.checksum.to_le_bytes());
         }
         out.extend_from_slice(key);
     }
@@ -131,7 +127,7 @@ impl<'a> SplitRow<'a> {
 /// `Internal` if that value is stored apart.
 pub(crate) fn inline_part(payload: &[u8], slot: u16) -> Result<&[u8]> {
     let Some(row) = SplitRow::of(payload)? else { return Ok(payload) };
-    row.reference(slot).map_or(Ok(row.inline), |reference| Err(reference.lengths.error()))
+    row.reference(slot).map_or(Ok(row.inline), |reference| Err(reference.value.error()))
 }
 
 /// Returns the size of a stored row together with its large values.
@@ -178,7 +174,7 @@ mod tests {
     #[test]
     fn split_row_keeps_its_format_and_is_no_ordinary_row() -> Result<()> {
         let key = [0, 0, 0, 3, 0, 0, 9];
-        let reference = Reference { slot: 2, lengths: UnreadValue { bytes: 70_000, characters: 5 }, checksum: 7 };
+        let reference = Reference { slot: 2, value: UnreadValue { bytes: 70_000, characters: 5, checksum: 7 } };
         let mut payload = Vec::new();
         SplitRow::write_head(&key, &[reference], &mut payload);
         let numbers = [0x20, 1, 0, 7, 0, 2, 0, 0x70, 0x11, 1, 0, 5, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0];

@@ -59,7 +59,7 @@ impl SplitRow<'_> {
             out.extend_from_slice(chunk.payload());
         }
         effort::add_bytes(reference.bytes());
-        Ok(out.len() - start == reference.bytes() && xxh3_64(&out[start..]) == reference.checksum)
+        Ok(out.len() - start == reference.bytes() && xxh3_64(&out[start..]) == reference.value.checksum)
     }
 
     /// Returns an ordinary row with the large values of the wanted slots, and NULL for the others.
@@ -74,7 +74,7 @@ impl SplitRow<'_> {
     pub(crate) fn with_checksums(self) -> Result<Vec<u8>> {
         RowReader::new(self.inline)?.with_nulls_replaced(|slot, out| {
             let Some(reference) = self.reference(slot) else { return Ok(false) };
-            out.extend(reference.checksum.to_le_bytes());
+            out.extend(reference.value.checksum.to_le_bytes());
             Ok(true)
         })
     }
@@ -111,7 +111,7 @@ impl TableCodec {
         let (slot, ty) = &self.slots[position];
         let Some(reference) = row.reference(*slot) else { return Ok(None) };
         if !needed.contains(position) && self.separable.contains(&position) {
-            return Ok(Some(Value::Unread(reference.lengths)));
+            return Ok(Some(Value::Unread(reference.value)));
         }
         values.value(row, reference, ty).map(Some)
     }
