@@ -173,13 +173,14 @@ fn moved_vector(id: i64) -> Option<Value> {
 async fn the_graph_finds_nearly_all_nearest_rows() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::open(dir.path())?;
-    fixture.commit(0..1500, own_vector).await?;
-    assert_eq!(fixture.build()?, 1500);
+    // Several threads link the last of these.
+    fixture.commit(0..2600, own_vector).await?;
+    assert_eq!(fixture.build()?, 2600);
     let mut hits = 0;
     for origin in 5000..5020 {
         let (ids, rows_read) = fixture.search(&fixture.begin(), origin, 10)?;
         assert_eq!(rows_read, 10);
-        hits += sorted(0..1500, origin).iter().take(10).filter(|id| ids.contains(id)).count();
+        hits += sorted(0..2600, origin).iter().take(10).filter(|id| ids.contains(id)).count();
     }
     assert!(hits >= 190, "{hits}");
     Ok(())

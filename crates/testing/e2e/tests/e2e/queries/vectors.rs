@@ -96,6 +96,14 @@ fn searches_find_the_rows_that_they_may_see() {
     assert_eq!(rows(reader, &search("indexed", "true")), before);
     run(reader, "COMMIT");
 
+    // A new graph lacks the vectors of deleted rows.
+    run(client, "REINDEX INDEX near");
+    assert_eq!(rows(client, status), ["indexed,near,ready,1199,0"]);
+    change_tables(client, "DELETE FROM @ WHERE id = 0");
+    run(client, "REINDEX INDEX CONCURRENTLY near");
+    assert_eq!(rows(client, status), ["indexed,near,ready,1198,0"]);
+    check_rows(client, "true");
+
     let permitted = rows(client, &search("plain", "kind = 3"));
     run(client, "CREATE ROLE tenant; GRANT SELECT ON indexed TO tenant");
     run(client, "ALTER TABLE indexed ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON indexed USING (kind = 3)");
