@@ -652,11 +652,8 @@ impl Branch for EmbeddedBranch {
         let (space, codec) = self.space_and_codec(replica)?;
         let mut pacer = Pacer::default();
         let mut pause = move |worked: Duration| pacer.record_step(worked);
-        let mut drift = Vec::new();
-        if replica.table.leaderless().is_none() {
-            let damage = codec.find_damaged_values(&self.txn.view(&space), replica.fragment.0, &mut pause).await?;
-            drift.extend(damage.into_iter().flat_map(value_drift));
-        }
+        let damage = codec.find_damaged_values(&self.txn.view(&space), replica.fragment.0, &mut pause).await?;
+        let mut drift: Vec<Drift> = damage.into_iter().flat_map(value_drift).collect();
         // The other checks would fail on a missing value.
         if drift.iter().any(|found| !found.readable) {
             return Ok(drift);
