@@ -180,8 +180,18 @@ pub fn bounds<'a>(scan: &Scan, conditions: &[&'a Expr], is_known: &mut dyn FnMut
 /// Returns all [`bounds`], and those on the values of the computed indexes that have all rows of the scan. `parameters`
 /// is empty if their values are not known yet.
 pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datum]) -> Vec<Bound<'a>> {
-    let mut found = bounds(scan, conditions, &mut |_| true);
     let prover = Prover { row: &scan.columns, parameters };
+    let mut extended: Vec<&'a Expr> = Vec::new();
+    for &condition in conditions {
+        prover.add_remaining_alternatives(condition, &mut extended);
+    }
+    let conditions: &[&'a Expr] = if extended.is_empty() {
+        conditions
+    } else {
+        extended.extend_from_slice(conditions);
+        &extended
+    };
+    let mut found = bounds(scan, conditions, &mut |_| true);
     let address = |expr: &Expr| (addressed_row(expr) == Some(scan.row_id)).then_some(ROW_ADDRESS);
     let mut finder = Finder { scan, is_known: &mut |_| true, column: &address };
     let parts = conditions.iter().filter(|_| scan.identifies_rows).flat_map(|condition| condition.conjuncts());

@@ -3,6 +3,7 @@
 //! Invariant: every row that satisfies the condition satisfies all bounds of some alternative.
 
 use super::bounds::{Bound, BoundKind, ROW_ADDRESS, index_bounds, searched_value};
+use super::implication::Prover;
 use super::{Expr, ExprKind, FunctionCall, Scan};
 use crate::types::Datum;
 
@@ -37,8 +38,12 @@ impl<'a> Disjunction<'a> {
 
 fn of_operands<'a>(scan: &Scan, operands: &'a [Expr], parameters: &[Datum]) -> Option<Vec<Vec<Bound<'a>>>> {
     let mut pending: Vec<&'a Expr> = operands.iter().rev().collect();
+    let prover = Prover { row: &scan.columns, parameters };
     let mut alternatives = Vec::new();
     while let Some(operand) = pending.pop() {
+        if prover.refutes(operand) {
+            continue;
+        }
         if let ExprKind::Or(nested) = &operand.kind {
             pending.extend(nested.iter().rev());
             continue;
@@ -54,7 +59,7 @@ fn of_operands<'a>(scan: &Scan, operands: &'a [Expr], parameters: &[Datum]) -> O
         }
         alternatives.push(bounds);
     }
-    Some(alternatives)
+    (alternatives.len() > 1).then_some(alternatives)
 }
 
 /// Expands `(a, b) > (x, y)` to `a > x OR (a = x AND b > y)`, as far as the fields compare a column with a value.

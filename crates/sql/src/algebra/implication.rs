@@ -59,6 +59,37 @@ impl Prover<'_> {
         self.proves(conditions, predicate, MAX_CONNECTIVE_DEPTH)
     }
 
+    /// Adds `a = $1` for `$1 IS NULL OR a = $1` if the parameter has a value: the only alternative that can be true.
+    pub(super) fn add_remaining_alternatives<'e>(self, condition: &'e Expr, found: &mut Vec<&'e Expr>) {
+        match &condition.kind {
+            ExprKind::And(operands) => {
+                for operand in operands {
+                    stack::grow(|| self.add_remaining_alternatives(operand, found));
+                }
+            }
+            ExprKind::Or(alternatives) => {
+                let mut possible = alternatives.iter().filter(|own| !self.refutes(own));
+                if let (Some(only), None) = (possible.next(), possible.next()) {
+                    found.push(only);
+                    stack::grow(|| self.add_remaining_alternatives(only, found));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns true for a test of known values that does not hold.
+    pub(super) fn refutes(self, condition: &Expr) -> bool {
+        match &condition.kind {
+            ExprKind::Test(Test::Null, operand) => self.value(uncast(operand)).is_some_and(|value| !value.is_null()),
+            ExprKind::Call(call) if call.comparison() == Some("=") => {
+                let values = self.value(&call.arguments[0]).zip(self.value(&call.arguments[1]));
+                values.is_some_and(|(a, b)| a.is_null() || b.is_null() || matches!(a.equals(b), Ok(false)))
+            }
+            _ => matches!(self.value(condition), Some(Datum::Null | Datum::Bool(false))),
+        }
+    }
+
     fn proves(self, conditions: &[&Expr], predicate: &Expr, depth: usize) -> bool {
         let facts: Vec<&Expr> = conditions.iter().flat_map(|condition| condition.conjuncts()).collect();
         let follows = |fact: &Expr, goal: &Expr| match &fact.kind {
@@ -167,6 +198,22 @@ pub(super) fn as_text(mut expr: &Expr) -> &Expr {
         expr = operand;
     }
     expr
+}
+
+/// Removes the common casts whose result is NULL only if their operand is.
+fn uncast(mut expr: &Expr) -> &Expr {
+    let is_cast = |call: &FunctionCall| {
+        matches!(call.function.name, "int2" | "int4" | "int8" | "numeric" | "float8" | "timestamp" | "timestamptz")
+            && call.routine.is_none()
+            && matches!(call.arguments.as_slice(), [only] if only.ty.id != TypeId::JSONB)
+    };
+    loop {
+        expr = match &expr.kind {
+            ExprKind::Convert(Conversion::Relabel | Conversion::Modifier { .. }, operand) => &**operand,
+            ExprKind::Call(call) if is_cast(call) => &call.arguments[0],
+            _ => return expr,
+        };
+    }
 }
 
 /// Returns true for a collation key. Its value is the same for `varchar` and `text`.

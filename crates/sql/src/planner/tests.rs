@@ -109,6 +109,21 @@ fn the_value_of_a_parameter_steers_the_choice() -> Result<()> {
 }
 
 #[test]
+fn an_optional_condition_uses_its_index_while_it_is_switched_on() -> Result<()> {
+    let unless_null = "SELECT note FROM orders WHERE $1::text IS NULL OR status = $1";
+    let unless_empty = "SELECT note FROM orders WHERE status = $1 OR $1 = ''";
+    for (text, value, expected) in [
+        (unless_null, Datum::from("lost"), "orders_status"),
+        (unless_null, Datum::Null, "batches"),
+        (unless_empty, Datum::from("lost"), "orders_status"),
+        (unless_empty, Datum::from(""), "batches"),
+    ] {
+        check(Setting { parameters: &[value], ..Setting::default() }, &[(text, expected)])?;
+    }
+    Ok(())
+}
+
+#[test]
 fn only_narrow_reads_fetch_rows_from_other_nodes() -> Result<()> {
     let filter = "SELECT id FROM customers WHERE region + id = 7";
     let lookup = ("SELECT note FROM orders WHERE customer = 7", "orders_customer");

@@ -1,6 +1,7 @@
 //! Tells apart the values of parameters for which different indexes apply, so that each gets its own plan.
 //!
-//! A parameter can take part in the predicate or the expression of an index, or be a pattern without a prefix.
+//! A parameter can take part in the predicate or the expression of an index, be a pattern without a prefix, or switch a
+//! condition off.
 
 use crate::algebra::{self, BoundKind, Expr, ExprKind, Prover, Relation, Scan};
 use crate::types::Datum;
@@ -37,6 +38,10 @@ fn depends_on_parameters(scan: &Scan, conditions: &[&Expr]) -> bool {
     let has_parameter = |expr: &Expr| expr.any(&mut |part| matches!(part.kind, ExprKind::Parameter(_)));
     let mut conjuncts: Vec<&Expr> = conditions.iter().copied().flat_map(Expr::conjuncts).collect();
     conjuncts.retain(|conjunct| has_parameter(conjunct));
+    let is_switch = |alternative: &Expr| has_parameter(alternative) && !alternative.reads(|_| true);
+    if conjuncts.iter().any(|conjunct| matches!(&conjunct.kind, ExprKind::Or(own) if own.iter().any(is_switch))) {
+        return true;
+    }
     // The expressions of an index number the columns as its table does.
     let overlaps =
         |indexed: &Expr, expr: &Expr| indexed.reads(|own| expr.reads(|column| column == scan.columns[own.index()]));
