@@ -7,7 +7,7 @@ use super::implication::{Prover, as_text};
 use super::term_conditions::term_conditions;
 use super::{
     CollatedKey, ComputedKey, Expr, ExprKind, FunctionCall, Index, IndexKind, KeySearch, Relation, Scan, Search,
-    Searching, Subquery, Table, Test,
+    Searching, Subquery, SubqueryKind, Table, Test,
 };
 use crate::catalog::TypeId;
 use crate::functions::index_terms::TermOperator;
@@ -174,7 +174,14 @@ impl Reach {
 pub fn bounds<'a>(scan: &Scan, conditions: &[&'a Expr], is_known: &mut dyn FnMut(&Expr) -> bool) -> Vec<Bound<'a>> {
     let column = |expr: &Expr| as_text(expr).as_column().and_then(|id| scan.columns.iter().position(|own| *own == id));
     let mut finder = Finder { scan, is_known, column: &column };
-    conditions.iter().flat_map(|condition| condition.conjuncts()).filter_map(|part| finder.bound(part)).collect()
+    let mut found = Vec::new();
+    for part in conditions.iter().copied().flat_map(Expr::conjuncts) {
+        match finder.bound(part) {
+            Some(bound) => found.push(bound),
+            None => finder.add_fields(part, &mut found),
+        }
+    }
+    found
 }
 
 /// Returns all [`bounds`], and those on the values of the computed indexes that have all rows of the scan. `parameters`
@@ -313,6 +320,22 @@ impl Finder<'_> {
             _ => return None,
         };
         Some(Bound { column, kind, condition: Some(condition) })
+    }
+
+    /// Adds a bound for each column in `(a, b) IN (SELECT …)`.
+    fn add_fields<'a>(&mut self, condition: &'a Expr, found: &mut Vec<Bound<'a>>) {
+        let ExprKind::Subquery(subquery) = &condition.kind else { return };
+        let ExprKind::And(fields) = &subquery.value.kind else { return };
+        if subquery.kind != SubqueryKind::Any || subquery.correlated || !(self.is_known)(condition) {
+            return;
+        }
+        let selected = subquery.relation.columns();
+        for (outer, inner) in fields.iter().filter_map(Expr::as_equality) {
+            let is_selected = as_text(inner).as_column().is_some_and(|column| selected.contains(&column));
+            if let Some(column) = self.column(outer).filter(|_| is_selected) {
+                found.push(Bound { column, kind: BoundKind::InSubquery(subquery, inner), condition: Some(condition) });
+            }
+        }
     }
 
     /// Returns the bound of a comparison between different types of time, such as that of a `timestamp` with `now()`.

@@ -19,7 +19,7 @@ const SCHEMA: &str = "
     ANALYZE";
 
 /// Queries with the most rows that they may read.
-const QUERIES: [(&str, u64); 32] = [
+const QUERIES: [(&str, u64); 34] = [
     // An index has the order, or a filter leaves few rows to sort.
     ("SELECT o.id, u.name FROM users u JOIN orders o ON u.id = o.user_id ORDER BY o.at DESC LIMIT 20", 100),
     ("SELECT o.id FROM orders o JOIN users u ON u.id = o.user_id WHERE org = 7 ORDER BY o.at DESC LIMIT 20", 150),
@@ -50,6 +50,8 @@ const QUERIES: [(&str, u64); 32] = [
     ("SELECT count(*) FROM users WHERE id IN (SELECT user_id FROM orders WHERE status = 'stuck')", 30),
     ("SELECT count(*) FROM users WHERE org = 7 AND id IN (SELECT user_id FROM orders WHERE total > 9)", 150),
     ("SELECT id FROM users u WHERE EXISTS (SELECT FROM orders WHERE user_id = u.id) ORDER BY id LIMIT 5", 120),
+    ("SELECT sum(total) FROM orders WHERE (user_id, at) IN (SELECT user_id, at FROM orders WHERE status = 'stuck')", 40),
+    ("SELECT sum(id) FROM users WHERE (boss, org) IN (SELECT boss, org FROM users WHERE id < 9)", 120),
     // Each alternative has the same equality.
     ("SELECT count(*) FROM users u, orders o WHERE org = 7 AND (u.id = user_id AND at < 99 OR user_id = u.id AND total < 99)", 150),
     // A limit stops grouping and DISTINCT early, also if the order has only some of the keys.
