@@ -1,11 +1,12 @@
-//! Removes the columns that nothing reads.
+//! Removes the columns that nothing reads, and the left joins that only add such columns.
 //!
 //! As in PostgreSQL, an unused result column of a subquery or view is not evaluated, so it cannot raise an error.
 //!
 //! Invariant: a volatile expression stays, because evaluating it can have effects.
 
 use super::column_id::ColumnId;
-use super::{Expr, ExprKind, Relation};
+use super::implication::as_text;
+use super::{Expr, ExprKind, IndexKey, IndexKind, Join, JoinKind, Relation, filtered_scan};
 use crate::stack;
 use std::collections::HashSet;
 
@@ -17,6 +18,11 @@ pub(crate) fn remove_unused_columns(root: &mut Relation) {
 
 /// Visits the readers of a column before the operator that defines it, so `used` is complete for that operator.
 fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
+    while let Relation::Join(join) = relation
+        && has_no_effect(join, used)
+    {
+        *relation = std::mem::take(&mut *join.left);
+    }
     let mut keeps_all_inputs = false;
     match relation {
         Relation::Map(_, columns) => {
@@ -67,6 +73,27 @@ fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
         }
         stack::grow(|| prune(input, used));
     }
+}
+
+/// Returns true for a left join by the primary key of a table whose columns are unused. It returns each left row once.
+fn has_no_effect(join: &Join, used: &HashSet<ColumnId>) -> bool {
+    let Some((scan, _)) = filtered_scan(&join.right).filter(|_| join.kind == JoinKind::Left) else { return false };
+    if used.contains(&scan.row_id) || scan.columns.iter().any(|column| used.contains(column)) {
+        return false;
+    }
+    let is_right = |column: ColumnId| column == scan.row_id || scan.columns.contains(&column);
+    let is_fixed = |key: &IndexKey| {
+        let equalities = join.condition.conjuncts().into_iter().filter_map(Expr::as_equality);
+        equalities.flat_map(|(a, b)| [(a, b), (b, a)]).any(|(own, value)| {
+            let is_key = as_text(own).as_column().is_some_and(|column| scan.columns.get(key.column) == Some(&column));
+            is_key && !value.reads(is_right)
+        })
+    };
+    // Other unique indexes can have duplicates while they are built, or until their check.
+    let primary_key = scan.table.indexes.iter().find(|index| index.kind == IndexKind::Rows && index.is_unique);
+    primary_key.is_some_and(|index| !index.keys.is_empty() && index.keys.iter().all(is_fixed))
+        && !join.condition.is_volatile()
+        && !join.right.has_effects()
 }
 
 fn note_reads(expr: &mut Expr, used: &mut HashSet<ColumnId>) {

@@ -19,7 +19,7 @@ const SCHEMA: &str = "
     ANALYZE";
 
 /// Queries with the most rows that they may read.
-const QUERIES: [(&str, u64); 34] = [
+const QUERIES: [(&str, u64); 36] = [
     // An index has the order, or a filter leaves few rows to sort.
     ("SELECT o.id, u.name FROM users u JOIN orders o ON u.id = o.user_id ORDER BY o.at DESC LIMIT 20", 100),
     ("SELECT o.id FROM orders o JOIN users u ON u.id = o.user_id WHERE org = 7 ORDER BY o.at DESC LIMIT 20", 150),
@@ -34,10 +34,13 @@ const QUERIES: [(&str, u64); 34] = [
     ("SELECT count(*) FROM (SELECT user_id FROM orders GROUP BY 1) o JOIN users u ON u.id = user_id AND u.id = 9", 20),
     ("SELECT count(*) FROM orders o, users u, profiles p WHERE o.user_id = u.id AND u.id = p.user_id AND code = 9", 20),
     // An outer join is no obstacle, and becomes an inner one below a strict condition.
-    ("SELECT count(*) FROM orders o LEFT JOIN profiles p USING (user_id) JOIN users u ON u.id = o.user_id AND org = 7", 200),
+    ("SELECT count(code) FROM orders o LEFT JOIN profiles p USING (user_id) JOIN users u ON u.id = o.user_id AND org = 7", 200),
     ("SELECT count(*) FROM users u LEFT JOIN orders o ON o.user_id = u.id WHERE o.status = 'stuck'", 30),
     ("SELECT count(*) FROM orders o RIGHT JOIN users u ON o.user_id = u.id WHERE org = 7", 150),
-    // Neither are views and common tables.
+    // A left join whose columns are unused is removed, unless it can repeat a row.
+    ("SELECT count(*) FROM orders o LEFT JOIN users u ON u.id = user_id LEFT JOIN users b ON b.id = u.boss WHERE at < 100", 100),
+    ("SELECT count(*) FROM users u LEFT JOIN orders o ON o.user_id = u.id AND o.id = o.at WHERE org = 7", 150),
+    // Views and common tables are no obstacle.
     ("SELECT s.name FROM profiles p JOIN sales s ON s.id = p.user_id WHERE code = 9", 20),
     ("SELECT s.name FROM profiles p LEFT JOIN sales s ON s.id = p.code WHERE p.user_id = 9", 20),
     ("WITH o AS (SELECT * FROM orders) SELECT count(*) FROM o JOIN users u ON u.id = user_id WHERE org = 7", 150),
