@@ -62,6 +62,8 @@ pub const COLUMN_VALUE: f64 = 0.003;
 pub const BATCHED_ROW: f64 = 0.15;
 /// Evaluating an operator for one row of a batch.
 pub const BATCH_OPERATION: f64 = 0.003;
+/// Testing a pair of rows in batches against the ends of a range.
+pub const BATCH_RANGE_TEST: f64 = 0.015;
 /// Testing a pair of rows in batches with an operator such as `&&` or LIKE, which decodes its operands each time.
 pub const BATCH_PREDICATE: f64 = 0.5;
 /// Joining or grouping one row of a batch.

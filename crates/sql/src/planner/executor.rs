@@ -180,7 +180,7 @@ impl Chooser<'_, '_> {
         let reading = match search {
             // A join without an equality compares all pairs of rows.
             Some(Search { has_equality: false, is_computed, .. }) if demand.is_repeated => {
-                let pair = if is_computed { cost::BATCH_PREDICATE } else { cost::BATCH_OPERATION };
+                let pair = if is_computed { cost::BATCH_PREDICATE } else { cost::BATCH_RANGE_TEST };
                 column_scan + demand.runs * table_rows * pair
             }
             // A part searches an index on other nodes as well, but with a request for each range.

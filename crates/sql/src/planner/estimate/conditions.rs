@@ -85,8 +85,45 @@ impl Estimator<'_> {
                 others.push(condition);
             }
         }
+        while let Some((first, second)) = self.find_band(&others, scope) {
+            others.remove(second);
+            others.remove(first);
+            share *= SMALL_SHARE;
+        }
         share *= self.restricted_share(restrictions, scope) * self.equal_share(equalities);
         (share * self.other_share(others, scope, share)).clamp(0.0, 1.0)
+    }
+
+    /// Returns the positions of two conditions that keep an indexed column between values of another relation. A lookup
+    /// in the index takes that for a narrow range, and the join must agree with it.
+    fn find_band(&self, conditions: &[&Expr], scope: Scope<'_>) -> Option<(usize, usize)> {
+        let is_indexed = |operand: Operand| {
+            let indexes = &self.sources[operand.source].table.indexes;
+            operand.expr.as_column().is_some_and(|column| indexes.iter().any(|index| index.has_column(column.index())))
+        };
+        let mut edges: Vec<(usize, ColumnId, bool)> = Vec::new();
+        for (position, condition) in conditions.iter().enumerate() {
+            let ExprKind::Call(call) = &condition.kind else { continue };
+            let [left, right] = call.arguments.as_slice() else { continue };
+            let is_greater = match call.comparison().or_else(|| time_comparison(call)) {
+                Some(">" | ">=") => true,
+                Some("<" | "<=") => false,
+                _ => continue,
+            };
+            for (subject, is_lower) in [(left, is_greater), (right, !is_greater)] {
+                let Some(column) = subject.as_column() else { continue };
+                let opposite = edges.iter().find(|edge| edge.0 < position && edge.1 == column && edge.2 != is_lower);
+                if let Some(&(first, ..)) = opposite
+                    && self.operand(subject, scope).is_some_and(is_indexed)
+                    && self.operand(conditions[first], scope).is_none()
+                    && self.operand(condition, scope).is_none()
+                {
+                    return Some((first, position));
+                }
+                edges.push((position, column, is_lower));
+            }
+        }
+        None
     }
 
     /// Estimates a condition that is the same for all rows. If its value is unknown, the plan must suit true.

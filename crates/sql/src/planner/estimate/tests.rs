@@ -61,6 +61,7 @@ fn estimates_are_within_a_factor_of_two() -> Result<()> {
         ("SELECT * FROM customers c, LATERAL (SELECT FROM orders WHERE customer = c.id LIMIT 3) o", 6000),
         ("SELECT * FROM customers a, customers b WHERE int4range(a.id, a.id + 200) @> b.id", 380_000),
         ("SELECT FROM orders NATURAL JOIN (SELECT customer, max(placed) AS placed FROM orders GROUP BY 1) m", 2000),
+        ("SELECT * FROM customers c JOIN orders o ON o.id >= c.id AND c.id + 500 > o.id", 1_000_000),
         ("SELECT status FROM orders GROUP BY status", 3),
         ("SELECT DISTINCT customer FROM orders WHERE id < 5000", 1840),
         ("SELECT customer / 100 FROM orders GROUP BY 1", 20),
