@@ -5,7 +5,7 @@ use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::ports::ARCHIVED_PORTS;
 use atoll_e2e::server::Server;
-use atoll_e2e::sql_helpers::{await_query_result, expect_sql_error, rows};
+use atoll_e2e::sql_helpers::{await_query_result, expect_sql_error, rows, verify_findings};
 use std::process::Command;
 
 /// The last release would take the hash for the password.
@@ -16,6 +16,10 @@ const STORE_MD5_HASH: &str = "CREATE ROLE hashed LOGIN PASSWORD 'md50123456789ab
 fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     let mut cluster = Cluster::start_earlier(3);
     cluster.connect()?.query("CREATE ROLE earlier LOGIN; CREATE TABLE t (id int PRIMARY KEY)")?;
+    let body = "repeat('x', 50000)";
+    let insert_docs = |ids: &str| format!("INSERT INTO docs SELECT g, 1, {body} FROM generate_series({ids}) g");
+    cluster.connect()?.query("CREATE TABLE docs (id int PRIMARY KEY, views int, body text) WITH (fragments = 6)")?;
+    cluster.connect()?.query(&insert_docs("1, 5"))?;
     for id in 1..=2 {
         cluster.stop(id)?;
         cluster.upgrade(id)?;
@@ -41,10 +45,8 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     assert_eq!(expect_sql_error(client, make_global).0, "0A000");
 
     // Node 3 could not read a value that is stored apart from its row.
-    let body = "repeat('x', 50000)";
     let intact = format!("SELECT sum(views) FROM docs WHERE body = {body}");
-    client.query("CREATE TABLE docs (id int PRIMARY KEY, views int, body text) WITH (fragments = 6)")?;
-    client.query(&format!("INSERT INTO docs SELECT g, 1, {body} FROM generate_series(1, 10) g"))?;
+    client.query(&insert_docs("6, 10"))?;
     client.query("UPDATE docs SET views = views + 1")?;
     assert_eq!(rows(&mut cluster.node(3).connect()?, &intact), ["20"]);
 
@@ -65,6 +67,7 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     assert_eq!(rows(client, "SELECT id FROM t ORDER BY id"), ["1", "2"]);
     client.query("UPDATE docs SET views = views + 1; UPDATE docs SET views = views + 1")?;
     assert_eq!(rows(client, &intact), ["40"]);
+    assert_eq!(verify_findings(client, "VERIFY TABLE docs"), [""; 0]);
     client.query("REINDEX TABLE names")?;
     assert_eq!(rows(client, outdated), [""; 0]);
     assert_eq!(rows(client, "SELECT min(name) FROM names"), ["a"]);

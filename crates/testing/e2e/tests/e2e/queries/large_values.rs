@@ -105,7 +105,14 @@ fn moves_logs_and_backups_have_whole_rows() -> io::Result<()> {
 
     run(client, &format!("CREATE REPOSITORY r OPTIONS (url '{}', log 'on')", directory.path().display()));
     run(client, "BACKUP TO r");
+    run(client, "CREATE CHANGEFEED f FOR docs INTO events");
     run(client, "UPDATE docs SET views = views + 1 WHERE id < 3");
+    let events = format!(
+        "SELECT id FROM events, generate_series(1, {ROWS}) id
+         WHERE after ->> 'views' <> '0' AND before ->> 'body' = {BODY} AND after ->> 'body' = {BODY} ORDER BY id"
+    );
+    await_query_result(client, &events, &["1", "2"]);
+    run(client, "DROP CHANGEFEED f");
     run(client, "SELECT pg_sleep(0.01)");
     let time = rows(client, "SELECT now() FROM pg_sleep(0.01)").concat();
     run(client, "UPDATE docs SET body = 'short' WHERE id < 5");
