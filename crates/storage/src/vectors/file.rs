@@ -2,7 +2,7 @@
 //!
 //! It consists of a header and one record for each node. Each has its length, a checksum and `postcard` data.
 
-use super::graph::{Graph, NodeId};
+use super::graph::{Graph, NodeId, Precision};
 use super::point::Point;
 use atoll_model::VectorIndex;
 use serde::Serialize;
@@ -53,7 +53,7 @@ pub(super) fn load(
     if stored != signature(index) {
         return Ok(None);
     }
-    let mut graph = Graph::new(index);
+    let mut graph = Graph::new(index, Precision::Scaled);
     for _ in 0..count {
         let (point, layers): (Point, Vec<Box<[NodeId]>>) = read_record(&mut input)?;
         if layers.is_empty() || layers.iter().any(|layer| layer.iter().any(|neighbor| *neighbor >= count)) {

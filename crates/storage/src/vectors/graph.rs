@@ -22,6 +22,10 @@ const MIN_PARALLEL_NODES: usize = 2048;
 /// The fewest nodes for which a thread is started.
 const MIN_NODES_PER_THREAD: usize = 32;
 
+/// A scaled graph is too coarse once this many nodes, and this fraction of all (1/20), are blurred.
+const MIN_BLURRED_NODES: usize = 16;
+const BLURRED_DIVISOR: usize = 20;
+
 /// The approximate memory of a node apart from its elements and its neighbors, in bytes.
 const NODE_BYTES: usize = 144;
 
@@ -31,6 +35,14 @@ pub(super) type NodeId = u32;
 /// A node with its distance from some point.
 pub(super) type Neighbor = (Distance, NodeId);
 
+/// How a graph keeps dense vectors with many dimensions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Precision {
+    /// See [`Point::compact`].
+    Scaled,
+    Single,
+}
+
 struct Node {
     point: Point,
     /// The neighbors in each layer that has the node, from the lowest.
@@ -39,6 +51,9 @@ struct Node {
 
 pub(super) struct Graph {
     index: VectorIndex,
+    precision: Precision,
+    /// The number of nodes that were [blurred with](Point::is_blurred_with) the nearest one when they were linked.
+    blurred: AtomicUsize,
     nodes: Vec<Node>,
     /// Finds a node by the hash of its point. Equal nodes would become each other's only neighbors.
     by_hash: HashMap<u64, NodeId>,
@@ -50,15 +65,31 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    pub(super) fn new(index: VectorIndex) -> Graph {
+    pub(super) fn new(index: VectorIndex, precision: Precision) -> Graph {
         Graph {
             index,
+            precision,
+            blurred: AtomicUsize::new(0),
             nodes: Vec::new(),
             by_hash: HashMap::new(),
             linked: AtomicUsize::new(0),
             entry: Mutex::new(None),
             bytes: 0,
         }
+    }
+
+    pub(super) fn precision(&self) -> Precision {
+        self.precision
+    }
+
+    /// Returns true if the vectors are too close for their scaled form, as are those with a large common offset.
+    pub(super) fn is_too_coarse(&self) -> bool {
+        self.blurred.load(Ordering::Relaxed) >= MIN_BLURRED_NODES.max(self.linked_count() / BLURRED_DIVISOR)
+    }
+
+    /// Returns a point in the form that the nodes have.
+    fn convert(&self, point: Point) -> Point {
+        if self.precision == Precision::Scaled { point.compact() } else { point }
     }
 
     pub(super) fn node_count(&self) -> usize {
@@ -85,6 +116,7 @@ impl Graph {
 
     /// Returns the node that has a point, and adds it if there is none.
     pub(super) fn add(&mut self, point: Point) -> NodeId {
+        let point = self.convert(point);
         let hash = hash(&point);
         if let Some(id) = self.by_hash.get(&hash) {
             return *id;
@@ -97,6 +129,7 @@ impl Graph {
 
     /// Adds a linked node to a graph that has no others. Its neighbors must be added before any search.
     pub(super) fn restore(&mut self, point: Point, layers: Vec<Box<[NodeId]>>) {
+        self.precision = if point.is_scalable() { Precision::Single } else { Precision::Scaled };
         let id = self.push(hash(&point), point, layers);
         self.offer_as_entry(id);
         *self.linked.get_mut() = self.nodes.len();
@@ -138,6 +171,9 @@ impl Graph {
                 let candidates = self.search_layer(&node.point, start, layer, breadth, &|_| true);
                 start = candidates.first().map_or(start, |(_, nearest)| *nearest);
                 *node.layers[layer].write() = self.choose_neighbors(&candidates, layer).into();
+            }
+            if node.point.is_blurred_with(self.point(start)) {
+                self.blurred.fetch_add(1, Ordering::Relaxed);
             }
         }
         // Only now can a search reach the node, and it finds a way onward in each layer.
@@ -189,6 +225,7 @@ impl Graph {
 
     /// Returns up to `breadth` wanted nodes that are near a point, in ascending order.
     pub(super) fn search(&self, origin: &Point, breadth: usize, is_wanted: &dyn Fn(NodeId) -> bool) -> Vec<Neighbor> {
+        let origin = &self.convert(origin.clone());
         let unlinked = (self.linked_count()..self.nodes.len()).map(|id| id as NodeId).filter(|id| is_wanted(*id));
         let mut found: Vec<Neighbor> = unlinked.map(|id| self.measure(origin, id)).collect();
         effort::add_steps(found.len() as u64);

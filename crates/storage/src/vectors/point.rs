@@ -14,6 +14,9 @@ const MAX_EXACT_DIMENSIONS: usize = 64;
 /// The length of a scaled vector. Its elements then fit in 16 bits, and the product of two such vectors in 32.
 const SCALED_LENGTH: f64 = 32_000.0;
 
+/// The least distance between scaled vectors, in multiples of their scale, that rounding changes by less than 0.1 %.
+const MIN_RESOLVED_STEPS: f64 = 400.0;
+
 /// The number of independent partial sums, which the compiler computes with SIMD instructions.
 const LANES: usize = 16;
 
@@ -99,7 +102,19 @@ impl Point {
         Some(())
     }
 
-    /// Returns the form that a graph keeps. A scaled vector is about as exact as one in half precision.
+    /// Returns true if [`Point::compact`] would round the elements.
+    pub(super) fn is_scalable(&self) -> bool {
+        matches!(self, Point::Floats(floats) if floats.len() > MAX_EXACT_DIMENSIONS)
+    }
+
+    /// Returns true if the point is scaled, and so near to another that rounding distorts their distance.
+    pub(super) fn is_blurred_with(&self, other: &Point) -> bool {
+        let Point::Scaled { scale, .. } = self else { return false };
+        let least = MIN_RESOLVED_STEPS * *scale;
+        self.distance(other, VectorDistance::Euclidean) < Distance::new((least * least) as f32)
+    }
+
+    /// Returns the form that most graphs keep. A scaled vector is about as exact as one in half precision.
     pub(super) fn compact(self) -> Point {
         let floats = match self {
             Point::Floats(floats) if floats.len() > MAX_EXACT_DIMENSIONS => floats,

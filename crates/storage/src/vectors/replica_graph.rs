@@ -3,7 +3,7 @@
 //! Invariant: a row that a view has is either among the view's changed keys, or the graph has it with that vector.
 //! Test: `a_view_finds_its_own_versions_of_the_rows`.
 
-use super::graph::Graph;
+use super::graph::{Graph, Precision};
 use super::point::Point;
 use super::row_graph::{Candidate, RowGraph};
 use super::source::Source;
@@ -36,7 +36,7 @@ pub(super) struct Contents {
 
 impl Contents {
     pub(super) fn empty(index: VectorIndex) -> Contents {
-        Contents { rows: RowGraph::new(Graph::new(index)), changes: None }
+        Contents { rows: RowGraph::new(Graph::new(index, Precision::Scaled)), changes: None }
     }
 }
 

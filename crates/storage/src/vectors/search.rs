@@ -143,8 +143,8 @@ impl NearestRows {
 
     /// Queues the rows that one search adds, and returns the next stage.
     fn search_graph(&mut self, graph: Arc<ReplicaGraph>, breadth: usize) -> Result<Stage> {
-        let origin = self.origin.clone().filter(|_| breadth <= MAX_BREADTH).map(Point::compact);
-        let found = origin.and_then(|origin| graph.search(&self.view, &origin, breadth));
+        let origin = self.origin.as_ref().filter(|_| breadth <= MAX_BREADTH);
+        let found = origin.and_then(|origin| graph.search(&self.view, origin, breadth));
         let Some(Found { mut nearest, changed, unapplied }) = found else {
             self.registry.wake();
             return Ok(self.start_pass(None));

@@ -54,7 +54,7 @@ impl Source {
 
     /// Returns the point by which a graph finds a row, if there is one.
     pub(super) fn point(&self, view: &View, row: &StoredValue) -> Result<Option<Point>> {
-        Ok(self.vector(view, row)?.and_then(|vector| self.decode(&vector)).map(Point::compact))
+        Ok(self.vector(view, row)?.and_then(|vector| self.decode(&vector)))
     }
 
     /// Returns the exact distance of a row from a [decoded](Source::decode) vector.

@@ -25,9 +25,13 @@ fn point(seed: i64) -> [u8; 8] {
     xxh3_64(&seed.to_le_bytes()).to_le_bytes()
 }
 
+/// The vectors from this seed on have a common offset, which dwarfs their differences.
+const FIRST_SHIFTED_SEED: i64 = 1_000_000;
+
 /// Returns a vector that repeats a point until the graph scales it.
 fn vector(seed: i64) -> Vec<u8> {
-    let elements = point(seed).repeat(9).into_iter().flat_map(|element| f32::from(element).to_be_bytes());
+    let offset: f32 = if seed >= FIRST_SHIFTED_SEED { 4e6 } else { 0.0 };
+    let elements = point(seed).repeat(9).into_iter().flat_map(|element| (offset + f32::from(element)).to_be_bytes());
     [0, 72, 0, 0].into_iter().chain(elements).collect()
 }
 
@@ -183,6 +187,22 @@ async fn the_graph_finds_nearly_all_nearest_rows() -> TestResult {
         hits += sorted(0..2600, origin).iter().take(10).filter(|id| ids.contains(id)).count();
     }
     assert!(hits >= 190, "{hits}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn vectors_with_a_large_offset_keep_their_precision() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let ids = FIRST_SHIFTED_SEED..FIRST_SHIFTED_SEED + 300;
+    Fixture::open(dir.path())?.commit(ids.clone(), own_vector).await?;
+    // The second round loads the file.
+    for _ in 0..2 {
+        let fixture = Fixture::open(dir.path())?;
+        assert_eq!(fixture.build()?, 300);
+        for origin in ids.end..ids.end + 10 {
+            assert_eq!(fixture.nearest(&fixture.begin(), origin)?, sorted(ids.clone(), origin)[0]);
+        }
+    }
     Ok(())
 }
 

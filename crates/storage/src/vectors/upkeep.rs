@@ -2,10 +2,10 @@
 //!
 //! It starts from the graph's file, if there is one, and reads all rows to learn their nodes. It reads them again
 //! whenever the log of changed keys has been abandoned. Once most nodes are dead, it copies the others to a *successor*,
-//! while the old graph serves the searches.
+//! while the old graph serves the searches. It starts anew in single precision if scaled vectors prove too coarse.
 
 use super::file;
-use super::graph::{Graph, NodeId};
+use super::graph::{Graph, NodeId, Precision};
 use super::registry::Registry;
 use super::replica_graph::{Changes, Contents, ReplicaGraph};
 use super::row_graph::RowGraph;
@@ -67,6 +67,8 @@ pub(super) struct Upkeep {
     /// The log of changed keys, from before the rows are read.
     log: Option<Arc<TrackedRange>>,
     successor: Option<Successor>,
+    /// The precision of a graph that is built from the rows alone.
+    precision: Precision,
     /// The number of nodes when the rows had been read. The graph is ready once that many are linked.
     initial_nodes: usize,
     /// The number of nodes in the file.
@@ -86,6 +88,7 @@ impl Upkeep {
             shared,
             log: None,
             successor: None,
+            precision: Precision::Scaled,
             initial_nodes: 0,
             saved_nodes: 0,
             bytes: 0,
@@ -142,6 +145,13 @@ impl Upkeep {
         let contents = shared.contents.read();
         let graph = contents.rows.graph();
         graph.link_next(cx.nodes(), cx.threads);
+        if graph.is_too_coarse() {
+            drop(contents);
+            self.precision = Precision::Single;
+            self.close(cx.store);
+            self.remove_file();
+            return Ok(true);
+        }
         self.save_if_due(cx.store, graph);
         if graph.linked_count() >= self.initial_nodes {
             *shared.state.lock() = GraphState::Ready;
@@ -185,7 +195,7 @@ impl Upkeep {
             }
             None
         });
-        let graph = loaded.unwrap_or_else(|| Graph::new(index));
+        let graph = loaded.unwrap_or_else(|| Graph::new(index, self.precision));
         self.saved_nodes = graph.node_count();
         graph
     }
@@ -224,7 +234,7 @@ impl Upkeep {
         if self.successor.is_none() && node_count - rows.live_nodes() <= rows.live_nodes().max(MIN_DEAD_NODES) {
             return Ok(false);
         }
-        let start = || Successor { graph: Graph::new(shared.source.index), next: 0 };
+        let start = || Successor { graph: Graph::new(shared.source.index, rows.graph().precision()), next: 0 };
         let Successor { mut graph, next } = self.successor.take().unwrap_or_else(start);
         let mut live = (next..node_count).filter(|id| rows.is_live(*id as NodeId));
         for id in live.by_ref().take(cx.nodes()) {
