@@ -11,6 +11,10 @@ use tokio_postgres::NoTls;
 /// The password of every user on a test server.
 pub const PASSWORD: &str = "s3cret";
 
+/// The verifier of `PASSWORD` with two iterations. With the usual 4,096, connecting takes most of a test's CPU time.
+const VERIFIER: &str = "SCRAM-SHA-256$2:YXRvbGwtdGVzdHMh$ZxNrGD5YvtgUgHIJI/FNSupStlrNvKqnDJ8dXSVJJxQ=:\
+                        208leFb1erfjMjAD8HCmuCjq7vGJNzB795eMydGLZtk=";
+
 /// A PostgreSQL server for one test.
 pub struct Server {
     postmaster: Postmaster,
@@ -34,7 +38,7 @@ impl Server {
         let programs = postgres_programs()
             .ok_or_else(|| setup_error("PostgreSQL is not installed", "scripts/test installs it"))?;
         let postmaster = Postmaster::new(programs)?;
-        std::fs::write(postmaster.directory().join("password"), PASSWORD)?;
+        std::fs::write(postmaster.directory().join("password"), VERIFIER)?;
         postmaster.initdb(&[
             "--auth=scram-sha-256",
             "--pwfile=password",
