@@ -7,14 +7,18 @@ use atoll_ports::cluster::Cluster;
 use std::time::Duration;
 
 over_engines!(
-    a_commit_reaches_all_participants_or_none,
-    a_crash_at_any_step_with_the_embedded_site,
-    a_crash_at_any_step_between_servers,
-    a_crash_at_any_step_with_three_participants,
-    a_server_dies_at_any_step,
-    acknowledges_decided_commit_while_site_is_down,
-    recovery_ignores_foreign_prepared_transactions,
-    rejects_write_to_uncommitted_site,
+    each_engine: [
+        a_crash_at_any_step_with_the_embedded_site,
+        a_server_dies_at_any_step,
+        acknowledges_decided_commit_while_site_is_down,
+        recovery_ignores_foreign_prepared_transactions,
+    ],
+    mixed_pair: [
+        a_commit_reaches_all_participants_or_none,
+        a_crash_at_any_step_between_servers,
+        a_crash_at_any_step_with_three_participants,
+        rejects_write_to_uncommitted_site,
+    ],
 );
 
 const TOTAL: i32 = 3 * INITIAL_BALANCE;
@@ -108,9 +112,7 @@ fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::with_engines(engines)?;
     rig.create_accounts()?;
     for moves in [&[(0, -10), (1, 10)][..], &[(1, -10), (2, 10)]] {
-        // The two tests that crash MariaDB share the steps.
-        let parts = if engines[0] == Engine::Maria { 2 } else { 1 };
-        for step in atoll_e2e::share(0..8, engines[1] as usize, parts) {
+        for step in atoll_e2e::share(0..8, engines[0] as usize, 2) {
             let before = rig.balances()?;
             let incarnation = rig.incarnation();
             incarnation.faults.pause_at(step);

@@ -12,10 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 over_engines!(
-    no_statement_sees_half_a_transfer,
-    no_transaction_sees_half_a_transfer,
-    money_is_conserved_across_crashes,
-    rejects_inconsistent_late_snapshot,
+    each_engine: [
+        rejects_inconsistent_late_snapshot,
+    ],
+    mixed_pair: [
+        no_statement_sees_half_a_transfer,
+        no_transaction_sees_half_a_transfer,
+        money_is_conserved_across_crashes,
+    ],
 );
 
 const TOTAL: i32 = 3 * INITIAL_BALANCE;

@@ -16,10 +16,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 over_engines!(
-    move_with_concurrent_writers_preserves_rows,
-    move_resumes_after_crash,
-    move_waits_while_target_site_is_down,
-    stale_replica_catches_up,
+    each_engine: [
+        move_with_concurrent_writers_preserves_rows,
+        move_resumes_after_crash,
+    ],
+    mixed_pair: [
+        move_waits_while_target_site_is_down,
+        stale_replica_catches_up,
+    ],
 );
 
 fn move_request(fragment: &str, to: &str) -> MoveRequest {

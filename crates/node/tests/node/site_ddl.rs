@@ -11,10 +11,14 @@ use atoll_ports::cluster::Cluster;
 use std::time::Duration;
 
 over_engines!(
-    tables_follow_their_definitions,
-    a_crash_at_any_step_leaves_both_or_neither,
-    foreign_keys_hold_between_participants,
-    rows_move_between_engines,
+    each_engine: [
+        tables_follow_their_definitions,
+        a_crash_at_any_step_leaves_both_or_neither,
+    ],
+    mixed_pair: [
+        foreign_keys_hold_between_participants,
+        rows_move_between_engines,
+    ],
 );
 
 /// Returns the number of tables that store replicas on a server.

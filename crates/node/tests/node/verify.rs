@@ -12,17 +12,21 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 over_engines!(
-    concurrent_writes_cause_no_findings,
-    reports_changed_rows,
-    finds_few_differences_in_large_table,
-    finds_many_differences_in_large_table,
-    reports_misplaced_rows,
-    reports_misplaced_derived_rows,
-    reports_dropped_index,
-    reports_changed_columns,
-    reports_dropped_table,
-    reports_unavailable_site,
-    reports_orphaned_prepared_transactions,
+    each_engine: [
+        reports_changed_rows,
+        finds_few_differences_in_large_table,
+        finds_many_differences_in_large_table,
+        reports_misplaced_rows,
+        reports_misplaced_derived_rows,
+        reports_dropped_index,
+        reports_changed_columns,
+        reports_dropped_table,
+        reports_orphaned_prepared_transactions,
+    ],
+    mixed_pair: [
+        concurrent_writes_cause_no_findings,
+        reports_unavailable_site,
+    ],
 );
 
 /// Runs VERIFY and returns its findings and per-table summaries.

@@ -31,20 +31,30 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
-/// Instantiates each test for several pairs of engines. A test is a function that takes two engines.
+/// Instantiates each test for three pairs of engines. A test is a function that takes two engines.
+///
+/// The default tier runs the tests in `each_engine` on two servers of each engine, and those in `mixed_pair` on one
+/// server of each. The long tier runs the other pairs.
 macro_rules! over_engines {
-    ($($test:ident),* $(,)?) => {
-        over_engines!(postgres: [Postgres, Postgres]; $($test),*);
-        over_engines!(mysql: [Maria, Maria]; $($test),*);
-        over_engines!(mixed: [Maria, Postgres]; $($test),*);
+    (each_engine: [$($each:ident),* $(,)?], mixed_pair: [$($mixed:ident),* $(,)?] $(,)?) => {
+        over_engines!(postgres: [Postgres, Postgres]; [$($each),*]; [$($mixed),*]);
+        over_engines!(mysql: [Maria, Maria]; [$($each),*]; [$($mixed),*]);
+        over_engines!(mixed: [Maria, Postgres]; [$($mixed),*]; [$($each),*]);
     };
-    ($engines:ident: [$a:ident, $b:ident]; $($test:ident),*) => {
+    ($engines:ident: [$a:ident, $b:ident]; [$($test:ident),*]; [$($long_test:ident),*]) => {
         mod $engines {
             use crate::rig::{Engine, TestResult};
             $(
                 #[test]
                 fn $test() -> TestResult {
                     super::$test([Engine::$a, Engine::$b])
+                }
+            )*
+            $(
+                #[test]
+                #[ignore = "long tier: repeats a test on another pair of engines"]
+                fn $long_test() -> TestResult {
+                    super::$long_test([Engine::$a, Engine::$b])
                 }
             )*
         }
