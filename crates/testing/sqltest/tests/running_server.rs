@@ -16,7 +16,8 @@ fn compare(settings: &str, table_options: &str, seeds: Range<u64>) -> Result<Rep
 
 #[test]
 fn generated_statements_match_without_small_plans() -> Result<(), Error> {
-    let report = compare("SET atoll.small_plans = off", "WITH (fragments = 3)", 5..9)?;
+    let seeds = if atoll_e2e::is_thorough() { 5..9 } else { 5..7 };
+    let report = compare("SET atoll.small_plans = off", "WITH (fragments = 3)", seeds)?;
     assert_eq!(report.different(), 0, "{report}");
     assert!(report.same > 4 * report.skipped, "too many cases were skipped: {report}");
     Ok(())

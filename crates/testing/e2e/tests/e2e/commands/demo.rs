@@ -155,9 +155,8 @@ fn replicas_of_new_tables_are_on_different_nodes() -> TestResult {
 #[test]
 fn clean_shutdown_logs_no_warnings() -> TestResult {
     // Ctrl-C signals all processes, and a service manager signals only the demo. A node may have been stopped before.
-    let mut cases = vec![("Ctrl-C", true, None)];
-    cases.extend(atoll_e2e::sample([("SIGTERM", false, None), ("a node first", false, Some(1))], 2));
-    for (name, is_ctrl_c, node_stopped_first) in cases {
+    let cases = [("Ctrl-C", true, None), ("SIGTERM", false, None), ("a node first", false, Some(1))];
+    for (name, is_ctrl_c, node_stopped_first) in atoll_e2e::sample(cases, 3) {
         let mut demo = Demo::start()?;
         let before = demo.output().len();
         if let Some(node) = node_stopped_first {

@@ -222,10 +222,10 @@ fn rejects_rows_with_unrepresentable_numbers() {
     assert_eq!(rows, ["3", "5"], "{rejects}");
 }
 
-/// Starts a load that reads from stdin and commits every ten rows.
+/// Starts a load that reads from stdin and commits every hundred rows.
 fn start_streaming_load(server: &Atoll) -> Child {
     let mut command = load_command(server);
-    command.args(["--batch-rows", "10", "--no-header", "--columns", "id,name", "people", "-"]);
+    command.args(["--batch-rows", "100", "--no-header", "--columns", "id,name", "people", "-"]);
     command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("command should start")
 }
 

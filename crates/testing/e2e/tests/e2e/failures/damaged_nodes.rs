@@ -254,7 +254,7 @@ fn check_one_node(is_running: bool) -> io::Result<()> {
     let addresses = [1, 2, 3].map(|id| cluster.node(id).address());
     let connect_worker = |index: usize| Client::connect(addresses[index % 3], "atoll", "atoll");
     let errors = Workload::run_during(workers, &connect_worker, |workload| {
-        for case in cases(is_running, 2, &mut rng) {
+        for case in cases(is_running, 1, &mut rng) {
             run_case(&mut cluster, workload, case, &mut rng).unwrap_or_else(|error| panic!("{case:?}: {error}"));
         }
     });

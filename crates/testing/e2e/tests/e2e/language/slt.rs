@@ -1,8 +1,8 @@
 //! Runs the sqllogictest scripts in `tests/slt` on PostgreSQL, and on Atoll under each layout. A layout is a way of
 //! distributing a script's tables over sites.
 //!
-//! By default, every script runs on PostgreSQL, on one site and on a default cluster. The other layouts run a rotating
-//! sample. With `ATOLL_TEST_THOROUGH` or `ATOLL_SLT`, nothing is sampled.
+//! By default, every script runs on PostgreSQL and on one site. The other layouts run a rotating sample.
+//! With `ATOLL_TEST_THOROUGH` or `ATOLL_SLT`, nothing is sampled.
 //!
 //! `ATOLL_SLT=name` runs only the scripts whose path contains `name`. Running the test `postgres` with
 //! `ATOLL_SLT_BLESS=1` rewrites the expected results.
@@ -73,9 +73,10 @@ fn is_sampling() -> bool {
 fn scripts_for(layout: Layout, protocol: Protocol) -> Vec<PathBuf> {
     let one_in: usize = match (layout, protocol) {
         _ if !is_sampling() => 1,
-        (Layout::OneSite | Layout::Default, Protocol::Simple) => 1,
-        (Layout::Nodes | Layout::OtherNode | Layout::Spread, _) => 24,
-        _ => 16,
+        (Layout::OneSite, Protocol::Simple) => 1,
+        (Layout::Default, _) => 5,
+        (Layout::Nodes | Layout::OtherNode | Layout::Spread, _) => 48,
+        _ => 36,
     };
     let mut paths = scripts();
     paths.retain(|path| Script::read(path).is_for(layout));

@@ -100,6 +100,7 @@ impl Drop for Service {
 }
 
 #[test]
+#[ignore = "long tier: builds the manual of the package"]
 fn debian_package_has_every_asset_and_no_broken_link() -> TestResult {
     let prefix = generate()?;
     run(Command::new(repository().join("deploy/debian/manual")).arg(prefix.path().join("share/doc/atoll")))?;

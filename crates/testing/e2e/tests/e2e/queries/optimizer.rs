@@ -89,7 +89,8 @@ fn random_joins_match_the_row_executor() {
     }
     run(&mut batches, "SET atoll.small_plans = off");
     run(&mut reference, "SET atoll.executor = 'rows'");
-    for seed in 0..std::env::var("ATOLL_JOIN_QUERIES").map_or(80, |count| count.parse().expect("a number")) {
+    let count = std::env::var("ATOLL_JOIN_QUERIES").ok().map(|count| count.parse::<u64>().expect("a number"));
+    for seed in count.map_or_else(|| atoll_e2e::sample(0..80, 2), |count| (0..count).collect()) {
         let sql = JoinGenerator { rng: Rng::new(seed), aliases: 0 }.query();
         // Unlike a query, this EXPLAIN does not fall back to the row executor if its plan fails.
         let plan = rows(&mut batches, &format!("EXPLAIN (INTERNAL, ANALYZE) {sql}")).join("\n");

@@ -75,7 +75,7 @@ fn run_cases(host: &Host, cases: &[Case]) {
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-/// Runs half of the cases, unless some are selected by name. The test for the other engine runs the other half.
+/// Runs half of the cases, unless some are selected by name. A test for the other engine gets the other half.
 fn run_share_of_cases(host: &Host, cases: &[Case]) {
     let parts = if std::env::var_os("ATOLL_QUORUM").is_some() { 1 } else { 2 };
     run_cases(host, &atoll_e2e::share(cases.iter().copied(), host.by_engine(0, 1), parts));

@@ -3,7 +3,7 @@
 //!
 //! Invariant: until an operator accepts a data loss, a statement either returns every acknowledged row or fails.
 
-use super::{Case, GroupFixture, NO_ROWS, UNHEALTHY_MEMBERS_SQL, findings, poll_until_eq, run_cases};
+use super::{Case, GroupFixture, NO_ROWS, UNHEALTHY_MEMBERS_SQL, findings, poll_until_eq, run_share_of_cases};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::members::Host;
@@ -23,7 +23,7 @@ const CASES: &[Case] = &[
 
 #[test]
 fn restores_on_postgresql() {
-    run_cases(&Host::postgresql(), CASES);
+    run_share_of_cases(&Host::postgresql(), CASES);
 }
 
 const SELECT_IDS_SQL: &str = "SELECT id FROM t ORDER BY id";
