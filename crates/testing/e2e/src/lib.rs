@@ -52,8 +52,8 @@ pub fn is_thorough() -> bool {
     std::env::var_os("ATOLL_TEST_THOROUGH").is_some()
 }
 
-/// Returns the number that selects this run's samples (`ATOLL_TEST_SAMPLE`). `scripts/test` derives it from the source
-/// code.
+/// Returns the number that selects this run's samples (`ATOLL_TEST_SAMPLE`). `scripts/test` derives it from the names
+/// of the source files.
 ///
 /// # Panics
 /// If the variable is not a number.

@@ -93,7 +93,7 @@ fn check_cluster_queues(jobs: u32) {
 }
 
 #[test]
-fn worn_queues_skip_few_entries() {
+fn worn_queues_skip_few_entries_on_one_server() {
     check_standalone_queues(BATCH_JOBS);
 }
 

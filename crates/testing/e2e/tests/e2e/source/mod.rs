@@ -6,4 +6,5 @@ mod files;
 mod invariants;
 mod layering;
 mod packed_bindings;
+mod rotation;
 mod unread_syntax;
