@@ -4,9 +4,7 @@
 
 use super::sources::Sources;
 use super::stored_table::StoredTable;
-use super::summary::Summary;
-use super::trigger_columns::triggered_columns;
-use atoll_model::{ColumnMask, Table};
+use atoll_model::{Catalog, ColumnMask, Table};
 use atoll_sql::algebra::{Modify, NeededColumns, Relation};
 use std::sync::Arc;
 
@@ -21,7 +19,13 @@ pub(super) struct LargeValues {
 }
 
 impl LargeValues {
-    pub(super) fn of(root: &Relation, sources: &Sources, summary: &Summary) -> LargeValues {
+    /// `triggered` is as in [`NeededColumns::of`].
+    pub(super) fn of(
+        root: &Relation,
+        sources: &Sources,
+        catalog: &Catalog,
+        triggered: impl Fn(&Modify) -> Option<Vec<usize>>,
+    ) -> LargeValues {
         let may_exist =
             sources.stored_tables().any(|stored| stored.table.columns.iter().any(|own| own.ty.may_be_large()));
         let mut values = LargeValues { may_exist, locked: ColumnMask::ALL, skipping_tables: Vec::new() };
@@ -36,7 +40,7 @@ impl LargeValues {
         if !operators.iter().any(reads_rows) {
             return LargeValues { locked: ColumnMask::NONE, ..values };
         }
-        let needed = NeededColumns::of(root, |modify| triggered_columns(summary, modify));
+        let needed = NeededColumns::of(root, triggered);
         let mut changes = Vec::<&Modify>::new();
         for operator in operators {
             match operator {
@@ -55,7 +59,7 @@ impl LargeValues {
         if let [modify] = changes.as_slice()
             && let Ok(stored) = sources.stored(&modify.table)
             && !may_move_rows(modify, stored)
-            && !summary.rules.catalog().logging().copies_whole_rows(&stored.table)
+            && !catalog.logging().copies_whole_rows(&stored.table)
         {
             values.locked = stored.needed_positions(needed.mask(modify.stored_row()));
         }

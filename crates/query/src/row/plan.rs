@@ -263,7 +263,9 @@ impl RowPlan {
             needs_proofs: false,
             programs: Programs::default(),
             is_always_short: point.is_some() || (is_plain && point_plan::is_short_insert(&algebra.root)),
-            large_values: LargeValues::of(&algebra.root, &sources, &summary),
+            large_values: LargeValues::of(&algebra.root, &sources, summary.rules.catalog(), |modify| {
+                summary.triggered_columns(modify)
+            }),
             summary,
             literals,
             point,

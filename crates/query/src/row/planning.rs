@@ -9,7 +9,6 @@ use super::plan::RowPlan;
 use super::program::{Generation, Program, Request};
 use super::scan;
 use super::statistics::PlanStatistics;
-use super::trigger_columns::triggered_columns;
 use crate::read::DistributionMode;
 use crate::schema::{Source, is_embedded};
 use atoll_model::{EntryTable, IndexId, Table, effort};
@@ -188,7 +187,7 @@ impl RowPlan {
         // The planner can add uses of a column.
         if self.large_values.may_exist {
             let root = &mut physical.algebra.root;
-            NeededColumns::of(root, |modify| triggered_columns(&self.summary, modify)).mark_scans(root);
+            NeededColumns::of(root, |modify| self.summary.triggered_columns(modify)).mark_scans(root);
         }
         physical
     }

@@ -3,6 +3,7 @@
 //! Invariant: a plan without any of them needs no [`Frame`](super::nested::Frame), and can be a point plan.
 
 use super::rules::RuleCache;
+use super::trigger_columns::used_columns;
 use atoll_model::{Catalog, ReferentialAction, RelationId, TriggerEvent, TriggerTiming};
 use atoll_sql::algebra::{Action, ExprKind, FunctionCall, Modify, Relation};
 use atoll_sql::catalog::Volatility;
@@ -64,6 +65,22 @@ impl Summary {
         summary.postpones_foreign_keys = changed.len() > 1
             && (summary.updates_referenced_key || has_reference_cycle(summary.rules.catalog(), changed));
         summary
+    }
+
+    /// Returns the indexes of the columns that the triggers of an update or a delete may use, or `None` for all.
+    pub fn triggered_columns(&self, modify: &Modify) -> Option<Vec<usize>> {
+        let id = RelationId(modify.table.oid);
+        let mut columns = Vec::new();
+        for (_, event, _) in
+            self.triggered.iter().filter(|(own, event, _)| *own == id && *event != TriggerEvent::Insert)
+        {
+            for trigger in self.rules.triggers(id).filter(|trigger| trigger.may_fire_for(*event)) {
+                columns.extend(used_columns(self.rules.catalog(), trigger, &modify.table)?);
+                // RETURN OLD restores these values.
+                columns.extend(modify.all_updated_columns());
+            }
+        }
+        Some(columns)
     }
 
     pub fn needs_frame(&self) -> bool {

@@ -3,27 +3,11 @@
 //! Invariant: a trigger function never gets an [unread](Datum::Unread) value. It gets NULL in a field that it does not
 //! use, and the row that it returns has the unread value again.
 
-use super::summary::Summary;
-use atoll_model::{Catalog, RelationId, RoutineBody, Trigger, TriggerEvent, TriggerFunction};
-use atoll_sql::algebra::{Modify, Table};
+use atoll_model::{Catalog, RoutineBody, Trigger, TriggerFunction};
+use atoll_sql::algebra::Table;
 use atoll_sql::eval::RowEvent;
 use atoll_sql::syntax::trigger_fields;
 use atoll_sql::types::Datum;
-
-/// Returns the indexes of the columns that the triggers of an update or a delete may read or change, or `None` for all.
-pub(super) fn triggered_columns(summary: &Summary, modify: &Modify) -> Option<Vec<usize>> {
-    let id = RelationId(modify.table.oid);
-    let mut columns = Vec::new();
-    for (_, event, _) in summary.triggered.iter().filter(|(own, event, _)| *own == id && *event != TriggerEvent::Insert)
-    {
-        for trigger in summary.rules.triggers(id).filter(|trigger| trigger.may_fire_for(*event)) {
-            columns.extend(used_columns(summary.rules.catalog(), trigger, &modify.table)?);
-            // RETURN OLD restores these values.
-            columns.extend(modify.all_updated_columns());
-        }
-    }
-    Some(columns)
-}
 
 /// Returns false if the trigger may use a value that a change has left unread.
 pub(super) fn accepts_unread(catalog: &Catalog, trigger: &Trigger, row: RowEvent<'_>) -> bool {
@@ -46,7 +30,8 @@ pub(super) fn restore_unread(mut returned: Vec<Datum>, row: RowEvent<'_>) -> Vec
     returned
 }
 
-fn used_columns(catalog: &Catalog, trigger: &Trigger, table: &Table) -> Option<Vec<usize>> {
+/// Returns the indexes of the columns that a trigger may read or change, or `None` for all.
+pub(super) fn used_columns(catalog: &Catalog, trigger: &Trigger, table: &Table) -> Option<Vec<usize>> {
     // The function of a constraint trigger can be replaced before it is called.
     if trigger.old_table.is_some() || trigger.new_table.is_some() || trigger.constraint.is_some() {
         return None;

@@ -4,12 +4,6 @@ use crate::{DatabaseId, FragmentId, RelationId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The name of the table in which a site stores logged changes. The catalog does not have it.
-pub const OUTBOX_NAME: &str = "change log";
-
-/// The system table that holds the changes that replication slots have yet to confirm. It exists while they need it.
-pub const CHANGE_STREAM_TABLE: &str = "atoll.change_stream";
-
 /// The tables of a database whose changes replication slots need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -7,7 +7,7 @@ mod settings;
 mod site;
 mod sites;
 
-pub use change_log::{CHANGE_STREAM_TABLE, ChangeLog, OUTBOX_NAME, StreamScope, StreamedTables};
+pub use change_log::{ChangeLog, StreamScope, StreamedTables};
 pub use group::{GroupOptions, Quorum, name_in_option};
 pub use repository::{Repositories, Repository, RepositoryChange, normalize_prefix};
 pub use settings::{

@@ -34,5 +34,5 @@ pub use layout::{LayoutRequest, LayoutStep, SpreadCause, SpreadPlan};
 pub use leaderless::{Conflict, LeaderlessChange, LeaderlessOptions, Merge, SIBLINGS_COLUMN, Topology};
 pub use repartition::{RepartitionOp, RepartitionStep};
 pub use repartition_state::{Repartition, RepartitionState};
-pub use table::{Column, Generated, Index, ROW_ID_COLUMN, Table};
+pub use table::{CHANGE_STREAM_TABLE, Column, Generated, Index, OUTBOX_NAME, ROW_ID_COLUMN, Table};
 pub use vector_index::{VectorDistance, VectorFormat, VectorIndex, VectorParameter};

@@ -9,6 +9,12 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
+/// The name of the table in which a site stores logged changes. The catalog does not have it.
+pub const OUTBOX_NAME: &str = "change log";
+
+/// The system table that holds the changes that replication slots have yet to confirm. It exists while they need it.
+pub const CHANGE_STREAM_TABLE: &str = "atoll.change_stream";
+
 /// Name of the hidden key column of a table without a primary key.
 pub const ROW_ID_COLUMN: &str = "atoll_row_id";
 
