@@ -8,7 +8,7 @@
 //! compaction.
 //!
 //! Invariant: scans have skipped [`SKIPS_PER_ENTRY`] entries in vain for each entry that such a compaction rewrites, or
-//! it frees about as much as it rewrites. That bounds the write amplification.
+//! it frees at least a quarter of the tree. That bounds the write amplification.
 //! Tests: `scattered_deletes_are_compacted_once_scans_have_paid_for_it`, `deleted_large_values_cause_a_compaction`.
 
 use super::compaction::can_compact_whole;
@@ -101,7 +101,7 @@ impl CleanerState {
         let has_old_snapshot = |started_at: &u64| shared.snapshots.in_use().iter().any(|seqno| seqno < started_at);
         let needed_bytes = shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
         let is_slow = excess >= MIN_SKIPS.max(SKIPS_PER_ENTRY * cost);
-        let is_bloated = garbage.bytes >= MIN_GARBAGE_BYTES.max(bytes / 2)
+        let is_bloated = garbage.bytes >= MIN_GARBAGE_BYTES.max(bytes / 4)
             && shared.published.load().timestamps_in_use().iter().all(|timestamp| *timestamp >= garbage.deleted_at);
         (is_slow || is_bloated)
             && !self.started_at.get(&space.index).is_some_and(has_old_snapshot)

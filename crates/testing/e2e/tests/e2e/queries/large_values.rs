@@ -29,7 +29,7 @@ fn intact(client: &mut Client, table: &str) -> String {
 }
 
 fn shipped_bytes(client: &mut Client, sql: &str) -> usize {
-    let plan = rows(client, &format!("EXPLAIN (ANALYZE, INTERNAL) {sql}"));
+    let plan = rows(client, &format!("EXPLAIN (ANALYZE) {sql}"));
     let bytes = |line: &String| line.strip_suffix(" bytes)")?.rsplit_once(' ')?.1.parse::<usize>().ok();
     plan.iter().filter_map(bytes).sum()
 }
