@@ -171,8 +171,8 @@ mod tests {
         assert!(!is_due());
         drop(reader);
         // The committer may hold an earlier snapshot until its round has ended.
-        store.await_round()?;
-        store.await_round()?;
+        let shared = store.shared.clone();
+        tokio::task::spawn_blocking(move || shared.await_round().and_then(|_| shared.await_round())).await??;
         assert!(is_due());
         Ok(())
     }
