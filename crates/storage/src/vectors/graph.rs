@@ -15,6 +15,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_LAYERS: usize = 16;
 
+/// The candidates that a descent keeps in each layer. With only one, it can end in the wrong cluster of vectors, which
+/// the lowest layer has few links to leave.
+const DESCENT_BREADTH: usize = 8;
+
 /// The fewest linked nodes from which several threads link. Nodes that are linked at the same time miss each other,
 /// which only a small graph would notice.
 const MIN_PARALLEL_NODES: usize = 2048;
@@ -246,15 +250,12 @@ impl Graph {
     /// Walks toward a point through the layers above `layer`. Returns `None` if no node is linked.
     fn descend(&self, origin: &Point, layer: usize) -> Option<NodeId> {
         let entry = (*self.entry.lock())?;
-        let mut nearest = self.measure(origin, entry);
+        let mut nearest = entry;
         for upper in (layer + 1..self.layer_count(entry)).rev() {
-            while let Some(list) = self.nodes[nearest.1 as usize].layers.get(upper) {
-                let next = list.read().iter().map(|id| self.measure(origin, *id)).min();
-                let Some(next) = next.filter(|next| *next < nearest) else { break };
-                nearest = next;
-            }
+            let found = self.search_layer(origin, nearest, upper, DESCENT_BREADTH, &|_| true);
+            nearest = found.first().map_or(nearest, |(_, id)| *id);
         }
-        Some(nearest.1)
+        Some(nearest)
     }
 
     /// Like [`Graph::search`], for the nodes that can be reached from `start`. It also passes through unwanted nodes.
