@@ -82,10 +82,17 @@ pub struct CallScope {
     pub options: BranchOptions,
     /// The catalog with which the statement must begin.
     pub catalog: CatalogVersion,
-    /// The tables and sequences that the transaction has locked for writing.
+    /// The tables and sequences that the transaction has locked for writing. Empty for a statement that only reads.
     pub locked: Vec<RelationId>,
     /// The change log for which the transaction captures its changes.
     pub log: Option<RelationId>,
+}
+
+impl CallScope {
+    /// Returns false if the guest can neither write nor lock rows, because both need a table lock.
+    pub fn may_write(&self) -> bool {
+        !self.locked.is_empty()
+    }
 }
 
 /// The terms on which a host commits a call without a further request.

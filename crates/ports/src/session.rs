@@ -54,6 +54,11 @@ pub trait Database: Send + Sync {
         (None, SequenceDraws::new())
     }
 
+    /// Returns true if [`Database::run_call`] is unlikely to delay the other tasks of its thread.
+    fn is_short_call(&self, _statement: &CallStatement) -> bool {
+        false
+    }
+
     /// Returns the object store for a site or an existing blob.
     ///
     /// # Errors

@@ -190,6 +190,10 @@ impl Database for SqlEngine {
         self.calls.run(&self.shared, txn, statement).await
     }
 
+    fn is_short_call(&self, statement: &CallStatement) -> bool {
+        self.calls.is_short(&self.shared, statement)
+    }
+
     fn has_password(&self) -> bool {
         self.shared.cluster.catalog().roles().has_password()
     }

@@ -12,7 +12,7 @@ use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
 use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::session::Database;
-use atoll_ports::site::{Branch, ParticipantId, ReadConsistency};
+use atoll_ports::site::{Branch, ReadConsistency};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,7 @@ pub(super) async fn ship(
     statement: CallStatement,
     commit: Option<CallCommit>,
 ) -> Result<Option<CallOutcome>> {
-    if !can_lend(txn, txn.node.sites.participant(site)?) {
+    if !can_lend(txn, site) {
         return Ok(None);
     }
     let held = txn.lock_set.locked_tables();
@@ -42,7 +42,8 @@ pub(super) async fn ship(
     };
     let is_locked = tokio::time::timeout(MAX_LOCK_WAIT, lock_all).await.is_ok_and(|locked| locked.is_ok());
     let is_ready = is_locked && txn.catalog_view().sees_newest_catalog();
-    let outcome = if is_ready { send(txn, site, statement, commit).await? } else { None };
+    let locked = if relations.is_empty() { Vec::new() } else { txn.lock_set.locked_tables() };
+    let outcome = if is_ready { send(txn, site, locked, statement, commit).await? } else { None };
     let mut used: &[RelationId] = &[];
     if let Some(CallOutcome::Answered(_, effects)) = &outcome {
         used = &effects.locked;
@@ -54,8 +55,9 @@ pub(super) async fn ship(
     Ok(outcome)
 }
 
-/// Returns true if a branch at `participant` is all that a statement needs to know of the transaction.
-fn can_lend(txn: &Txn, participant: ParticipantId) -> bool {
+/// Returns true if a branch at `site` is all that a statement needs to know of the transaction.
+pub(super) fn can_lend(txn: &Txn, site: SiteId) -> bool {
+    let Ok(participant) = txn.node.sites.participant(site) else { return false };
     let has_ddl = txn.catalog_state.lock().ddl.is_some();
     let has_modes = txn.deferred_state.lock().has_modes();
     !has_ddl
@@ -68,11 +70,11 @@ fn can_lend(txn: &Txn, participant: ParticipantId) -> bool {
 async fn send(
     txn: &Txn,
     site: SiteId,
+    locked: Vec<RelationId>,
     statement: CallStatement,
     commit: Option<CallCommit>,
 ) -> Result<Option<CallOutcome>> {
     let participant = txn.node.sites.participant(site)?;
-    let locked = txn.lock_set.locked_tables();
     let catalog = txn.catalog().version();
     let log = txn.capture().log_for(&locked);
     if log.is_some() && !txn.capture().try_pass_for_guest(&locked) {
@@ -105,7 +107,7 @@ pub(crate) async fn host_call(
 ) -> CallOutcome {
     let Some(txn) = begin_guest(node, branch, &call.scope).await else { return CallOutcome::default() };
     txn.counters.set_database(call.statement.settings.database);
-    let savepoint = (!is_alone).then(|| branch.savepoint());
+    let savepoint = (!is_alone && call.scope.may_write()).then(|| branch.savepoint());
     let (answer, draws) = database.run_call(txn.clone(), &call.statement).await;
     // The caller's own attempt finds out whether it can retry after the failure of a site.
     let is_served = || txn.failed_replica_site().is_none() && node.sites.hosts.local(call.scope.site).is_some();
@@ -123,7 +125,7 @@ pub(crate) async fn host_call(
             branch.rollback_to(savepoint);
         }
         branch.release(savepoint);
-    } else if is_declined {
+    } else if is_declined && is_alone {
         branch.rollback();
     }
     outcome

@@ -307,6 +307,10 @@ impl Transaction for Txn {
         super::shipping::run(self, site, tables, query).await
     }
 
+    fn can_ship_call(&self, site: SiteId) -> bool {
+        super::calls::can_lend(self, site)
+    }
+
     async fn ship_call(
         &self,
         site: SiteId,

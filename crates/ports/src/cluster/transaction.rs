@@ -362,6 +362,9 @@ pub trait Transaction: Send + Sync {
     /// As its scans and locks.
     async fn run_shipped(&self, site: SiteId, tables: &[ShippedTable], query: &ShippedQuery) -> Result<ShippedResult>;
 
+    /// Returns false if [`Transaction::ship_call`] would certainly return `None` for a replica group.
+    fn can_ship_call(&self, site: SiteId) -> bool;
+
     /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations`. Returns `None` if
     /// the transaction cannot lend its branch now. Unless the call is answered, the statement must begin again.
     ///

@@ -41,6 +41,10 @@ impl GroupHost {
         *self.database.write() = Some(Arc::downgrade(database));
     }
 
+    fn database(&self) -> Option<Arc<dyn Database>> {
+        self.database.read().as_ref().and_then(Weak::upgrade)
+    }
+
     /// Records that a new term has begun.
     pub fn set_term(&self, epoch: u64, node: &Arc<Node>) {
         *self.term.write() = (epoch, Arc::downgrade(node));
@@ -84,11 +88,14 @@ impl SiteHost for GroupHost {
 
     async fn run_call(&self, branch: &Arc<dyn Branch>, call: &ShippedCall, is_alone: bool) -> CallOutcome {
         let node = self.term.read().1.upgrade();
-        let database = self.database.read().as_ref().and_then(Weak::upgrade);
-        match node.zip(database) {
+        match node.zip(self.database()) {
             Some((node, database)) => node.host_call(branch, call, is_alone, &*database).await,
             None => CallOutcome::default(),
         }
+    }
+
+    fn is_short_call(&self, call: &ShippedCall) -> bool {
+        self.database().is_some_and(|database| database.is_short_call(&call.statement))
     }
 
     async fn admit_commit(&self) -> Result<()> {

@@ -6,7 +6,7 @@
 use super::shipping::{MAX_CALL_BYTES, has_local_state};
 use crate::routines::{self, Routines};
 use crate::settings::Settings;
-use crate::shared::{EngineShared, PlanKey};
+use crate::shared::EngineShared;
 use crate::statement::routines::RoutineCache;
 use crate::statement::{SessionState, SessionView, StatementContext};
 use atoll_model::{CompleteError, Error, Result, Value};
@@ -24,14 +24,15 @@ use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-const MAX_PLANS: u64 = 512;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// The maximum number of cached settings, and of identities with cached routines.
 const MAX_PROFILES: u64 = 64;
 
 /// A call that does not yield for this long is left to the session's node, where it sees a cancel request.
 const MAX_POLL_TIME: Duration = Duration::from_secs(2);
+/// The limit on an event loop, whose other tasks no thread can take over.
+const MAX_INLINE_POLL_TIME: Duration = Duration::from_millis(50);
 
 enum Runnable {
     Plan(Arc<RowPlan>),
@@ -42,16 +43,11 @@ enum Runnable {
 pub(crate) struct CallHost {
     settings: Cache<CallSettings, Settings>,
     routines: Cache<Identity, Mutex<RoutineCache>>,
-    plans: Cache<PlanKey, RowPlan>,
 }
 
 impl Default for CallHost {
     fn default() -> Self {
-        CallHost {
-            settings: Cache::new(MAX_PROFILES),
-            routines: Cache::new(MAX_PROFILES),
-            plans: Cache::new(MAX_PLANS),
-        }
+        CallHost { settings: Cache::new(MAX_PROFILES), routines: Cache::new(MAX_PROFILES) }
     }
 }
 
@@ -68,10 +64,12 @@ impl CallHost {
         let mut state = SessionState::new(shared, call.process_id, vec![]);
         state.poll_deadline = Some(deadline.clone());
         let Some(cx) = self.context(state, txn, call) else { return (None, SequenceDraws::new()) };
-        let Some(runnable) = self.prepare(&cx, call) else { return (None, SequenceDraws::new()) };
+        let Some(runnable) = prepare(&cx, call) else { return (None, SequenceDraws::new()) };
         let mut running = Box::pin(execute(&cx, &runnable, call));
         let result = poll_fn(|context| {
-            *deadline.lock() = Some(Instant::now() + MAX_POLL_TIME);
+            let is_inline = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+            let limit = if is_inline { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
+            *deadline.lock() = Some(Instant::now() + limit);
             let poll = running.as_mut().poll(context);
             *deadline.lock() = None;
             poll
@@ -80,6 +78,16 @@ impl CallHost {
         pacing::record_statement(started_at.elapsed());
         let draws = std::mem::take(&mut *cx.view.session.draws.lock());
         (answer(&cx.view.session, result), draws)
+    }
+
+    /// Implements [`Database::is_short_call`](atoll_ports::session::Database::is_short_call).
+    pub(crate) fn is_short(&self, shared: &EngineShared, call: &CallStatement) -> bool {
+        let Some(settings) = self.settings.get(&call.settings) else { return false };
+        let catalog = shared.cluster.catalog();
+        let sql = Arc::<str>::from(call.sql.as_str());
+        let key = shared.plans.key(&catalog, &catalog, settings.identity(), &sql, &call.declared_types);
+        let Some(plan) = key.and_then(|key| shared.plans.hosted(&key)) else { return false };
+        plan.is_likely_short() && !plan.may_call_routines() && plan.algebra.procedure.is_none()
     }
 
     fn context(
@@ -111,30 +119,28 @@ impl CallHost {
             cursors: vec![],
         }))
     }
+}
 
-    fn prepare(&self, cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
-        let sql = Arc::<str>::from(call.sql.as_str());
-        let declared_types = call.declared_types.as_slice();
-        let key = cx.shared.plans.key(&cx.catalog(), &cx.shared.cluster.catalog(), cx.identity(), &sql, declared_types);
-        if let Some(plan) = key.as_ref().and_then(|key| self.plans.get(key)) {
-            return Some(Runnable::Plan(plan));
-        }
-        let options = BindOptions { text: &call.sql, declared_types, ..BindOptions::default() };
-        let plan = match syntax::parse(&sql).ok()?.pop()?.statement {
-            Statement::Dml(dml) => RowPlan::bind(&dml, &cx.definitions(), cx.identity(), options),
-            Statement::Call(procedure) => {
-                RowPlan::new(&cx.definitions(), cx.identity(), options, &|context, declared| {
-                    procedural::procedure_call(context, &procedure, declared)
-                })
-            }
-            other => return Some(Runnable::Block(Box::new(other))),
-        };
-        let plan = Arc::new(plan.ok()?);
-        if let Some(key) = key {
-            self.plans.insert(key, plan.clone());
-        }
-        Some(Runnable::Plan(plan))
+fn prepare(cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
+    let sql = Arc::<str>::from(call.sql.as_str());
+    let declared_types = call.declared_types.as_slice();
+    let key = cx.shared.plans.key(&cx.catalog(), &cx.shared.cluster.catalog(), cx.identity(), &sql, declared_types);
+    if let Some(plan) = key.as_ref().and_then(|key| cx.shared.plans.hosted(key)) {
+        return Some(Runnable::Plan(plan));
     }
+    let options = BindOptions { text: &call.sql, declared_types, ..BindOptions::default() };
+    let plan = match syntax::parse(&sql).ok()?.pop()?.statement {
+        Statement::Dml(dml) => RowPlan::bind(&dml, &cx.definitions(), cx.identity(), options),
+        Statement::Call(procedure) => RowPlan::new(&cx.definitions(), cx.identity(), options, &|context, declared| {
+            procedural::procedure_call(context, &procedure, declared)
+        }),
+        other => return Some(Runnable::Block(Box::new(other))),
+    };
+    let plan = Arc::new(plan.ok()?);
+    if let Some(key) = key {
+        cx.shared.plans.insert_hosted(key, &plan);
+    }
+    Some(Runnable::Plan(plan))
 }
 
 async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatement) -> Result<Execution> {

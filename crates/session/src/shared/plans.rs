@@ -7,7 +7,7 @@ use atoll_model::Catalog;
 use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
-use atoll_query::row::LiteralSettings;
+use atoll_query::row::{LiteralSettings, RowPlan};
 use atoll_sql::syntax::Pattern;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -49,6 +49,8 @@ impl PlanKey {
 pub(crate) struct PlanCache {
     /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
     entries: Cache<PlanKey, (Arc<Catalog>, Arc<Prepared>)>,
+    /// The plans of other nodes' shipped calls. They also keep their catalog alive.
+    hosted: Cache<PlanKey, RowPlan>,
     /// Syntax trees of single statements and templates.
     syntax_trees: Cache<String, Parsed>,
     /// The syntax trees of templates, with the patterns of their statements, by fingerprint.
@@ -64,6 +66,7 @@ impl PlanCache {
             syntax_trees: Cache::new(capacity as u64),
             patterns: Cache::new(capacity as u64),
             entries: Cache::new(capacity as u64),
+            hosted: Cache::new(capacity as u64),
             catalog: AtomicUsize::new(0),
         }
     }
@@ -106,6 +109,7 @@ impl PlanCache {
         if self.catalog.load(Ordering::Relaxed) != address {
             self.catalog.store(address, Ordering::Relaxed);
             self.entries.clear();
+            self.hosted.clear();
         }
         Some(PlanKey {
             catalog: Arc::as_ptr(catalog) as usize,
@@ -124,5 +128,14 @@ impl PlanCache {
     /// Caches a bound statement.
     pub(crate) fn insert(&self, key: PlanKey, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
         self.entries.insert(key, Arc::new((catalog.clone(), prepared.clone())));
+    }
+
+    /// Returns the cached plan of a shipped call.
+    pub(crate) fn hosted(&self, key: &PlanKey) -> Option<Arc<RowPlan>> {
+        self.hosted.get(key)
+    }
+
+    pub(crate) fn insert_hosted(&self, key: PlanKey, plan: &Arc<RowPlan>) {
+        self.hosted.insert(key, plan.clone());
     }
 }

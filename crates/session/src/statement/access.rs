@@ -74,6 +74,8 @@ impl SessionAccess for SessionView {
     }
 
     fn current_query(&self) -> Option<Arc<str>> {
+        // A shipped call does not carry the client's text, and is declined when it ends.
+        self.txn.require_own_node().ok()?;
         self.shared().sessions.query_of(self.session.process_id)
     }
 

@@ -585,8 +585,10 @@ impl Shipping for RemoteBranch {
     }
 
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
-        // A routine may use NOWAIT.
-        self.node.peer.rollbacks.wait_before_locking(LockWait::NoWait).await;
+        if call.scope.may_write() {
+            // The statement may use NOWAIT.
+            self.node.peer.rollbacks.wait_before_locking(LockWait::NoWait).await;
+        }
         self.call(Request::Call(Box::new(Cow::Borrowed(call)))).await
     }
 

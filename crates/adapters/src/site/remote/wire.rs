@@ -203,6 +203,9 @@ pub(super) struct ParentLookup {
 impl Request<'_> {
     /// Returns false if the request certainly leaves all rows as they are.
     pub(super) fn may_write(&self) -> bool {
+        if let Request::Call(call) = self {
+            return call.scope.may_write();
+        }
         !matches!(
             self,
             Request::TakeSnapshot

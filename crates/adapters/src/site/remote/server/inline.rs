@@ -114,6 +114,7 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
             scan.batch_size <= MAX_SCAN_ROWS && scan.range_count() <= MAX_SCAN_ROWS
         }
         Command::Request(_, Request::Shipped(_, query)) => server.host.is_likely_short(query),
+        Command::Request(_, Request::Call(call)) => server.host.is_short_call(call),
         Command::Request(_, request) => matches!(
             request,
             Request::Get(..)

@@ -52,6 +52,11 @@ pub trait SiteHost: Send + Sync {
         CallOutcome::default()
     }
 
+    /// Like [`SiteHost::is_likely_short`], for a shipped call.
+    fn is_short_call(&self, _call: &ShippedCall) -> bool {
+        false
+    }
+
     /// Waits until the branch of a call that has succeeded may vote. The future may be dropped.
     ///
     /// # Errors
