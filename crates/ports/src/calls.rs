@@ -1,6 +1,7 @@
 //! Shipped calls: a statement runs whole on the host of the replica group that has its tables. It runs there in a
 //! *guest* transaction, which borrows the caller's branch and table locks. If the statement is the caller's whole
-//! transaction, the host can also [commit](CallCommit) it.
+//! transaction, the host can also [commit](CallCommit) it. The relay forwards the statements of a transaction block in
+//! the same way.
 //!
 //! Invariant: a call that the host declines leaves no write or lock behind, so the caller can run it itself.
 

@@ -82,3 +82,14 @@ pub fn record_shipped(completed: bool) {
     });
     counters[usize::from(completed)].increment(1);
 }
+
+/// Counts a shipped statement that the relay has chosen.
+pub fn record_relayed(completed: bool) {
+    const NAME: &str = "atoll_relayed_statements_total";
+    static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
+    let counters = COUNTERS.get_or_init(|| {
+        describe_counter!(NAME, "Statements that the relay has forwarded to their leader, by whether they ran there");
+        ["declined", "answered"].map(|outcome| counter!(NAME, "outcome" => outcome))
+    });
+    counters[usize::from(completed)].increment(1);
+}

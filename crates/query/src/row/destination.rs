@@ -1,10 +1,10 @@
-//! What a session needs to know in order to run a change on the node that has its rows.
+//! What a session needs to know in order to run a statement on the node that has its rows.
 //!
 //! Invariant: a wrong answer costs only time, because that node declines a statement that needs more.
 
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::point_plan::Operation;
+use super::point_plan::{Operation, Update};
 use crate::datums;
 use crate::system::functions;
 use atoll_model::{ColumnId, ForeignKey, SiteId, Table};
@@ -44,6 +44,21 @@ impl RowPlan {
         self.any_call(|call| call.code.is_none() && !functions::runs_on_any_node(call.function.name))
     }
 
+    /// Returns true for an access by key or a query with locks, if it needs at most one request to another node. Such a
+    /// request leaves the locked rows with the session, so that later statements on them need none.
+    pub fn is_simple_access(&self) -> bool {
+        let Some(point) = &self.point else { return self.locks_rows && !self.writes() };
+        let table = &*point.table.table;
+        match &point.operation {
+            Operation::Select(_) | Operation::Insert(..) => true,
+            Operation::Update(update) => !assigns_constrained_column(table, update),
+            Operation::Delete => {
+                let has_unique_index = table.indexes.iter().any(|index| index.unique);
+                !has_unique_index && self.catalog.tags().references_to(table.id).next().is_none()
+            }
+        }
+    }
+
     /// Returns true for a point plan that changes one row, and needs only the fragment of that row's key.
     pub fn changes_one_fragment(&self) -> bool {
         let Some(point) = self.point.as_ref().filter(|point| point.table.is_placed_by_key()) else { return false };
@@ -52,21 +67,16 @@ impl RowPlan {
             let parent = self.catalog.tables().get(&key.parent);
             parent.is_some_and(|parent| self.catalog.placement().is_foreign_key_co_located(child, parent, key))
         };
-        let unique = || table.indexes.iter().filter(|index| index.unique);
-        let has_local_indexes =
-            || table.global_indexes.is_empty() && unique().all(|index| table.is_fragment_local(&index.columns));
+        let has_local_indexes = || {
+            let mut unique = table.indexes.iter().filter(|index| index.unique);
+            table.global_indexes.is_empty() && unique.all(|index| table.is_fragment_local(&index.columns))
+        };
         match &point.operation {
             Operation::Select(_) => false,
             Operation::Insert(rows, _) => {
                 rows.len() == 1 && has_local_indexes() && table.foreign_keys.iter().all(|key| is_co_located(table, key))
             }
-            Operation::Update(update) => {
-                let assigns = |columns: &[ColumnId]| {
-                    update.values.iter().any(|(position, _)| columns.contains(&table.columns[*position].id))
-                };
-                !unique().any(|index| assigns(&index.columns))
-                    && !table.foreign_keys.iter().any(|key| assigns(&key.columns))
-            }
+            Operation::Update(update) => !assigns_constrained_column(table, update),
             Operation::Delete => {
                 let mut references = self.catalog.tags().references_to(table.id);
                 has_local_indexes() && references.all(|(child, key)| is_co_located(child, key))
@@ -95,4 +105,12 @@ impl RowPlan {
         let [site] = fragment.replicas.as_slice() else { return None };
         (fragment.joining.is_empty() && stored.table.target_fragments().is_empty()).then_some(*site)
     }
+}
+
+/// Returns true if an update assigns a column of a unique index or of a foreign key.
+fn assigns_constrained_column(table: &Table, update: &Update) -> bool {
+    let assigns =
+        |columns: &[ColumnId]| update.values.iter().any(|(position, _)| columns.contains(&table.columns[*position].id));
+    table.indexes.iter().any(|index| index.unique && assigns(&index.columns))
+        || table.foreign_keys.iter().any(|key| assigns(&key.columns))
 }

@@ -87,7 +87,7 @@ mod violations;
 mod virtual_tables;
 
 pub use crate::access::{TransitionTable, TriggerCall};
-pub use crate::metrics::record_shipped;
+pub use crate::metrics::{record_relayed, record_shipped};
 pub use bulk::BulkInsert;
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use context::{LocalReads, RunContext};

@@ -39,8 +39,8 @@ pub(super) struct TransactionBlock {
     pub(super) is_implicit: bool,
     /// True if the transaction ends after the current statement, unless it is a block.
     pub(super) expects_sync: bool,
-    /// The number of the transaction's inserts that were candidates for shipping.
-    pub(super) shipped_inserts: AtomicU64,
+    /// The number of the transaction's changes that were candidates for shipping.
+    pub(super) shipped_changes: AtomicU64,
     /// The time at which the current statement or query string arrived. A transaction that it begins starts then.
     pub(super) received_at: Option<i64>,
     /// Set while the transaction consists of one statement that can be repeated.
@@ -79,7 +79,7 @@ impl TransactionBlock {
             current: CurrentTransaction::default(),
             is_implicit: false,
             expects_sync: false,
-            shipped_inserts: AtomicU64::new(0),
+            shipped_changes: AtomicU64::new(0),
             received_at: None,
             options: None,
             settings,
@@ -347,7 +347,7 @@ impl TransactionBlock {
             Ok(false)
         };
         self.options = None;
-        *self.shipped_inserts.get_mut() = 0;
+        *self.shipped_changes.get_mut() = 0;
         if let Some(addresses) = self.state.short_addresses.get() {
             addresses.end_transaction();
         }

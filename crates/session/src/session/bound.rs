@@ -59,7 +59,7 @@ pub(super) struct Bound {
     pub(super) privilege_check: PrivilegeCheckCache,
     pub(super) stats: StatsSlot,
     pub(super) cache_policy: OnceLock<Option<CachePolicy>>,
-    /// Where a change without routines can run.
+    /// Where a query or a change without routines can run.
     pub(super) forecast: OnceLock<Option<Arc<Forecast>>>,
     /// True if the parameters can stand for constants.
     pub(super) is_valid_template: OnceLock<bool>,

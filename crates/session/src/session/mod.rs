@@ -15,6 +15,7 @@ mod forwarding;
 mod guest;
 mod parse;
 mod prepare;
+mod relay;
 mod replay;
 mod replication;
 mod run;

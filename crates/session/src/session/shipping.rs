@@ -1,17 +1,18 @@
 //! Sends a statement to the node that has its tables (see [`atoll_ports::calls`]), if that saves round trips. It does
-//! for routines and triggers, and for a change that is its whole transaction, which that node can also commit.
+//! for routines and triggers, and for a change that is its whole transaction, which that node can also commit. The
+//! [`relay`] chooses among the other statements.
 //!
 //! Invariant: a statement is shipped only if the call carries all state of the session that could affect it unnoticed.
 
 use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
-use super::caching;
+use super::{caching, relay};
 use crate::commands::large_load;
 use crate::settings::Forwarding;
 use crate::shared::MAX_STATEMENT_BYTES;
 use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
-use atoll_model::{Catalog, CompleteError, Result, SiteId, Value};
+use atoll_model::{Catalog, CompleteError, RelationId, Result, SiteId, Value};
 use atoll_ports::calls::{CallAnswer, CallCommit, CallNotice, CallOutcome, CallOutput, CallStatement};
 use atoll_ports::cluster::{Release, Transaction};
 use atoll_ports::session::{Execution, Notice};
@@ -30,12 +31,12 @@ const MAX_SEQUENCES: usize = 1024;
 
 const SEVERITIES: [&str; 5] = ["DEBUG", "LOG", "INFO", "NOTICE", "WARNING"];
 
-/// The maximum length of a change without routines. Binding a longer one twice costs more than its round trips.
-const MAX_CHANGE_TEXT_BYTES: usize = 8 << 10;
+/// The maximum length of a statement without routines. Binding a longer one twice costs more than its round trips.
+const MAX_PLAIN_TEXT_BYTES: usize = 8 << 10;
 
-/// The number of a transaction's inserts that are shipped without a commit. Each needs a savepoint on the host, which
+/// The number of a transaction's changes that are shipped without a commit. Each needs a savepoint on the host, which
 /// keeps its rows in memory.
-const MAX_SHIPPED_INSERTS: u64 = 1000;
+const MAX_SHIPPED_CHANGES: u64 = 1000;
 
 /// The longest statement that its host commits. A cancel request takes effect only after this time.
 const MAX_TIME_TO_COMMIT: Duration = Duration::from_millis(250);
@@ -45,6 +46,7 @@ pub(super) struct Destination {
     group: SiteId,
     forecast: Arc<Forecast>,
     commit: Option<CallCommit>,
+    is_relayed: bool,
 }
 
 /// Returns true if a session has state that cannot move between nodes.
@@ -70,21 +72,26 @@ pub(super) fn choose(
         Statement::Call(_) | Statement::Do { .. } => true,
         _ => return None,
     };
-    let change = bound.plan.as_ref().filter(|_| !runs_routines);
-    if change.is_some_and(|plan| !plan.changes_remote_table(&*shared.cluster)) || !can_ship(block, txn, portal) {
+    let plain = bound.plan.as_ref().filter(|_| !runs_routines);
+    let is_relayed = plain.is_some_and(|plan| relay::is_wanted(block, plan));
+    let is_candidate = is_relayed || plain.is_none_or(|plan| plan.changes_remote_table(&*shared.cluster));
+    if !is_candidate || !can_ship(block, txn, portal) {
         return None;
     }
-    let commit = if is_first { commit_terms(block, txn, bound) } else { None };
-    let forecast = match change {
-        Some(plan) if commit.is_some() || saves_sequence_request(block, plan) => {
-            forecast_change(block, txn, portal, plan)?
+    let may_commit = is_first && plain.is_none_or(|plan| plan.writes());
+    let commit = if may_commit { commit_terms(block, txn, bound) } else { None };
+    let forecast = match plain {
+        Some(plan) if commit.is_some() => forecast_plain(block, txn, portal, plan)?,
+        // Such an insert takes its values at the group's host, which is usually the coordinator that has the sequences.
+        Some(plan) if is_relayed || plan.is_short_insert_with_sequence() => {
+            forecast_plain(block, txn, portal, plan).filter(|own| admit_writes(block, txn, &own.relations))?
         }
         Some(_) => return None,
         None => forecast_routines(block, txn, bound)?,
     };
     let group = forecast.group.or_else(|| {
         let now = block.transaction_start();
-        let plan = change?;
+        let plan = plain?;
         plan.site_of_changed_row(&plan.parameters(portal.values, portal.types, now).ok()?, now)
     })?;
     let has_better_path = || {
@@ -93,9 +100,10 @@ pub(super) fn choose(
                 || large_load::table_to_spread(plan, txn, &*shared.cluster).is_some()
         })
     };
-    let is_remote = shared.cluster.sites().supports_query_pushdown(group);
+    let is_possible = shared.cluster.sites().supports_query_pushdown(group) && txn.can_ship_call(group);
     let commit = commit.filter(|_| !forecast.relations.is_empty());
-    (is_remote && !has_better_path() && forecast.begin_run()).then_some(Destination { group, forecast, commit })
+    let is_chosen = is_possible && !has_better_path() && forecast.begin_run();
+    is_chosen.then_some(Destination { group, forecast, commit, is_relayed })
 }
 
 /// Returns true if a call can carry all that the statement depends on.
@@ -133,23 +141,35 @@ fn needs_stamp(catalog: &Catalog, bound: &Bound) -> bool {
     logging.archive().is_some() || (logging.id().is_some() && bound.plan.as_ref().is_some_and(is_streamed))
 }
 
-/// Returns true if a change should be shipped so that it takes its values at the group's host, which is usually the
-/// coordinator that has the sequences.
-fn saves_sequence_request(block: &TransactionBlock, plan: &RowPlan) -> bool {
-    plan.is_short_insert_with_sequence() && block.shipped_inserts.fetch_add(1, Ordering::Relaxed) < MAX_SHIPPED_INSERTS
+/// Returns true if a statement that its host does not commit may write `relations` there, and counts it if it writes.
+fn admit_writes(block: &TransactionBlock, txn: &dyn Transaction, relations: &[RelationId]) -> bool {
+    if relations.is_empty() {
+        return true;
+    }
+    let catalog = txn.catalog();
+    // A guest would give its rows another `xmin` than the other rows of the transaction have.
+    let mut tables = relations.iter().filter_map(|id| catalog.tables().get(id));
+    tables.all(|table| table.row_version_position().is_none())
+        && block.shipped_changes.fetch_add(1, Ordering::Relaxed) < MAX_SHIPPED_CHANGES
 }
 
-fn forecast_change(
+/// Returns the forecast for a query or a change without routines.
+fn forecast_plain(
     block: &TransactionBlock,
     txn: &dyn Transaction,
     portal: Portal<'_>,
     plan: &RowPlan,
 ) -> Option<Arc<Forecast>> {
     let forecast = portal.bound.forecast.get_or_init(|| {
-        let is_suitable = portal.prepared.sql.len() <= MAX_CHANGE_TEXT_BYTES && !plan.calls_session_functions();
-        if is_suitable { Forecast::of_change(&txn.catalog(), block.identity(), plan) } else { None }
+        if portal.prepared.sql.len() > MAX_PLAIN_TEXT_BYTES || plan.calls_session_functions() {
+            None
+        } else if plan.writes_or_locks() {
+            Forecast::of_change(&txn.catalog(), block.identity(), plan)
+        } else {
+            Forecast::of_query(&txn.catalog(), block.identity(), plan)
+        }
     });
-    forecast.clone().filter(|_| !txn.options().read_only)
+    forecast.clone().filter(|own| own.relations.is_empty() || !txn.options().read_only)
 }
 
 fn forecast_routines(block: &TransactionBlock, txn: &dyn Transaction, bound: &Bound) -> Option<Arc<Forecast>> {
@@ -167,7 +187,7 @@ pub(super) async fn run(
     block: &TransactionBlock,
     txn: &dyn Transaction,
     portal: Portal<'_>,
-    Destination { group, forecast, commit }: Destination,
+    Destination { group, forecast, commit, is_relayed }: Destination,
 ) -> Result<Option<Execution>> {
     let state = &block.state;
     let plan = portal.bound.plan.as_ref();
@@ -192,7 +212,11 @@ pub(super) async fn run(
         return Ok(None);
     }
     let Some(outcome) = txn.ship_call(group, &forecast.relations, statement, commit).await? else { return Ok(None) };
-    row::record_shipped(matches!(outcome, CallOutcome::Answered(..)));
+    let is_answered = matches!(outcome, CallOutcome::Answered(..));
+    row::record_shipped(is_answered);
+    if is_relayed {
+        row::record_relayed(is_answered);
+    }
     match outcome {
         CallOutcome::Answered(answer, _) => accept(state, portal, *answer).map(Some),
         CallOutcome::Declined(draws) => {

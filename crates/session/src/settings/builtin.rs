@@ -35,6 +35,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     (LAST_WRITE, ""),
     ("atoll.local_reads", "auto"),
     ("atoll.read_consistency", "cluster"),
+    ("atoll.relay", "auto"),
     ("atoll.report_writes", "off"),
     ("atoll.request_id", ""),
     (SESSION_CLOCK, ""),

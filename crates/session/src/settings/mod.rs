@@ -17,7 +17,7 @@ mod values;
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
 pub(crate) use text_search::qualified;
-pub(crate) use values::{Forwarding, isolation, mode, text_of, warning};
+pub(crate) use values::{Forwarding, Relay, isolation, mode, text_of, warning};
 
 use atoll_model::text::DateStyle;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};
@@ -571,6 +571,11 @@ impl Settings {
     /// Returns how statements that use other nodes' rows are handled.
     pub(crate) fn forwarding(&self) -> Forwarding {
         self.parsed.forwarding
+    }
+
+    /// Returns the value of `atoll.relay`.
+    pub(crate) fn relay(&self) -> Relay {
+        self.parsed.relay
     }
 
     /// Returns the session's result cache TTL. Zero disables the cache, and `None` defers to each table's setting.

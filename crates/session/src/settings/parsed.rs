@@ -2,7 +2,7 @@
 //!
 //! Invariant: the values have been validated, so parsing cannot fail.
 
-use super::values::{Forwarding, isolation, parse_duration};
+use super::values::{Forwarding, Relay, isolation, parse_duration};
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::read::DistributionMode;
 use atoll_query::row::LocalReads;
@@ -25,6 +25,7 @@ pub(super) struct ParsedSettings {
     pub(super) synchronous_commit: bool,
     pub(super) read_consistency: ReadConsistency,
     pub(super) forwarding: Forwarding,
+    pub(super) relay: Relay,
     pub(super) cache_ttl: Option<Duration>,
     pub(super) small_plans: bool,
     pub(super) switches: Switches,
@@ -62,6 +63,7 @@ impl ParsedSettings {
             has_request_id: !values["atoll.request_id"].is_empty(),
             reports_writes: values["atoll.report_writes"] == "on",
             forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
+            relay: Relay::from_setting(&values["atoll.relay"]),
             small_plans: values["atoll.small_plans"] == "on",
             switches: Switches {
                 seqscan: is_on("enable_seqscan"),

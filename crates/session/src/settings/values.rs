@@ -36,6 +36,29 @@ impl Forwarding {
     }
 }
 
+/// Which statements a session forwards to the leader of their tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Relay {
+    /// The statements of transaction blocks that are likely to gain from it.
+    #[default]
+    Auto,
+    /// All that the leader can run.
+    On,
+    /// None.
+    Off,
+}
+
+impl Relay {
+    /// Parses the setting's value.
+    pub(super) fn from_setting(name: &str) -> Relay {
+        match name {
+            "on" => Relay::On,
+            "off" => Relay::Off,
+            _ => Relay::Auto,
+        }
+    }
+}
+
 /// Returns the text that the values in a SET statement stand for.
 pub(crate) fn text_of(name: &str, values: &[OptionValue]) -> String {
     let text = |value: &OptionValue| match value {
@@ -59,7 +82,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
         "atoll.distribute" => &["auto", "on", "off", "shuffle"],
         "atoll.executor" => &["auto", "rows"],
         "atoll.forwarding" => &["on", "notice", "off"],
-        "atoll.local_reads" => &["auto", "on", "off"],
+        "atoll.local_reads" | "atoll.relay" => &["auto", "on", "off"],
         "atoll.small_plans" => &["on", "off"],
         "atoll.read_consistency" => &["site", "cluster", "follower"],
         "default_transaction_isolation" | "transaction_isolation" => {

@@ -78,7 +78,24 @@ impl Forecast {
                 search.add_sites(child)?;
             }
         }
+        // Only a routine in a constraint can read a table that the session has not locked for the statement.
+        if !search.visited.iter().any(|id| catalog.routines().contains_key(id)) {
+            search.visited.clear();
+        }
         search.finish(relations)
+    }
+
+    /// Returns the forecast for a query without routines or locks. The session has already locked all that it reads.
+    pub(crate) fn of_query(catalog: &Catalog, identity: &Identity, plan: &RowPlan) -> Option<Arc<Forecast>> {
+        // `nextval` needs a lock.
+        if plan.has_effects {
+            return None;
+        }
+        let mut search = Search::new(catalog, identity, false);
+        for id in plan.objects() {
+            search.add_table(catalog.tables().get(&id)?)?;
+        }
+        search.finish(Vec::new())
     }
 
     /// Counts an execution, and returns true if it should be shipped.

@@ -100,6 +100,23 @@ impl Node {
         Ok((response.status, response.text()))
     }
 
+    /// Returns the value of a counter in the node's metrics, which is zero before its first event.
+    ///
+    /// # Errors
+    /// Fails if the node does not respond.
+    pub fn counter(&self, series: &str) -> io::Result<u64> {
+        let (_, metrics) = self.get("/metrics")?;
+        Ok(metrics.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).unwrap_or(0))
+    }
+
+    /// Returns the number of statements that the node has relayed, and that their leaders have run.
+    ///
+    /// # Errors
+    /// Fails if the node does not respond.
+    pub fn relayed_statements(&self) -> io::Result<u64> {
+        self.counter("atoll_relayed_statements_total{outcome=\"answered\"}")
+    }
+
     /// Returns the address on which the node listens for other nodes.
     pub fn peers_address(&self) -> SocketAddr {
         self.peers

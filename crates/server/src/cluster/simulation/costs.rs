@@ -51,9 +51,11 @@ const DELETE_BY_INDEX: &str = "BEGIN; DELETE FROM $t WHERE k IN (1, 2, 3); ROLLB
 const ROUTINE: &str = "BEGIN; SELECT bump(5); ROLLBACK";
 const UNIQUE_INSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1); ROLLBACK";
 const UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (name) DO NOTHING; ROLLBACK";
+/// Without the relay, the search for a conflict and the write need a request each.
+const RELAYED_UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (parent) DO NOTHING; ROLLBACK";
 
 /// The table, the client's node, the transaction and its highest cost. Node 1 leads the table `together`.
-const BUDGETS: [(&str, u16, &str, Cost); 35] = [
+const BUDGETS: [(&str, u16, &str, Cost); 36] = [
     ("together", 1, POINT_READ, Cost { requests: 0, flushes: 0 }),
     ("together", 1, INDEX_LOOKUP, Cost { requests: 0, flushes: 0 }),
     ("together", 2, POINT_READ, Cost { requests: 1, flushes: 0 }),
@@ -78,6 +80,7 @@ const BUDGETS: [(&str, u16, &str, Cost); 35] = [
     ("together", 2, ROUTINE, Cost { requests: 1, flushes: 0 }),
     ("audited", 2, UNIQUE_INSERT, Cost { requests: 1, flushes: 0 }),
     ("children", 2, UNIQUE_INSERT, Cost { requests: 1, flushes: 0 }),
+    ("children", 2, RELAYED_UPSERT, Cost { requests: 1, flushes: 0 }),
     ("spread", 1, RANGE_SUM, Cost { requests: 3, flushes: 0 }),
     ("spread", 1, KEY_LIST, Cost { requests: 3, flushes: 0 }),
     ("spread", 1, FIRST_ROWS, Cost { requests: 3, flushes: 0 }),

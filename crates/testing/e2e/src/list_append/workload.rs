@@ -80,6 +80,8 @@ pub struct Workload {
     user: String,
     database: String,
     isolation: &'static str,
+    /// The percentage of transaction blocks that relay all their statements.
+    relayed_share: usize,
     next_element: AtomicUsize,
     next_instant: AtomicUsize,
     commits: AtomicUsize,
@@ -106,6 +108,7 @@ impl Workload {
             user: server.user().into(),
             database: server.database().into(),
             isolation,
+            relayed_share: 0,
             next_element: AtomicUsize::new(0),
             next_instant: AtomicUsize::new(0),
             commits: AtomicUsize::new(0),
@@ -113,6 +116,12 @@ impl Workload {
             is_paused: AtomicBool::new(false),
             focus: Mutex::new(None),
         }
+    }
+
+    /// Makes half of the transaction blocks run with `atoll.relay = on`, which release 0.4 does not know.
+    #[must_use]
+    pub fn with_relay(self) -> Self {
+        Workload { relayed_share: 50, ..self }
     }
 
     /// Moves all clients to one server, or with `None` to random ones.
@@ -285,6 +294,9 @@ impl Attempt<'_> {
         self.send(if is_read_only { "BEGIN READ ONLY" } else { "BEGIN" })?;
         if is_read_only && self.rng.chance(50) {
             self.send("SET LOCAL atoll.read_consistency = 'follower'")?;
+        }
+        if self.rng.chance(self.workload.relayed_share) {
+            self.send("SET LOCAL atoll.relay = on")?;
         }
         for _ in 0..self.rng.between(2, 4) {
             self.access(is_read_only)?;

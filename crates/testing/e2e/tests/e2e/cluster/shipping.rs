@@ -93,9 +93,7 @@ const DECLINED: [&str; 4] = [
 ];
 
 pub(super) fn shipped_count(node: &Node) -> io::Result<u64> {
-    let (_, metrics) = node.get("/metrics")?;
-    let series = "atoll_shipped_statements_total{outcome=\"answered\"} ";
-    Ok(metrics.lines().find_map(|line| line.strip_prefix(series)?.parse().ok()).unwrap_or(0))
+    node.counter("atoll_shipped_statements_total{outcome=\"answered\"}")
 }
 
 fn outcome(client: &mut Client, (before, sql): (&str, &str)) -> String {
@@ -119,6 +117,8 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     let other = cluster.node(leader % 3 + 1);
     let local = &mut connect(cluster.node(leader));
     let remote = &mut connect(other);
+    // The relay would take over the statements that are repeated.
+    run(remote, "SET atoll.relay = off");
     for case in SHIPPED {
         let before = shipped_count(other)?;
         let expected = outcome(local, case);

@@ -97,7 +97,7 @@ fn create_schema(node: &Node, schema: &str, layout: &str) {
 }
 
 /// Returns the node that leads the group of a table, and another one.
-fn leader_and_other(cluster: &Cluster, table: &str) -> Result<[usize; 2], std::num::ParseIntError> {
+pub(super) fn leader_and_other(cluster: &Cluster, table: &str) -> Result<[usize; 2], std::num::ParseIntError> {
     let sql = format!(
         "SELECT s.node FROM atoll.replicas r JOIN atoll.groups g ON g.name = r.site
          JOIN atoll.sites s ON s.name = g.leader WHERE r.table_name = '{table}'"

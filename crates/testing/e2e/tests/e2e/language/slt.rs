@@ -14,7 +14,7 @@ use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::slt::{Failure, Script, scripts};
 use atoll_e2e::sql_helpers::{connect, run};
-use atoll_e2e::wire::Protocol;
+use atoll_e2e::wire::{Client, Error, Protocol};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -109,15 +109,19 @@ fn on_fresh_servers<S: Server>(
 }
 
 /// The database of one script, reached through one node.
-struct ScriptDatabase<'a>(&'a Node);
+struct ScriptDatabase<'a> {
+    node: &'a Node,
+    /// The value of `atoll.relay`.
+    relay: &'a str,
+}
 
 impl Server for ScriptDatabase<'_> {
     fn address(&self) -> SocketAddr {
-        self.0.address()
+        self.node.address()
     }
 
     fn user(&self) -> &str {
-        self.0.user()
+        self.node.user()
     }
 
     fn database(&self) -> &str {
@@ -125,28 +129,34 @@ impl Server for ScriptDatabase<'_> {
     }
 
     fn process_id(&self) -> Option<u32> {
-        self.0.process_id()
+        self.node.process_id()
     }
 
     fn crash_signal(&self) -> &str {
-        self.0.crash_signal()
+        self.node.crash_signal()
+    }
+
+    fn connect(&self) -> Result<Client, Error> {
+        let mut client = Client::connect(self.address(), self.user(), self.database())?;
+        client.query(&format!("SET atoll.relay = {}", self.relay))?;
+        Ok(client)
     }
 }
 
 /// Runs each script in a new database of one cluster. The nodes take turns, so most scripts run away from their data.
-fn in_fresh_databases(layout: Layout, cluster: &Cluster) {
+fn in_fresh_databases(layout: Layout, cluster: &Cluster, script_paths: &[PathBuf], relay: &str) {
     let mut count = 0;
     let mut failures = Vec::new();
     let mut admin = connect(cluster);
-    let script_paths = scripts_for(layout, Protocol::Simple);
     for (path, node) in script_paths.iter().zip((1..=cluster.size()).cycle()) {
         run(&mut admin, "CREATE DATABASE script");
-        let (n, failed) = Script::read(path).run(&ScriptDatabase(cluster.node(node)), layout, Protocol::Simple, &[]);
+        let database = ScriptDatabase { node: cluster.node(node), relay };
+        let (n, failed) = Script::read(path).run(&database, layout, Protocol::Simple, &[]);
         run(&mut admin, "DROP DATABASE script WITH (FORCE)");
         count += n;
         failures.extend(failed);
     }
-    report(layout.name(), &script_paths, count, &failures);
+    report(layout.name(), script_paths, count, &failures);
 }
 
 /// Runs the scripts on Atoll. `databases` returns the URLs of fresh databases for each script, which become its first
@@ -231,12 +241,29 @@ fn three_nodes() {
 
 #[test]
 fn three_nodes_with_default_tables() {
-    in_fresh_databases(Layout::Default, &Cluster::start(3));
+    let paths = scripts_for(Layout::Default, Protocol::Simple);
+    in_fresh_databases(Layout::Default, &Cluster::start(3), &paths, "auto");
+}
+
+#[test]
+fn three_nodes_through_the_relay() -> std::io::Result<()> {
+    let mut paths = scripts_for(Layout::Default, Protocol::Simple);
+    if is_sampling() {
+        paths = atoll_e2e::sample(paths, 12);
+        // These run on different nodes, so at least one is away from its leader, whatever the sample is.
+        paths.extend(["dml.slt", "transactions.slt"].map(|name| atoll_e2e::repository().join("tests/slt").join(name)));
+    }
+    let cluster = Cluster::start(3);
+    in_fresh_databases(Layout::Default, &cluster, &paths, "on");
+    let relayed = (1..=3).map(|node| cluster.node(node).relayed_statements()).sum::<std::io::Result<u64>>()?;
+    assert!(relayed > 0 || !is_sampling(), "no statement was relayed");
+    Ok(())
 }
 
 #[test]
 fn three_nodes_with_spread_tables() {
-    in_fresh_databases(Layout::Spread, &Cluster::start_spread(3));
+    let paths = scripts_for(Layout::Spread, Protocol::Simple);
+    in_fresh_databases(Layout::Spread, &Cluster::start_spread(3), &paths, "auto");
 }
 
 /// Runs the scripts with every query distributed that can be. By default, only `sample` runs.

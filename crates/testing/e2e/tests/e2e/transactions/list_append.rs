@@ -151,7 +151,7 @@ fn spread_tables_on_three_nodes_are_isolated_across_crashes() {
 fn check_across_crashes(mut cluster: Cluster, placement: &str, first_victim: usize) {
     for (number, level) in LEVELS.into_iter().enumerate() {
         let has_crashes = rounds() > 1 || number == sample_number() % 3;
-        let workload = Workload::new(&cluster, &addresses(&cluster), placement, level.0);
+        let workload = Workload::new(&cluster, &addresses(&cluster), placement, level.0).with_relay();
         let is_sharded = placement == SHARDED;
         // Commits take another path while the change log is on.
         let archive = (is_sharded && number == sample_number() % 3).then(|| Archive::start(&cluster));
