@@ -1,16 +1,22 @@
 # The Atoll server as a container image. See docs/operate/deployment.md.
 #
 #   docker build --build-arg ATOLL_COMMIT="$(git rev-parse --short HEAD)" --tag atoll .
+#
+# On x86-64, the build needs about 6 GB of memory.
 
 FROM rust:1.95-bookworm AS build
+# The tools of scripts/optimize. Debian ships pgbench with the server.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends bolt-22 llvm-22 postgresql python3 \
+    && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
 # The commit that `atoll --version` prints. The build context has no .git directory.
 ARG ATOLL_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --locked --release --bin atoll \
-    && strip -o /atoll target/release/atoll \
+    scripts/optimize --strip /atoll \
     && scripts/third-party-notices >THIRD-PARTY-NOTICES
 
 FROM debian:bookworm-slim

@@ -48,7 +48,7 @@ jobs:
     with:
       release: true
 
-  package:
+  build:
     needs: notes
     strategy:
       matrix:
@@ -61,8 +61,51 @@ jobs:
       ATOLL_COMMIT: ${{ github.sha }}
     steps:
       - uses: actions/checkout@v5
+      - run: scripts/optimize --build-only linked/atoll
+      - uses: actions/upload-artifact@v4
+        with:
+          name: linked-${{ runner.arch }}
+          path: linked/atoll
+
+  # Debian 11 has no BOLT. Optimizing a binary does not change the glibc that it needs.
+  optimize:
+    needs: build
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    container: debian:bookworm
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v4
+        with:
+          name: linked-${{ runner.arch }}
+          path: linked
+      - run: apt-get update && apt-get install --yes --no-install-recommends bolt-22 llvm-22 postgresql python3
+      - run: scripts/optimize --strip --binary linked/atoll optimized/atoll
+      - uses: actions/upload-artifact@v4
+        with:
+          name: optimized-${{ runner.arch }}
+          path: optimized/atoll
+
+  package:
+    needs: optimize
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    container: rust:1.95-bullseye
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v4
+        with:
+          name: optimized-${{ runner.arch }}
+          path: optimized
       - run: cargo install --locked cargo-deb@3.8.0
-      - run: scripts/package --output packages
+      # An artifact loses its permissions.
+      - run: chmod +x optimized/atoll && scripts/package --binary optimized/atoll --output packages
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ runner.arch }}
