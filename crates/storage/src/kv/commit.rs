@@ -30,6 +30,7 @@ use super::request::{Durability, Request, Task, shutdown};
 use super::shared::Shared;
 use super::space::{CLOCK_KEY, EPOCH_KEY, size_prefix};
 use super::stamped::finalize_key;
+use super::stats::Deltas;
 use super::tracking::CLOCK_COPY_KEY;
 use super::tree_version::TreeVersions;
 use super::undo::{Recorder, RecorderContext};
@@ -46,6 +47,9 @@ use std::time::{Duration, Instant};
 
 /// The range of timestamps that one lease covers, in microseconds.
 const CLOCK_LEASE_MICROS: u64 = 1_000_000;
+
+/// The time after which a round saves all changed fragment sizes, in microseconds.
+const SIZES_INTERVAL_MICROS: u64 = 1_000_000;
 
 /// The maximum number of transactions in one round.
 const MAX_ROUND_REQUESTS: usize = 1024;
@@ -88,6 +92,10 @@ pub(crate) struct Committer {
     space_checked: Option<Instant>,
     /// The free disk space in bytes at the last check.
     space_left: u64,
+    /// The timestamp from which a round saves all changed fragment sizes.
+    sizes_due_at: u64,
+    /// The size changes of the latest round. Keeping the map saves an allocation.
+    deltas: Deltas,
     scratch: Vec<u8>,
 }
 
@@ -106,6 +114,8 @@ impl Committer {
             unsynced_since: None,
             space_checked: None,
             space_left: u64::MAX,
+            sizes_due_at: 0,
+            deltas: Deltas::new(),
             scratch: Vec::new(),
         };
         committer.tick();
@@ -492,6 +502,7 @@ impl Committer {
             self.write_large(shared, &round.accepted, batch)?;
         }
         self.add_writes(shared, &round.accepted, batch);
+        self.add_due_sizes(shared, &round.accepted, batch);
         for name in &round.prepared {
             if let Some(prepared) = self.prepared.get_mut(name) {
                 record::write(shared, name, prepared, batch)?;
@@ -545,27 +556,23 @@ impl Committer {
     fn renew_lease(&mut self, shared: &Shared, batch: &mut OwnedWriteBatch) {
         if self.clock >= self.lease {
             self.lease = self.clock + CLOCK_LEASE_MICROS;
-            self.add_metadata(shared, batch, self.lease);
+            add_lease(shared, batch, self.lease);
         }
     }
 
-    /// Adds the store's metadata to a batch: the clock lease and the changed fragment sizes.
-    fn add_metadata(&self, shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
-        batch.insert(&shared.metadata, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
-        batch.insert(&shared.metadata, CLOCK_COPY_KEY, Slice::new(&lease.to_le_bytes()));
-        shared.undo.save_start(batch, &shared.metadata, lease);
-        let dirty = shared.sizes.take_dirty();
-        if dirty.is_empty() {
-            return;
+    /// Adds the fragment sizes that are due to the batch that commits a round.
+    fn add_due_sizes(&mut self, shared: &Shared, accepted: &[(u64, Request)], batch: &mut OwnedWriteBatch) {
+        self.deltas.clear();
+        for (key, delta) in accepted.iter().flat_map(|(_, request)| request.writes.deltas()) {
+            let sum = self.deltas.entry(*key).or_default();
+            sum.rows += delta.rows;
+            sum.bytes += delta.bytes;
         }
-        let spaces = shared.spaces.read();
-        for ((space, fragment), size) in dirty {
-            let Some(space) = spaces.get(space as usize) else { continue };
-            let mut key = size_prefix(&space.name);
-            key.extend_from_slice(&fragment.to_be_bytes());
-            let value = [size.rows.to_le_bytes(), size.bytes.to_le_bytes()].concat();
-            batch.insert(&shared.metadata, key, value);
+        let takes_all = self.clock >= self.sizes_due_at;
+        if takes_all {
+            self.sizes_due_at = self.clock + SIZES_INTERVAL_MICROS;
         }
+        add_sizes(shared, batch, &self.deltas, takes_all);
     }
 
     /// Syncs the journal, which makes asynchronous commits durable.
@@ -583,11 +590,31 @@ impl Committer {
     /// lease.
     fn save(&mut self, shared: &Shared) {
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), 8).durability(Some(PersistMode::SyncAll));
-        self.add_metadata(shared, &mut batch, self.clock);
+        add_lease(shared, &mut batch, self.clock);
+        add_sizes(shared, &mut batch, &Deltas::new(), true);
         shared.tracker.save_all().add_to(&mut batch, &shared.metadata);
         if let Err(error) = shared.journal.commit(batch, true) {
             reject_writes(shared, lsm_error("closing", &shared.dir, &error));
         }
+    }
+}
+
+/// Adds the clock lease to a batch.
+fn add_lease(shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
+    batch.insert(&shared.metadata, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
+    batch.insert(&shared.metadata, CLOCK_COPY_KEY, Slice::new(&lease.to_le_bytes()));
+    shared.undo.save_start(batch, &shared.metadata, lease);
+}
+
+/// Adds the result of [`Sizes::take_unsaved`](super::stats::Sizes::take_unsaved) to a batch.
+fn add_sizes(shared: &Shared, batch: &mut OwnedWriteBatch, incoming: &Deltas, takes_all: bool) {
+    for ((space, fragment), size) in shared.sizes.take_unsaved(incoming, takes_all) {
+        let Some(mut key) = shared.spaces.read().get(space as usize).map(|own| size_prefix(&own.name)) else {
+            continue;
+        };
+        key.extend_from_slice(&fragment.to_be_bytes());
+        let value = [size.rows.to_le_bytes(), size.bytes.to_le_bytes()].concat();
+        batch.insert(&shared.metadata, key, value);
     }
 }
 

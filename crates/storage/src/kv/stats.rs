@@ -1,9 +1,9 @@
 //! Approximate fragment sizes, for the optimizer.
 //!
 //! Invariants:
-//! - The counts track commits exactly while the process runs. A crash loses only the changes since the counts were last
-//!   saved. They are saved about once a second, together with the store's clock.
-//!   Test: `reopening_keeps_data_clock_and_sizes`.
+//! - The counts track commits exactly while the process runs. A commit saves them in its own batch if they would
+//!   otherwise be far from the saved ones, so a crash loses few changes. One commit in each second saves all of them.
+//!   Tests: `reopening_keeps_data_clock_and_sizes`, `only_a_large_drift_is_saved_at_once`.
 //! - `last_commit` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
 //!   store was opened. It therefore grows with every such commit and never repeats. Checked in `apply`.
 //! - `last_commit` is set *before* the commit is published. If a reader takes a snapshot and then finds `last_commit`
@@ -13,6 +13,12 @@
 use atoll_model::{MAX_INLINE_BYTES, invariant};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
+
+/// A count is far from the saved one if they differ by more than this fraction of the smaller (1/8), and by more than
+/// a minimum.
+const DRIFT_DIVISOR: u64 = 8;
+const MIN_DRIFT_ROWS: u64 = 64;
+const MIN_DRIFT_BYTES: u64 = 1 << 20;
 
 /// A change in a fragment's size.
 #[derive(Clone, Copy, Default, Debug)]
@@ -35,6 +41,32 @@ pub struct FragmentSize {
     pub last_commit: u64,
 }
 
+impl FragmentSize {
+    fn changed_by(self, delta: Delta) -> FragmentSize {
+        FragmentSize {
+            rows: self.rows.saturating_add_signed(delta.rows),
+            bytes: self.bytes.saturating_add_signed(delta.bytes),
+            ..self
+        }
+    }
+
+    fn differs_from(self, other: FragmentSize) -> bool {
+        self.rows != other.rows || self.bytes != other.bytes
+    }
+
+    fn is_far_from(self, other: FragmentSize) -> bool {
+        let is_far = |a: u64, b: u64, min: u64| a.abs_diff(b) > min.max(a.min(b) / DRIFT_DIVISOR);
+        is_far(self.rows, other.rows, MIN_DRIFT_ROWS) || is_far(self.bytes, other.bytes, MIN_DRIFT_BYTES)
+    }
+}
+
+#[derive(Default)]
+struct Entry {
+    size: FragmentSize,
+    /// The counts in the store's metadata.
+    saved: FragmentSize,
+}
+
 /// The large values that were deleted from a space since its last [cleanup](super::cleanup).
 #[derive(Clone, Copy, Default)]
 pub(super) struct Garbage {
@@ -46,18 +78,18 @@ pub(super) struct Garbage {
 /// The sizes of all fragments of a store.
 #[derive(Default)]
 pub(crate) struct Sizes {
-    by_fragment: RwLock<HashMap<(u32, u32), (FragmentSize, bool)>>,
+    by_fragment: RwLock<HashMap<(u32, u32), Entry>>,
     garbage: Mutex<HashMap<u32, Garbage>>,
 }
 
 impl Sizes {
     pub(crate) fn get(&self, space: u32, fragment: u32) -> FragmentSize {
-        self.by_fragment.read().get(&(space, fragment)).map(|(size, _)| *size).unwrap_or_default()
+        self.by_fragment.read().get(&(space, fragment)).map(|entry| entry.size).unwrap_or_default()
     }
 
     /// Restores a saved size when the store is opened.
     pub(crate) fn load(&self, space: u32, fragment: u32, size: FragmentSize) {
-        self.by_fragment.write().insert((space, fragment), (size, false));
+        self.by_fragment.write().insert((space, fragment), Entry { size, saved: size });
     }
 
     pub(crate) fn apply(&self, deltas: &Deltas, timestamp: u64) {
@@ -66,12 +98,10 @@ impl Sizes {
         }
         let mut map = self.by_fragment.write();
         for (key, delta) in deltas {
-            let (size, dirty) = map.entry(*key).or_default();
-            size.rows = size.rows.saturating_add_signed(delta.rows);
-            size.bytes = size.bytes.saturating_add_signed(delta.bytes);
+            let size = &mut map.entry(*key).or_default().size;
+            *size = size.changed_by(*delta);
             invariant!(size.last_commit < timestamp, "the version of a fragment increases with each commit");
             size.last_commit = timestamp;
-            *dirty = true;
             // The tombstones of small rows soon cause compactions themselves.
             if delta.bytes < delta.rows.min(-1).saturating_mul(MAX_INLINE_BYTES as i64) {
                 self.add_garbage(key.0, delta.bytes.unsigned_abs(), timestamp);
@@ -81,9 +111,8 @@ impl Sizes {
 
     /// Subtracts large values that were purged up to `timestamp`.
     pub(super) fn reduce(&self, space: u32, fragment: u32, bytes: u64, timestamp: u64) {
-        if let Some((size, dirty)) = self.by_fragment.write().get_mut(&(space, fragment)) {
+        if let Some(Entry { size, .. }) = self.by_fragment.write().get_mut(&(space, fragment)) {
             size.bytes = size.bytes.saturating_sub(bytes);
-            *dirty = true;
         }
         self.add_garbage(space, bytes, timestamp);
     }
@@ -105,20 +134,60 @@ impl Sizes {
 
     /// Resets a fragment's size to zero after a purge.
     pub(crate) fn reset(&self, space: u32, fragment: u32, timestamp: u64) {
-        self.by_fragment
-            .write()
-            .insert((space, fragment), (FragmentSize { last_commit: timestamp, ..FragmentSize::default() }, true));
+        let size = FragmentSize { last_commit: timestamp, ..FragmentSize::default() };
+        self.by_fragment.write().entry((space, fragment)).or_default().size = size;
     }
 
-    /// Returns the sizes that have changed since the last call and need to be saved.
-    pub(crate) fn take_dirty(&self) -> Vec<((u32, u32), FragmentSize)> {
+    /// Returns the sizes that a batch must save, as they will be after its own changes, `incoming`. These are the sizes
+    /// that it takes far from the saved ones, or with `takes_all` all that differ. Each fragment occurs once.
+    pub(crate) fn take_unsaved(&self, incoming: &Deltas, takes_all: bool) -> Vec<((u32, u32), FragmentSize)> {
         let mut map = self.by_fragment.write();
-        map.iter_mut()
-            .filter(|(_, (_, dirty))| *dirty)
-            .map(|(key, (size, dirty))| {
-                *dirty = false;
-                (*key, *size)
-            })
-            .collect()
+        let mut taken = Vec::new();
+        let mut take_if_due = |key: (u32, u32), entry: &mut Entry, delta: Delta| {
+            let size = entry.size.changed_by(delta);
+            if size.is_far_from(entry.saved) || (takes_all && size.differs_from(entry.saved)) {
+                entry.saved = size;
+                taken.push((key, size));
+            }
+        };
+        for (key, delta) in incoming {
+            take_if_due(*key, map.entry(*key).or_default(), *delta);
+        }
+        if takes_all {
+            for (key, entry) in map.iter_mut().filter(|(key, _)| !incoming.contains_key(*key)) {
+                take_if_due(*key, entry, Delta::default());
+            }
+        }
+        taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_drift_is_saved_at_once() {
+        let sizes = Sizes::default();
+        let mut timestamp = 0_u64;
+        // Returns the fragments that the commit saves, each with its rows.
+        let mut commit = |fragment: u32, rows: i64, bytes: i64, takes_all: bool| {
+            let deltas = Deltas::from([((0, fragment), Delta { rows, bytes })]);
+            let taken = sizes.take_unsaved(&deltas, takes_all);
+            timestamp += 1;
+            sizes.apply(&deltas, timestamp);
+            let mut saved: Vec<(u32, u64)> = taken.into_iter().map(|((_, own), size)| (own, size.rows)).collect();
+            saved.sort_unstable();
+            saved
+        };
+        assert!(commit(1, 60, 0, false).is_empty());
+        assert_eq!(commit(1, 7940, 0, false), [(1, 8000)]);
+        assert!(commit(1, 1000, 0, false).is_empty());
+        assert_eq!(commit(1, 1, 0, false), [(1, 9001)]);
+        assert_eq!(commit(1, -9000, 0, false), [(1, 1)]);
+        assert_eq!(commit(2, 1, 10 << 20, false), [(2, 1)]);
+        assert!(commit(2, 1, 0, false).is_empty());
+        assert_eq!(commit(1, 2, 0, true), [(1, 3), (2, 2)]);
+        assert!(commit(1, 0, 0, true).is_empty());
     }
 }

@@ -123,8 +123,6 @@ fn graph_returns_after_a_crash() -> io::Result<()> {
     atoll.kill();
     atoll.restart()?;
     let client = &mut connect(&atoll);
-    // A crash loses the row counts of the last second, so the planner may take the table for small.
-    run(client, "SET enable_seqscan = off");
     check_rows(client, "true");
     await_query_result(client, "SELECT state, pending_vectors FROM atoll.vector_indexes", &["ready,0"]);
     check_rows(client, "true");
