@@ -6,11 +6,11 @@
 use super::codec::TableCodec;
 use super::column::ColumnBuilder;
 use super::large::inline_part;
-use super::row::{RowReader, corrupt};
+use super::row::{Cell, RowReader, corrupt, encode_cell};
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
 use atoll_model::memory::BUDGET;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, SqlType, Value};
 use std::sync::Arc;
 
 /// The row count of the first batch. It is small so that a query that needs few rows returns quickly and allocates
@@ -51,6 +51,8 @@ pub(crate) struct BatchBuilder {
     row_limit: usize,
     rows: usize,
     bytes: usize,
+    /// The buffer of [`BatchBuilder::push_values`].
+    cell: Vec<u8>,
 }
 
 impl BatchBuilder {
@@ -73,6 +75,7 @@ impl BatchBuilder {
             row_limit,
             rows: 0,
             bytes: 0,
+            cell: Vec::new(),
         })
     }
 
@@ -117,6 +120,18 @@ impl BatchBuilder {
         }
         self.rows += 1;
         self.bytes += payload.len();
+        Ok(())
+    }
+
+    /// Adds a row that consists of a value for each column, which have these types.
+    pub(super) fn push_values(&mut self, types: &[SqlType], values: &[Value]) -> Result<()> {
+        for ((column, ty), value) in self.columns.iter_mut().zip(types).zip(values) {
+            self.cell.clear();
+            encode_cell(ty, value, &mut self.cell)?;
+            column.push(if value.is_null() { Cell::Null } else { Cell::Bytes(&self.cell) })?;
+            self.bytes += self.cell.len();
+        }
+        self.rows += 1;
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use super::write::KEY_PREFIX_LEN;
 use crate::kv::{KeySpan, Lookups, PREFETCH_KEYS, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
 use atoll_model::term_search::TermSearch;
-use atoll_model::{Column, ColumnMask, Error, Result, Row, Value, effort};
+use atoll_model::{Column, ColumnMask, Error, Result, Row, SqlType, Value, effort};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -99,6 +99,8 @@ struct StoredRows {
 pub struct RowBatches {
     source: StoredRows,
     builder: BatchBuilder,
+    /// Present if the values are taken from the keys of an index, with the type of each column.
+    entries: Option<(EntryDecoder, Vec<SqlType>)>,
     /// Present if a requested column can have large values.
     values: Option<LargeValues>,
 }
@@ -199,7 +201,17 @@ impl TableCodec {
     pub fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, &plan.columns, plan.max_batch_rows())?;
         let values = self.large_values(view, &plan.columns);
-        Ok(RowBatches { source: self.stored_rows(view, fragment, plan, false)?, builder, values })
+        Ok(RowBatches { source: self.stored_rows(view, fragment, plan, false)?, builder, entries: None, values })
+    }
+
+    /// Like [`TableCodec::scan_view`], but looks up no rows if the keys of the index have all the columns.
+    pub(crate) fn scan_for_query(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
+        let mut batches = self.scan_view(view, fragment, plan)?;
+        if let Some(decoder) = batches.source.entry_decoder(&plan.columns) {
+            let types = plan.columns.iter().map(|position| self.table.columns[*position].ty.clone()).collect();
+            batches.entries = Some((decoder, types));
+        }
+        Ok(batches)
     }
 
     /// Scans rows in a view and returns them as values.
@@ -216,7 +228,7 @@ impl TableCodec {
         }
         let source = self.stored_rows(view, fragment, plan, true)?;
         let max_rows = plan.max_batch_rows();
-        let entries = source.rows.as_ref().and_then(|(_, index)| EntryDecoder::new(self, *index, &plan.columns));
+        let entries = source.entry_decoder(&plan.columns);
         let values = self.large_values(view, &plan.columns);
         let row_limit = max_rows.min(FIRST_ROWS);
         Ok(DecodedRows { source, columns, entries, values, needed: ColumnMask::ALL, row_limit, max_rows })
@@ -287,7 +299,7 @@ impl TableCodec {
         let builder = BatchBuilder::new(self, columns, batch_size)?;
         let scan = Some(Entries::Bytewise(view.scan_span(span)));
         let values = self.large_values(view, columns);
-        Ok(RowBatches { source: StoredRows::new(self, fragment, scan, usize::MAX), builder, values })
+        Ok(RowBatches { source: StoredRows::new(self, fragment, scan, usize::MAX), builder, entries: None, values })
     }
 }
 
@@ -327,6 +339,12 @@ impl StoredRows {
     fn new(codec: &Arc<TableCodec>, fragment: u32, scan: Option<Entries>, remaining: usize) -> StoredRows {
         let ahead = VecDeque::new();
         StoredRows { codec: codec.clone(), fragment, rows: None, scan, only_row: None, ahead, remaining }
+    }
+
+    /// Returns a decoder if the scan would look up rows for columns that the keys of its index have.
+    fn entry_decoder(&self, columns: &[usize]) -> Option<EntryDecoder> {
+        let (_, index) = self.rows.as_ref()?;
+        EntryDecoder::new(&self.codec, *index, columns)
     }
 
     /// Returns the next row. If the scan has no columns, the result may be an index entry, which must not be decoded.
@@ -406,6 +424,16 @@ impl StoredRows {
 
 impl RowBatches {
     fn fill(&mut self) -> Result<()> {
+        if let Some((decoder, types)) = &self.entries {
+            while !self.builder.is_full()
+                && let Some((key, stored)) = self.source.next_entry()?
+            {
+                count_row(&stored);
+                let values = decoder.decode(&self.source.codec, &key, stored.payload())?;
+                self.builder.push_values(types, &values)?;
+            }
+            return Ok(());
+        }
         while !self.builder.is_full()
             && let Some(row) = self.source.next_row()?
         {

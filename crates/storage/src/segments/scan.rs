@@ -103,8 +103,8 @@ impl MergedScan {
         } else {
             let widened =
                 scan.reader.as_ref().map(|_| ScanPlan { columns: scan.input_columns().to_vec(), ..plan.clone() });
-            let rows =
-                scan.replica.codec.scan_view(&scan.view, scan.replica.fragment, widened.as_ref().unwrap_or(plan))?;
+            let plan = widened.as_ref().unwrap_or(plan);
+            let rows = scan.replica.codec.scan_for_query(&scan.view, scan.replica.fragment, plan)?;
             scan.rows = Some((Box::new(rows), false));
         }
         Ok(scan)

@@ -32,6 +32,22 @@ async fn long_scan_of_an_index_causes_a_build() -> TestResult {
 }
 
 #[tokio::test]
+async fn scan_of_indexed_columns_returns_the_values_of_the_rows() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let mut fixture = Fixture::open(dir.path(), manual())?;
+    let indexes = vec![Index::new(IndexId(1), "t_s_idx", vec![ColumnId(3)])];
+    fixture.define(Table { indexes, next_index: 2, ..crate::table() })?;
+    fixture.commit(0..100, Some(1)).await?;
+    let txn = fixture.begin(Isolation::ReadCommitted);
+    fixture.write(&txn, 90..130, Some(2)).await?;
+    let plan = ScanPlan { index: 1, ..full_scan(&[2, 0]) };
+    let expected = rows_of(fixture.codec.scan(&txn, &fixture.space, 1, &plan)?)?;
+    assert_eq!(expected.len(), 130);
+    assert_eq!(rows_of(fixture.scan(&txn, &plan, vec![])?)?, expected);
+    Ok(())
+}
+
+#[tokio::test]
 async fn only_outdated_segments_and_their_small_neighbors_are_rebuilt() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::built(dir.path(), manual()).await?;
