@@ -2,7 +2,7 @@
 //! much of it consists of deleted large values.
 //!
 //! The LSM engine compacts only when levels grow, and cannot compact a range on request. The whole tree is therefore
-//! compacted, provided that it is [small enough](can_compact_whole).
+//! compacted, provided that it is [small enough](can_compact_whole), or will be without the deleted values.
 //!
 //! The engine syncs a tree's manifest under a lock that reads need, so a slow disk delays reads after each flush and
 //! compaction.
@@ -11,7 +11,7 @@
 //! it frees at least a quarter of the tree. That bounds the write amplification.
 //! Tests: `scattered_deletes_are_compacted_once_scans_have_paid_for_it`, `deleted_large_values_cause_a_compaction`.
 
-use super::compaction::can_compact_whole;
+use super::compaction::{can_compact_to, can_compact_whole};
 use super::error::lsm_error;
 use super::shared::Shared;
 use super::space::Space;
@@ -63,14 +63,9 @@ impl Cleaner {
         }
         let Some(space) = spaces.into_iter().find(|space| state.is_due(shared, space)) else { return };
         space.skips.clear_excess();
-        shared.sizes.clear_garbage(space.index);
         state.started_at.insert(space.index, shared.db.visible_seqno());
         let shared = shared.clone();
-        let run = move || {
-            if let Err(error) = clean(&shared, &space) {
-                tracing::warn!(site = space.name(), %error, "could not compact deleted rows");
-            }
-        };
+        let run = move || clean(&shared, &space);
         // If no thread can be started, further scans cause another attempt.
         state.thread = thread::Builder::new().name("atoll-cleanup".into()).spawn(run).ok();
     }
@@ -91,8 +86,7 @@ impl CleanerState {
     fn is_due(&self, shared: &Shared, space: &Space) -> bool {
         let excess = space.skips.excess();
         let keyspace = &space.keyspace;
-        let garbage = shared.sizes.garbage(space.index);
-        if (excess < MIN_SKIPS && garbage.bytes < MIN_GARBAGE_BYTES) || !can_compact_whole(keyspace) {
+        if excess < MIN_SKIPS && shared.sizes.garbage(space.index).bytes < MIN_GARBAGE_BYTES {
             return false;
         }
         let bytes = keyspace.disk_space();
@@ -100,23 +94,42 @@ impl CleanerState {
         // A compaction keeps every version that is newer than the oldest snapshot, so repeating it would be futile.
         let has_old_snapshot = |started_at: &u64| shared.snapshots.in_use().iter().any(|seqno| seqno < started_at);
         let needed_bytes = shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
-        let is_slow = excess >= MIN_SKIPS.max(SKIPS_PER_ENTRY * cost);
-        let is_bloated = garbage.bytes >= MIN_GARBAGE_BYTES.max(bytes / 4)
-            && shared.published.load().timestamps_in_use().iter().all(|timestamp| *timestamp >= garbage.deleted_at);
+        let is_slow = excess >= MIN_SKIPS.max(SKIPS_PER_ENTRY * cost) && can_compact_whole(keyspace);
+        let is_bloated = freeable_bytes(shared, space) >= MIN_GARBAGE_BYTES.max(bytes / 4)
+            && can_compact_to(keyspace, bytes.min(shared.sizes.row_bytes(space.index)));
         (is_slow || is_bloated)
             && !self.started_at.get(&space.index).is_some_and(has_old_snapshot)
             && fs4::available_space(&shared.dir).is_ok_and(|free| free >= needed_bytes)
     }
 }
 
-fn clean(shared: &Shared, space: &Arc<Space>) -> Result<()> {
+/// Returns the size of a space's deleted large values, or 0 while a snapshot may have some of them.
+fn freeable_bytes(shared: &Shared, space: &Space) -> u64 {
+    let garbage = shared.sizes.garbage(space.index);
+    let timestamps = shared.published.load().timestamps_in_use();
+    if timestamps.iter().all(|timestamp| *timestamp >= garbage.deleted_at) { garbage.bytes } else { 0 }
+}
+
+/// Compacts a tree. The deleted values that this leaves still count, unless it fails: a damaged tree would fail again.
+fn clean(shared: &Shared, space: &Arc<Space>) {
+    let freeable = freeable_bytes(shared, space);
+    match compact(shared, space) {
+        Ok(false) => return,
+        Ok(true) => {}
+        Err(error) => tracing::warn!(site = space.name(), %error, "could not compact deleted rows"),
+    }
+    shared.sizes.subtract_garbage(space.index, freeable);
+}
+
+/// Returns false if the tree has stayed busy.
+fn compact(shared: &Shared, space: &Arc<Space>) -> Result<bool> {
     let keyspace = &space.keyspace;
     let failed = |error: fjall::Error| shared.damage.report(lsm_error("compacting", keyspace.path(), &error));
     // The engine finds out which versions it may drop only when it seals a memtable, which must not be empty.
     write_tombstone(shared, space)?;
     keyspace.rotate_memtable().map_err(failed)?;
     if !wait_until_settled(keyspace) {
-        return Ok(());
+        return Ok(false);
     }
     keyspace.major_compact().map_err(failed)?;
     // The tree's latest writes may have been dropped, and the engine keeps its journals until it can flush a later one.
@@ -124,7 +137,7 @@ fn clean(shared: &Shared, space: &Arc<Space>) -> Result<()> {
     write_tombstone(shared, space)?;
     space.skips.clear_excess();
     metrics::counter!("atoll_storage_cleanups_total").increment(1);
-    Ok(())
+    Ok(true)
 }
 
 /// Commits a write to a space that changes nothing.
@@ -169,11 +182,26 @@ mod tests {
         let reader = store.begin(TxnOptions::default());
         delete(10)?.commit().await?;
         assert!(!is_due());
+        // A cleanup cannot free the values yet, so it must not forget them.
+        let run_cleanup = || {
+            let shared = store.shared.clone();
+            let space = space.clone();
+            tokio::task::spawn_blocking(move || clean(&shared, &space))
+        };
+        run_cleanup().await?;
         drop(reader);
         // The committer may hold an earlier snapshot until its round has ended.
         let shared = store.shared.clone();
         tokio::task::spawn_blocking(move || shared.await_round().and_then(|_| shared.await_round())).await??;
         assert!(is_due());
+
+        // A slow disk can keep the tree busy.
+        for _ in 0..10 {
+            if is_due() {
+                run_cleanup().await?;
+            }
+        }
+        assert_eq!(store.shared.sizes.garbage(space.index).bytes, 0);
         Ok(())
     }
 }

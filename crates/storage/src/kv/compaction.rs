@@ -34,7 +34,12 @@ type FactoryFn = Arc<dyn Fn(&str) -> Option<Arc<dyn Factory>> + Send + Sync>;
 
 /// Returns true if a tree may be compacted as a whole. Its other compactions wait meanwhile.
 pub(super) fn can_compact_whole(keyspace: &Keyspace) -> bool {
-    keyspace.approximate_len() <= MAX_WHOLE_ENTRIES && keyspace.disk_space() <= MAX_WHOLE_BYTES
+    can_compact_to(keyspace, keyspace.disk_space())
+}
+
+/// Like [`can_compact_whole`], for a tree of which only `kept_bytes` have to be written again.
+pub(super) fn can_compact_to(keyspace: &Keyspace, kept_bytes: u64) -> bool {
+    keyspace.approximate_len() <= MAX_WHOLE_ENTRIES && kept_bytes <= MAX_WHOLE_BYTES
 }
 
 /// Keys that compactions discard while this exists. Nothing may write values to them meanwhile.

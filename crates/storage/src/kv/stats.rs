@@ -67,7 +67,7 @@ struct Entry {
     saved: FragmentSize,
 }
 
-/// The large values that were deleted from a space since its last [cleanup](super::cleanup).
+/// The large values that were deleted from a space, and that no [cleanup](super::cleanup) has freed.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Garbage {
     pub(super) bytes: u64,
@@ -128,8 +128,16 @@ impl Sizes {
         self.garbage.lock().get(&space).copied().unwrap_or_default()
     }
 
-    pub(super) fn clear_garbage(&self, space: u32) {
-        self.garbage.lock().remove(&space);
+    pub(super) fn subtract_garbage(&self, space: u32, bytes: u64) {
+        if let Some(garbage) = self.garbage.lock().get_mut(&space) {
+            garbage.bytes = garbage.bytes.saturating_sub(bytes);
+        }
+    }
+
+    /// Returns the size of the rows in all fragments of a space.
+    pub(super) fn row_bytes(&self, space: u32) -> u64 {
+        let map = self.by_fragment.read();
+        map.iter().filter(|((own, _), _)| *own == space).map(|(_, entry)| entry.size.bytes).sum()
     }
 
     /// Resets a fragment's size to zero after a purge.
