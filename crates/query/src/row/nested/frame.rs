@@ -2,6 +2,7 @@
 //!
 //! Invariant: a row is never written from an image that a nested statement has made outdated.
 
+use super::comparison::is_same_row;
 use crate::row::changes::TableChanges;
 use crate::row::context::RunContext;
 use crate::row::flush;
@@ -11,7 +12,7 @@ use crate::row::plan::RowPlan;
 use crate::row::summary::Summary;
 use crate::row::triggers::{Cascades, EventQueue};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table, Value};
+use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
 use atoll_ports::cluster::ParentChanges;
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::RoutineCall;
@@ -126,16 +127,6 @@ impl Frame {
             None => Ok(()),
         }
     }
-}
-
-/// Returns true if two rows are identical, or both absent.
-pub(in crate::row) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
-    a == b || a.zip(b).is_some_and(|(a, b)| a.iter().zip(b).all(|(a, b)| is_same_value(a, b)))
-}
-
-fn is_same_value(a: &Value, b: &Value) -> bool {
-    // A site may return a value that is not needed. The write then keeps whichever is stored.
-    if a.is_unread() == b.is_unread() { a.is_same_as(b) } else { !a.is_null() && !b.is_null() }
 }
 
 /// Returns the error for a row that a nested statement has changed before the enclosing one could.

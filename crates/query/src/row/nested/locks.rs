@@ -3,6 +3,7 @@
 //! Invariant: a locked row equals the row that the statement has read. Values are compared, because a nested statement
 //! may have renewed the snapshot against which a site reports changes.
 
+use super::comparison::are_same_datums;
 use super::frame::{Frame, modified_by_trigger};
 use crate::row::changes::{Change, TableChanges};
 use crate::row::nesting::WaitingStatement;
@@ -10,7 +11,7 @@ use crate::row::plan::RowPlan;
 use atoll_model::{Result, Row};
 use atoll_sql::algebra::{self, Action, Modify};
 use atoll_sql::eval::RowId;
-use atoll_sql::types::{Datum, Settings};
+use atoll_sql::types::Datum;
 use std::collections::BTreeMap;
 
 /// The locked rows that a statement has yet to change, by table and ID.
@@ -36,7 +37,7 @@ impl LockedRows {
         changes.lock(txn).await?;
         for (Change { id, old, .. }, read) in changes.changed.iter().zip(rows.into_values()) {
             if let Some(row) = old
-                && stored.to_datums(row.clone())?.iter().zip(&read).all(|(a, b)| is_same(a, b, &plan.settings))
+                && are_same_datums(&stored.to_datums(row.clone())?, &read, &plan.settings)
             {
                 continue;
             }
@@ -53,22 +54,5 @@ impl LockedRows {
 
     pub fn take(&mut self, table: &algebra::Table, id: &RowId) -> Option<Row> {
         self.0.remove(&(table.oid, id.clone()))
-    }
-}
-
-/// Returns true if a statement cannot tell two values apart. Of an unread value, it can only use the lengths.
-fn is_same(a: &Datum, b: &Datum, settings: &Settings) -> bool {
-    match (a, b) {
-        _ if a == b => true,
-        (Datum::Null, _) | (_, Datum::Null) | (Datum::Unread(_), Datum::Unread(_)) => false,
-        (Datum::Unread(unread), value) | (value, Datum::Unread(unread)) => match value {
-            Datum::Text(text) => {
-                text.len() == unread.bytes as usize && text.chars().count() == unread.characters as usize
-            }
-            Datum::Bytea(bytes) => bytes.len() == unread.bytes as usize,
-            _ => true,
-        },
-        // NaN is not equal to itself, but prints alike.
-        _ => a.to_text(settings) == b.to_text(settings),
     }
 }

@@ -5,11 +5,13 @@
 //!   changes are written when a nested statement could observe them, and before a savepoint.
 //! - The scans of an enclosing statement see no write that happens while it waits. Nor do its STABLE functions.
 
+mod comparison;
 mod frame;
 mod inserts;
 mod locks;
 
-pub(super) use frame::{Frame, is_same_row, modified_by_trigger};
+pub(super) use comparison::is_same_row;
+pub(super) use frame::{Frame, modified_by_trigger};
 pub use inserts::{InsertScope, postpone_insert};
 pub(super) use locks::LockedRows;
 

@@ -1,0 +1,102 @@
+//! Decides whether a row has changed since a statement has read it.
+//!
+//! A site may return a large value although it is not needed, so one image of a row can have it
+//! [unread](UnreadValue) and the other not. They are then compared by their lengths, which are all that a statement can
+//! use of an unread value. A write keeps whichever value is stored.
+
+use atoll_model::{Row, UnreadValue, Value};
+use atoll_sql::types::{Datum, Settings};
+
+/// The part of a stored or computed value that can be compared with an unread one.
+#[derive(Clone, Copy)]
+enum Contents<'a> {
+    Null,
+    Unread(UnreadValue),
+    Text(&'a str),
+    Bytes(&'a [u8]),
+    Other,
+}
+
+impl<'a> Contents<'a> {
+    fn of_value(value: &'a Value) -> Self {
+        match value {
+            Value::Null => Contents::Null,
+            Value::Unread(unread) => Contents::Unread(*unread),
+            Value::Text(text) => Contents::Text(text),
+            Value::Bytea(bytes) => Contents::Bytes(bytes),
+            _ => Contents::Other,
+        }
+    }
+
+    fn of_datum(datum: &'a Datum) -> Self {
+        match datum {
+            Datum::Null => Contents::Null,
+            Datum::Unread(unread) => Contents::Unread(*unread),
+            Datum::Text(text) => Contents::Text(text),
+            Datum::Bytea(bytes) => Contents::Bytes(bytes),
+            _ => Contents::Other,
+        }
+    }
+
+    fn matches(self, unread: UnreadValue) -> bool {
+        match self {
+            Contents::Null => false,
+            Contents::Unread(other) => other == unread,
+            Contents::Text(text) => {
+                text.len() == unread.bytes as usize && text.chars().count() == unread.characters as usize
+            }
+            Contents::Bytes(bytes) => bytes.len() == unread.bytes as usize,
+            Contents::Other => true,
+        }
+    }
+}
+
+/// Compares two values if one is unread or NULL. Returns `None` for all others.
+fn compare_without_contents(a: Contents<'_>, b: Contents<'_>) -> Option<bool> {
+    match (a, b) {
+        (Contents::Unread(unread), other) | (other, Contents::Unread(unread)) => Some(other.matches(unread)),
+        (Contents::Null, other) | (other, Contents::Null) => Some(matches!(other, Contents::Null)),
+        _ => None,
+    }
+}
+
+/// Returns true if a statement cannot tell two stored rows apart, or if both are absent.
+pub(in crate::row) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
+    let is_same = |(a, b): (&Value, &Value)| {
+        compare_without_contents(Contents::of_value(a), Contents::of_value(b)).unwrap_or_else(|| a.is_same_as(b))
+    };
+    a == b || a.zip(b).is_some_and(|(a, b)| a.iter().zip(b).all(is_same))
+}
+
+/// Like [`is_same_row`], for the values that a statement computes with.
+pub(super) fn are_same_datums(a: &[Datum], b: &[Datum], settings: &Settings) -> bool {
+    a.iter().zip(b).all(|(a, b)| {
+        // NaN is not equal to itself, but prints alike.
+        compare_without_contents(Contents::of_datum(a), Contents::of_datum(b))
+            .unwrap_or_else(|| a == b || a.to_text(settings) == b.to_text(settings))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_value_equals_a_read_one_of_its_lengths() {
+        let unread = UnreadValue { bytes: 3, characters: 2, checksum: 7 };
+        let row = vec![Value::Unread(unread)];
+        for (other, expected) in [
+            (Value::Unread(unread), true),
+            (Value::Unread(UnreadValue { checksum: 8, ..unread }), false),
+            (Value::Text("äb".into()), true),
+            (Value::Text("abc".into()), false),
+            (Value::Bytea(vec![0; 3]), true),
+            (Value::Bytea(vec![0; 4]), false),
+            (Value::Null, false),
+        ] {
+            let other = vec![other];
+            assert_eq!(is_same_row(Some(&row), Some(&other)), expected, "{other:?}");
+            assert_eq!(is_same_row(Some(&other), Some(&row)), expected, "{other:?}");
+        }
+    }
+}
