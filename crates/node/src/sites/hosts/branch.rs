@@ -378,10 +378,13 @@ impl Branch for RoutedBranch {
         self.0.decide(host, branch.commit()).await
     }
 
-    /// A failed host is reported as `SiteUnavailable`, because the branch may be prepared.
+    /// A host that does not respond is reported as `SiteUnavailable`, because the branch may be prepared.
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         let Attempt { host, branch } = &*self.ending();
-        host.call(branch.prepare(name)).await
+        match host.call(branch.prepare(name)).await {
+            Err(error) if error.kind() != ErrorKind::SiteUnavailable => Err(self.0.translate(host, error)),
+            result => result,
+        }
     }
 
     fn rollback(&self) {
