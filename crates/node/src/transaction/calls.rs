@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A guest uses only the caller's branch and table locks, and never ends that branch. If it needs more, or has work
 //!   left for the commit, the call is undone and declined.
+//! - All rows that a transaction writes get one `xmin`.
 //! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
 
 use super::guest::Guest;
@@ -29,7 +30,11 @@ pub(super) async fn ship(
     statement: CallStatement,
     commit: Option<CallCommit>,
 ) -> Result<Option<CallOutcome>> {
-    if !can_lend(txn, site) {
+    // A guest has its own row version, so it may store one only if the call is the whole transaction.
+    let may_write = |id: &RelationId| {
+        commit.is_some() || txn.catalog().tables().get(id).is_none_or(|table| table.row_version_position().is_none())
+    };
+    if !can_lend(txn, site) || !relations.iter().all(may_write) {
         return Ok(None);
     }
     let held = txn.lock_set.locked_tables();
@@ -42,7 +47,8 @@ pub(super) async fn ship(
     };
     let is_locked = tokio::time::timeout(MAX_LOCK_WAIT, lock_all).await.is_ok_and(|locked| locked.is_ok());
     let is_ready = is_locked && txn.catalog_view().sees_newest_catalog();
-    let locked = if relations.is_empty() { Vec::new() } else { txn.lock_set.locked_tables() };
+    let mut locked = if relations.is_empty() { Vec::new() } else { txn.lock_set.locked_tables() };
+    locked.retain(may_write);
     let outcome = if is_ready { send(txn, site, locked, statement, commit).await? } else { None };
     let mut used: &[RelationId] = &[];
     if let Some(CallOutcome::Answered(_, effects)) = &outcome {

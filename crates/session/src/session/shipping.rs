@@ -84,7 +84,7 @@ pub(super) fn choose(
         Some(plan) if commit.is_some() => forecast_plain(block, txn, portal, plan)?,
         // Such an insert takes its values at the group's host, which is usually the coordinator that has the sequences.
         Some(plan) if is_relayed || plan.is_short_insert_with_sequence() => {
-            forecast_plain(block, txn, portal, plan).filter(|own| admit_writes(block, txn, &own.relations))?
+            forecast_plain(block, txn, portal, plan).filter(|own| admit_writes(block, &own.relations))?
         }
         Some(_) => return None,
         None => forecast_routines(block, txn, bound)?,
@@ -142,15 +142,8 @@ fn needs_stamp(catalog: &Catalog, bound: &Bound) -> bool {
 }
 
 /// Returns true if a statement that its host does not commit may write `relations` there, and counts it if it writes.
-fn admit_writes(block: &TransactionBlock, txn: &dyn Transaction, relations: &[RelationId]) -> bool {
-    if relations.is_empty() {
-        return true;
-    }
-    let catalog = txn.catalog();
-    // A guest would give its rows another `xmin` than the other rows of the transaction have.
-    let mut tables = relations.iter().filter_map(|id| catalog.tables().get(id));
-    tables.all(|table| table.row_version_position().is_none())
-        && block.shipped_changes.fetch_add(1, Ordering::Relaxed) < MAX_SHIPPED_CHANGES
+fn admit_writes(block: &TransactionBlock, relations: &[RelationId]) -> bool {
+    relations.is_empty() || block.shipped_changes.fetch_add(1, Ordering::Relaxed) < MAX_SHIPPED_CHANGES
 }
 
 /// Returns the forecast for a query or a change without routines.

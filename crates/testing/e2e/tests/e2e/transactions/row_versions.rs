@@ -49,6 +49,13 @@ fn check_versions(server: &dyn Server, other: &dyn Server) {
     assert_eq!(rows(app, upsert), ["f,f", "t,f"]);
     assert_eq!(expect_sql_error(owner, "SELECT xmin FROM t, parent").0, "42702");
 
+    // At least one of the nodes would ship these inserts with their trigger.
+    for client in [&mut *owner, &mut *app] {
+        run(client, "BEGIN; INSERT INTO t VALUES (20); INSERT INTO t VALUES (21)");
+        assert_eq!(rows(client, "SELECT count(DISTINCT xmin::text) FROM t WHERE id >= 20"), ["1"]);
+        run(client, "ROLLBACK");
+    }
+
     // The first use follows a write in the same transaction.
     run(owner, "BEGIN; INSERT INTO parent VALUES (6)");
     let inserted = rows(owner, "INSERT INTO parent VALUES (7) RETURNING xmin");
