@@ -126,3 +126,21 @@ fn moves_logs_and_backups_have_whole_rows() -> io::Result<()> {
     await_query_result(client, &is_small, &["t"]);
     Ok(())
 }
+
+#[test]
+fn table_that_becomes_leaderless_keeps_its_values_and_leaves_no_orphans() {
+    let body = "repeat(md5(id::text), 1500)";
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, "CREATE SITE other ENGINE embedded");
+    run(client, CREATE);
+    run(client, &format!("INSERT INTO docs SELECT id, 0, {body} FROM generate_series(1, 4) id"));
+    run(client, "ALTER TABLE docs SET (replication = 'leaderless', replicas = 2)");
+    assert_eq!(verify_findings(client, "VERIFY TABLE docs"), [""; 0]);
+    run(client, "UPDATE docs SET views = 1 WHERE id = 1");
+    run(client, "UPDATE docs SET body = 'short' WHERE id = 2");
+    run(client, "DELETE FROM docs WHERE id = 3");
+    assert_eq!(verify_findings(client, "VERIFY TABLE docs"), [""; 0]);
+    let contents = format!("SELECT id, views, body = {body} FROM docs ORDER BY id");
+    assert_eq!(rows(client, &contents), ["1,1,t", "2,0,f", "4,0,t"]);
+}
