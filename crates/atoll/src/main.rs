@@ -25,7 +25,7 @@ use atoll_tools::{application, dump, load, migrate, sql, status, txn, verify};
 use clap::{CommandFactory, Parser, Subcommand};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: atoll_allocator::Allocator = atoll_allocator::Allocator;
 
 /// A distributed SQL database
 #[derive(Parser)]

@@ -18,6 +18,7 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 /// The workspace crates on which each crate may depend directly.
 const ALLOWED: &[(&str, &[&str])] = &[
+    ("atoll-allocator", &[]),
     ("atoll-macros", &[]),
     ("atoll-model", &[]),
     ("atoll-collation", &["atoll-model"]),
@@ -60,6 +61,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "atoll",
         &[
             "atoll-adapters",
+            "atoll-allocator",
             "atoll-backup",
             "atoll-bench",
             "atoll-cli",
