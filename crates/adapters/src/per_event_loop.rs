@@ -5,6 +5,7 @@
 //! cost more than the query itself. Connections to other nodes therefore exist once per event loop, plus once for all
 //! tasks of the multi-threaded runtime.
 
+use atoll_ports::task;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::thread::ThreadId;
@@ -54,7 +55,9 @@ impl<T> PerEventLoop<T> {
 /// Returns the thread whose event loop runs the current task, or `None` if the task can run on any thread.
 pub(crate) fn current_event_loop() -> Option<ThreadId> {
     let runtime = Handle::try_current().ok()?;
-    (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| std::thread::current().id())
+    // Another thread may be assisting the loop.
+    let thread = || task::event_loop().unwrap_or_else(|| std::thread::current().id());
+    (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(thread)
 }
 
 #[cfg(test)]

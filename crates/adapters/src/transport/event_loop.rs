@@ -4,6 +4,7 @@
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::STACK_BYTES;
+use atoll_ports::task;
 use std::io;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -30,10 +31,10 @@ impl EventLoop {
         let handle = runtime.handle().clone();
         let (running, dropped) = oneshot::channel::<()>();
         // The thread ends when the sender is dropped.
-        std::thread::Builder::new()
-            .name(name.to_owned())
-            .stack_size(STACK_BYTES)
-            .spawn(move || drop(runtime.block_on(dropped)))?;
+        std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(move || {
+            task::mark_event_loop();
+            drop(runtime.block_on(dropped));
+        })?;
         Ok(EventLoop { handle, _running: running })
     }
 

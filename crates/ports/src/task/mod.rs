@@ -8,17 +8,20 @@
 //! | ends with an event, such as the end of a term | a scope with [`TaskScope::until`] |
 //! | owns protocol state | [`spawn_essential`], or a scope with [`TaskScope::essential`] |
 //! | can start again from shared state | the [supervisor](crate::supervisor) |
+//! | is on the path of a replicated commit | [`assistable`], so that the thread that wakes it can do its next step |
 //!
 //! The panic hook logs every panic. The panic of an essential task then ends the process. Any other panic ends only its
 //! task, and whoever awaits the task receives a [`TaskError`]. The shutdown of a runtime cancels all of its tasks.
 //!
 //! Invariant: a task does not start once its scope has ended. Test: `a_scope_cancels_its_tasks_when_it_ends`.
 
+mod assist;
 mod completion;
 mod handle;
 mod scope;
 mod set;
 
+pub use assist::{MAX_ASSISTED_BYTES, assist, assistable, assisted, event_loop, mark_event_loop};
 pub use completion::{Completion, run_to_completion};
 pub use handle::{Task, TaskError};
 pub use scope::{TaskScope, spawn, spawn_essential, spawn_unboxed};

@@ -12,8 +12,8 @@ use crate::statement::{SessionState, SessionView, StatementContext};
 use atoll_model::{CompleteError, Error, Result, Value};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutput, CallSettings, CallStatement, SequenceDraws};
 use atoll_ports::cluster::{Release, Transaction};
-use atoll_ports::pacing;
 use atoll_ports::session::{Execution, Notice};
+use atoll_ports::{pacing, task};
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
 use atoll_query::row::{BindOptions, RowPlan};
@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// The maximum number of cached settings, and of identities with cached routines.
 const MAX_PROFILES: u64 = 64;
@@ -67,8 +66,7 @@ impl CallHost {
         let Some(runnable) = prepare(&cx, call) else { return (None, SequenceDraws::new()) };
         let mut running = Box::pin(execute(&cx, &runnable, call));
         let result = poll_fn(|context| {
-            let is_inline = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-            let limit = if is_inline { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
+            let limit = if task::event_loop().is_some() { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
             *deadline.lock() = Some(Instant::now() + limit);
             let poll = running.as_mut().poll(context);
             *deadline.lock() = None;

@@ -52,6 +52,9 @@ pub const DIRECTORY: &str = "wal";
 /// The maximum number of waiting writes. Each member has only a few, unless the disk hangs.
 const MAX_WAITING_WRITES: usize = 4096;
 
+/// The thread's stack. The waker of a write may run the caller's next step on it.
+const STACK_BYTES: usize = 16 << 20;
+
 /// The thread starts with the first write, so a store without members has neither a thread nor a directory.
 enum WriterThread {
     NotStarted(Box<Writer>),
@@ -130,7 +133,8 @@ impl NodeLog {
 
     fn start(&self, writer: Writer) -> WriterThread {
         let (queue, requests) = mpsc::sync_channel(MAX_WAITING_WRITES);
-        match std::thread::Builder::new().name("atoll-log".into()).spawn(move || writer.run(&requests)) {
+        let builder = std::thread::Builder::new().name("atoll-log".into()).stack_size(STACK_BYTES);
+        match builder.spawn(move || writer.run(&requests)) {
             Ok(handle) => WriterThread::Running(queue, handle),
             Err(e) => {
                 self.shared.reject_writes(&Error::new(ErrorKind::Io, format!("could not start the log's thread: {e}")));

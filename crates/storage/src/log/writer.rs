@@ -224,6 +224,7 @@ impl Writer {
         if written.is_ok() {
             self.clear_marks(&round.confirmed);
         }
+        // No lock may be held here, because a reply can run the caller's next step.
         for (reply, outcome) in replies {
             // The receiver is gone if the caller was cancelled.
             let _ = reply.send(written.clone().and(outcome));

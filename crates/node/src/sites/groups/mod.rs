@@ -26,6 +26,10 @@
 //!    the quorum starts this step, so the session wakes only once.
 //! 4. The followers apply the entry later, in log order.
 //!
+//! In a cluster, five threads wake in sequence: a follower's event loop and its log thread, the host's event loop, the
+//! store's committer, and the session. The session's thread sends the batch, and the log thread its acknowledgement,
+//! because they [assist](atoll_ports::task::assist()) the event loops.
+//!
 //! An entry is logged before any member applies it, so nothing is ever undone. The leader commits branches in any
 //! order, and its markers tell which entries it has. A transaction that spans groups logs a prepare entry in each,
 //! which is that group's vote ([`atoll_protocol::parallel`]).

@@ -23,7 +23,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::group::{
     Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES, UNSURE_BIT,
 };
-use atoll_ports::task::{TaskError, TaskScope};
+use atoll_ports::task::{self, TaskError, TaskScope};
 use atoll_storage::log::{LogChange, LogId, StoredLog};
 use atoll_storage::{Store, Txn, TxnOptions};
 use bytes::Bytes;
@@ -155,13 +155,16 @@ impl Member {
 
     async fn append(&self, fence: Fence, first: u64, batches: Vec<Blob>) -> Result<()> {
         self.store.write_error().map_or(Ok(()), Err)?;
+        let is_small = batches.iter().map(|batch| batch.0.len()).sum::<usize>() <= task::MAX_ASSISTED_BYTES;
         let append = move |log: &StoredLog, _: &Progress| {
             if first != log.last + 1 {
                 return Err(mismatch_error(&format!("batch {first} does not follow batch {}", log.last)));
             }
             Ok(LogChange::Append(batches.into_iter().map(|batch| batch.0).collect()))
         };
-        self.write_log(fence, append).await
+        let written = self.write_log(fence, append);
+        // The log's thread then sends the response itself, or completes the quorum and starts the next batch.
+        if is_small { task::assisted(written).await } else { written.await }
     }
 
     async fn update(&self, fence: Fence, metadata: Blob, keep: Option<u64>) -> Result<()> {

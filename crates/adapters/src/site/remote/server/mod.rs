@@ -27,7 +27,7 @@ use super::wire::{self, SenderHeader};
 use crate::per_event_loop::current_event_loop;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
-use atoll_ports::task::TaskScope;
+use atoll_ports::task::{self, TaskScope};
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
 use std::fmt;
@@ -139,7 +139,7 @@ impl RpcHandler for SiteServer {
         let revoked = if is_on_event_loop && is_admitted && !is_shared { session.start_inline() } else { None };
         let mut serving = Box::pin(async move { server.serve_stream(sender, session, opening, stream).await });
         if is_shared && is_on_event_loop {
-            return serving.await;
+            return task::assistable(serving).await;
         }
         if let Some(revoked) = revoked
             && let Some(outcome) = inline::serve(&self.0, serving.as_mut(), revoked).await

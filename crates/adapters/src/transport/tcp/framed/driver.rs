@@ -9,12 +9,13 @@ use crate::transport::sockets::Connection;
 use crate::transport::tcp::Options;
 use crate::transport::tcp::connection_count::CountedConnection;
 use crate::transport::tcp::envelope::Codec;
+use atoll_ports::task;
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -119,8 +120,16 @@ impl Driver {
 
     /// Drives the connection until it ends. `name` identifies it in the log.
     pub async fn run(mut self, name: String) {
-        let mut timer = pin!(sleep(self.keepalive_timeout / 2));
-        let Err(error) = poll_fn(|context| self.poll_io(context, timer.as_mut())).await;
+        let mut timer = Box::pin(sleep(self.keepalive_timeout / 2));
+        let driving = poll_fn(move |context| {
+            let Err(error) = ready!(self.poll_io(context, timer.as_mut()));
+            self.report_end(&name, &error);
+            Poll::Ready(())
+        });
+        task::assistable(driving).await;
+    }
+
+    fn report_end(&self, name: &str, error: &io::Error) {
         if error.kind() == io::ErrorKind::InvalidData {
             tracing::warn!("closed {name}: {error}");
         } else {

@@ -12,7 +12,7 @@ use crate::sites::groups::replication::roster::Roster;
 use crate::sites::groups::replication::setup::DriverSetup;
 use crate::sites::groups::replication::tasks::{rebuild, replicate};
 use atoll_model::{Result, SiteId, invariant};
-use atoll_ports::task::{TaskError, TaskSet};
+use atoll_ports::task::{self, TaskError, TaskSet};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub(crate) async fn run(
 /// Replicates the log to a site while it is a member, and then removes its tables.
 async fn run_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId) -> Result<SiteId> {
     if driver.with_state(|state| state.log.progress(id).is_some()) {
-        replicate::run(driver.clone(), id).await;
+        task::assistable(replicate::run(driver.clone(), id)).await;
     }
     retire_member(group, driver, id).await.map(|()| id)
 }

@@ -17,7 +17,7 @@ use super::setup::DriverSetup;
 use crate::sites::groups::errors::{unavailable, unknown_outcome};
 use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
 use atoll_model::{Error, Result, SiteId, invariant};
-use atoll_ports::task;
+use atoll_ports::{task, work};
 use atoll_protocol::group::{self, Epoch, Index};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -309,6 +309,7 @@ impl Driver {
         work: BoxFuture<'static, T>,
     ) -> Result<(LoggedEntry<'_>, T)> {
         let continuation = Continuation::new(work);
+        let size = bytes.len();
         let is_collecting = {
             let mut state = self.state.lock();
             // Check under the lock, so that the next leader's first batch is ordered after this entry.
@@ -320,7 +321,7 @@ impl Driver {
         };
         // Otherwise the commit of the last batch wakes the members' tasks.
         if !is_collecting {
-            self.changed.notify_waiters();
+            self.send_batch(size);
         }
         let Some(index) = self.stopped.run_until_cancelled(continuation.committed()).await else {
             continuation.abandon();
@@ -328,6 +329,13 @@ impl Driver {
         };
         let logged = LoggedEntry { driver: self, index };
         Ok((logged, continuation.finish().await))
+    }
+
+    /// Makes the members' tasks start a batch for an entry of this size. The calling thread sends a small one itself,
+    /// unless the appends would count as requests of its statement.
+    fn send_batch(&self, bytes: usize) {
+        let wake = || self.changed.notify_waiters();
+        if bytes <= task::MAX_ASSISTED_BYTES && !work::is_counted() { task::assist(wake) } else { wake() }
     }
 
     /// Waits until a batch ordered after all earlier proposals is committed.
