@@ -11,7 +11,7 @@
 
 use super::keys::successor;
 use super::stamped::finalize_key;
-use super::value::stamped;
+use super::value::{prefetch_value, stamped};
 use super::writes::WriteSet;
 use fjall::Slice;
 use parking_lot::RwLock;
@@ -39,6 +39,8 @@ const ENTRY_OVERHEAD: usize = 80;
 /// A full cache is emptied when it has refused one scan for this many bytes of its capacity. Frequent ranges then
 /// return first, and scans without locality rarely pay for an insertion.
 const BYTES_PER_REFUSAL: usize = 128;
+/// The number of values that a scan loads into the processor's caches together.
+const PREFETCH_ENTRIES: usize = 8;
 
 /// Returns the range cache's share of a store's `cache_bytes`.
 pub(super) fn capacity(cache_bytes: u64) -> u64 {
@@ -112,8 +114,15 @@ pub(super) struct CachedEntries {
 impl CachedEntries {
     #[inline]
     pub(super) fn next_entry(&mut self, reverse: bool) -> Option<Entry> {
+        let entries = self.entries.as_ref()?;
+        let Range { start, end } = self.positions;
+        // A clone changes a reference count atomically, so it would wait for main memory one value at a time.
+        if start < end && (end - start).is_multiple_of(PREFETCH_ENTRIES) {
+            let first = if reverse { end - PREFETCH_ENTRIES } else { start };
+            entries.iter().skip(first).take(PREFETCH_ENTRIES).for_each(|(_, value)| prefetch_value(value));
+        }
         let position = if reverse { self.positions.next_back() } else { self.positions.next() };
-        self.entries.as_ref()?.get(position?).cloned()
+        entries.get(position?).cloned()
     }
 
     /// Discards up to `count` next entries, and returns their number.

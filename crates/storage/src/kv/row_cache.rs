@@ -6,14 +6,13 @@
 //!   publishes a change, and an older snapshot cannot restore it. Test: `each_snapshot_reads_its_own_version`.
 //! - The entries stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_keys`.
 
-use super::value::stamped;
+use super::value::{prefetch_value, stamped};
 use super::writes::WriteSet;
 use atoll_model::Result;
 use fjall::Slice;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
-use std::hint::black_box;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const SHARDS: usize = 64;
@@ -26,7 +25,6 @@ const REFUSALS_PER_ENTRY: usize = 8;
 
 /// The number of keys that [`RowCache::prefetch`] loads together. With more, they often share a shard.
 pub(crate) const PREFETCH_KEYS: usize = 8;
-const CACHE_LINE_BYTES: usize = 64;
 
 /// Returns the row cache's share of a store's `cache_bytes`.
 pub(super) fn capacity(cache_bytes: u64) -> u64 {
@@ -155,9 +153,7 @@ impl RowCache {
             Some((hash, shard.try_lock()?))
         });
         let entries = locked.each_ref().map(|own| own.as_ref().and_then(|(hash, shard)| shard.entries.get(hash)));
-        for entry in entries.into_iter().flatten() {
-            black_box((entry.value.first().copied(), entry.value.get(CACHE_LINE_BYTES).copied()));
-        }
+        entries.into_iter().flatten().for_each(|entry| prefetch_value(&entry.value));
     }
 
     /// Invalidates all entries, because any key may have changed at `timestamp`.

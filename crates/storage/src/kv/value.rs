@@ -5,8 +5,11 @@
 
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
+use std::hint::black_box;
 
 use super::space::Space;
+
+const CACHE_LINE_BYTES: usize = 64;
 
 /// A value read from the store.
 #[derive(Clone, Debug)]
@@ -56,6 +59,12 @@ pub(crate) fn stamped(timestamp: u64, payload: &[u8], scratch: &mut Vec<u8>) -> 
     scratch.extend_from_slice(&timestamp.to_le_bytes());
     scratch.extend_from_slice(payload);
     Slice::new(scratch)
+}
+
+/// Loads the start of a value into the processor's caches. The waits of consecutive calls overlap.
+#[inline]
+pub(super) fn prefetch_value(value: &[u8]) {
+    black_box((value.first().copied(), value.get(CACHE_LINE_BYTES).copied()));
 }
 
 #[cfg(test)]
