@@ -18,11 +18,12 @@ impl WriteMetrics {
     }
 
     pub(crate) fn count(&self, changes: &[RowChange]) {
-        for change in changes {
-            match change {
-                RowChange::Insert(_) => self.inserts.increment(1),
-                RowChange::Update { .. } => self.updates.increment(1),
-                RowChange::Delete(_) => self.deletes.increment(1),
+        let inserts = changes.iter().filter(|change| matches!(change, RowChange::Insert(_))).count();
+        let deletes = changes.iter().filter(|change| matches!(change, RowChange::Delete(_))).count();
+        let updates = changes.len() - inserts - deletes;
+        for (counter, count) in [(&self.inserts, inserts), (&self.updates, updates), (&self.deletes, deletes)] {
+            if count > 0 {
+                counter.increment(count as u64);
             }
         }
     }

@@ -190,7 +190,7 @@ impl<'a> RowReader<'a> {
         Ok(RowReader { slots, width, present, end_offsets, data })
     }
 
-    #[inline]
+    #[inline(always)]
     fn end(&self, slot: usize) -> usize {
         match self.width {
             1 => usize::from(self.end_offsets[slot]),

@@ -10,6 +10,7 @@
 //!   therefore costs at most a constant factor of the work that it would have saved.
 
 use super::directory::{Directory, Piece};
+use super::read_ahead::read_ahead;
 use super::replica::Replica;
 use super::schedule::{Demand, Job};
 use super::segment::{Descriptor, TrackedSegment};
@@ -168,18 +169,19 @@ impl Builder {
         let view = self.view(replica);
         let path = self.directory.file_path(range);
         let mut writer = SegmentWriter::create(path, replica.codec.clone(), options.block_rows)?;
-        let mut next_key = None;
-        for (rows, row) in view.scan_span(span).enumerate() {
-            let (key, value) = row?;
-            if rows >= options.segment_rows || writer.row_bytes() >= SEGMENT_BYTES {
-                next_key = Some(Slice::new(&key));
-                break;
+        let next_key = read_ahead(view.scan_span(span), |entries| {
+            for (rows, row) in entries.enumerate() {
+                let (key, value) = row?;
+                if rows >= options.segment_rows || writer.row_bytes() >= SEGMENT_BYTES {
+                    return Ok(Some(Slice::new(&key)));
+                }
+                if rows.is_multiple_of(STOP_CHECK_ROWS) && scheduler.is_stopped() {
+                    return Err(Error::new(ErrorKind::AdminShutdown, "the store is closing"));
+                }
+                writer.push(&key, &replica.codec.whole_payload(&view, value.payload())?)?;
             }
-            if rows.is_multiple_of(STOP_CHECK_ROWS) && scheduler.is_stopped() {
-                return Err(Error::new(ErrorKind::AdminShutdown, "the store is closing"));
-            }
-            writer.push(&key, &replica.codec.whole_payload(&view, value.payload())?)?;
-        }
+            Ok(None)
+        })?;
         if writer.rows() == 0 {
             tracker.abandon(range);
             return Ok(None);

@@ -14,6 +14,7 @@ mod directory;
 mod inspect;
 mod merge;
 mod patch;
+mod read_ahead;
 mod replica;
 mod scan;
 mod schedule;
