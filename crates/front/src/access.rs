@@ -78,7 +78,9 @@ impl DatabaseAccess {
 
     /// Returns true if the database is available without waiting.
     pub(crate) fn is_available(&self) -> bool {
-        self.availability().is_ok()
+        // Each statement asks, so the usual case does not clone the database.
+        let is_pending = *self.password_pending.borrow();
+        if is_pending { self.availability().is_ok() } else { self.database.borrow().is_ok() }
     }
 
     /// Returns the database if it is available without waiting.

@@ -119,7 +119,7 @@ pub(crate) struct OpenSite {
     /// The definition with which the site was opened.
     definition: Arc<Definition>,
     pub(crate) active_scans: Arc<AtomicUsize>,
-    pub(crate) write_metrics: Arc<WriteMetrics>,
+    write_metrics: Arc<WriteMetrics>,
 }
 
 /// Open sites by ID. A site stays open after it is dropped from the catalog, because older transactions may still read
@@ -358,11 +358,22 @@ impl Sites {
     }
 
     pub(crate) fn get(&self, id: SiteId) -> Result<OpenSite> {
-        self.open
-            .read()
-            .get(&id)
-            .cloned()
-            .ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, format!("site {id} is not open")))
+        self.read_open(id, OpenSite::clone)
+    }
+
+    /// Returns only the site. All threads share the reference counts of an entry, so statements clone few of them.
+    pub(crate) fn site(&self, id: SiteId) -> Result<Arc<dyn Site>> {
+        self.read_open(id, |open| open.site.clone())
+    }
+
+    pub(crate) fn write_metrics(&self, id: SiteId) -> Result<Arc<WriteMetrics>> {
+        self.read_open(id, |open| open.write_metrics.clone())
+    }
+
+    /// Calls `read` with the registry locked.
+    fn read_open<T>(&self, id: SiteId, read: impl FnOnce(&OpenSite) -> T) -> Result<T> {
+        let found = self.open.read().get(&id).map(read);
+        found.ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, format!("site {id} is not open")))
     }
 
     /// Returns one of the participant's sites.
@@ -387,7 +398,7 @@ impl Sites {
     }
 
     pub(crate) fn participant(&self, site: SiteId) -> Result<ParticipantId> {
-        Ok(self.get(site)?.site.participant())
+        self.read_open(site, |open| open.site.participant())
     }
 
     /// Records the timestamped participants of a catalog whose sites are open.
@@ -496,7 +507,7 @@ impl HostSites for Sites {
     }
 
     fn open_site(&self, site: SiteId) -> Result<Arc<dyn Site>> {
-        Ok(self.get(site)?.site)
+        self.site(site)
     }
 
     fn execute_query(&self, branch: Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
@@ -582,11 +593,11 @@ impl SiteInfo for Sites {
     }
 
     fn is_down(&self, site: SiteId) -> bool {
-        self.get(site).is_ok_and(|open| open.site.is_down())
+        self.site(site).is_ok_and(|site| site.is_down())
     }
 
     fn supports_query_pushdown(&self, site: SiteId) -> bool {
-        self.get(site).is_ok_and(|open| open.site.pushdown().is_some())
+        self.site(site).is_ok_and(|site| site.pushdown().is_some())
     }
 
     fn statement(&self, site: SiteId, query: &SiteQuery) -> Result<String> {

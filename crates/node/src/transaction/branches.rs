@@ -250,25 +250,25 @@ impl Branches<'_> {
     }
 
     async fn open_branch_at(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
-        let open = self.node.sites.get(site)?;
-        let participant = open.site.participant();
+        let site = self.node.sites.site(site)?;
+        let participant = site.participant();
         if let Some(branch) = self.existing_branch(participant)? {
             return Ok(branch);
         }
-        if let Some(capacity) = open.site.capacity()
+        if let Some(capacity) = site.capacity()
             && !self.is_single_site_read()
         {
             self.admit(capacity.wait_timeout, false).await?;
         }
         let at = self.timestamp_for(participant).await?;
-        let mut options = self.options_at(&*open.site);
+        let mut options = self.options_at(&*site);
         if at.is_some() && self.options.read_only && options.isolation == Isolation::Serializable {
             // Serializable transactions commit in timestamp order, so every snapshot is serializable.
             options.isolation = Isolation::RepeatableRead;
         }
         let branch = match at {
-            Some(at) => open.site.begin_at(options, at).await?,
-            None => open.site.begin(options).await?,
+            Some(at) => site.begin_at(options, at).await?,
+            None => site.begin(options).await?,
         };
         let mut state = self.branch_set.state.lock();
         if state.finished {

@@ -241,7 +241,7 @@ impl LeaderlessAccess<'_> {
                 .and_modify(|used| used.is_written = true);
         }
         self.usage.record_access(replica.fragment, replica.site, true);
-        self.node.sites.get(replica.site)?.write_metrics.count(&changes);
+        self.node.sites.write_metrics(replica.site)?.count(&changes);
         let branch = self.branches.branch_at(replica.site).await?;
         let avoid_damage = |error| self.branches.avoid_damage(replica.site, error);
         let Some(request_id) = request_id else { return branch.apply(&replica, changes).await.map_err(avoid_damage) };

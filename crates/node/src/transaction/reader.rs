@@ -261,7 +261,7 @@ impl Reader<'_> {
             return Ok(None);
         }
         let replica = self.replica_for_read(fragment)?;
-        let site = self.node.sites.get(replica.site)?.site;
+        let site = self.node.sites.site(replica.site)?;
         let needs_branch = if self.node.coordinator.is_home(site.participant()) {
             !is_alone
         } else {

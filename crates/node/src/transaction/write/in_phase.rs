@@ -74,7 +74,7 @@ impl Writer<'_> {
         if let (StepAction::Apply(changes), Some(position)) = (action, table.fragment_position(replica.fragment)) {
             self.node.meters.count_changes(table, position, changes);
             self.usage.record_write(&table.fragments[position]);
-            self.node.sites.get(replica.site)?.write_metrics.count(changes);
+            self.node.sites.write_metrics(replica.site)?.count(changes);
         }
         Ok(())
     }

@@ -225,7 +225,7 @@ impl<'w> Writer<'w> {
         }
         let exists = self.branches.detect_site_failure(replica.site, outcome)?;
         if exists {
-            self.node.sites.get(replica.site)?.write_metrics.count_update();
+            self.node.sites.write_metrics(replica.site)?.count_update();
             self.counters.add(Subject::Table(table.id), &[(Event::Update, 1)]);
         } else {
             snapshots.confirm_absence(&[replica.site]).await?;
@@ -446,14 +446,14 @@ impl<'w> Writer<'w> {
         let images = (!joining.is_empty()).then(|| changes.clone());
         for site in others {
             let replica = route::replica(table, fragment_index, *site)?;
-            self.node.sites.get(*site)?.write_metrics.count(&changes);
+            self.node.sites.write_metrics(*site)?.count(&changes);
             self.branches.detect_site_failure(
                 *site,
                 self.branches.branch_at(*site).await?.apply(&replica, changes.clone()).await,
             )?;
         }
         let replica = route::replica(table, fragment_index, *last)?;
-        self.node.sites.get(*last)?.write_metrics.count(&changes);
+        self.node.sites.write_metrics(*last)?.count(&changes);
         // The failure of one of several replicas must be noticed here, so that it can be marked stale.
         let may_buffer = self.node.role.term.is_some()
             && others.is_empty()
@@ -491,7 +491,7 @@ pub(super) fn can_update_at_site(
         && table.repartition_of(*position).is_none()
         && table.leaderless().is_none()
         && table.row_version_position().is_none()
-        && node.sites.get(site)?.site.supports_update_row()
+        && node.sites.site(site)?.supports_update_row()
         && !set.iter().any(|(column, _)| needs_constraint_checks(table, *column)))
 }
 
