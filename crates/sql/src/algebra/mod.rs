@@ -24,6 +24,7 @@ mod lists;
 mod modify;
 mod nearness;
 mod needed;
+mod optional;
 mod path;
 mod prune;
 mod pushdown;
@@ -35,6 +36,7 @@ mod table;
 mod term_conditions;
 mod verify;
 mod visit;
+mod window_limits;
 
 pub use bound_path::BoundPath;
 pub use bounds::{
@@ -125,6 +127,7 @@ impl Plan {
         pushdown::push_down_filters(&mut self.root, has_barrier);
         move_subqueries_to_input(&mut self.root, &mut self.column_types);
         self.root.walk_exprs_mut(&mut Expr::mark_waiting);
+        window_limits::limit_windows(&mut self.root);
     }
 }
 

@@ -8,6 +8,7 @@
 
 use super::column_id::ColumnId;
 use super::leakproof::is_leakproof;
+use super::optional::expand_optional_comparison;
 use super::{Expr, ExprKind, Join, JoinKind, Relation};
 use crate::stack;
 use std::collections::{HashMap, HashSet};
@@ -185,6 +186,8 @@ fn split(condition: Expr) -> (Vec<Expr>, Vec<Expr>) {
     while let Some(mut condition) = pending.pop() {
         if let ExprKind::And(operands) = &mut condition.kind {
             pending.extend(operands.drain(..).rev());
+        } else if let Some(conjuncts) = expand_optional_comparison(&condition) {
+            movable.extend(conjuncts);
         } else if condition.any(&mut |expr| matches!(&expr.kind, ExprKind::Subquery(query) if query.correlated))
             || condition.is_volatile()
         {

@@ -112,7 +112,9 @@ fn the_value_of_a_parameter_steers_the_choice() -> Result<()> {
 fn an_optional_condition_uses_its_index_while_it_is_switched_on() -> Result<()> {
     let unless_null = "SELECT note FROM orders WHERE $1::text IS NULL OR status = $1";
     let unless_empty = "SELECT note FROM orders WHERE status = $1 OR $1 = ''";
+    let coalesced = "SELECT note FROM orders WHERE status = coalesce($1, status)";
     for (text, value, expected) in [
+        (coalesced, Datum::from("lost"), "orders_status"),
         (unless_null, Datum::from("lost"), "orders_status"),
         (unless_null, Datum::Null, "batches"),
         (unless_empty, Datum::from("lost"), "orders_status"),
@@ -121,6 +123,19 @@ fn an_optional_condition_uses_its_index_while_it_is_switched_on() -> Result<()> 
         check(Setting { parameters: &[value], ..Setting::default() }, &[(text, expected)])?;
     }
     Ok(())
+}
+
+#[test]
+fn a_window_reads_only_the_rows_that_its_first_results_need() -> Result<()> {
+    let cases = [
+        ("SELECT lag(note) OVER (ORDER BY placed) FROM orders ORDER BY placed LIMIT 20 OFFSET 5", "orders_placed"),
+        ("SELECT count(note) OVER (ORDER BY placed) FROM orders ORDER BY placed LIMIT 20", "orders_placed"),
+        (
+            "SELECT note FROM (SELECT note, row_number() OVER (ORDER BY placed) n FROM orders) o WHERE n <= 20",
+            "orders_placed",
+        ),
+    ];
+    check(Setting::default(), &cases)
 }
 
 #[test]
