@@ -49,8 +49,8 @@ pub const CONTACT_WAIT: Duration = Duration::from_secs(1);
 /// Interval between two rounds of mark comparisons.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time after a comparison for which a running node does not call that peer, unless it has a new mark. Together with
-/// [`ROUND_INTERVAL`], it must be well below [`CONTACT_WAIT`].
+/// Time after a comparison or a request for which a running node does not call that peer, unless it has a new mark.
+/// Together with [`ROUND_INTERVAL`], it must be well below [`CONTACT_WAIT`].
 const RECENT_CONTACT: Duration = Duration::from_millis(300);
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -398,11 +398,15 @@ impl HighWaterMarks {
             let last_contact = |(peer, _): &(NodeId, String)| state.compared_at.get(peer).copied();
             peers.sort_by_key(last_contact);
             // Call one more peer than is due. A node that restarts with an empty store and is about to create a new
-            // cluster is then contacted promptly by its old cluster.
+            // cluster is then contacted promptly by its old cluster. Such a node sends no requests.
             let due = peers.partition_point(|peer| last_contact(peer) <= Some(since));
-            let is_recent = peers.get(due).and_then(last_contact).is_some_and(|at| at.elapsed() < RECENT_CONTACT);
             let is_settled = state.is_running && state.verdict.is_some() && !flush;
-            peers.truncate(if is_recent && is_settled { due } else { due + 1 });
+            let is_silent = |peer: &(NodeId, String)| {
+                let heard_at = last_contact(peer).max(state.requested_at.get(&peer.0).copied());
+                heard_at.is_none_or(|at| at.elapsed() >= RECENT_CONTACT)
+            };
+            let further = peers.split_off(due).into_iter().find(|peer| !is_settled || is_silent(peer));
+            peers.extend(further);
             peers.into_iter().map(|(peer, address)| (Some(peer), address)).chain(seeds).collect()
         });
         join_all(targets.iter().map(|(peer, address)| self.compare(*peer, address, flush, time_limit))).await;
