@@ -9,7 +9,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::keys::{KeyBounds, is_above, is_below, is_empty, lower_bound, successor, upper_bound};
+use super::keys::{KeyBounds, KeySpan, is_above, is_below, is_empty, lower_bound, successor, upper_bound};
 use super::range_cache::Entry;
 use super::snapshots::Published;
 use super::space::Space;
@@ -17,9 +17,10 @@ use super::tree_version::{RawEntries, Source};
 use atoll_model::Result;
 use fjall::{Readable as _, Slice};
 use lsm_tree::{InternalValue, SeqNo};
-use std::mem;
+use std::collections::VecDeque;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
+use std::{iter, mem};
 
 /// The number of entries after which a cursor seeks instead of stepping, if it can.
 const MAX_STEPS: u64 = 8;
@@ -35,24 +36,58 @@ pub(super) type Entries = Box<dyn Iterator<Item = Result<Entry>> + Send>;
 
 /// Starts to read a range that is not inverted.
 pub(super) fn open(space: &Arc<Space>, snapshot: &Arc<Published>, keys: KeyBounds, reverse: bool) -> Entries {
-    let space = space.clone();
-    if snapshot.trees.sources(&space).is_some() {
-        return Box::new(Cursor {
-            space,
-            seqno: snapshot.snapshot.seqno(),
-            snapshot: snapshot.clone(),
-            keys,
-            reverse,
-            readers: Vec::new(),
-            is_started: false,
-            passed: 0,
-            returned: 0,
-        });
+    if snapshot.trees.sources(space).is_some() {
+        return Box::new(Cursor::new(space, snapshot, keys, reverse));
     }
+    let space = space.clone();
     // The space has just been opened, or a memtable that only the engine knows is being flushed.
     let entries = snapshot.snapshot.range(&space.keyspace, keys);
     let convert = move |entry: fjall::Guard| entry.into_inner().map_err(|error| space.read_error(&error));
     if reverse { Box::new(entries.rev().map(convert)) } else { Box::new(entries.map(convert)) }
+}
+
+/// Starts to read ascending, disjoint spans. Returns `None` if there are none, or if only the engine can read the tree.
+pub(super) fn open_spans(space: &Arc<Space>, snapshot: &Arc<Published>, spans: Vec<KeySpan>) -> Option<Entries> {
+    snapshot.trees.sources(space)?;
+    let keys = (Bound::Included(spans.first()?.lower.clone()), Bound::Excluded(spans.last()?.upper.clone()));
+    let mut reader =
+        SpanReader { cursor: Cursor::new(space, snapshot, keys, false), spans: spans.into(), lookahead: None };
+    Some(Box::new(iter::from_fn(move || reader.next_entry().transpose())))
+}
+
+/// Reads many spans with one cursor. A source is searched for a span only if its next key precedes that span.
+struct SpanReader {
+    cursor: Cursor,
+    /// The current span, and the further ones.
+    spans: VecDeque<KeySpan>,
+    /// An entry that the cursor has returned. It lies beyond the current span if that ends in absent keys.
+    lookahead: Option<Entry>,
+}
+
+impl SpanReader {
+    fn next_entry(&mut self) -> Result<Option<Entry>> {
+        if !self.cursor.is_started {
+            self.cursor.start()?;
+        }
+        while let Some(span) = self.spans.front() {
+            let key: &[u8] = match (&self.lookahead, self.cursor.readers.last()) {
+                (Some((key, _)), _) => &key[..],
+                (None, Some(reader)) => reader.key(),
+                (None, None) => break,
+            };
+            if *key >= span.upper[..] {
+                self.spans.pop_front();
+            } else if *key < span.lower[..] {
+                self.lookahead = None;
+                self.cursor.seek(&span.lower)?;
+            } else if self.lookahead.is_some() {
+                return Ok(self.lookahead.take());
+            } else {
+                self.lookahead = self.cursor.next().transpose()?;
+            }
+        }
+        Ok(None)
+    }
 }
 
 /// A source that has entries left.
@@ -85,6 +120,20 @@ struct Cursor {
 }
 
 impl Cursor {
+    fn new(space: &Arc<Space>, snapshot: &Arc<Published>, keys: KeyBounds, reverse: bool) -> Cursor {
+        Cursor {
+            space: space.clone(),
+            seqno: snapshot.snapshot.seqno(),
+            snapshot: snapshot.clone(),
+            keys,
+            reverse,
+            readers: Vec::new(),
+            is_started: false,
+            passed: 0,
+            returned: 0,
+        }
+    }
+
     fn next_entry(&mut self) -> Result<Option<Entry>> {
         if !self.is_started {
             self.start()?;

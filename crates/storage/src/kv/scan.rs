@@ -73,6 +73,12 @@ impl Scan {
         Scan { space: space.clone(), base, overlay, reverse, own_writes, lookahead: None }
     }
 
+    /// Creates an ascending scan of committed entries.
+    pub(super) fn of_entries(space: &Arc<Space>, entries: Entries) -> Scan {
+        let base = Base::Tree(entries, None);
+        Scan { space: space.clone(), base, overlay: None, reverse: false, own_writes: None, lookahead: None }
+    }
+
     /// Returns true if the scan is ascending, and takes all its entries from the range cache at present.
     pub(crate) fn is_cached(&self) -> bool {
         matches!(self.base, Base::Cached(..)) && !self.reverse && self.overlay.is_none() && self.own_writes.is_none()

@@ -4,6 +4,7 @@
 //! - The contents of a view never change. Test: `heavy_writes_and_purges_drop_segments_under_a_running_scan`.
 //! - Its reads count toward the read set of a serializable transaction. Test: `serializable_prevents_phantoms`.
 
+use super::cursor;
 use super::keys::{KeySpan, MAX_KEY, lower_bound, upper_bound};
 use super::reads::ReadSet;
 use super::scan::Scan;
@@ -100,6 +101,22 @@ impl View {
     pub(crate) fn scan_span(&self, span: &KeySpan) -> Scan {
         let (lower, upper) = span.bounds();
         self.scan(lower, upper, false)
+    }
+
+    /// Returns true if the view shows its snapshot as it is, and has no read set.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.past.is_none() && self.own_writes.is_none() && self.reads.is_none()
+    }
+
+    /// Scans spans in one pass, past the range cache. Returns `None` if each needs a scan of its own, as it does unless
+    /// they are ascending and disjoint, and the view is [plain](View::is_plain).
+    pub(crate) fn scan_spans(&self, spans: Vec<KeySpan>) -> Option<Scan> {
+        let is_valid = |span: &KeySpan| span.lower < span.upper && span.lower.len().max(span.upper.len()) <= MAX_KEY;
+        let are_ordered = spans.windows(2).all(|pair| pair[0].upper <= pair[1].lower);
+        if !(self.is_plain() && are_ordered && spans.iter().all(is_valid)) {
+            return None;
+        }
+        cursor::open_spans(&self.space, &self.snapshot, spans).map(|entries| Scan::of_entries(&self.space, entries))
     }
 
     /// Adds a range to the read set without reading it.

@@ -219,6 +219,44 @@ impl TableCodec {
     /// # Errors
     /// As [`TableCodec::scan`].
     pub fn scan_rows(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<DecodedRows> {
+        self.decoded_rows(view, plan, self.stored_rows(view, fragment, plan, true)?)
+    }
+
+    /// Like [`TableCodec::scan_rows`] for each of these lower and upper bounds, which replace those of the plan. Returns
+    /// `None` unless they can be read in one pass.
+    ///
+    /// # Errors
+    /// As [`TableCodec::scan`].
+    pub fn scan_ranges<'r>(
+        self: &Arc<Self>,
+        view: &View,
+        fragment: u32,
+        plan: &ScanPlan,
+        ranges: impl Iterator<Item = [&'r Bound<Vec<Value>>; 2]>,
+    ) -> Result<Option<DecodedRows>> {
+        let index = self.indexes.iter().find(|index| index.id == plan.index);
+        if plan.reverse || !view.is_plain() || index.is_some_and(|index| index.is_collated() || index.terms.is_some()) {
+            return Ok(None);
+        }
+        let mut spans = Vec::with_capacity(ranges.size_hint().0);
+        for [lower, upper] in ranges {
+            // The row cache and the Bloom filters find a whole key faster.
+            let is_whole_key = matches!(lower, Bound::Included(values) if values.len() == self.key.len());
+            if plan.index == 0 && is_whole_key && lower == upper {
+                return Ok(None);
+            }
+            let (Bound::Included(lower), Bound::Excluded(upper)) = self.range(fragment, plan.index, lower, upper)?
+            else {
+                return Ok(None);
+            };
+            spans.push(KeySpan { lower, upper });
+        }
+        let Some(scan) = view.scan_spans(spans) else { return Ok(None) };
+        let source = self.rows_of_entries(view, fragment, plan, Some(Entries::Bytewise(scan)));
+        self.decoded_rows(view, plan, source).map(Some)
+    }
+
+    fn decoded_rows(&self, view: &View, plan: &ScanPlan, source: StoredRows) -> Result<DecodedRows> {
         let mut columns = Vec::with_capacity(plan.columns.len());
         for position in &plan.columns {
             let column = self.table.columns.get(*position).ok_or_else(|| {
@@ -226,7 +264,6 @@ impl TableCodec {
             })?;
             columns.push((*position, missing_value(column)?));
         }
-        let source = self.stored_rows(view, fragment, plan, true)?;
         let max_rows = plan.max_batch_rows();
         let entries = source.entry_decoder(&plan.columns);
         let values = self.large_values(view, &plan.columns);
@@ -251,10 +288,21 @@ impl TableCodec {
             }
             _ => (Some(self.entries(view, fragment, plan, is_likely_short)?), None),
         };
+        Ok(StoredRows { only_row, ..self.rows_of_entries(view, fragment, plan, scan) })
+    }
+
+    /// Returns the rows of a scan in the plan's index. They are looked up unless the index covers the columns.
+    fn rows_of_entries(
+        self: &Arc<Self>,
+        view: &View,
+        fragment: u32,
+        plan: &ScanPlan,
+        scan: Option<Entries>,
+    ) -> StoredRows {
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (Lookups::new(view.clone(), KEY_PREFIX_LEN), index));
-        Ok(StoredRows { rows, only_row, ..StoredRows::new(self, fragment, scan, remaining) })
+        StoredRows { rows, ..StoredRows::new(self, fragment, scan, plan.limit.unwrap_or(usize::MAX)) }
     }
 
     /// Starts the search that a plan has in place of a range.

@@ -2,7 +2,7 @@
 
 use super::segments::scan_plan;
 use atoll_model::{ColumnMask, Result, Row, Value};
-use atoll_ports::site::{KeyRange, RangeScan, RowChunk};
+use atoll_ports::site::{KeyRange, RangeScan, RowChunk, ScanRequest};
 use atoll_storage::View;
 use atoll_storage::rows::{DecodedRows, TableCodec};
 use std::sync::Arc;
@@ -10,6 +10,9 @@ use std::sync::Arc;
 /// The most ranges of a sequence that pass through the range cache. A longer list rarely repeats. Caching its ranges
 /// would cost half as much as reading them, and displace those that do repeat.
 const MAX_CACHED_RANGES: usize = 32;
+
+/// The number of ranges from which a sequence is read in one pass, if its view and its index allow that.
+const MIN_RANGES_OF_PASS: usize = 8;
 
 /// Returns full batches, however few rows each range has.
 pub(super) struct SequenceScan {
@@ -23,6 +26,8 @@ pub(super) struct SequenceScan {
     position: Option<Value>,
     current: Option<DecodedRows>,
     rest: std::vec::IntoIter<KeyRange>,
+    /// True until one pass over all ranges has been tried.
+    tries_one_pass: bool,
     has_ended: bool,
 }
 
@@ -34,6 +39,7 @@ impl SequenceScan {
             view: if sequence.ranges.len() > MAX_CACHED_RANGES { view.without_range_cache() } else { view },
             fragment: sequence.fragment.0,
             position: scan.appends_position.then_some(Value::Int4(sequence.position.cast_signed())),
+            tries_one_pass: sequence.ranges.len() >= MIN_RANGES_OF_PASS && !scan.may_stop_early,
             scan,
             needed,
             current: None,
@@ -51,9 +57,24 @@ impl SequenceScan {
         if self.current.is_some() {
             return Ok(self.current.take());
         }
+        if std::mem::take(&mut self.tries_one_pass)
+            && let Some(rows) = self.start_one_pass()?
+        {
+            return Ok(Some(rows));
+        }
         let Some(range) = self.rest.next() else { return Ok(None) };
         let mut rows = self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range)))?;
         rows.set_needed(self.needed);
+        Ok(Some(rows))
+    }
+
+    /// Starts one scan that replaces those of all ranges.
+    fn start_one_pass(&mut self) -> Result<Option<DecodedRows>> {
+        let plan = scan_plan(ScanRequest { batch_size: self.scan.max_batch_size, ..self.scan.request(KeyRange::ALL) });
+        let ranges = self.rest.as_slice().iter().map(|range| [&range.lower, &range.upper]);
+        let Some(mut rows) = self.codec.scan_ranges(&self.view, self.fragment, &plan, ranges)? else { return Ok(None) };
+        rows.set_needed(self.needed);
+        self.rest = Vec::new().into_iter();
         Ok(Some(rows))
     }
 

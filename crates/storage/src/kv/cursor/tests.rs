@@ -1,7 +1,7 @@
 //! Compares scans with a model, and counts the entries that they skip.
 
 use crate::kv::tree_version::Source;
-use crate::kv::{Scan, Space, Store, StoreOptions, TxnOptions, View};
+use crate::kv::{KeySpan, Scan, Space, Store, StoreOptions, TxnOptions, View};
 use fjall::{AbstractTree as _, Slice};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -132,6 +132,32 @@ fn check(view: &View, model: &Model, random: &mut SmallRng, seed: u64) -> TestRe
     let start = if random.random_bool(0.3) { View::scan_cached } else { View::scan };
     let scan = start(view, lower_key.as_ref().map(Vec::as_slice), upper_key.as_ref().map(Vec::as_slice), reverse);
     assert_eq!(read(scan, limit)?, expected, "seed {seed}: {lower:?} to {upper:?}, reverse: {reverse}");
+
+    let starts = (rows.start % 7..2 * MODEL_ROWS).step_by(rows.len() + 2);
+    let ranges: Vec<Range<u32>> = starts.map(|start| start..start + 3).collect();
+    if let Some(scan) = view.scan_spans(spans(&ranges)) {
+        let entries = ranges.iter().flat_map(|range| model.range(range.clone()));
+        let expected: Vec<(u32, u32)> = entries.map(|(row, value)| (*row, *value)).collect();
+        assert_eq!(read(scan, usize::MAX)?, expected, "seed {seed}: {ranges:?}");
+    }
+    Ok(())
+}
+
+fn spans(ranges: &[Range<u32>]) -> Vec<KeySpan> {
+    ranges.iter().map(|rows| KeySpan { lower: key(rows.start).into(), upper: key(rows.end).into() }).collect()
+}
+
+#[tokio::test]
+async fn ascending_spans_are_read_in_one_pass() -> TestResult {
+    let fixture = Fixture::open(StoreOptions::default())?;
+    fixture.write(1..10, Some(7)).await?;
+    fixture.write([2, 3, 6], None).await?;
+    fixture.write([8], Some(1)).await?;
+    let view = fixture.view();
+    let scan = view.scan_spans(spans(&[0..3, 5..7, 7..9, 20..30])).ok_or("the spans need several scans")?;
+    assert_eq!(read(scan, usize::MAX)?, [(1, 7), (5, 7), (7, 7), (8, 1)]);
+    assert!(view.scan_spans(spans(&[5..7, 0..3])).is_none());
+    assert!(view.scan_spans(spans(&[0..3, 2..7])).is_none());
     Ok(())
 }
 
