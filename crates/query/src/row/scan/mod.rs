@@ -171,7 +171,7 @@ impl TableScan {
             _ => MAX_BATCH_ROWS,
         };
         let has_short_batches =
-            !is_remote && !is_mixed && (index.is_some() || route.fixed_columns > 0 || order.is_some());
+            !is_remote && (is_merged || !is_mixed) && (index.is_some() || route.fixed_columns > 0 || order.is_some());
         // An incremental sort needs one further row, to see that no more are tied.
         let batch_size = match expected_rows
             .map(|rows| if is_merged && !is_remote { rows.min(rows / parts.len() * 2 + 1) } else { rows })
