@@ -35,6 +35,7 @@ mod savepoints;
 pub use mode::LockMode;
 pub(crate) use ranges::LockedRange;
 
+use super::hashing::PrehashedMap;
 use super::sorted::SortedMap;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
@@ -43,9 +44,8 @@ use parking_lot::{Mutex, RwLock};
 use queue::{Queue, Waiter};
 use ranges::{OWNER_SPACE, Ranges};
 use savepoints::{LockLog, LogEntry, decode_level};
-use std::collections::hash_map::{Entry, HashMap, RandomState};
+use std::collections::hash_map::{Entry, HashMap};
 use std::collections::{BTreeSet, HashSet};
-use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -122,8 +122,7 @@ enum LockRequestResult<'a> {
 /// The row locks of one store.
 pub(crate) struct LockTable {
     implicit: RwLock<ImplicitLocks>,
-    shards: Vec<Mutex<HashMap<LockKey, Queue>>>,
-    hasher: RandomState,
+    shards: Vec<Mutex<PrehashedMap<LockKey, Queue>>>,
     waits: Mutex<HashMap<u64, Vec<LockKey>>>,
     /// Generates owner IDs and wait tickets.
     counter: AtomicU64,
@@ -137,8 +136,7 @@ impl LockTable {
     pub(crate) fn new(epoch: u64) -> Arc<Self> {
         Arc::new(LockTable {
             implicit: RwLock::default(),
-            shards: (0..SHARDS).map(|_| Mutex::new(HashMap::new())).collect(),
-            hasher: RandomState::new(),
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             waits: Mutex::new(HashMap::new()),
             counter: AtomicU64::new(1),
             epoch: AtomicU64::new(epoch),
@@ -181,8 +179,8 @@ impl LockTable {
         }
     }
 
-    fn shard(&self, key: &LockKey) -> &Mutex<HashMap<LockKey, Queue>> {
-        &self.shards[self.hasher.hash_one(key) as usize % SHARDS]
+    fn shard(&self, key: &LockKey) -> &Mutex<PrehashedMap<LockKey, Queue>> {
+        &self.shards[key.shard(SHARDS)]
     }
 
     /// Creates an explicit entry for one key of a run, so that other transactions can queue on it.
@@ -228,7 +226,7 @@ impl LockTable {
         let entries: usize = self.shards.iter().map(|shard| shard.lock().len()).sum();
         if entries > keys.len() {
             let has_entry = |key: &&[u8]| {
-                let key = LockKey { space, key: Slice::new(key) };
+                let key = LockKey::new(space, key);
                 self.shard(&key).lock().contains_key(&key)
             };
             return keys.iter().copied().filter(has_entry).collect();
@@ -330,7 +328,7 @@ impl LockOwner {
     fn lock_in_range(&self, space: u64, key: &[u8], mode: LockMode) -> Result<bool> {
         let mut implicit = self.table.implicit.write();
         self.check_can_lock()?;
-        let entry = LockKey { space, key: Slice::new(key) };
+        let entry = LockKey::new(space, key);
         let mut others = implicit.runs.get(&space).into_iter().flatten().filter(|run| run.owner != self.holder);
         let is_free = !others.any(|run| run.contains(key))
             && implicit.ranges.conflicting_owner(self.holder, space, key, mode).is_none()
@@ -342,7 +340,7 @@ impl LockOwner {
     }
 
     fn request_lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<LockRequestResult<'_>> {
-        let key = LockKey { space, key: Slice::new(key) };
+        let key = LockKey::new(space, key);
         let implicit = self.table.implicit.read();
         self.check_can_lock()?;
         if let Some(run) = implicit.run_with(space, &key.key) {
@@ -539,7 +537,7 @@ impl LockOwner {
     /// Grants a lock without checking for conflicts. The caller must ensure that there are none. A rollback to a
     /// savepoint does not release the lock.
     pub(crate) fn restore(&self, space: u64, key: &[u8], mode: LockMode) {
-        let key = LockKey { space, key: Slice::new(key) };
+        let key = LockKey::new(space, key);
         self.table.shard(&key).lock().entry(key.clone()).or_default().hold(self.holder, mode);
         self.held.lock().record_at(key, 0);
     }
@@ -621,7 +619,7 @@ mod tests {
     fn search_follows_a_waiter_with_a_second_request_for_the_same_key() {
         let closes_cycle = |waiters: &[u64]| {
             let table = LockTable::new(LOCAL_EPOCH);
-            let key = LockKey { space: 1, key: Slice::new(b"row") };
+            let key = LockKey::new(1, b"row");
             let holder = |id: u64| Holder { id, epoch: LOCAL_EPOCH };
             let mode = LockMode::NoKeyExclusive;
             let mut queue = Queue::default();

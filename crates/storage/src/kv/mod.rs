@@ -27,6 +27,7 @@ mod export;
 mod format;
 mod free_space;
 mod gaps;
+mod hashing;
 mod ingest;
 mod inventory;
 mod journal;

@@ -6,14 +6,12 @@
 //!   publishes a change, and an older snapshot cannot restore it. Test: `each_snapshot_reads_its_own_version`.
 //! - The entries stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_keys`.
 
+use super::hashing::{PrehashedMap, hash_key, shard_of};
 use super::value::{prefetch_value, stamped};
 use super::writes::WriteSet;
 use atoll_model::Result;
 use fjall::Slice;
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const SHARDS: usize = 64;
 const MAX_ENTRY_BYTES: usize = 4096;
@@ -34,30 +32,12 @@ pub(super) fn capacity(cache_bytes: u64) -> u64 {
 pub(super) struct RowCache {
     shards: Vec<Mutex<Shard>>,
     shard_bytes: usize,
-    /// Random, so that clients cannot choose keys that collide.
-    seed: u64,
-}
-
-/// Uses a key that is already a hash.
-#[derive(Default)]
-struct IdentityHasher(u64);
-
-impl Hasher for IdentityHasher {
-    #[inline]
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.first_chunk().copied().map_or(0, u64::from_ne_bytes);
-    }
-
-    #[inline]
-    fn finish(&self) -> u64 {
-        self.0
-    }
 }
 
 #[derive(Default)]
 struct Shard {
     /// The entries by the hash of their space and key.
-    entries: HashMap<u64, Entry, BuildHasherDefault<IdentityHasher>>,
+    entries: PrehashedMap<u64, Entry>,
     /// The timestamp of the last change to any key that belongs to the shard.
     changed_at: u64,
     bytes: usize,
@@ -96,17 +76,12 @@ impl Shard {
 
 impl RowCache {
     pub(super) fn new(capacity: u64) -> Self {
-        RowCache {
-            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            shard_bytes: capacity as usize / SHARDS,
-            seed: RandomState::new().hash_one(capacity),
-        }
+        RowCache { shards: (0..SHARDS).map(|_| Mutex::default()).collect(), shard_bytes: capacity as usize / SHARDS }
     }
 
     fn locate(&self, space: u32, key: &[u8]) -> (u64, &Mutex<Shard>) {
-        let hash = xxh3_64_with_seed(key, self.seed ^ u64::from(space));
-        // The map uses the lowest and the highest bits.
-        (hash, &self.shards[(hash >> 32) as usize % SHARDS])
+        let hash = hash_key(u64::from(space), key);
+        (hash, &self.shards[shard_of(hash, SHARDS)])
     }
 
     /// Returns the value of a key in the published snapshot with this timestamp. `read` must read that snapshot.
