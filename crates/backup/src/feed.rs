@@ -203,10 +203,15 @@ impl FeedReader {
         match action {
             LoggedAction::Rows(rows) => {
                 let is_copy = rows.is_copy;
-                for change in rows.into_changes(&table) {
+                let mut changes = rows.into_changes(&table);
+                changes
+                    .retain(|own| !matches!(own, RowChange::Update { old, new } if looks_unchanged(&table, old, new)));
+                if changes.iter().any(RowChange::has_unread_values) {
+                    return self.add_gap(&table, "a transaction changed it, and then added it to the changefeed");
+                }
+                for change in changes {
                     let images = match change {
                         RowChange::Insert(new) => (None, Some(new)),
-                        RowChange::Update { old, new } if looks_unchanged(&table, &old, &new) => continue,
                         RowChange::Update { old, new } => (Some(old), Some(new)),
                         RowChange::Delete(old) => (Some(old), None),
                     };
@@ -215,18 +220,22 @@ impl FeedReader {
             }
             LoggedAction::Truncate => unit.push(&table, (None, None), false),
             LoggedAction::Rewrite => unit.push(&table, (None, None), true),
-            // A gap takes the number of an event, so that a position can lie after it.
-            LoggedAction::Gap(cause) => {
-                unit.count += 1;
-                if unit.count > self.position.offset {
-                    let name = unit.catalog.display_name(&table.name);
-                    let message = format!("the change log has a gap for table \"{name}\": {cause}");
-                    (self.position.phase, self.position.offset) = (FeedPhase::Gap(message), unit.count);
-                    return Step::End;
-                }
-            }
+            LoggedAction::Gap(cause) => return self.add_gap(&table, &cause.to_string()),
         }
         Step::WithinTransaction
+    }
+
+    /// Stops at a gap, unless it has been skipped. It takes the number of an event, so that a position can lie after it.
+    fn add_gap(&mut self, table: &Table, cause: &str) -> Step {
+        self.unit.count += 1;
+        if self.unit.count <= self.position.offset {
+            return Step::WithinTransaction;
+        }
+        let name = self.unit.catalog.display_name(&table.name);
+        let message = format!("the change log has a gap for table \"{name}\": {cause}");
+        self.position.phase = FeedPhase::Gap(message);
+        self.position.offset = self.unit.count;
+        Step::End
     }
 }
 

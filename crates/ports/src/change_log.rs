@@ -118,6 +118,9 @@ impl fmt::Display for GapCause {
 }
 
 /// Row changes, to be applied one by one. An update never changes the key.
+///
+/// An [unread value](atoll_model::UnreadValue) stands for the one that the row had before. It occurs only in the
+/// archive, and not for the tables of changefeeds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LoggedRows {
     /// The columns of the rows.

@@ -1,11 +1,11 @@
 //! Reduces the logged changes of a table to the last image of each key. Intermediate states are never loaded, because
-//! they need not satisfy the table's final constraints.
+//! they need not satisfy the table's final constraints. An image takes its unread values from the one before it.
 //!
 //! Invariant: memory is bounded. If the images do not fit, the backup's rows and the changes are partitioned by a hash
 //! of the key, recursively, as in a Grace hash join. Partitioning preserves the order of each key's changes.
 
 use super::spool::{Spool, SpoolFile};
-use atoll_model::{ColumnId, RelationId, Result, Row, Table, Value, hash_values};
+use atoll_model::{ColumnId, Error, ErrorKind, RelationId, Result, Row, Table, Value, hash_values};
 use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows};
 use atoll_ports::site::RowChange;
 use std::cmp::Ordering;
@@ -120,15 +120,32 @@ pub(super) struct LastImages {
 }
 
 impl LastImages {
-    /// Reduces the changes of a table. Returns `None` if the images need more than `limit` bytes.
+    /// Reduces the changes of a table. Returns `None` if the images need more than `limit` bytes, or values that only
+    /// the backup has.
     pub(super) fn of_log(table: &Table, log: &Spool, limit: usize) -> Result<Option<Self>> {
         let mut images = LastImages::default();
-        Ok(visit_log(table, log, |image| Ok(images.put(table, image) <= limit))?.then_some(images))
+        let fits = visit_log(table, log, |image| Ok(images.put(table, image) <= limit))?;
+        Ok((fits && images.are_whole()).then_some(images))
+    }
+
+    fn are_whole(&self) -> bool {
+        self.rows.values().flatten().all(|row| !row.iter().any(Value::is_unread))
     }
 
     /// Records an image, and returns the size of all.
-    fn put(&mut self, table: &Table, (row, exists): Image) -> usize {
+    fn put(&mut self, table: &Table, (mut row, exists): Image) -> usize {
         let key = Key(table.key_of(&row));
+        if exists
+            && row.iter().any(Value::is_unread)
+            && let Some(Some(previous)) = self.rows.get_mut(&key)
+        {
+            self.bytes -= row_bytes(previous);
+            for (value, kept) in row.iter_mut().zip(std::mem::take(previous)) {
+                if value.is_unread() {
+                    *value = kept;
+                }
+            }
+        }
         let row = exists.then_some(row);
         let entry_bytes = size_of::<(Key, Row)>() + row_bytes(&key.0);
         self.bytes += row.as_deref().map_or(0, row_bytes);
@@ -193,6 +210,10 @@ impl Partitions {
             let mut images = LastImages::default();
             // A single row can exceed the limit.
             if spool.visit(|image| Ok(images.put(&self.table, image) <= limit || shift >= u64::BITS))? {
+                if !images.are_whole() {
+                    let message = format!("the backup lacks a logged row of table \"{}\"", self.table.name);
+                    return Err(Error::new(ErrorKind::DataCorrupted, message));
+                }
                 return Ok(Some(images.take_rows()));
             }
             let mut parts = Partitions::new(self.table.clone(), &spool.new_file()?, shift);
@@ -206,7 +227,7 @@ impl Partitions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use atoll_model::{Column, SqlType};
+    use atoll_model::{Column, SqlType, UnreadValue};
     use rand::{Rng as _, SeedableRng as _};
 
     #[test]
@@ -253,6 +274,42 @@ mod tests {
             }
             check(all);
         }
+        Ok(())
+    }
+
+    #[test]
+    fn unread_value_comes_from_the_previous_image() -> Result<()> {
+        let ids = vec![ColumnId(1), ColumnId(2), ColumnId(3)];
+        let types = [SqlType::Int4, SqlType::Int4, SqlType::Text];
+        let columns = ids.iter().zip(types).map(|(id, ty)| Column::new(*id, "c", ty)).collect();
+        let table = Arc::new(Table { key: vec![ids[0]], ..Table::new(RelationId(1), "t".into(), columns) });
+        let whole =
+            |key: i32, count: i32| vec![Value::Int4(key), Value::Int4(count), Value::Text(format!("body {key}"))];
+        let unread = Value::Unread(UnreadValue { bytes: 6, characters: 6, checksum: 0 });
+        let partial = |key: i32, count: i32| vec![Value::Int4(key), Value::Int4(count), unread.clone()];
+        let increment = |key: i32, to: i32| RowChange::Update { old: partial(key, to - 1), new: partial(key, to) };
+        let file = SpoolFile::create(std::env::temp_dir())?;
+        let mut log = Spool::new(&file);
+        log.push(&(&ids, vec![RowChange::Insert(whole(1, 0)), increment(1, 1), increment(1, 2)]))?;
+        log.push(&(&ids, vec![increment(3, 1), RowChange::Delete(partial(3, 1))]))?;
+        let mut images = LastImages::of_log(&table, &log, usize::MAX)?.expect("the log should have all values");
+        assert_eq!(images.take_rows(), [whole(1, 2)]);
+
+        log.push(&(&ids, vec![increment(2, 1), increment(2, 2)]))?;
+        assert!(LastImages::of_log(&table, &log, usize::MAX)?.is_none());
+        let restore = |backup: Vec<Row>| -> Result<Vec<Row>> {
+            let mut partitions = Partitions::new(table.clone(), &file, 0);
+            partitions.add_rows(backup)?;
+            partitions.add_log(&log)?;
+            let mut all: Vec<Row> = vec![];
+            while let Some(rows) = partitions.next_rows(usize::MAX)? {
+                all.extend(rows);
+            }
+            all.sort_by(|a, b| compare(&a[..1], &b[..1]));
+            Ok(all)
+        };
+        assert_eq!(restore(vec![whole(2, 0), whole(3, 0)])?, [whole(1, 2), whole(2, 2)]);
+        assert_eq!(restore(vec![whole(3, 0)]).map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted));
         Ok(())
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! Only an update or deletion without a replica identity waits at a gate, because the publication may forbid it.
 //!
+//! A changefeed closes the gates of its new tables too, because their writers have left large values out of the log.
+//!
 //! Invariant: a writer reads the catalog after it has passed. The gates open only once all nodes have the new catalog.
 
 use super::lock_set::{self, LockSet};
@@ -15,7 +17,7 @@ use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::publication_gate_id;
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, PublishedAction, RelationId, Result, Table};
-use atoll_ports::cluster::TableLock;
+use atoll_ports::cluster::{Release, TableLock};
 use std::collections::BTreeSet;
 
 /// The number of gates beyond which a transaction closes that of the database instead. Every statement scans them.
@@ -53,9 +55,13 @@ impl Locker<'_> {
         Ok(())
     }
 
-    /// Waits for the writers whose changes the slots could not send under `next`, and prevents new ones.
+    /// Waits for the writers whose changes the slots or changefeeds could not send under `next`, and prevents new ones.
     pub(super) async fn close_publication_gates(&self, previous: &Catalog, next: &Catalog) -> Result<()> {
         let mut tables = affected_tables(previous, next);
+        // No value is stored apart before that release.
+        if self.node.role.all_nodes_run(Release::V0_5) {
+            tables.extend(new_changefeed_tables(previous, next));
+        }
         tables.retain(|table| self.lock_set.mode(table.id) != Some(TableLock::Exclusive));
         let has_many = self.lock_set.accesses.lock().gates.len() + tables.len() > MAX_GATES;
         for table in tables {
@@ -81,6 +87,26 @@ fn affected_tables<'a>(previous: &Catalog, next: &'a Catalog) -> Vec<&'a Table> 
             && (!previous.logging().is_streamed(old) || count_forbidden(next, new) > count_forbidden(previous, old))
         {
             tables.push(new);
+        }
+    }
+    tables
+}
+
+/// Returns the tables that `next` adds to a changefeed, if they can have large values.
+fn new_changefeed_tables<'a>(previous: &Catalog, next: &'a Catalog) -> Vec<&'a Table> {
+    let mut tables: Vec<&Table> = vec![];
+    for feed in next.changefeeds().values() {
+        let known = previous.changefeeds().get(&feed.id).map_or(&[][..], |old| &old.tables[..]);
+        if known == feed.tables.as_slice() {
+            continue;
+        }
+        for id in &feed.tables {
+            if let Some(table) = next.tables().get(id)
+                && !known.contains(id)
+                && table.columns.iter().any(|column| column.ty.may_be_large())
+            {
+                tables.push(table);
+            }
         }
     }
     tables

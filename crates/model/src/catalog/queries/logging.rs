@@ -35,6 +35,14 @@ impl<'a> Logging<'a> {
         if self.archive().is_some() { self.is_logged(table) } else { self.is_streamed(table) }
     }
 
+    /// Returns true if the log needs even the large values that a change keeps. A restore can find them in earlier
+    /// rows, but slots and changefeeds cannot. The rows of system tables and materialized views are always whole.
+    pub fn logs_whole_rows(self, table: &Table) -> bool {
+        let has_changefeed = || self.catalog.changefeeds.values().any(|feed| feed.tables.contains(&table.id));
+        self.is_captured(table)
+            && (self.is_streamed(table) || self.catalog.publishing().obstacle(table).is_some() || has_changefeed())
+    }
+
     /// Returns true if a change to a row is copied to a place that needs all its values: the change log, a replica or
     /// fragment that is being filled, or an external database.
     pub fn copies_whole_rows(self, table: &Table) -> bool {
@@ -42,7 +50,7 @@ impl<'a> Logging<'a> {
         let is_copied = |fragment: &Fragment| {
             !fragment.joining.is_empty() || fragment.replicas.iter().any(|site| !sites.is_stored_embedded(*site))
         };
-        self.is_captured(table) || !table.target_fragments().is_empty() || table.fragments.iter().any(is_copied)
+        self.logs_whole_rows(table) || !table.target_fragments().is_empty() || table.fragments.iter().any(is_copied)
     }
 
     /// Returns the tables of a database that the change stream covers.

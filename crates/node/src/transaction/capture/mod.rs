@@ -20,6 +20,7 @@ use crate::shared::change_log::records::{self, SchemaEffects};
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table};
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
+use atoll_ports::cluster::Release;
 use atoll_ports::group::Blob;
 use atoll_ports::slots::LogicalMessage;
 use audience::Audience;
@@ -202,6 +203,21 @@ impl Capture<'_> {
         !self.audience(table).is_empty()
     }
 
+    /// Returns true if the changes that are about to be made to a table must have no unread values.
+    pub(super) fn needs_whole_rows(&self, table: &Table) -> bool {
+        let audience = self.audience(table);
+        if audience.is_empty() {
+            return false;
+        }
+        if !self.node.role.all_nodes_run(Release::V0_5) {
+            return true;
+        }
+        // A new changefeed waits at the gates, like a new publication. The caller of a guest has passed them.
+        let has_passed = self.branches.branch_set.guest().is_some()
+            || publication_gates::try_pass(self.node, self.branches.lock_set, &self.newest_catalog(), table);
+        audience.stream.is_some() || !has_passed || self.newest_catalog().logging().logs_whole_rows(table)
+    }
+
     /// Returns who needs the changes that are about to be made to a table, and records who will not get them.
     fn audience(&self, table: &Table) -> Audience {
         if self.log().is_none() || !self.branches.catalog.definitions().logging().is_logged(table) {
@@ -263,7 +279,7 @@ impl Capture<'_> {
             return Ok(vec![]);
         }
         // The log can have been widened since the writer has asked whether it needs these values.
-        if placed.iter().any(|own| own.change.has_unread_values()) {
+        if placed.iter().any(|own| own.change.has_unread_values()) && self.needs_whole_rows(table) {
             let message = format!("the change log has begun to cover table \"{}\" during a write", table.name);
             return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
         }

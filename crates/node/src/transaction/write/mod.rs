@@ -204,7 +204,14 @@ impl<'w> Writer<'w> {
         let branch = snapshots.branch_for_locking(replica.site, &[replica.site]).await?;
         // A replica group may have moved to this node since the check above.
         let has_become_local = |error: &Error| error.kind() == ErrorKind::NotSupported;
-        let outcome = if self.capture.covers(table) {
+        let is_captured = self.capture.covers(table);
+        // Arithmetic uses no large value.
+        if set.iter().all(|(_, expr)| matches!(expr, SiteExpr::Arithmetic(..) | SiteExpr::Value(..)))
+            && !(is_captured && self.capture.needs_whole_rows(table))
+        {
+            replica.needed = ColumnMask::NONE;
+        }
+        let outcome = if is_captured {
             let change = match branch.update_returning(&replica, key, set).await {
                 Err(error) if has_become_local(&error) => return Ok(None),
                 change => self.branches.detect_site_failure(replica.site, change)?,
@@ -214,10 +221,6 @@ impl<'w> Writer<'w> {
             Box::pin(self.capture.record(table, self.capture.encode(table, placed.as_slice())?)).await?;
             Ok(placed.is_some())
         } else {
-            // Arithmetic uses no large value.
-            if set.iter().all(|(_, expr)| matches!(expr, SiteExpr::Arithmetic(..) | SiteExpr::Value(..))) {
-                replica.needed = ColumnMask::NONE;
-            }
             branch.update_row(&replica, key, set).await
         };
         if outcome.as_ref().is_err_and(has_become_local) {

@@ -2,7 +2,8 @@
 //!
 //! A statement reads whole rows if its plan expects that. This is the fallback for a plan that has become outdated.
 //!
-//! Invariant: an unread value is written only to the replicas that already store it under the same key.
+//! Invariant: an unread value is written only to the replicas that already store it under the same key, and to an
+//! archive that has it in an earlier row of that key.
 
 use super::Writer;
 use crate::transaction::placement::PlacedChange;
@@ -22,7 +23,7 @@ impl Writer<'_> {
         };
         placed.iter().any(|own| own.change.has_unread_values())
             && (placed.iter().any(moves)
-                || self.capture.covers(table)
+                || self.capture.needs_whole_rows(table)
                 || self.catalog.definitions().logging().copies_whole_rows(table))
     }
 

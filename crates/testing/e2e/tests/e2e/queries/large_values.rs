@@ -128,6 +128,39 @@ fn moves_logs_and_backups_have_whole_rows() -> io::Result<()> {
 }
 
 #[test]
+fn log_omits_unchanged_values_until_a_changefeed_needs_them() -> io::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let mut atoll = Atoll::start();
+    atoll.kill();
+    atoll.restart_with(small_transactions())?;
+    let client = &mut connect(&atoll);
+    create(client, "");
+    run(client, &format!("CREATE REPOSITORY r OPTIONS (url '{}', log 'on')", directory.path().display()));
+    run(client, "BACKUP TO r");
+    check_costs(client);
+    run(client, "DELETE FROM docs WHERE id > 10");
+    run(client, &format!("INSERT INTO docs SELECT id, 0, {BODY} FROM (VALUES (12)) v (id)"));
+    run(client, "UPDATE docs SET views = views + 1");
+    run(client, "SELECT pg_sleep(0.01)");
+    let time = rows(client, "SELECT now() FROM pg_sleep(0.01)").concat();
+
+    atoll.kill();
+    atoll.restart_with(Settings::new())?;
+    let client = &mut connect(&atoll);
+    run(client, &format!("RESTORE TABLE docs AS restored FROM r AS OF '{time}'"));
+    assert_eq!(intact(client, "restored"), "11,41");
+
+    // The update precedes the changefeed, so it has not logged the body.
+    run(client, "BEGIN; UPDATE docs SET views = 0 WHERE id = 1; CREATE CHANGEFEED f FOR docs INTO events; COMMIT");
+    await_query_result(client, "SELECT last_error LIKE '%has a gap%' FROM atoll.changefeeds", &["t"]);
+    run(client, "ALTER CHANGEFEED f SKIP GAP");
+    run(client, "UPDATE docs SET views = 0 WHERE id = 2");
+    let events = format!("SELECT id FROM events, generate_series(1, {ROWS}) id WHERE after ->> 'body' = {BODY}");
+    await_query_result(client, &events, &["2"]);
+    Ok(())
+}
+
+#[test]
 fn table_that_becomes_leaderless_keeps_its_values_and_leaves_no_orphans() {
     let body = "repeat(md5(id::text), 1500)";
     let atoll = Atoll::start();
