@@ -58,6 +58,8 @@ pub const BATCH_JOIN: f64 = 300.0;
 pub const BATCH_LIST_VALUE: f64 = 6.0;
 /// Reading one value from column segments.
 pub const COLUMN_VALUE: f64 = 0.003;
+/// Starting a scan of a fragment's segments that the keys of a join filter.
+const KEYED_SEGMENT_SCAN: f64 = 400.0;
 /// Reading a stored row into a batch.
 pub const BATCHED_ROW: f64 = 0.15;
 /// Evaluating an operator for one row of a batch.
@@ -83,6 +85,11 @@ const MIN_SEGMENT_ROWS: f64 = 20_000.0;
 /// Returns the cost of reading some columns of one row into a batch, in a scan of a table with this many rows.
 pub fn batch_row(table_rows: f64, columns: usize) -> f64 {
     if table_rows >= MIN_SEGMENT_ROWS { COLUMN_VALUE * (1 + columns) as f64 } else { BATCHED_ROW }
+}
+
+/// Returns the fixed cost of filtering a fragment by the keys of a join, in a table with this many rows.
+pub fn keyed_scan(table_rows: f64) -> f64 {
+    if table_rows >= MIN_SEGMENT_ROWS { KEYED_SEGMENT_SCAN } else { 0.0 }
 }
 
 /// Returns the extra cost of a path or method that may be switched off.

@@ -188,12 +188,15 @@ impl Chooser<'_, '_> {
                 estimate.cost.total + estimate.rows * cost::CONVERTED_ROW + cost::penalty(switches.indexscan).total
             }
             Some(search @ Search { is_plain: true, .. }) => {
+                let fragments = if search.finds_fragment { 1.0 } else { placement.fragments as f64 };
                 let lookups = match placement.location {
                     _ if search.is_primary && !search.has_equality => estimate.rows * row,
                     Location::Local => estimate.cost.total + estimate.rows * cost::CONVERTED_ROW,
-                    _ => cost::SEEK + estimate.rows * cost::FETCHED_ROW,
+                    _ => cost::SEEK * fragments + estimate.rows * cost::FETCHED_ROW,
                 };
-                column_scan.min(demand.runs * lookups + cost::penalty(switches.indexscan).total)
+                // Each further fragment tests its segments against all keys of the join.
+                let further = if demand.is_repeated { (fragments - 1.0) * cost::keyed_scan(all_rows) } else { 0.0 };
+                (column_scan + further).min(demand.runs * lookups + cost::penalty(switches.indexscan).total)
             }
             _ => column_scan,
         };
@@ -347,6 +350,8 @@ struct Search {
     is_plain: bool,
     /// True if it searches terms, vectors, expressions or the keys of a collation.
     is_computed: bool,
+    /// True if its equalities determine the fragment of a row.
+    finds_fragment: bool,
 }
 
 impl Search {
@@ -359,6 +364,11 @@ impl Search {
                 || points.iter().chain(range).any(|key| key.is_computed)
                 || range.is_some_and(|key| key.sort_column != key.column)
         };
+        let fragment_key = &scan.table.fragment_key.columns;
+        let fixes_fragment_key = |read: &IndexRead| {
+            let points = &index(read).keys[..read.equalities];
+            fragment_key.iter().all(|column| points.iter().any(|key| key.column == *column))
+        };
         let reads = path.reads();
         let is_computed = reads.iter().any(is_computed);
         Search {
@@ -366,6 +376,7 @@ impl Search {
             is_primary: reads.iter().all(|read| index(read).kind == IndexKind::Rows),
             is_plain: !is_computed && matches!(&path.access, Access::Index(read) if index(read).member.is_none()),
             is_computed,
+            finds_fragment: !fragment_key.is_empty() && reads.iter().all(fixes_fragment_key),
         }
     }
 }

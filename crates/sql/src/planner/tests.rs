@@ -148,6 +148,13 @@ fn only_narrow_reads_fetch_rows_from_other_nodes() -> Result<()> {
 }
 
 #[test]
+fn few_lookups_in_all_fragments_stay_on_the_row_executor() -> Result<()> {
+    let counts = "SELECT id, (SELECT count(note) FROM orders WHERE customer = c.id) FROM customers c WHERE id < 30";
+    let placement = Placement { fragments: 12, ..Placement::LOCAL };
+    check(Setting { placement, ..Setting::default() }, &[(counts, "customers_id orders_customer")])
+}
+
+#[test]
 fn switches_apply_to_both_executors() -> Result<()> {
     let with = |switches| Setting { switches, ..Setting::default() };
     let all = Switches::default();
