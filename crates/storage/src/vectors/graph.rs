@@ -15,9 +15,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_LAYERS: usize = 16;
 
-/// The candidates that a descent keeps in each layer. With only one, it can end in the wrong cluster of vectors, which
+/// The fewest candidates that a descent keeps in each layer. With few, it can end in the wrong cluster of vectors, which
 /// the lowest layer has few links to leave.
-const DESCENT_BREADTH: usize = 8;
+const MIN_DESCENT_BREADTH: usize = 64;
 
 /// The fewest linked nodes from which several threads link. Nodes that are linked at the same time miss each other,
 /// which only a small graph would notice.
@@ -169,8 +169,8 @@ impl Graph {
 
     fn link(&self, id: NodeId) {
         let node = &self.nodes[id as usize];
-        if let Some(mut start) = self.descend(&node.point, node.layers.len() - 1) {
-            let breadth = (self.index.build_breadth as usize).max(self.max_neighbors(0));
+        let breadth = (self.index.build_breadth as usize).max(self.max_neighbors(0));
+        if let Some(mut start) = self.descend(&node.point, node.layers.len() - 1, breadth) {
             for layer in (0..node.layers.len().min(self.layer_count(start))).rev() {
                 let candidates = self.search_layer(&node.point, start, layer, breadth, &|_| true);
                 start = candidates.first().map_or(start, |(_, nearest)| *nearest);
@@ -237,7 +237,7 @@ impl Graph {
             found.select_nth_unstable(breadth);
             found.truncate(breadth);
         }
-        if let Some(start) = self.descend(origin, 0) {
+        if let Some(start) = self.descend(origin, 0, breadth) {
             found.extend(self.search_layer(origin, start, 0, breadth, is_wanted));
         }
         found.sort_unstable();
@@ -247,12 +247,14 @@ impl Graph {
         found
     }
 
-    /// Walks toward a point through the layers above `layer`. Returns `None` if no node is linked.
-    fn descend(&self, origin: &Point, layer: usize) -> Option<NodeId> {
+    /// Walks toward a point through the layers above `layer`, which will be searched with `breadth`. Returns `None` if
+    /// no node is linked.
+    fn descend(&self, origin: &Point, layer: usize, breadth: usize) -> Option<NodeId> {
+        let breadth = MIN_DESCENT_BREADTH.max(breadth / 2);
         let entry = (*self.entry.lock())?;
         let mut nearest = entry;
         for upper in (layer + 1..self.layer_count(entry)).rev() {
-            let found = self.search_layer(origin, nearest, upper, DESCENT_BREADTH, &|_| true);
+            let found = self.search_layer(origin, nearest, upper, breadth, &|_| true);
             nearest = found.first().map_or(nearest, |(_, id)| *id);
         }
         Some(nearest)
