@@ -7,6 +7,7 @@
 use super::point::{Distance, Point};
 use atoll_model::{VectorIndex, effort};
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -250,7 +251,7 @@ impl Graph {
     /// Walks toward a point through the layers above `layer`, which will be searched with `breadth`. Returns `None` if
     /// no node is linked.
     fn descend(&self, origin: &Point, layer: usize, breadth: usize) -> Option<NodeId> {
-        let breadth = MIN_DESCENT_BREADTH.max(breadth / 2);
+        let breadth = MIN_DESCENT_BREADTH.max(breadth / 4);
         let entry = (*self.entry.lock())?;
         let mut nearest = entry;
         for upper in (layer + 1..self.layer_count(entry)).rev() {
@@ -269,7 +270,7 @@ impl Graph {
         breadth: usize,
         is_wanted: &dyn Fn(NodeId) -> bool,
     ) -> Vec<Neighbor> {
-        let mut visited = Visited(vec![0; self.nodes.len().div_ceil(64)]);
+        let mut visited = Visited::new(self.nodes.len());
         let mut frontier = BinaryHeap::new();
         let mut nearest: BinaryHeap<Neighbor> = BinaryHeap::new();
         let is_too_far = |nearest: &BinaryHeap<Neighbor>, node: Neighbor| {
@@ -321,16 +322,44 @@ fn hash(point: &Point) -> u64 {
     xxh3_64(&postcard::to_extend(point, buffer).expect("a point consists of numbers"))
 }
 
+thread_local! {
+    /// Zeroed words for the next [`Visited`]. A search touches few of them, so it need not clear them all.
+    static SPARE_WORDS: Cell<Vec<u64>> = const { Cell::new(Vec::new()) };
+}
+
 /// One bit for each node.
-struct Visited(Vec<u64>);
+struct Visited {
+    words: Vec<u64>,
+    /// The positions of the words that are not zero.
+    used: Vec<usize>,
+}
 
 impl Visited {
+    fn new(nodes: usize) -> Visited {
+        let mut words = SPARE_WORDS.take();
+        words.resize(words.len().max(nodes.div_ceil(64)), 0);
+        Visited { words, used: Vec::new() }
+    }
+
     /// Returns true if the node was not visited before.
     fn insert(&mut self, id: NodeId) -> bool {
-        let word = &mut self.0[id as usize / 64];
+        let position = id as usize / 64;
+        let word = &mut self.words[position];
+        if *word == 0 {
+            self.used.push(position);
+        }
         let bit = 1 << (id % 64);
         let is_new = *word & bit == 0;
         *word |= bit;
         is_new
+    }
+}
+
+impl Drop for Visited {
+    fn drop(&mut self) {
+        for position in &self.used {
+            self.words[*position] = 0;
+        }
+        SPARE_WORDS.set(std::mem::take(&mut self.words));
     }
 }
