@@ -43,6 +43,9 @@ pub struct BenchArgs {
     /// The number of rows of `vectors`
     #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = clap::value_parser!(i32).range(2000..=10_000_000))]
     pub(crate) vectors: i32,
+    /// Run only the part of `vectors` that has ten times the rows
+    #[arg(long)]
+    pub(crate) vectors_growth: bool,
     /// The directory of PostgreSQL's programs [default: version 18 under /usr/lib/postgresql, or else the newest]
     #[arg(long, value_name = "DIR")]
     pub(crate) pg_bin: Option<PathBuf>,

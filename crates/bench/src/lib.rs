@@ -151,6 +151,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Scale => scale::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
+            Benchmark::Vectors if args.vectors_growth => Box::pin(vectors::run_growth(args.vectors, &pgbench)).await,
             Benchmark::Vectors => Box::pin(vectors::run(&postgres, args.vectors, &pgbench)).await,
             Benchmark::Tpcds => {
                 analytics::run(tpcds::workload(&args.analytics.python, args.tpcds_scale)?, args, baseline).await

@@ -65,6 +65,15 @@ pub async fn run(postgres: &Server, rows: i32, options: &Options<'_>) -> Result<
     Ok(vec![report.searches, report.work])
 }
 
+/// Runs only the comparison of `rows` vectors with ten times as many.
+pub async fn run_growth(rows: i32, options: &Options<'_>) -> Result<Vec<Table>, BenchError> {
+    let mut report = Report::new(rows, options);
+    let atoll = Server::atoll().await?;
+    report.add_work("CREATE INDEX", load(&atoll, rows, "").await?, 0.0);
+    compare_sizes(&mut report, (&atoll, &Nearest::among(0..rows)), rows).await?;
+    Ok(vec![report.searches, report.work])
+}
+
 /// Replaces half of Atoll's rows. pgvector would take minutes for that, and search no faster afterwards.
 async fn compare_after_changes(
     report: &mut Report<'_>,
