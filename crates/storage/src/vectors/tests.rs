@@ -1,5 +1,7 @@
 //! Compares searches with a sort of all rows, across changes, restarts and limits.
 
+use super::graph::{Graph, NodeId, Precision};
+use super::point::Point;
 use super::{DIRECTORY, GraphLimits, VectorIndexes};
 use crate::kv::{Isolation, LockWait, SegmentOptions, Space, Store, StoreOptions, Txn, TxnOptions};
 use crate::rows::{Change, ScanPlan, TableCodec, WriteContext};
@@ -187,6 +189,23 @@ async fn the_graph_finds_nearly_all_nearest_rows() -> TestResult {
         hits += sorted(0..2600, origin).iter().take(10).filter(|id| ids.contains(id)).count();
     }
     assert!(hits >= 190, "{hits}");
+    Ok(())
+}
+
+/// Each node stands for a cluster, so only the upper layer has links. They form a chain that leads away from the origin
+/// before it reaches the nearest node.
+#[test]
+fn a_descent_passes_many_farther_clusters() -> TestResult {
+    const LAST: NodeId = 50;
+    let index = table().vector_indexes().next().ok_or("the table has no vector index")?;
+    let at = |position: NodeId| Point::Floats(vec![position as f32].into());
+    let mut graph = Graph::new(index, Precision::Single);
+    for id in 0..LAST {
+        graph.restore(at(10 + id), vec![Box::default(), vec![id + 1].into()]);
+    }
+    graph.restore(at(1), vec![Box::default(), Box::default()]);
+    let found: Vec<NodeId> = graph.search(&at(0), 1, &|_| true).into_iter().map(|(_, id)| id).collect();
+    assert_eq!(found, [LAST]);
     Ok(())
 }
 
