@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A block that has a size class is as large as that class, whatever size was requested.
-//! - A cached block is in exactly one list, and its first bytes point to the next block of that list.
+//! - A cached block is in exactly one list, that of its class.
 //! - A thread caches less than a megabyte, and frees it when it ends.
 
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
@@ -55,62 +55,60 @@ fn class_of(layout: Layout) -> Option<usize> {
     has_class.then(|| usize::from(CLASS_BY_SIZE[layout.size().div_ceil(ALIGN)]))
 }
 
-/// The cached blocks of one class.
-struct FreeList {
-    first: Cell<*mut u8>,
-    /// The number of blocks that may still be added.
-    room: Cell<usize>,
-}
-
-impl FreeList {
-    #[inline]
-    fn pop(&self) -> Option<*mut u8> {
-        let block = self.first.get();
-        if block.is_null() {
-            return None;
-        }
-        // SAFETY: the list owns the block, and `push` has stored a pointer at its start.
-        self.first.set(unsafe { block.cast::<*mut u8>().read() });
-        self.room.set(self.room.get() + 1);
-        Some(block)
+/// The number of blocks that each list holds.
+static CAPACITY_BY_CLASS: [u8; CLASS_COUNT] = {
+    let mut capacities = [0; CLASS_COUNT];
+    let mut class = 0;
+    while class < CLASS_COUNT {
+        let blocks = MAX_LIST_BYTES.div_ceil(class_bytes(class));
+        capacities[class] = if blocks < MAX_LIST_BLOCKS { blocks as u8 } else { MAX_LIST_BLOCKS as u8 };
+        class += 1;
     }
+    capacities
+};
 
-    /// Adds a block. Returns false if the list is full.
-    ///
-    /// # Safety
-    /// The caller must own the block, which must have the list's class.
-    #[inline]
-    unsafe fn push(&self, block: *mut u8) -> bool {
-        let Some(room) = self.room.get().checked_sub(1) else { return false };
-        // SAFETY: every class is large and aligned enough for a pointer.
-        unsafe { block.cast::<*mut u8>().write(self.first.get()) };
-        self.first.set(block);
-        self.room.set(room);
-        true
-    }
-}
-
+/// A stack of free blocks for each class. Links inside the blocks would make each allocation wait for a read of memory
+/// that its caller only writes.
 struct ThreadCache {
-    lists: [FreeList; CLASS_COUNT],
+    lengths: [Cell<u8>; CLASS_COUNT],
+    lists: [[Cell<*mut u8>; MAX_LIST_BLOCKS]; CLASS_COUNT],
 }
 
 impl ThreadCache {
     const fn new() -> ThreadCache {
-        let mut lists = [const { FreeList { first: Cell::new(ptr::null_mut()), room: Cell::new(0) } }; CLASS_COUNT];
-        let mut class = 0;
-        while class < CLASS_COUNT {
-            let blocks = MAX_LIST_BYTES.div_ceil(class_bytes(class));
-            lists[class].room = Cell::new(if blocks < MAX_LIST_BLOCKS { blocks } else { MAX_LIST_BLOCKS });
-            class += 1;
+        ThreadCache {
+            lengths: [const { Cell::new(0) }; CLASS_COUNT],
+            lists: [const { [const { Cell::new(ptr::null_mut()) }; MAX_LIST_BLOCKS] }; CLASS_COUNT],
         }
-        ThreadCache { lists }
+    }
+
+    #[inline]
+    fn pop(&self, class: usize) -> Option<*mut u8> {
+        let last = self.lengths[class].get().checked_sub(1)?;
+        self.lengths[class].set(last);
+        Some(self.lists[class][usize::from(last)].get())
+    }
+
+    /// Adds a block. Returns false if its list is full.
+    ///
+    /// # Safety
+    /// The caller must own the block, which must have this class.
+    #[inline]
+    unsafe fn push(&self, class: usize, block: *mut u8) -> bool {
+        let length = self.lengths[class].get();
+        if length >= CAPACITY_BY_CLASS[class] {
+            return false;
+        }
+        self.lists[class][usize::from(length)].set(block);
+        self.lengths[class].set(length + 1);
+        true
     }
 }
 
 impl Drop for ThreadCache {
     fn drop(&mut self) {
-        for list in &self.lists {
-            while let Some(block) = list.pop() {
+        for class in 0..CLASS_COUNT {
+            while let Some(block) = self.pop(class) {
                 // SAFETY: mimalloc has allocated the block, and nothing else refers to it.
                 unsafe { mi_free(block.cast()) };
             }
@@ -136,7 +134,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let class = class_of(layout);
         if let Some(class) = class
-            && let Ok(Some(block)) = CACHE.try_with(|cache| cache.lists[class].pop())
+            && let Ok(Some(block)) = CACHE.try_with(|cache| cache.pop(class))
         {
             return block;
         }
@@ -171,7 +169,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if let Some(class) = class_of(layout)
             // SAFETY: the caller gives up the block, which has this class.
-            && CACHE.try_with(|cache| unsafe { cache.lists[class].push(block) }).unwrap_or(false)
+            && CACHE.try_with(|cache| unsafe { cache.push(class, block) }).unwrap_or(false)
         {
             return;
         }
@@ -239,13 +237,13 @@ mod tests {
 
     #[test]
     fn cache_of_a_thread_is_bounded() {
-        let cache = ThreadCache::new();
-        let bytes: usize = (0..CLASS_COUNT).map(|class| cache.lists[class].room.get() * class_bytes(class)).sum();
+        let bytes: usize =
+            (0..CLASS_COUNT).map(|class| usize::from(CAPACITY_BY_CLASS[class]) * class_bytes(class)).sum();
         assert!(bytes < 1 << 20, "{bytes}");
 
         let boxes: Vec<Box<u64>> = (0..1000).map(Box::new).collect();
         drop(std::hint::black_box(boxes));
-        let blocks = CACHE.with(|own| std::iter::from_fn(|| own.lists[0].pop()).count());
+        let blocks = CACHE.with(|own| std::iter::from_fn(|| own.pop(0)).count());
         assert_eq!(blocks, MAX_LIST_BLOCKS);
     }
 
