@@ -33,7 +33,7 @@ const OPERATIONS: [(&[&str], [u32; 3]); 14] = [
     (&["SELECT pg_advisory_xact_lock(:old)"], [2, 2, 2]),
     (&["CREATE TABLE t:new (id int PRIMARY KEY)"], [4, 9, 9]),
     // The bound is below the number of existing partitions, which take no part.
-    (&[NEW_PARTITION], [26, 26, 26]),
+    (&[NEW_PARTITION], [12, 24, 24]),
 ];
 
 const READ: &str = "SELECT v FROM a WHERE id = :old";
