@@ -83,9 +83,9 @@ const TAIL: Duration = Duration::from_millis(300);
 /// Time after the set-up in which background work ends. Nodes compare their marks for this long after a request.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
 
-/// Replaces [`SETTLE_TIME`] in the long tier. The streams that statements have shared stay open for this long, and their
-/// pings grow with the cluster.
-const LARGE_SETTLE_TIME: Duration = Duration::from_secs(14);
+/// Replaces [`SETTLE_TIME`] in the long tier, where a further [`IDLE_PERIOD`] follows. The streams that statements have
+/// shared stay open until its end, and their pings grow with the cluster.
+const LARGE_SETTLE_TIME: Duration = Duration::from_secs(8);
 
 /// The period in which the idle cluster is measured. It is a multiple of the intervals of frequent background traffic.
 const IDLE_PERIOD: Duration = Duration::from_secs(6);
@@ -198,12 +198,25 @@ fn simulate(size: u64) -> Result<Measurement, String> {
     for operation in &OPERATIONS {
         run_everywhere(console, size, operation.sql, 2, rng)?;
     }
-    console.wait(if size > 9 { LARGE_SETTLE_TIME } else { SETTLE_TIME })?;
+    let is_large = size > 9;
+    console.wait(if is_large { LARGE_SETTLE_TIME } else { SETTLE_TIME })?;
 
     take_requests(&recorder);
+    let earlier_requests = if is_large {
+        console.wait(IDLE_PERIOD)?;
+        Some(take_requests(&recorder))
+    } else {
+        None
+    };
     traffic::take();
     console.wait(IDLE_PERIOD)?;
-    let idle_requests = take_requests(&recorder);
+    let mut idle_requests = take_requests(&recorder);
+    // The requests of a job that runs in only one of the periods must not be deducted from those of the statements.
+    if let Some(earlier) = &earlier_requests {
+        for (service, count) in &mut idle_requests {
+            *count = f64::min(*count, earlier.get(service).copied().unwrap_or(0.0));
+        }
+    }
     let idle = Load::take(&voters, IDLE_PERIOD);
 
     let runs = (MIN_RUNS / size).max(MIN_RUNS_PER_NODE);
