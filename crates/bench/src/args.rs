@@ -221,6 +221,8 @@ pub(crate) enum Target {
     Leader,
     /// The same cluster, and clients at another node
     Follower,
+    /// The same cluster, and clients on all three nodes
+    AllNodes,
     /// Three nodes, and 12 fragments per table over all groups
     Sharded,
 }

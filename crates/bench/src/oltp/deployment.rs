@@ -1,4 +1,4 @@
-//! Starts the servers of a system, and finds the one to which clients connect.
+//! Starts the servers of a system, and finds those to which clients connect.
 //!
 //! Invariant: a replicated system has three replicas before it is used, and flushes each commit on two of them.
 
@@ -21,7 +21,7 @@ impl Target {
             Target::Postgres => System::Postgres,
             Target::PostgresReplicated => System::ReplicatedPostgres,
             Target::Standalone => System::Standalone,
-            Target::Leader | Target::Follower => System::DefaultCluster,
+            Target::Leader | Target::Follower | Target::AllNodes => System::DefaultCluster,
             Target::Sharded => System::ShardedCluster,
         }
     }
@@ -30,6 +30,7 @@ impl Target {
         match self {
             Target::Leader => "default cluster, at the leader's node",
             Target::Follower => "default cluster, at another node",
+            Target::AllNodes => "default cluster, on all nodes",
             _ => self.system().title(),
         }
     }
@@ -101,13 +102,15 @@ impl Deployment {
         Ok(query_values(self.first(), "SELECT split_part(current_setting('server_version'), ' ', 1)").await?.concat())
     }
 
-    /// Returns the server for the clients of a target. The leader's node is the one that currently leads the most
+    /// Returns the servers for the clients of a target. The leader's node is the one that currently leads the most
     /// fragments of the largest table.
-    pub(super) async fn server_for(&self, target: Target, dataset: Dataset) -> Result<&Server, BenchError> {
-        let offset = match target {
-            Target::Leader => 0,
-            Target::Follower => 1,
-            _ => return Ok(self.first()),
+    pub(super) async fn servers_for(&self, target: Target, dataset: Dataset) -> Result<Vec<&Server>, BenchError> {
+        let offsets: &[usize] = match target {
+            Target::Leader => &[0],
+            Target::Follower => &[1],
+            // The leader's node is last, so that it gets no more than its share of the clients.
+            Target::AllNodes => &[1, 2, 0],
+            _ => return Ok(vec![self.first()]),
         };
         let table = dataset.largest_table();
         let sql = format!(
@@ -120,7 +123,7 @@ impl Deployment {
             index.parse::<usize>().map_err(|_| unexpected(format!("table \"{table}\" has no leader")))
         })
         .await?;
-        Ok(&self.servers[(leader + offset) % self.servers.len()])
+        Ok(offsets.iter().map(|offset| &self.servers[(leader + offset) % self.servers.len()]).collect())
     }
 
     /// Waits until a sharded cluster has chosen the shard keys of tables that were just loaded. Only those of TPC-C have

@@ -246,11 +246,11 @@ async fn run_round(
     workload: Workload,
     seconds: u32,
 ) -> Result<Round, BenchError> {
-    let server = deployment.server_for(target, workload.dataset()).await?;
+    let servers = deployment.servers_for(target, workload.dataset()).await?;
     let meter = Meter::start(deployment).await?;
-    let outcome = tools.run(workload, server, seconds)?;
+    let outcome = tools.run_on_all(workload, &servers, seconds)?;
     let usage = meter.stop().await?;
-    let leader_moved = deployment.server_for(target, workload.dataset()).await?.port != server.port;
+    let leader_moved = deployment.servers_for(target, workload.dataset()).await?[0].port != servers[0].port;
     term::eprint_line(format_args!("oltp, {}: {}, {:.0} tps", target.title(), workload.title(), outcome.tps));
     Ok(Round { target, workload, outcome, usage, leader_moved })
 }

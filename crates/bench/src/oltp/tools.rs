@@ -1,12 +1,14 @@
 //! Finds and runs pgbench and sysbench, and parses their output.
 //!
-//! Invariant: every system gets the same arguments, apart from its address.
+//! Invariant: every system gets the same arguments, apart from its address and the random seed.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
 
 use tempfile::TempDir;
 
@@ -19,6 +21,9 @@ use crate::servers::{Server, postgres_bin};
 
 const TPCC_WRAPPER: &str = "wrapper.lua";
 
+/// The number of clients that one thread of pgbench serves.
+const CLIENTS_PER_THREAD: u32 = 4;
+
 /// What the clients of one run observed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Outcome {
@@ -29,17 +34,31 @@ pub(super) struct Outcome {
     pub(super) p99_ms: f64,
 }
 
+impl Outcome {
+    /// Combines the outcomes of concurrent runs. The higher percentile is an upper bound for that of all clients.
+    fn merge(self, other: Outcome) -> Outcome {
+        Outcome {
+            transactions: self.transactions + other.transactions,
+            rollbacks: self.rollbacks + other.rollbacks,
+            tps: self.tps + other.tps,
+            p99_ms: self.p99_ms.max(other.p99_ms),
+        }
+    }
+}
+
 /// The external programs.
 pub(super) struct Tools<'a> {
     args: &'a BenchArgs,
     scripts: TempDir,
+    /// By default, runs of sysbench that start in the same second would choose the same rows.
+    next_seed: AtomicU32,
 }
 
 impl<'a> Tools<'a> {
     pub(super) fn new(args: &'a BenchArgs) -> Result<Self, BenchError> {
         let scripts = TempDir::with_prefix("atoll-bench-oltp-")?;
         fs::write(scripts.path().join(TPCC_WRAPPER), include_str!("tpcc.lua"))?;
-        Ok(Self { args, scripts })
+        Ok(Self { args, scripts, next_seed: AtomicU32::new(1) })
     }
 
     /// Names a tool that the workloads of a dataset need and that is not installed.
@@ -85,7 +104,36 @@ impl<'a> Tools<'a> {
     }
 
     pub(super) fn run(&self, workload: Workload, server: &Server, seconds: u32) -> Result<Outcome, BenchError> {
-        let clients = workload.clients();
+        self.run_clients(workload, server, workload.clients(), seconds)
+    }
+
+    /// Divides the workload's clients among `servers`, and runs one process for each server.
+    pub(super) fn run_on_all(
+        &self,
+        workload: Workload,
+        servers: &[&Server],
+        seconds: u32,
+    ) -> Result<Outcome, BenchError> {
+        let shares = divide(workload.clients(), servers.len() as u32);
+        let outcomes = thread::scope(|scope| {
+            let mut runs = Vec::new();
+            for (&server, clients) in servers.iter().zip(shares) {
+                runs.push(scope.spawn(move || self.run_clients(workload, server, clients, seconds)));
+            }
+            let results =
+                runs.into_iter().map(|run| run.join().unwrap_or_else(|_| Err(unexpected("a run has panicked"))));
+            results.collect::<Result<Vec<Outcome>, BenchError>>()
+        })?;
+        outcomes.into_iter().reduce(Outcome::merge).ok_or_else(|| unexpected("the target has no server"))
+    }
+
+    fn run_clients(
+        &self,
+        workload: Workload,
+        server: &Server,
+        clients: u32,
+        seconds: u32,
+    ) -> Result<Outcome, BenchError> {
         match workload {
             Workload::Select => self.run_pgbench("select-only", server, clients, seconds),
             Workload::Tpcb => self.run_pgbench("tpcb-like", server, clients, seconds),
@@ -98,10 +146,11 @@ impl<'a> Tools<'a> {
     fn run_pgbench(&self, script: &str, server: &Server, clients: u32, seconds: u32) -> Result<Outcome, BenchError> {
         let logs = TempDir::with_prefix("atoll-bench-pgbench-")?;
         let prefix = format!("--log-prefix={}", logs.path().join("log").display());
+        let threads = clients.div_ceil(CLIENTS_PER_THREAD).to_string();
         let clients = clients.to_string();
         let seconds = seconds.to_string();
         let arguments =
-            ["-n", "-b", script, "-M", "prepared", "-c", &clients, "-j", "2", "-T", &seconds, "-l", &prefix];
+            ["-n", "-b", script, "-M", "prepared", "-c", &clients, "-j", &threads, "-T", &seconds, "-l", &prefix];
         let text = stdout(&mut pgbench::command(server, &self.postgres_bin()?, &arguments))?;
         let transactions = number_after(&text, "number of transactions actually processed:")?;
         Ok(Outcome {
@@ -134,8 +183,14 @@ impl<'a> Tools<'a> {
         let mut command = Command::new(&self.args.oltp.sysbench);
         command.arg(script).args(["--db-driver=pgsql", "--pgsql-host=127.0.0.1", "--pgsql-user=atoll"]);
         command.arg(format!("--pgsql-port={}", server.port)).arg(format!("--pgsql-db={}", server.database()));
+        command.arg(format!("--rand-seed={}", self.next_seed.fetch_add(1, Ordering::Relaxed)));
         command
     }
+}
+
+/// Divides clients as evenly as possible. The first shares are the larger ones.
+fn divide(clients: u32, shares: u32) -> Vec<u32> {
+    (0..shares).map(|share| clients / shares + u32::from(share < clients % shares)).collect()
 }
 
 fn run_sysbench(mut command: Command, clients: u32, seconds: u32) -> Result<Outcome, BenchError> {
@@ -200,6 +255,13 @@ mod tests {
         assert_eq!(parse_sysbench(text)?, Outcome { transactions: 500, rollbacks: 3, tps: 200.0, p99_ms: 12.75 });
         assert!(parse_sysbench("transactions: 500").is_err());
         Ok(())
+    }
+
+    #[test]
+    fn every_client_goes_to_one_server() {
+        assert_eq!(divide(8, 1), [8]);
+        assert_eq!(divide(8, 3), [3, 3, 2]);
+        assert_eq!(divide(4, 3), [2, 1, 1]);
     }
 
     #[test]

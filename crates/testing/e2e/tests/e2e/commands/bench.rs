@@ -77,7 +77,7 @@ fn measures_every_target() -> io::Result<()> {
     assert!(succeeded && report.contains("**Skipped:** TPC-C"));
     for workload in ["pgbench -S", "pgbench TPC-B", "sysbench oltp_read_only", "sysbench oltp_read_write"] {
         let rows = table(&report, workload);
-        assert_eq!(rows.len(), 6, "{workload}");
+        assert_eq!(rows.len(), 7, "{workload}");
         // PostgreSQL, in the first two rows, does not report requests.
         assert!(rows[2..].iter().all(|row| !row.contains(&"-")), "{workload}");
     }
