@@ -201,6 +201,10 @@ pub(super) struct RoutedBranch(Arc<Shared>);
 impl RoutedBranch {
     pub(super) async fn begin(router: Arc<Router>, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         let attempt = begin_attempt(&router, options).await?;
+        Ok(Arc::new(RoutedBranch::new(router, options, attempt)))
+    }
+
+    fn new(router: Arc<Router>, options: BranchOptions, attempt: Arc<Attempt>) -> RoutedBranch {
         // These branches have already taken their snapshot.
         let is_pinned = attempt.host.is_local() || (options.isolation == Isolation::Serializable && !options.read_only);
         let state = Mutex::new(State {
@@ -212,13 +216,13 @@ impl RoutedBranch {
             reads_at: None,
             must_stay: options.isolation == Isolation::Serializable,
         });
-        Ok(Arc::new(RoutedBranch(Arc::new(Shared {
+        RoutedBranch(Arc::new(Shared {
             router,
             options,
             write_time: WriteTime::default(),
             lock_timeout: LockTimeout::new(options.lock_timeout),
             state,
-        }))))
+        }))
     }
 
     /// Returns the shared state for a request that changes what scans see.
@@ -573,5 +577,48 @@ impl Voting for RoutedBranch {
     async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
         let Attempt { host, branch } = &*self.ending();
         self.0.decide(host, branch.vote(request)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::GroupHosts;
+    use super::super::router::Route;
+    use super::*;
+    use atoll_adapters::site::embedded::EmbeddedEngine;
+    use atoll_model::{NodeId, Site as Definition, SiteEngine, SiteId};
+    use atoll_ports::site::ParticipantId;
+    use atoll_storage::{Store, StoreOptions};
+    use std::collections::BTreeMap;
+    use std::sync::Weak;
+
+    /// Prepares a write at a host that has fenced it, and returns the error. The group has `route` by then.
+    async fn rejected_prepare(route: Route) -> Result<Option<ErrorKind>> {
+        let directory = tempfile::tempdir().expect("the directory should be created");
+        let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let engine = EmbeddedEngine::new(Arc::new(store), ParticipantId(1), 1 << 20)?;
+        engine.admit(1).await?;
+        let group =
+            Definition { id: SiteId(1), name: "group".to_owned(), engine: SiteEngine::Quorum, options: BTreeMap::new() };
+        let router = Arc::new(Router::new(&group, Weak::<GroupHosts>::new()));
+        let host = Destination::new(NodeId(2), 1, engine.site_for_epoch(group.id, 1)?, None);
+        router.set_route(Route::Host(Arc::new(host)), false);
+
+        let options = BranchOptions::default();
+        let attempt = begin_attempt(&router, options).await?;
+        attempt.branch.meta().expect("an embedded site should store metadata").put(b"key", Some(vec![1]));
+        let branch = RoutedBranch::new(router.clone(), options, attempt);
+        engine.admit(2).await?;
+        router.set_route(route, false);
+        let name = PreparedName::new("atoll_test:1")?;
+        let prepared = branch.prepare(&name).await;
+        Ok(prepared.err().map(|error| error.kind()))
+    }
+
+    #[tokio::test]
+    async fn rejected_prepare_can_be_retried_unless_this_node_has_left_its_term() -> Result<()> {
+        assert_eq!(rejected_prepare(Route::Unassigned).await?, Some(ErrorKind::SerializationFailure));
+        assert_eq!(rejected_prepare(Route::TermEnded).await?, Some(ErrorKind::CoordinatorChanged));
+        Ok(())
     }
 }
