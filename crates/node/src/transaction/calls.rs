@@ -34,10 +34,10 @@ pub(super) async fn ship(
     let may_write = |id: &RelationId| {
         commit.is_some() || txn.catalog().tables().get(id).is_none_or(|table| table.row_version_position().is_none())
     };
-    if !can_lend(txn, site) || !relations.iter().all(may_write) {
+    if !relations.iter().all(may_write) {
         return Ok(None);
     }
-    let held = txn.lock_set.locked_tables();
+    let new_locks: Vec<RelationId> = relations.iter().copied().filter(|id| txn.lock_set.mode(*id).is_none()).collect();
     let locker = txn.locker();
     let lock_all = async {
         for relation in relations {
@@ -57,7 +57,7 @@ pub(super) async fn ship(
         effects.accesses.iter().for_each(|(fragment, writes)| txn.usage().record_access(*fragment, site, *writes));
         txn.capture().record_shipped(site, &effects.logged).await?;
     }
-    relations.iter().filter(|id| !held.contains(id) && !used.contains(id)).for_each(|id| txn.lock_set.unlock(*id));
+    new_locks.into_iter().filter(|id| !used.contains(id)).for_each(|id| txn.lock_set.unlock(id));
     Ok(outcome)
 }
 

@@ -362,11 +362,12 @@ pub trait Transaction: Send + Sync {
     /// As its scans and locks.
     async fn run_shipped(&self, site: SiteId, tables: &[ShippedTable], query: &ShippedQuery) -> Result<ShippedResult>;
 
-    /// Returns false if [`Transaction::ship_call`] would certainly return `None` for a replica group.
+    /// Returns true if a branch at a replica group is all that a statement needs to know of the transaction.
     fn can_ship_call(&self, site: SiteId) -> bool;
 
-    /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations`. Returns `None` if
-    /// the transaction cannot lend its branch now. Unless the call is answered, the statement must begin again.
+    /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations`.
+    /// [`Transaction::can_ship_call`] must have allowed that for this statement. Returns `None` if the transaction
+    /// cannot lend its branch now. Unless the call is answered, the statement must begin again.
     ///
     /// With `commit`, the statement must be the whole transaction, and its success may already be committed. The caller
     /// must then report no error, and still call [`Transaction::commit`].

@@ -598,8 +598,12 @@ mod tests {
         let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         let engine = EmbeddedEngine::new(Arc::new(store), ParticipantId(1), 1 << 20)?;
         engine.admit(1).await?;
-        let group =
-            Definition { id: SiteId(1), name: "group".to_owned(), engine: SiteEngine::Quorum, options: BTreeMap::new() };
+        let group = Definition {
+            id: SiteId(1),
+            name: "group".to_owned(),
+            engine: SiteEngine::Quorum,
+            options: BTreeMap::new(),
+        };
         let router = Arc::new(Router::new(&group, Weak::<GroupHosts>::new()));
         let host = Destination::new(NodeId(2), 1, engine.site_for_epoch(group.id, 1)?, None);
         router.set_route(Route::Host(Arc::new(host)), false);
