@@ -86,6 +86,13 @@ impl<'a> Frame<'a> {
         self.note_wait();
     }
 
+    /// Like [`Frame::set_view`], for a view that differs only in its savepoints. The plans stay valid.
+    fn set_similar_view(&mut self, view: Arc<SessionView>) {
+        self.run.session = view.clone();
+        self.cx.view = view;
+        self.note_wait();
+    }
+
     /// Records a step that may take long, or change the catalog or the settings.
     pub fn note_wait(&mut self) {
         self.may_be_stale = true;
@@ -176,7 +183,7 @@ impl<'a> Frame<'a> {
         self.run.nesting.settle(&self.run).await?;
         let view = self.cx.view.clone();
         let pending_settings = view.session.pending_settings.lock().clone();
-        self.set_view(SessionView { savepoints: view.savepoints + 1, ..self.view() });
+        self.set_similar_view(Arc::new(SessionView { savepoints: view.savepoints + 1, ..self.view() }));
         let savepoint = self.run.nesting.trackers.savepoint(&*self.cx.txn);
         let lock_timeout = self.cx.txn.options().lock_timeout;
         let may_postpone_inserts = std::mem::take(&mut self.may_postpone_inserts);
@@ -198,7 +205,12 @@ impl<'a> Frame<'a> {
         self.cx.txn.release(savepoint);
         session.cursors.lock().release_savepoints(index);
         session.advisory.release_savepoints(index);
-        self.set_view(SessionView::clone(&view));
+        let inner = &self.cx.view;
+        if Arc::ptr_eq(&inner.settings, &view.settings) && inner.settings_version == view.settings_version {
+            self.set_similar_view(view);
+        } else {
+            self.set_view(SessionView::clone(&view));
+        }
     }
 
     /// Runs COMMIT or ROLLBACK.
