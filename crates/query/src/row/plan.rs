@@ -11,6 +11,7 @@ use super::point_plan::{self, IndexLookup, LockingLookup, Point};
 use super::program::Programs;
 use super::rounding;
 use super::rules::RuleCache;
+use super::set_functions;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
 use super::summary::Summary;
@@ -54,6 +55,9 @@ pub struct BindOptions<'a> {
     pub allows_repeated_upserts: bool,
     /// True if the query never runs, as for WITH NO DATA. It may then name materialized views that are not populated.
     pub is_never_run: bool,
+    /// True if set-returning SQL functions may be inlined. The caller must check the privileges on
+    /// [`RowPlan::inlined_functions`].
+    pub inlines_functions: bool,
     /// The IDs that a query returns after its columns, for a [`RowTracker`](super::RowTracker).
     pub row_ids: algebra::RowIds,
     /// What literals are read with. By default, that is the session's zone and the time of each execution.
@@ -99,6 +103,8 @@ pub struct RowPlan {
     pub may_be_large: bool,
     /// The part of [`BindOptions::literals`] on which the plan depends.
     pub literals: Option<LiteralSettings>,
+    /// The functions whose queries the plan contains in place of their calls. It has accesses if there are any.
+    pub inlined_functions: Vec<RelationId>,
     pub(super) catalog: Arc<Catalog>,
     pub(super) identity: Identity,
     pub(super) settings: Settings,
@@ -189,6 +195,11 @@ impl RowPlan {
             Context { schema: &schema, settings: fixed_settings.as_ref().unwrap_or(&settings), text: options.text };
         let mut algebra = bind(context, &declared)?;
         let literals = options.literals.and_then(|literals| literals.needed_for(schema.literal_dependency()));
+        let inlined_functions = if options.inlines_functions {
+            set_functions::inline(&mut algebra, definitions, identity)
+        } else {
+            Vec::new()
+        };
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
         let address_outputs = address_inputs::expand_inputs(&mut algebra, definitions.catalog())?;
         let row_ids = algebra.return_row_ids(options.row_ids);
@@ -268,6 +279,7 @@ impl RowPlan {
             }),
             summary,
             literals,
+            inlined_functions,
             point,
             global_lookup,
             local_lookup,

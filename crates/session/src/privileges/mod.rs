@@ -19,9 +19,9 @@ mod roles;
 mod stale;
 
 pub(crate) use definitions::{check_before_binding, check_like_clauses, check_steps};
-pub(crate) use relations::{check_accesses, check_lock, check_relation, check_sequence_access};
+pub(crate) use relations::{check_execute, check_lock, check_plan, check_relation, check_sequence_access};
 pub(crate) use roles::check_set_role;
-pub(crate) use stale::{check_definer_current, check_still_reachable};
+pub(crate) use stale::check_definer_current;
 
 use atoll_model::{
     Catalog, DatabaseId, Error, ErrorKind, NamedObject, Privileges, RelationId, RelationName, Result, Securable,

@@ -1,22 +1,40 @@
-//! Privilege checks for reading, changing and locking relations.
+//! Privilege checks for reading, changing and locking relations, and for calling routines.
 //!
 //! Invariant: a fragment has the privileges of its table, and the events that a consumer receives have those of their
 //! topic. Only the computed system tables need no privilege, because they hide what the role may not see.
 
 use super::stale::{RelationUse, check_not_dropped, check_still_reachable};
-use super::{AuthorizationContext, permission_denied};
-use atoll_model::{Catalog, Privileges, RelationId, RelationName, Result, Securable, Sequence};
+use super::{AuthorizationContext, insufficient_privilege, permission_denied};
+use atoll_model::{Catalog, Privileges, RelationId, RelationName, Result, Routine, Securable, Sequence};
+use atoll_query::row::RowPlan;
 use atoll_query::schema::{Definitions, Source};
 use atoll_sql::algebra::{self, TableAccess};
 use atoll_sql::syntax::tree::TableLockMode;
 use std::sync::Arc;
 
-/// Checks that a role may read and change everything that a plan accesses. The plan must have been bound against
-/// `definitions`.
+/// Checks that a role may read and change everything that a plan accesses, and call the functions that it has inlined.
 ///
 /// # Errors
 /// `InsufficientPrivilege`, or `SerializationFailure` if the plan has outdated rules.
-pub(crate) fn check_accesses(
+pub(crate) fn check_plan(plan: &RowPlan, context: &AuthorizationContext, role: &str) -> Result<()> {
+    for routine in plan.inlined_functions.iter().filter_map(|id| plan.definitions.catalog().routines().get(id)) {
+        check_execute(context, role, routine)?;
+    }
+    check_accesses(plan.accesses(), &plan.definitions, context, role)
+}
+
+/// Checks that a role may call a routine.
+///
+/// # Errors
+/// As for [`check_plan`].
+pub(crate) fn check_execute(context: &AuthorizationContext, role: &str, routine: &Routine) -> Result<()> {
+    if context.privileges_of(role, routine.id).contains(Privileges::EXECUTE) {
+        return check_still_reachable(context, role, routine.id);
+    }
+    Err(insufficient_privilege(format!("permission denied for {} {}", routine.kind.noun(), routine.name)))
+}
+
+fn check_accesses(
     accesses: &[TableAccess],
     definitions: &Definitions,
     context: &AuthorizationContext,

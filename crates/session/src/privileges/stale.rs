@@ -77,7 +77,7 @@ pub(super) fn check_not_dropped(context: &AuthorizationContext, role: &str, id: 
 ///
 /// # Errors
 /// Those of `check_not_dropped`, and `SerializationFailure` if the role can no longer use the schema.
-pub(crate) fn check_still_reachable(context: &AuthorizationContext, role: &str, id: RelationId) -> Result<()> {
+pub(super) fn check_still_reachable(context: &AuthorizationContext, role: &str, id: RelationId) -> Result<()> {
     if !context.keeps_snapshot || Arc::ptr_eq(&context.snapshot, &context.current) {
         return Ok(());
     }

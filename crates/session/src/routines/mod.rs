@@ -22,9 +22,7 @@ pub(crate) use results::{client_columns, client_rows};
 use crate::ddl;
 use crate::statement::routines::{Compiled, PlanSlot, RoutineKey};
 use crate::statement::{RoutineRunner, SessionView, StatementContext};
-use atoll_model::{
-    Error, ErrorKind, Privileges, RelationId, Result, RoutineBody, RoutineKind, RoutineVolatility, Securable, TypeRef,
-};
+use atoll_model::{Error, ErrorKind, RelationId, Result, RoutineBody, RoutineKind, RoutineVolatility, TypeRef};
 use atoll_ports::session::Execution;
 use atoll_query::access::{InlineFunction, TriggerCall};
 use atoll_query::routines::{self, Code};
@@ -209,18 +207,8 @@ fn invoke<'a>(
 
 fn check_execute(cx: &StatementContext, routine: &atoll_model::Routine) -> Result<()> {
     let auth = cx.authorization();
-    let object = Securable::Relation(routine.id);
     cx.view.session.roles.check(auth.current().roles(), cx.settings())?;
-    if auth
-        .catalog_for(routine.id)
-        .security()
-        .privileges_of(&cx.identity().current_user, object)
-        .contains(Privileges::EXECUTE)
-    {
-        return crate::privileges::check_still_reachable(&auth, &cx.identity().current_user, routine.id);
-    }
-    let message = format!("permission denied for {} {}", routine.kind.noun(), routine.name);
-    Err(Error::new(ErrorKind::InsufficientPrivilege, message))
+    crate::privileges::check_execute(&auth, &cx.identity().current_user, routine)
 }
 
 fn cached(

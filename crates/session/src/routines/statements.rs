@@ -300,7 +300,13 @@ fn cached_plan(frame: &Frame<'_>, source: &Source<'_>) -> Result<Arc<CachedPlan>
 fn bind(frame: &Frame<'_>, source: &Source<'_>) -> Result<RowPlan> {
     let transition_tables = frame.run.transition_tables.as_slice();
     let row_ids = if matches!(source.statement, Statement::Dml(Dml::Query(_))) { source.row_ids } else { RowIds::None };
-    let options = BindOptions { variables: Some(source), transition_tables, row_ids, ..BindOptions::default() };
+    let options = BindOptions {
+        variables: Some(source),
+        transition_tables,
+        row_ids,
+        inlines_functions: matches!(source.statement, Statement::Dml(_)) && row_ids == RowIds::None,
+        ..BindOptions::default()
+    };
     let dml = utility::dml_of(source.statement)?;
     RowPlan::new(&frame.cx.definitions(), frame.cx.identity(), options, &|context, _| {
         context.schema.use_stored_path(matches!(source.names, Names::Parameters(_, true)));

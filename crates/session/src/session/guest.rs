@@ -128,7 +128,10 @@ fn prepare(cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
     }
     let options = BindOptions { text: &call.sql, declared_types, ..BindOptions::default() };
     let plan = match syntax::parse(&sql).ok()?.pop()?.statement {
-        Statement::Dml(dml) => RowPlan::bind(&dml, &cx.definitions(), cx.identity(), options),
+        // The session has inlined the same functions, and has checked the privileges on them.
+        Statement::Dml(dml) => {
+            RowPlan::bind(&dml, &cx.definitions(), cx.identity(), BindOptions { inlines_functions: true, ..options })
+        }
         Statement::Call(procedure) => RowPlan::new(&cx.definitions(), cx.identity(), options, &|context, declared| {
             procedural::procedure_call(context, &procedure, declared)
         }),

@@ -242,7 +242,9 @@ impl<'a> Preparer<'a> {
                 let is_never_run = create.query.as_ref().is_some_and(|query| !query.with_data);
                 RowPlan::bind(&dml, &definitions(), identity, BindOptions { is_never_run, ..options })?
             }
-            (_, Some(dml)) => RowPlan::bind(&dml, &definitions(), identity, options)?,
+            (_, Some(dml)) => {
+                RowPlan::bind(&dml, &definitions(), identity, BindOptions { inlines_functions: true, ..options })?
+            }
             (Statement::ShowCreate(object), _) => {
                 RowPlan::bind(&show::definition_query(object)?.into(), &definitions(), identity, options)?
             }

@@ -305,9 +305,7 @@ impl Runner<'_> {
         if self.superuser_cache.skips_checks(&auth, role) {
             return Ok(());
         }
-        bound
-            .privilege_check
-            .check(&auth, role, || privileges::check_accesses(plan.accesses(), &plan.definitions, &auth, role))
+        bound.privilege_check.check(&auth, role, || privileges::check_plan(plan, &auth, role))
     }
 
     fn parameters(&self, portal: Portal<'_>, plan: &RowPlan) -> Result<Vec<Datum>> {

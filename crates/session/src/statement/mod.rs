@@ -165,12 +165,7 @@ impl StatementContext {
     /// `InsufficientPrivilege`.
     pub(crate) fn authorize(&self, plan: &RowPlan) -> Result<()> {
         self.check_roles()?;
-        privileges::check_accesses(
-            plan.accesses(),
-            &plan.definitions,
-            &self.authorization(),
-            &self.identity().current_user,
-        )
+        privileges::check_plan(plan, &self.authorization(), &self.identity().current_user)
     }
 
     /// Runs a plan. A result that is returned as a stream is [cancellable](Self::cancellable).
