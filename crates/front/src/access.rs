@@ -49,6 +49,8 @@ pub(crate) struct DatabaseAccess {
     shutdown: CancellationToken,
     /// Called for each client that has waited in vain.
     on_refusal: Arc<dyn Fn() + Send + Sync>,
+    /// What the two channels report for as long as the database remains available. `None` stands for a closed one.
+    while_available: Option<[Option<bool>; 2]>,
 }
 
 impl DatabaseAccess {
@@ -60,7 +62,7 @@ impl DatabaseAccess {
         shutdown: CancellationToken,
         on_refusal: Arc<dyn Fn() + Send + Sync>,
     ) -> Self {
-        DatabaseAccess { database, password_pending, wait_timeout, shutdown, on_refusal }
+        DatabaseAccess { database, password_pending, wait_timeout, shutdown, on_refusal, while_available: None }
     }
 
     /// Returns the availability as clients see it. The database is reported as unavailable while the initial password
@@ -78,9 +80,20 @@ impl DatabaseAccess {
 
     /// Returns true if the database is available without waiting.
     pub(crate) fn is_available(&self) -> bool {
-        // Each statement asks, so the usual case does not clone the database.
-        let is_pending = *self.password_pending.borrow();
-        if is_pending { self.availability().is_ok() } else { self.database.borrow().is_ok() }
+        self.availability().is_ok()
+    }
+
+    /// Like [`DatabaseAccess::is_available`], for each statement. Takes the locks that all connections share only after
+    /// a change.
+    pub(crate) fn is_still_available(&mut self) -> bool {
+        let changes = [self.database.has_changed().ok(), self.password_pending.has_changed().ok()];
+        if self.while_available == Some(changes) {
+            return true;
+        }
+        let is_pending = *self.password_pending.borrow_and_update();
+        let is_available = !is_pending && self.database.borrow_and_update().is_ok();
+        self.while_available = is_available.then(|| changes.map(|has_changed| has_changed.and(Some(false))));
+        is_available || self.is_available()
     }
 
     /// Returns the database if it is available without waiting.

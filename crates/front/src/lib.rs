@@ -19,6 +19,7 @@ mod metrics;
 mod origin;
 mod params;
 mod process_ids;
+mod statement_metrics;
 mod wire;
 
 pub use access::{Availability, Unavailable, always_available};

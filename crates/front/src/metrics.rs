@@ -1,89 +1,12 @@
-//! Prometheus metrics of the SQL and HTTP listeners.
+//! The Prometheus recorder, and the metrics of connections and HTTP requests.
 //!
-//! Invariant: labels come from closed sets (statement kinds, SQLSTATEs), so the number of series is bounded. Handles
-//! are created once, because a statement may take only a few microseconds.
+//! Invariant: labels come from closed sets, such as routes and SQLSTATEs, so the number of series is bounded.
 
-use atoll_model::Error;
-use metrics::{
-    Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram, histogram,
-};
+use metrics::{Gauge, Unit, counter, describe_counter, describe_gauge, describe_histogram, histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use std::borrow::Cow;
 use std::sync::OnceLock;
 use std::time::Duration;
-
-/// The statement categories used as metric labels.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum StatementKind {
-    Select,
-    Insert,
-    Update,
-    Delete,
-    Copy,
-    Transaction,
-    Other,
-}
-
-impl StatementKind {
-    const ALL: [(StatementKind, &'static str); 7] = [
-        (StatementKind::Select, "select"),
-        (StatementKind::Insert, "insert"),
-        (StatementKind::Update, "update"),
-        (StatementKind::Delete, "delete"),
-        (StatementKind::Copy, "copy"),
-        (StatementKind::Transaction, "transaction"),
-        (StatementKind::Other, "other"),
-    ];
-
-    /// Classifies a statement by its command tag.
-    pub(crate) fn from_tag(tag: &str) -> StatementKind {
-        match tag.split(' ').next().unwrap_or_default() {
-            "SELECT" | "FETCH" => StatementKind::Select,
-            "INSERT" => StatementKind::Insert,
-            "UPDATE" => StatementKind::Update,
-            "DELETE" => StatementKind::Delete,
-            "COPY" => StatementKind::Copy,
-            "BEGIN" | "START" | "COMMIT" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" => StatementKind::Transaction,
-            _ => StatementKind::Other,
-        }
-    }
-}
-
-/// Cached handles for the statement metrics.
-pub(crate) struct StatementMetrics {
-    statements: [Counter; StatementKind::ALL.len()],
-    seconds: [Histogram; StatementKind::ALL.len()],
-    rows_sent: Counter,
-}
-
-impl StatementMetrics {
-    pub(crate) fn new(listener: &'static str) -> Self {
-        StatementMetrics {
-            statements: StatementKind::ALL
-                .map(|(_, name)| counter!("atoll_statements_total", "kind" => name, "entrance" => listener)),
-            seconds: StatementKind::ALL
-                .map(|(_, name)| histogram!("atoll_statement_seconds", "kind" => name, "entrance" => listener)),
-            rows_sent: counter!("atoll_rows_sent_total", "entrance" => listener),
-        }
-    }
-
-    /// Records a successful statement and its duration.
-    pub(crate) fn record_statement(&self, kind: StatementKind, elapsed: Duration) {
-        self.statements[kind as usize].increment(1);
-        self.seconds[kind as usize].record(elapsed);
-        atoll_ports::pacing::record_statement(elapsed);
-    }
-
-    /// Records result rows sent to a client.
-    pub(crate) fn record_rows(&self, rows: u64) {
-        self.rows_sent.increment(rows);
-    }
-
-    /// Records a failed statement or connection.
-    pub(crate) fn record_error(&self, error: &Error) {
-        counter!("atoll_errors_total", "sqlstate" => error.kind().sqlstate()).increment(1);
-    }
-}
 
 /// Records an HTTP request. `route` is the path template.
 pub(crate) fn record_http_request(method: &'static str, route: String, status: u16, elapsed: Duration) {
@@ -110,7 +33,7 @@ impl Drop for GaugeGuard {
 }
 
 /// Upper bounds of the latency buckets, in seconds.
-const BUCKETS: [f64; 16] =
+pub(crate) const BUCKETS: [f64; 16] =
     [50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 50e-3, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 
 /// Installs the recorder for `/metrics`. Metric handles created before this call record nothing.
@@ -135,11 +58,8 @@ pub(crate) fn install() -> Option<PrometheusHandle> {
 }
 
 fn describe_metrics() {
-    describe_counter!("atoll_statements_total", "Successful statements, by kind");
-    describe_histogram!("atoll_statement_seconds", Unit::Seconds, "Time from a statement's arrival to its last row");
     describe_counter!("atoll_cluster_requests_total", "Requests sent to other nodes, by service");
     describe_counter!("atoll_timestamp_leases_total", "Times that this node has obtained the lease on the timestamps");
-    describe_counter!("atoll_rows_sent_total", "Result rows sent to clients");
     describe_counter!("atoll_errors_total", "Errors reported to clients, by SQLSTATE");
     describe_gauge!("atoll_connections", "Open connections, by listener");
     describe_counter!("http_requests_total", "HTTP requests, by method, route and status");
@@ -150,6 +70,4 @@ fn describe_metrics() {
     );
     describe_counter!("database_writes_total", "Rows written at sites, counting each replica, by operation");
     describe_counter!("atoll_connections_refused_total", "Connections refused, by reason");
-    describe_counter!("atoll_sql_bytes_received_total", Unit::Bytes, "Bytes received over the wire protocol");
-    describe_counter!("atoll_sql_bytes_sent_total", Unit::Bytes, "Bytes sent over the wire protocol");
 }

@@ -38,7 +38,7 @@ use crate::access::DatabaseAccess;
 use crate::client::Client;
 use crate::config::{FrontConfig, Tls};
 use crate::listener::ClientListener;
-use crate::metrics::{GaugeGuard, StatementMetrics};
+use crate::metrics::GaugeGuard;
 use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind, SchemaId};
 use atoll_ports::task;
@@ -147,6 +147,7 @@ async fn metrics_text(
     metrics::describe_gauge!("atoll_disk_degraded", "1 if the node's disk is much slower or fuller than the others");
     gauge!("atoll_disk_degraded").set(f64::from(u8::from(state.process.is_disk_degraded())));
     let mut text = state.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
+    crate::statement_metrics::write_metrics(&mut text);
     cluster::write_gauges(&state.process.nodes(), &mut text);
     let groups = state.process.groups().await;
     let mut sizes = state.process.tables(&groups);
@@ -230,7 +231,6 @@ fn router(
     let queries = Arc::new(QueryRunner {
         authenticator: authenticator.clone(),
         limits: config.limits.clone(),
-        metrics: StatementMetrics::new("http"),
         database_name: config.database.clone(),
         process_ids: ProcessIds::for_http(config.node_id),
         tracer: Tracer::new(process.clone()),

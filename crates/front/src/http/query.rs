@@ -14,7 +14,7 @@ use super::trace::{Trace, Tracer};
 use crate::cells::{Cell, columns_of};
 use crate::client::Client;
 use crate::config::Limits;
-use crate::metrics::{StatementKind, StatementMetrics};
+use crate::statement_metrics::{Entrance, StatementKind, record_error};
 use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
 use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
@@ -38,7 +38,6 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct QueryRunner {
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) limits: Limits,
-    pub(super) metrics: StatementMetrics,
     pub(super) database_name: String,
     pub(super) tracer: Tracer,
     pub(super) process_ids: ProcessIds,
@@ -221,7 +220,7 @@ async fn run(
     let synced = session.sync(result.is_err()).await;
     options.session_context.capture_clock(&*session);
     let mut result =
-        result.and_then(|result| synced.map(|()| result)).inspect_err(|error| queries.metrics.record_error(error))?;
+        result.and_then(|result| synced.map(|()| result)).inspect_err(record_error)?;
     result.achieved = Achieved::from_session(&*session);
     result.notices = session.notices().into_iter().map(|n| format!("{}: {}", n.severity, n.message)).collect();
     Ok(result)
@@ -299,10 +298,10 @@ async fn run_statements(
             }
             let execution = session.execute(&prepared, params).await?;
             let (kind, statement_result) = collect(execution, session.zone(), canceller, &queries.limits).await?;
-            queries.metrics.record_statement(kind, started.elapsed());
+            Entrance::Http.record_statement(kind, started.elapsed());
             trace.add(kind, session.take_usage());
             if !statement_result.columns.is_empty() {
-                queries.metrics.record_rows(statement_result.rows_affected);
+                Entrance::Http.record_rows(statement_result.rows_affected);
             }
             result = statement_result;
         }

@@ -4,7 +4,7 @@
 //! remote call unless the request used a replica group.
 
 use super::process::Process;
-use crate::metrics::StatementKind;
+use crate::statement_metrics::StatementKind;
 use atoll_model::{Catalog, SiteId};
 use atoll_ports::session::Usage;
 use parking_lot::Mutex;

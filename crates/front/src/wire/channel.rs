@@ -10,11 +10,11 @@ use super::stop::Stop;
 use super::stream::ClientStream;
 use super::threads::ThreadPlacement;
 use crate::access::shutdown_error;
+use crate::statement_metrics::{record_received, record_sent};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::Canceller;
 use bytes::BytesMut;
-use metrics::Counter;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -57,8 +57,6 @@ pub(super) struct Channel {
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Like `shutdown`, for a session that has an open transaction.
     abort: Pin<Box<WaitForCancellationFutureOwned>>,
-    received: Counter,
-    sent: Counter,
 }
 
 impl Channel {
@@ -81,8 +79,6 @@ impl Channel {
             is_writing: false,
             shutdown: Box::pin(shutdown.child_token().cancelled_owned()),
             abort: Box::pin(abort.child_token().cancelled_owned()),
-            received: metrics::counter!("atoll_sql_bytes_received_total"),
-            sent: metrics::counter!("atoll_sql_bytes_sent_total"),
         }
     }
 
@@ -100,7 +96,7 @@ impl Channel {
 
     /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
     pub(super) async fn fill(&mut self) -> Result<(), Stop> {
-        fill(&mut self.io, &mut self.input, self.limit, &self.received).await
+        fill(&mut self.io, &mut self.input, self.limit).await
     }
 
     /// Returns the next message if all of it has arrived.
@@ -133,12 +129,12 @@ impl Channel {
             if self.input.is_empty() {
                 self.shrink_buffers();
             }
-            let Channel { shutdown, abort, io, input, limit, received, .. } = self;
+            let Channel { shutdown, abort, io, input, limit, .. } = self;
             let stop = if is_idle { shutdown } else { abort };
             tokio::select! {
                 biased;
                 () = stop.as_mut() => return Err(Stop::Fatal(shutdown_error())),
-                read = fill(io, input, *limit, received) => read?,
+                read = fill(io, input, *limit) => read?,
                 () = &mut event => return Ok(None),
             }
         }
@@ -151,10 +147,10 @@ impl Channel {
                 self.migrate_if_requested().await;
                 return Ok(frame);
             }
-            let Channel { abort, io, input, limit, received, .. } = self;
+            let Channel { abort, io, input, limit, .. } = self;
             tokio::select! {
                 biased;
-                read = fill(io, input, *limit, received) => read?,
+                read = fill(io, input, *limit) => read?,
                 () = canceller.cancelled() => return Err(query_canceled_error().into()),
                 () = abort.as_mut() => return Err(Stop::Fatal(shutdown_error())),
             }
@@ -163,7 +159,7 @@ impl Channel {
 
     /// Sends some of the output or reads more input, whichever is possible first. Cancelling it loses nothing.
     pub(super) async fn transfer(&mut self) -> Result<(), Stop> {
-        let Channel { shutdown, io, input, out, due, limit, received, sent, .. } = self;
+        let Channel { shutdown, io, input, out, due, limit, .. } = self;
         let (mut reader, mut writer) = tokio::io::split(io);
         let write = async {
             if out.is_empty() {
@@ -174,10 +170,10 @@ impl Channel {
         };
         let written = tokio::select! {
             () = shutdown.as_mut() => return Err(Stop::Fatal(shutdown_error())),
-            read = fill(&mut reader, input, *limit, received) => return read,
+            read = fill(&mut reader, input, *limit) => return read,
             written = write => written?,
         };
-        sent.increment(written as u64);
+        record_sent(written);
         out.drain(..written);
         *due = due.saturating_sub(written);
         if written == 0 { Err(Stop::Disconnected) } else { Ok(()) }
@@ -278,7 +274,7 @@ impl Channel {
             () = terminated => return Err(Stop::Disconnected),
         }
         self.is_writing = false;
-        self.sent.increment(self.due as u64);
+        record_sent(self.due);
         self.complete_at = self.complete_at.and_then(|offset| offset.checked_sub(self.due));
         self.out.drain(..self.due);
         self.due = 0;
@@ -295,9 +291,14 @@ impl Channel {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, graceful_close).await;
     }
 
-    /// Sends all buffered output if it has reached [`SEND_THRESHOLD`].
+    /// Returns true if the buffered output has reached [`SEND_THRESHOLD`].
+    pub(super) fn is_large(&self) -> bool {
+        self.out.len() >= SEND_THRESHOLD
+    }
+
+    /// Sends all buffered output if it is large.
     pub(super) async fn send_if_large(&mut self) -> Result<(), Stop> {
-        if self.out.len() >= SEND_THRESHOLD {
+        if self.is_large() {
             self.mark_all_due();
             self.send_due().await?;
             self.migrate_if_requested().await;
@@ -329,13 +330,12 @@ async fn fill(
     io: &mut (impl AsyncRead + Unpin),
     input: &mut BytesMut,
     limit: usize,
-    received: &Counter,
 ) -> Result<(), Stop> {
     // Grow the buffer as data arrives instead of trusting the length in the message header.
     let additional = frontend::missing_bytes(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
     input.reserve(additional);
     let n = io.read_buf(input).await?;
-    received.increment(n as u64);
+    record_received(n);
     if n == 0 { Err(Stop::Disconnected) } else { Ok(()) }
 }
 

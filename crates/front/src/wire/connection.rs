@@ -15,7 +15,7 @@ use super::workers::{OffloadingSession, Workers};
 use crate::access::DatabaseAccess;
 use crate::config::Limits;
 use crate::encode::Format;
-use crate::metrics::{StatementKind, StatementMetrics};
+use crate::statement_metrics::{Entrance, StatementKind, record_error};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::counters::Event;
 use atoll_ports::mailbox::Mailbox;
@@ -32,7 +32,6 @@ pub(super) struct Connection {
     pub(super) access: DatabaseAccess,
     pub(super) workers: Workers,
     pub(super) limits: Arc<Limits>,
-    pub(super) metrics: Arc<StatementMetrics>,
     /// Prepared statements by name. The unnamed statement has the empty name.
     pub(super) statements: Named<Statement>,
     /// Portals by name. The unnamed portal has the empty name.
@@ -69,7 +68,7 @@ impl Connection {
             None => Event::AbandonedSession,
         }));
         if let Stop::Fatal(error) = stop {
-            self.metrics.record_error(&error);
+            record_error(&error);
             backend::error(&mut self.channel.out, Severity::Fatal, &error, None);
             self.channel.mark_all_due();
         }
@@ -166,7 +165,7 @@ impl Connection {
     async fn wait_for_database(&mut self, tag: u8) -> Result<Result<(), Error>, Stop> {
         let starts_transaction =
             matches!(tag, b'Q' | b'P' | b'B' | b'E' | b'F') && self.session.status() == TransactionStatus::Idle;
-        if !starts_transaction || self.access.is_available() {
+        if !starts_transaction || self.access.is_still_available() {
             return Ok(Ok(()));
         }
         let access = self.access.clone();
@@ -195,7 +194,7 @@ impl Connection {
     /// Writes pending notices, followed by the error.
     pub(super) fn write_error(&mut self, error: &Error, context: Option<&str>) {
         self.write_notices();
-        self.metrics.record_error(error);
+        record_error(error);
         self.channel.finalize_complete();
         backend::error(&mut self.channel.out, Severity::Error, error, context);
     }
@@ -272,7 +271,7 @@ impl Connection {
         let execution = self.execute(&prepared, Vec::new(), is_alone).await?;
         let text_formats = Formats::All(Format::Text);
         let kind = self.send_result(execution, &text_formats, true).await?;
-        self.metrics.record_statement(kind, started.elapsed());
+        Entrance::Sql.record_statement(kind, started.elapsed());
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use super::portal::{Portal, PortalState, Statement};
 use super::results::Progress;
 use super::stop::Stop;
 use crate::encode::{self, Format};
-use crate::metrics::StatementKind;
+use crate::statement_metrics::{Entrance, StatementKind};
 use crate::params;
 use atoll_model::{Error, ErrorKind, SqlType, TextBudget, Value};
 use atoll_ports::session::Execution;
@@ -224,7 +224,7 @@ impl Connection {
             });
         }
         self.portals.insert(name, portal);
-        self.metrics.record_statement(kind, started.elapsed());
+        Entrance::Sql.record_statement(kind, started.elapsed());
         Ok(())
     }
 }

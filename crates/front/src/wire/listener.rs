@@ -19,6 +19,7 @@ use super::stop::Stop;
 use super::threads::ThreadPlacement;
 use crate::listener::ClientListener;
 use crate::metrics::GaugeGuard;
+use crate::statement_metrics::record_error;
 
 /// Timeout for cancelled statements to stop at shutdown, and for sending a final error to a client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,7 +68,7 @@ async fn serve_connection(
     match server.access.wait_for_database().await {
         Ok(database) => run_session(pending, &*database, deadline, server, placement).await,
         Err(error) => {
-            server.metrics.record_error(&error);
+            record_error(&error);
             close_with_error(&mut pending.stream, &error).await;
         }
     }
@@ -110,7 +111,7 @@ async fn run_session(
             if error.kind() == ErrorKind::InvalidPassword {
                 tracing::info!(peer = %address, "{error}");
             }
-            server.metrics.record_error(&error);
+            record_error(&error);
             reject_login(&mut channel, &error).await;
         }
     }

@@ -12,7 +12,7 @@ use super::frontend::{Formats, Frame, Message, protocol_violation};
 use super::stop::Stop;
 use crate::cells::{Cell, columns_of};
 use crate::copy::{Decoder, encode};
-use crate::metrics::StatementKind;
+use crate::statement_metrics::{Entrance, StatementKind};
 use atoll_model::{Error, ErrorKind, OutputFormats, Result};
 use atoll_ports::copy::CopyDestination;
 use atoll_ports::progress::Progress as CopyProgress;
@@ -71,7 +71,10 @@ impl Connection {
                     }
                     backend::data_row(&mut self.channel.out, columns, formats, row.iter().map(Cell::from), &zone)?;
                     sent += 1;
-                    self.channel.send_if_large().await?;
+                    // Polling a future would take as long as encoding a short row.
+                    if self.channel.is_large() {
+                        self.channel.send_if_large().await?;
+                    }
                 }
             }
             Source::Batches { stream, current, next, len } => {
@@ -94,7 +97,7 @@ impl Connection {
                 }
             }
         }
-        self.metrics.record_rows(sent as u64);
+        Entrance::Sql.record_rows(sent as u64);
         if sent == limit {
             backend::bodyless_message(&mut self.channel.out, backend::PORTAL_SUSPENDED);
             return Ok(Progress::Suspended);
@@ -118,7 +121,7 @@ impl Connection {
             }
             None => self.copy_out_rows(options, columns, &progress, &mut stream).await?,
         };
-        self.metrics.record_rows(rows);
+        Entrance::Sql.record_rows(rows);
         self.channel.complete("COPY", Some(rows));
         Ok(StatementKind::Copy)
     }

@@ -7,7 +7,6 @@ use super::threads::{ConnectionThreads, ThreadPlacement};
 use super::workers::Workers;
 use crate::access::DatabaseAccess;
 use crate::config::{FrontConfig, Limits, Tls};
-use crate::metrics::StatementMetrics;
 use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::Canceller;
@@ -26,7 +25,6 @@ const CONNECTION_MARGIN: usize = 128;
 /// State shared by all wire protocol connections.
 pub(crate) struct Server {
     pub(super) limits: Arc<Limits>,
-    pub(super) metrics: Arc<StatementMetrics>,
     pub(super) tls: Option<Tls>,
     pub(super) requires_tls: bool,
     pub(super) mock_secret: [u8; 32],
@@ -62,7 +60,6 @@ impl Server {
         Ok(Server {
             session_permits: Arc::new(Semaphore::new(limits.max_connections)),
             limits: Arc::new(limits),
-            metrics: Arc::new(StatementMetrics::new("sql")),
             tls: config.tls.clone(),
             requires_tls: config.requires_tls,
             mock_secret,

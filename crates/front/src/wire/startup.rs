@@ -77,7 +77,6 @@ pub(super) async fn start(
                 access: server.access.clone(),
                 workers: server.workers.clone(),
                 limits: server.limits.clone(),
-                metrics: server.metrics.clone(),
                 statements: Named::default(),
                 portals: Named::default(),
                 idle_deadline: None,
