@@ -237,6 +237,11 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
         (Value::Timestamp(micros) | Value::TimestampTz(micros), _) => timestamp_datum(micros, ty)?,
         (Value::Text(value), SqlType::Text | SqlType::Varchar(_)) => value.into(),
         (Value::Text(value), SqlType::Char(length))
+            if is_stored && value.len() <= *length as usize && is_plain_ascii(&value) =>
+        {
+            Datum::Bpchar(pad_ascii(value, *length as usize).into())
+        }
+        (Value::Text(value), SqlType::Char(length))
             if is_stored && value.len() <= *length as usize && !value.contains('\0') =>
         {
             Datum::padded(&value, *length as usize)
@@ -255,6 +260,22 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
             }
         }
     })
+}
+
+/// Returns true if a text is ASCII and has no NUL. Without an early exit, the loop is vectorized.
+fn is_plain_ascii(text: &str) -> bool {
+    text.bytes().fold(true, |is_plain, byte| is_plain & (byte.cast_signed() > 0))
+}
+
+/// Appends spaces up to `length` bytes, in the text's own buffer.
+fn pad_ascii(mut text: String, length: usize) -> String {
+    const SPACES: &str = "                                ";
+    text.reserve_exact(length - text.len());
+    while text.len() < length {
+        let count = SPACES.len().min(length - text.len());
+        text.push_str(&SPACES[..count]);
+    }
+    text
 }
 
 fn timestamp_datum(micros: i64, ty: &SqlType) -> Result<Datum> {
