@@ -37,6 +37,7 @@ mod prepared_name;
 pub mod progress;
 pub mod publisher;
 pub mod query;
+pub mod rare_mutex;
 pub mod repair;
 mod replica;
 pub mod replica_health;

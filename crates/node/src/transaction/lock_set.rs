@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use atoll_model::{Catalog, Footprint, FragmentId, RelationId, SiteId};
 use atoll_ports::cluster::TableLock;
+use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::LockTimeout;
 use atoll_protocol::Incarnation;
 use parking_lot::Mutex;
@@ -55,9 +56,9 @@ pub(super) struct LockSet {
     /// Table locks on this node.
     pub(super) table_locks: Mutex<Vec<TableLockGuard>>,
     /// The cluster-wide locks that correspond to the table locks.
-    pub(super) cluster_locks: Mutex<Vec<term::ClusterLockGuard>>,
+    pub(super) cluster_locks: RareMutex<Vec<term::ClusterLockGuard>>,
     /// The locks whose entries are removed when the transaction ends, because it may be their last user.
-    pub(super) transient: Mutex<Vec<RelationId>>,
+    pub(super) transient: RareMutex<Vec<RelationId>>,
     pub(super) ddl: Mutex<DdlLockState>,
     pub(super) accesses: Mutex<AccessLocks>,
     /// The exclusively locked tables to which no prepared transaction has written.
@@ -113,8 +114,8 @@ impl LockSet {
     pub(super) fn release(&self, manager: &TableLockManager) {
         self.release_accesses();
         self.table_locks.lock().clear();
-        self.cluster_locks.lock().clear();
-        manager.remove_unused(self.transient.lock().drain(..));
+        self.cluster_locks.if_used(Vec::clear);
+        self.transient.if_used(|ids| manager.remove_unused(ids.drain(..)));
     }
 }
 

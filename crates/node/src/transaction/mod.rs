@@ -84,6 +84,7 @@ use catalog::CatalogState;
 use constraints::deferred::DeferredState;
 use leaderless::LeaderlessState;
 use lock_set::LockSet;
+use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
 use pending_catalog::CatalogOverlay;
 use placement::LockedParents;
@@ -118,20 +119,22 @@ pub(crate) struct Txn {
     usage_log: UsageLog,
     counters: TransactionCounters,
     row_version: RowVersion,
-    parent_cache: Mutex<LockedParents>,
-    deferred_state: Mutex<DeferredState>,
-    trigger_events: Mutex<TriggerEvents>,
+    parent_cache: RareMutex<LockedParents>,
+    deferred_state: RareMutex<DeferredState>,
+    trigger_events: RareMutex<TriggerEvents>,
     leaderless_state: Mutex<LeaderlessState>,
     /// Held while replicas of leaderless tables catch up.
     catch_up_lock: tokio::sync::Mutex<()>,
     capture_state: Mutex<CaptureState>,
-    outgoing: Mutex<BrokerEventBuffer>,
-    channel_commands: Mutex<PendingCommands>,
+    outgoing: RareMutex<BrokerEventBuffer>,
+    channel_commands: RareMutex<PendingCommands>,
     /// True if the transaction has written events that consumers wait for.
     has_events: AtomicBool,
     /// See [`Txn::begin_yielding`].
     is_yielding: AtomicBool,
-    savepoints: Mutex<Vec<Savepoint>>,
+    /// True once the transaction has ended, released its locks and left the registry.
+    is_released: AtomicBool,
+    savepoints: RareMutex<Vec<Savepoint>>,
 }
 
 /// The state that `ROLLBACK TO` restores, apart from the branches' own savepoints.
@@ -179,21 +182,22 @@ impl Txn {
                 branch_set: BranchSet::default(),
                 lock_set: LockSet::new(options.lock_timeout),
                 snapshot_state: SnapshotState::default(),
-                replica_choices: Mutex::default(),
+                replica_choices: RareMutex::default(),
                 usage_log: UsageLog::default(),
                 counters: TransactionCounters::default(),
                 row_version: RowVersion::default(),
-                parent_cache: Mutex::default(),
-                deferred_state: Mutex::default(),
-                trigger_events: Mutex::default(),
+                parent_cache: RareMutex::default(),
+                deferred_state: RareMutex::default(),
+                trigger_events: RareMutex::default(),
                 leaderless_state: Mutex::default(),
                 catch_up_lock: tokio::sync::Mutex::default(),
                 capture_state: Mutex::default(),
-                outgoing: Mutex::default(),
-                channel_commands: Mutex::default(),
+                outgoing: RareMutex::default(),
+                channel_commands: RareMutex::default(),
                 has_events: AtomicBool::new(false),
                 is_yielding: AtomicBool::new(false),
-                savepoints: Mutex::default(),
+                is_released: AtomicBool::new(false),
+                savepoints: RareMutex::default(),
             })
         })
     }
@@ -206,7 +210,7 @@ impl Txn {
     fn finish(&self) -> Option<(BranchList, Option<CatalogOverlay>)> {
         let branches = self.branch_set.finish()?;
         self.counters.end();
-        self.savepoints.lock().clear();
+        self.savepoints.if_used(Vec::clear);
         Some((branches, self.catalog_state.lock().ddl.take()))
     }
 
@@ -219,16 +223,20 @@ impl Txn {
         self.usage().end_changes();
         self.leaderless().update_session_clock();
         self.lock_set.release(&self.node.table_locks);
-        self.parent_cache.lock().clear();
+        self.parent_cache.if_used(|parents| parents.clear());
         if self.node.admission.is_needed() {
             self.branch_set.release_admission();
         }
         self.node.active.end(self.id);
+        self.is_released.store(true, Ordering::Relaxed);
     }
 }
 
 impl Drop for Txn {
     fn drop(&mut self) {
+        if *self.is_released.get_mut() {
+            return;
+        }
         self.rollback();
         // Unregister the transaction even if `commit` was cancelled midway.
         self.node.active.end(self.id);

@@ -16,7 +16,7 @@ use atoll_model::{
     hash_values,
 };
 use atoll_ports::site::{LockMode, RowChange};
-use parking_lot::Mutex;
+use atoll_ports::rare_mutex::RareMutex;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -78,7 +78,7 @@ impl LockedParents {
 
 /// Finds the fragment of a row.
 pub(super) struct Placement<'a> {
-    pub(super) parent_cache: &'a Mutex<LockedParents>,
+    pub(super) parent_cache: &'a RareMutex<LockedParents>,
     pub(super) catalog: CatalogView<'a>,
     pub(super) branches: Branches<'a>,
 }

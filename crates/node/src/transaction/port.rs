@@ -530,7 +530,7 @@ impl Transaction for Txn {
     }
 
     fn has_deferred_triggers(&self) -> bool {
-        self.trigger_events.lock().has_pending()
+        self.trigger_events.is_used_and(|events| events.has_pending())
     }
 
     fn deferred_trigger_tables(&self) -> Vec<atoll_model::RelationId> {
@@ -636,7 +636,7 @@ impl Transaction for Txn {
     }
 
     fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)> {
-        self.outgoing.lock().take()
+        self.outgoing.if_used(|events| events.take())?
     }
 
     fn has_events(&self) -> bool {
@@ -658,7 +658,7 @@ impl Transaction for Txn {
             && self.lock_set.table_locks.lock().is_empty()
             && !self.has_public_id()
             && self.catalog_state.lock().ddl.is_none()
-            && self.channel_commands.lock().is_empty()
+            && !self.channel_commands.is_used_and(|commands| !commands.is_empty())
             && !self.leaderless_state.lock().has_used_replicas()
             && self.branch_set.has_only_read_at(is_embedded);
         if is_read_only {
@@ -724,7 +724,7 @@ impl Txn {
             self.release(ddl);
             return outcome.check(Err(error));
         }
-        let commands = self.channel_commands.lock().take();
+        let commands = self.channel_commands.if_used(|commands| commands.take()).unwrap_or_default();
         let result = if commands.is_empty() {
             self.committer().commit_branches(branches, ddl).await
         } else {

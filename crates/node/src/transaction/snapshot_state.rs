@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use atoll_model::{CatalogVersion, CommitTime, SiteId};
 use atoll_ports::site::{Branch, ParticipantId};
+use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
 
 use super::snapshot_catalog::SnapshotCatalog;
@@ -75,7 +76,7 @@ pub(super) struct SnapshotState {
     /// Set once DDL has made the transaction's catalog newer than its snapshot.
     pub(super) catalog: OnceLock<SnapshotCatalog>,
     /// The branches on this node's members of replica groups, which serve the reads of the current statement.
-    pub(super) local_branches: Mutex<Vec<(SiteId, Arc<dyn Branch>)>>,
+    pub(super) local_branches: RareMutex<Vec<(SiteId, Arc<dyn Branch>)>>,
     /// Held while snapshots are opened, so that concurrent scans open them only once.
     pub(super) opening: tokio::sync::Mutex<()>,
 }
@@ -97,7 +98,8 @@ impl SnapshotState {
     }
 
     pub(super) fn local_branch(&self, group: SiteId) -> Option<Arc<dyn Branch>> {
-        self.local_branches.lock().iter().find(|(own, _)| *own == group).map(|(_, branch)| branch.clone())
+        self.local_branches
+            .if_used(|branches| branches.iter().find(|(own, _)| *own == group).map(|(_, branch)| branch.clone()))?
     }
 
     /// Discards a timestamp at which nothing has been read.

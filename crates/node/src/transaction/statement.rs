@@ -10,10 +10,11 @@ use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use atoll_model::{FragmentId, Result, SiteId};
 use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
 
 /// The replica that the current statement reads, for each replicated fragment.
-pub(super) type ReplicaChoices = Mutex<Vec<(FragmentId, SiteId)>>;
+pub(super) type ReplicaChoices = RareMutex<Vec<(FragmentId, SiteId)>>;
 
 /// Resets the per-statement state of a transaction.
 pub(super) struct Statements<'a> {
@@ -46,8 +47,8 @@ impl Statements<'_> {
         }
         let latest = self.node.catalog.current.load_full();
         self.usage.begin_statement();
-        self.choices.lock().clear();
-        self.snapshot_state.local_branches.lock().clear();
+        self.choices.if_used(Vec::clear);
+        self.snapshot_state.local_branches.if_used(Vec::clear);
         if is_read_committed {
             self.leaderless_state.lock().begin_statement();
             if needs_consistent_reads {

@@ -6,6 +6,7 @@
 use crate::shared::context::NodeContext;
 use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId};
 use atoll_ports::cluster::{FragmentRef, ReplicaAccess};
+use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -23,7 +24,7 @@ pub(super) struct UsageLog {
     /// The value of the node's change counter when the statement began.
     change_counter_at_start: AtomicU64,
     /// The fragments in external databases that have uncommitted changes.
-    uncommitted_fragments: Mutex<Vec<FragmentId>>,
+    uncommitted_fragments: RareMutex<Vec<FragmentId>>,
 }
 
 /// Updates a transaction's [`UsageLog`] and the node's change counters.
@@ -36,7 +37,7 @@ impl Usage<'_> {
     pub(super) fn begin_statement(&self) {
         self.usage_log.is_recording.store(false, Ordering::Relaxed);
         self.usage_log.accesses.lock().clear();
-        self.usage_log.change_counter_at_start.store(self.node.fragment_versions.now(), Ordering::SeqCst);
+        self.usage_log.change_counter_at_start.store(self.node.fragment_versions.now(), Ordering::Release);
     }
 
     pub(super) fn start_recording(&self) {
@@ -70,12 +71,12 @@ impl Usage<'_> {
 
     /// Returns the version of a fragment in an external database that the statement sees, if it is known.
     pub(super) fn external_version(&self, fragment: FragmentId) -> Option<u64> {
-        self.node.fragment_versions.version(fragment, self.usage_log.change_counter_at_start.load(Ordering::SeqCst))
+        self.node.fragment_versions.version(fragment, self.usage_log.change_counter_at_start.load(Ordering::Acquire))
     }
 
     /// Gives the changed fragments new versions. Call it when the transaction ends.
     pub(super) fn end_changes(&self) {
-        for fragment in self.usage_log.uncommitted_fragments.lock().drain(..) {
+        for fragment in self.usage_log.uncommitted_fragments.if_used(std::mem::take).unwrap_or_default() {
             self.node.fragment_versions.end_write(fragment);
         }
     }

@@ -108,7 +108,7 @@ impl TransactionBlock {
     /// Applies the changes that earlier statements made through `set_config`.
     pub(super) fn apply_pending_settings(&mut self) {
         self.state.add_temporary_schema(&mut self.settings);
-        if self.state.pending_settings.lock().has_changes_since(0) {
+        if self.state.has_pending_settings() {
             self.save_settings();
             let mut pending = self.state.pending_settings.lock();
             pending.apply_since(0, Arc::make_mut(&mut self.settings));
@@ -368,7 +368,7 @@ impl TransactionBlock {
     /// Returns true if a rollback undoes everything that the last statement may have changed in the session.
     pub(super) fn can_repeat_statement(&self) -> bool {
         !self.state.advisory.has_any()
-            && !self.state.pending_settings.lock().has_changes_since(0)
+            && !self.state.has_pending_settings()
             && !self.current.txn().is_some_and(|txn| self.state.slots.has_consumed(&**txn))
     }
 

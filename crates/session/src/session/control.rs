@@ -102,7 +102,7 @@ async fn control_transaction(
 ) -> Result<&'static str> {
     use TransactionControl as Control;
     if matches!(control, Control::Commit { .. }) {
-        cursors.lock().close_without_hold();
+        cursors.close_without_hold();
     }
     // A cursor can outlive these statements, but the data that it sees cannot.
     if matches!(control, Control::Commit { .. } | Control::RollbackTo(_)) && !block.current.is_failed() {
@@ -183,7 +183,7 @@ async fn prepare_transaction(block: &mut TransactionBlock, cursors: &mut Cursors
     if cursors.lock().has_new_with_hold() {
         return Err(Error::unsupported("cannot PREPARE a transaction that has created a cursor WITH HOLD"));
     }
-    cursors.lock().close_without_hold();
+    cursors.close_without_hold();
     block.prepare(gid).await?;
     // As in PostgreSQL, the session keeps the transaction's settings.
     end_transaction(block, cursors, true).await.map(|_| "PREPARE TRANSACTION")

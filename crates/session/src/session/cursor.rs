@@ -43,7 +43,7 @@ impl Cursors {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        !self.session.cursors.is_used_and(|cursors| !cursors.is_empty())
     }
 
     /// Executes the DECLARE statement `sql`. If `reads_all` is true, the cursor is materialized at once.
@@ -115,13 +115,20 @@ impl Cursors {
         Ok(Execution::Done { tag: "MOVE", rows: Some(count) })
     }
 
+    pub(super) fn close_without_hold(&mut self) {
+        self.session.cursors.if_used(OpenCursors::close_without_hold);
+    }
+
     pub(super) fn end_transaction(&mut self, committed: bool) {
-        self.lock().end_transaction(committed);
+        self.session.cursors.if_used(|cursors| cursors.end_transaction(committed));
         self.session.nesting.trackers.end_transaction(committed);
     }
 
     /// Materializes all open cursors, so that later statements cannot affect them.
     pub(super) async fn materialize(&mut self) -> Result<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
         let names: Vec<String> = self.lock().declarations().map(|(name, _)| name.clone()).collect();
         for name in names {
             // The query of an earlier cursor may have closed this one.
@@ -153,6 +160,6 @@ impl Cursors {
                 Value::TimestampTz(declaration.time),
             ]
         };
-        self.lock().declarations().map(row).collect()
+        if self.is_empty() { Vec::new() } else { self.lock().declarations().map(row).collect() }
     }
 }

@@ -141,7 +141,7 @@ impl SqlSession {
 
     /// Like [`SqlSession::begin_statement`], for one of many statements. `pg_stat_activity` shows `sql`.
     pub(crate) async fn begin_next_statement(&mut self, sql: &Arc<str>) -> Result<StatementContext> {
-        self.state.draws.lock().clear();
+        self.state.draws.if_used(|draws| draws.clear());
         if !self.cursors.is_empty() {
             Box::pin(self.cursors.materialize()).await?;
         }
@@ -468,7 +468,7 @@ impl Session for SqlSession {
 
     fn notices(&mut self) -> Vec<Notice> {
         self.state.raised_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
-        std::mem::take(&mut *self.state.notices.lock())
+        self.state.notices.if_used(std::mem::take).unwrap_or_default()
     }
 
     fn take_usage(&mut self) -> Usage {

@@ -56,7 +56,7 @@ impl Runner<'_> {
         self.block.apply_pending_settings();
         self.block.follow_roles();
         self.block.check_allows(statement)?;
-        self.block.state.draws.lock().clear();
+        self.block.state.draws.if_used(|draws| draws.clear());
         if portal.bound.plan.is_none()
             && let Some(execution) = Box::pin(control::run(self.block, self.cursors, portal)).await?
         {

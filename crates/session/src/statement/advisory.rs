@@ -12,7 +12,7 @@ use atoll_ports::cluster::Cluster;
 use atoll_ports::monitor::{LockInfo, LockTarget};
 use atoll_query::access::{AdvisoryCall, AdvisoryScope};
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
+use atoll_ports::rare_mutex::RareMutex;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -28,7 +28,7 @@ static NEXT_SESSION_ID: AtomicU64 = AtomicU64::new(1);
 pub(crate) struct AdvisoryLocks {
     cluster: Arc<dyn Cluster>,
     session: u64,
-    held: Arc<Mutex<HeldLocks>>,
+    held: Arc<RareMutex<HeldLocks>>,
 }
 
 #[derive(Default)]
@@ -63,15 +63,17 @@ impl AdvisoryLocks {
             is_granted,
         };
         move || {
-            let held = held.lock();
-            let awaited = held.awaited.upgrade().map(|lock| info(*lock, false));
-            held.locks.iter().map(|hold| info(hold.lock, true)).chain(awaited).collect()
+            let list = |held: &mut HeldLocks| -> HashSet<LockInfo> {
+                let awaited = held.awaited.upgrade().map(|lock| info(*lock, false));
+                held.locks.iter().map(|hold| info(hold.lock, true)).chain(awaited).collect()
+            };
+            held.if_used(list).unwrap_or_default()
         }
     }
 
     /// Returns true if the session holds any advisory lock.
     pub(crate) fn has_any(&self) -> bool {
-        !self.held.lock().locks.is_empty()
+        self.held.is_used_and(|held| !held.locks.is_empty())
     }
 
     pub(crate) fn has_transaction_locks(&self) -> bool {
@@ -80,7 +82,7 @@ impl AdvisoryLocks {
 
     /// Returns true if a running call waits for a lock.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.held.lock().awaited.strong_count() > 0
+        self.held.is_used_and(|held| held.awaited.strong_count() > 0)
     }
 
     /// Checks that the session still holds its locks, and reacquires them after a term change.
@@ -206,10 +208,10 @@ impl AdvisoryLocks {
     /// Ends the matching holds and releases the locks that have none left. Returns a future for the release, if there
     /// is one.
     fn start_release(&self, should_end: impl Fn(&LockHold) -> bool) -> Option<BoxFuture<'static, ()>> {
-        let mut held = self.held.lock();
-        if held.locks.is_empty() {
+        if !self.has_any() {
             return None;
         }
+        let mut held = self.held.lock();
         let (ended, remaining): (Vec<LockHold>, Vec<LockHold>) =
             std::mem::take(&mut held.locks).into_iter().partition(should_end);
         let is_still_held = |lock: &AdvisoryLock| remaining.iter().any(|hold| hold.lock == *lock);

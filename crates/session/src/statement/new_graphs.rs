@@ -8,7 +8,7 @@ use atoll_ports::cluster::Cluster;
 use atoll_ports::progress::{Command, IndexCommand, RunningCommands};
 use atoll_query::catalogs::graph_statuses;
 use atoll_query::system::index_oids;
-use parking_lot::Mutex;
+use atoll_ports::rare_mutex::RareMutex;
 use std::time::Duration;
 
 /// The number of indexes for which a session waits after one transaction. Further ones are built all the same.
@@ -20,7 +20,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The vector indexes that the session's transaction has created.
 #[derive(Default)]
-pub(crate) struct NewGraphs(Mutex<Vec<(RelationId, IndexId)>>);
+pub(crate) struct NewGraphs(RareMutex<Vec<(RelationId, IndexId)>>);
 
 impl NewGraphs {
     pub(crate) fn add(&self, table: RelationId, index: IndexId) {
@@ -31,7 +31,7 @@ impl NewGraphs {
     }
 
     pub(crate) fn has_any(&self) -> bool {
-        !self.0.lock().is_empty()
+        self.0.is_used_and(|indexes| !indexes.is_empty())
     }
 
     /// Takes the indexes, and waits until no replica that responds is building one. Returns a warning for each index

@@ -26,6 +26,7 @@ use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::{Canceller, Notice};
 use atoll_ports::site::BranchOptions;
 use atoll_query::access::{RandomGenerator, ShortAddresses};
+use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -53,19 +54,19 @@ pub(crate) struct SessionState {
     pub(crate) nesting: Arc<atoll_query::row::Nesting>,
     pub(crate) temporary: std::sync::OnceLock<TemporarySchema>,
     pub(crate) statements: Mutex<NamedStatements>,
-    pub(crate) pending_settings: Mutex<PendingSettings>,
+    pub(crate) pending_settings: RareMutex<PendingSettings>,
     pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
-    pub(crate) cursors: Mutex<OpenCursors>,
+    pub(crate) cursors: RareMutex<OpenCursors>,
     pub(crate) running_ddl: Mutex<Vec<RunningDdl>>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The sum of the self times that `track_functions` has measured.
     pub(crate) tracked_micros: AtomicU64,
     /// The notices that have not been sent to the client yet.
-    pub(crate) notices: Mutex<Vec<Notice>>,
+    pub(crate) notices: RareMutex<Vec<Notice>>,
     pub(crate) sequences: Mutex<SequenceValues>,
     /// The values that a shipped call has drawn. If it is declined, the session's own attempt reuses them.
-    pub(crate) draws: Mutex<SequenceDraws>,
+    pub(crate) draws: RareMutex<SequenceDraws>,
     /// Present in a shipped call: the time by which it must yield.
     pub(crate) poll_deadline: Option<Arc<Mutex<Option<Instant>>>>,
     pub(crate) random: Arc<RandomGenerator>,
@@ -74,6 +75,10 @@ pub(crate) struct SessionState {
 
 impl SessionState {
     pub(crate) fn new(shared: &Arc<EngineShared>, process_id: i32, notices: Vec<Notice>) -> Self {
+        let unsent = RareMutex::<Vec<Notice>>::default();
+        if !notices.is_empty() {
+            *unsent.lock() = notices;
+        }
         SessionState {
             shared: shared.clone(),
             process_id,
@@ -90,15 +95,15 @@ impl SessionState {
             roles: AssumedRoles::default(),
             lock_waits: LockWaits::default(),
             statements: Mutex::default(),
-            pending_settings: Mutex::default(),
+            pending_settings: RareMutex::default(),
             routine_cache: Arc::default(),
-            cursors: Mutex::default(),
+            cursors: RareMutex::default(),
             running_ddl: Mutex::default(),
             raised_bytes: AtomicUsize::new(0),
             tracked_micros: AtomicU64::new(0),
-            notices: Mutex::new(notices),
+            notices: unsent,
             sequences: Mutex::default(),
-            draws: Mutex::default(),
+            draws: RareMutex::default(),
             poll_deadline: None,
             random: Arc::default(),
             short_addresses: std::sync::OnceLock::new(),
@@ -115,6 +120,11 @@ impl SessionState {
     /// Sends a NOTICE that the client has requested with another setting, regardless of `client_min_messages`.
     pub(crate) fn requested_notice(&self, sqlstate: &'static str, message: String) {
         self.notices.lock().push(Notice::new("NOTICE", sqlstate, message));
+    }
+
+    /// Returns true if `set_config` or a routine has made changes that the session has not applied yet.
+    pub(crate) fn has_pending_settings(&self) -> bool {
+        self.pending_settings.is_used_and(|pending| pending.has_changes_since(0))
     }
 
     /// Adds the session's temporary schema to settings that predate it.
@@ -154,7 +164,7 @@ impl SessionState {
     /// Allocates consecutive values of a sequence, and returns the first.
     pub(super) async fn draw_values(&self, sequence: RelationId, count: u32) -> Result<i64> {
         let is_shipped = self.poll_deadline.is_some();
-        if !is_shipped {
+        if !is_shipped && self.draws.is_used_and(|draws| !draws.is_empty()) {
             let mut draws = self.draws.lock();
             match draws.pop_front() {
                 Some((own, own_count, first)) if (own, own_count) == (sequence, count) => return Ok(first),
@@ -162,9 +172,11 @@ impl SessionState {
             }
         }
         let first = self.shared.cluster.sequences().next_values(sequence, count).await?;
-        let mut draws = self.draws.lock();
-        if is_shipped && draws.len() < MAX_DRAWS {
-            draws.push_back((sequence, count, first));
+        if is_shipped {
+            let mut draws = self.draws.lock();
+            if draws.len() < MAX_DRAWS {
+                draws.push_back((sequence, count, first));
+            }
         }
         Ok(first)
     }

@@ -42,7 +42,8 @@ impl LockWaits {
 
     /// Returns the total and resets it.
     pub(crate) fn take(&self) -> Duration {
-        Duration::from_micros(self.0.swap(0, Relaxed))
+        // Most statements have not waited, and a load is cheaper than a swap.
+        if self.0.load(Relaxed) == 0 { Duration::ZERO } else { Duration::from_micros(self.0.swap(0, Relaxed)) }
     }
 }
 

@@ -234,7 +234,8 @@ impl StatementStats {
             self.statement_history.record(&entry.key, call.totals(now), || plan.outline(now));
         }
         if is_work {
-            self.history.current.add(call, now);
+            // All threads share these counters, and the history reports neither fragments nor sites.
+            self.history.current.add(Call { fragments: 0, sites: 0, ..call }, now);
             let mut replicas = self.replica_counts.lock();
             accesses.iter().for_each(|access| {
                 replicas.entry((access.fragment, access.site)).or_default()[usize::from(access.writes)] += 1

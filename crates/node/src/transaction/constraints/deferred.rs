@@ -20,7 +20,7 @@ use atoll_model::{
     Result, Table, Value,
 };
 use atoll_ports::cluster::DeferredTrigger;
-use parking_lot::Mutex;
+use atoll_ports::rare_mutex::RareMutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -113,7 +113,7 @@ impl ConstraintModes {
 pub(crate) struct DeferredChecks<'a> {
     /// Only for its row locks, which few checks need.
     pub(in crate::transaction) row_locks: &'a dyn RowLockSource,
-    pub(in crate::transaction) deferred_state: &'a Mutex<DeferredState>,
+    pub(in crate::transaction) deferred_state: &'a RareMutex<DeferredState>,
     /// True while a statement writes a part of its rows.
     pub(in crate::transaction) postpones_violations: bool,
     pub(in crate::transaction) catalog: CatalogView<'a>,
@@ -235,7 +235,7 @@ impl DeferredChecks<'_> {
 
     /// Runs all deferred checks at the end of the transaction.
     pub(crate) async fn check_all_deferred(&self) -> Result<()> {
-        if !self.deferred_state.lock().has_checks() {
+        if !self.deferred_state.is_used_and(|state| state.has_checks()) {
             return Ok(());
         }
         self.check_deferred(|_| true).await

@@ -30,6 +30,7 @@ use atoll_model::{
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::site::BranchOptions;
 use groups::GroupChange;
+use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
 use replica_sync::ReplicaSync;
 use std::collections::BTreeSet;
@@ -42,7 +43,7 @@ pub(super) struct SchemaChange<'a> {
     pub(super) is_read_only: bool,
     pub(super) options: &'a BranchOptions,
     pub(super) catalog_state: &'a Mutex<CatalogState>,
-    pub(super) parent_cache: &'a Mutex<LockedParents>,
+    pub(super) parent_cache: &'a RareMutex<LockedParents>,
     pub(super) locks: Locker<'a>,
     pub(super) storage: StorageChange<'a>,
     pub(super) capture: Capture<'a>,

@@ -42,7 +42,7 @@ use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks};
 use cascade::{Cascades, ChangedParents};
 use event_buffer::BrokerEventBuffer;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
+use atoll_ports::rare_mutex::RareMutex;
 use repartition::{TargetWriter, target_writes};
 use row_version::RowVersion;
 use std::sync::Arc;
@@ -73,8 +73,8 @@ fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> [(Even
 pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) is_read_only: bool,
-    pub(super) parent_cache: &'a Mutex<LockedParents>,
-    pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
+    pub(super) parent_cache: &'a RareMutex<LockedParents>,
+    pub(super) outgoing: &'a RareMutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,
     pub(super) row_version: &'a RowVersion,
     pub(super) counters: &'a TransactionCounters,
@@ -310,7 +310,7 @@ impl<'w> Writer<'w> {
             }
         }
         if !parent_changes.is_empty() {
-            self.parent_cache.lock().evict_table(table.id);
+            self.parent_cache.if_used(|parents| parents.evict_table(table.id));
         }
         let replaces_rows = placed.iter().any(|p| p.from.is_some());
         let queues = definitions.topics().get(&table.id).map_or(&[][..], |topic| &topic.queue_tables);
