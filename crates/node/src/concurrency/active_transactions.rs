@@ -51,8 +51,8 @@ pub(crate) trait ActiveTransaction: Send + Sync {
     fn info(&self) -> TransactionInfo;
 }
 
-/// Transactions by number. An entry is `None` while its transaction is being constructed.
-type Shard = Mutex<BTreeMap<u64, Option<Weak<dyn ActiveTransaction>>>>;
+/// Transactions by number.
+type Shard = Mutex<BTreeMap<u64, Weak<dyn ActiveTransaction>>>;
 
 /// Open transactions by number. Numbers are assigned in start order.
 pub(crate) struct ActiveTransactions {
@@ -69,20 +69,20 @@ impl ActiveTransactions {
         &self.shards[id as usize % SHARDS]
     }
 
-    /// Registers a transaction, and then calls `make` to construct it and read the catalog.
+    /// Registers the transaction that `make` constructs.
     ///
-    /// Because of this order, a caller that publishes a catalog and then finds no older transaction registered can rely
-    /// on every later transaction seeing that catalog.
+    /// `make` reads the catalog while the shard is locked. A caller that publishes a catalog and then finds no older
+    /// transaction registered can therefore rely on every later transaction seeing that catalog.
     pub(crate) fn begin<T: ActiveTransaction + 'static>(&self, make: impl FnOnce(u64) -> Arc<T>) -> Arc<T> {
         let id = self.next.fetch_add(1, Ordering::SeqCst);
-        self.shard(id).lock().insert(id, None);
+        let mut shard = self.shard(id).lock();
         let txn = make(id);
-        self.shard(id).lock().insert(id, Some(Arc::downgrade(&txn) as Weak<dyn ActiveTransaction>));
+        shard.insert(id, Arc::downgrade(&txn) as Weak<dyn ActiveTransaction>);
         txn
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<dyn ActiveTransaction>> {
-        self.shard(id).lock().get(&id)?.as_ref()?.upgrade()
+        self.shard(id).lock().get(&id)?.upgrade()
     }
 
     pub(crate) fn end(&self, id: u64) {
@@ -99,7 +99,7 @@ impl ActiveTransactions {
         self.shards.iter().filter_map(|s| s.lock().keys().min().copied()).min()
     }
 
-    /// Returns the number of open transactions, including those that are registered but not yet constructed.
+    /// Returns the number of open transactions.
     pub(crate) fn count(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
@@ -107,7 +107,7 @@ impl ActiveTransactions {
     /// Returns the oldest catalog version that an open transaction sees, at most `latest`. The caller must read
     /// `latest`, the current version, before the call.
     pub(crate) fn oldest_catalog(&self, latest: CatalogVersion) -> CatalogVersion {
-        // A transaction that is still being constructed may see any version.
+        // The version of a transaction that is being dropped is unknown.
         if self.all().len() < self.count() {
             return CatalogVersion(0);
         }
@@ -118,7 +118,7 @@ impl ActiveTransactions {
         let mut all: Vec<_> = self
             .shards
             .iter()
-            .flat_map(|s| s.lock().values().flatten().filter_map(Weak::upgrade).collect::<Vec<_>>())
+            .flat_map(|s| s.lock().values().filter_map(Weak::upgrade).collect::<Vec<_>>())
             .collect();
         all.sort_by_key(|t| t.number());
         all

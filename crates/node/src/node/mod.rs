@@ -50,7 +50,7 @@ use crate::snapshots;
 use crate::transaction::{Txn, prepared};
 use admin::Admin;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId};
+use atoll_model::{Catalog, CatalogVersion, Error, FragmentId, NodeId, RelationId, Result, SiteId};
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::change_log::ChangeCapture;
@@ -450,6 +450,10 @@ impl fmt::Debug for Node {
 impl Cluster for Node {
     fn catalog(&self) -> Arc<Catalog> {
         self.context.catalog.latest()
+    }
+
+    fn catalog_version(&self) -> CatalogVersion {
+        self.context.catalog.current.load().version()
     }
 
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {

@@ -80,10 +80,12 @@ impl CatalogState {
     }
 
     /// Switches to the latest committed catalog, and keeps the uncommitted changes.
-    pub(super) fn refresh(&mut self, latest: Arc<IndexedCatalog>) -> Result<()> {
+    pub(super) fn refresh(&mut self, latest: &Arc<IndexedCatalog>) -> Result<()> {
         self.definitions = match &mut self.ddl {
-            Some(ddl) => ddl.rebase(latest).map(|()| ddl.current.clone())?,
-            None => latest,
+            Some(ddl) => ddl.rebase(latest.clone()).map(|()| ddl.current.clone())?,
+            // All threads share the reference count.
+            None if Arc::ptr_eq(&self.definitions, latest) => return Ok(()),
+            None => latest.clone(),
         };
         Ok(())
     }
@@ -153,21 +155,31 @@ impl CatalogView<'_> {
 
     /// Returns the latest committed catalog with the uncommitted changes. A conflict is left to the next statement.
     pub(super) fn latest(&self) -> Arc<IndexedCatalog> {
+        self.with_latest(|latest, _| latest.clone())
+    }
+
+    /// Calls `read` with [`CatalogView::latest`] and the transaction's own catalog, while the state is locked. This
+    /// avoids their reference counts, which all threads share.
+    pub(super) fn with_latest<T>(&self, read: impl FnOnce(&Arc<IndexedCatalog>, &IndexedCatalog) -> T) -> T {
         let mut state = self.catalog_state.lock();
-        let latest = self.node.catalog.current.load_full();
-        let Some(ddl) = &mut state.ddl else { return latest };
-        ddl.layers_on(latest.clone()).map_or(latest, |[.., current]| current)
+        let guard = self.node.catalog.current.load();
+        let committed: &Arc<IndexedCatalog> = &guard;
+        let layers = state.ddl.as_mut().and_then(|ddl| ddl.layers_on(committed.clone()).ok());
+        match &layers {
+            Some([.., current]) => read(current, &state.definitions),
+            None => read(committed, &state.definitions),
+        }
     }
 
     /// Checks that `table` is still the current definition. Under the table's lock, it then remains current.
     pub(super) fn check_current(&self, table: &Arc<Table>) -> Result<()> {
-        let newest = self.latest();
-        let state = self.catalog_state.lock();
         // If the table belongs to a topic, compare the topic's definition too, because events are also written for each
         // of its consumers.
-        let current = newest.tables().get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
-            && newest.topics().get(&table.id) == state.definitions.topics().get(&table.id)
-            && newest.has_same_write_rules(&state.definitions, table.id);
+        let current = self.with_latest(|newest, own| {
+            newest.tables().get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
+                && newest.topics().get(&table.id) == own.topics().get(&table.id)
+                && newest.has_same_write_rules(own, table.id)
+        });
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
 

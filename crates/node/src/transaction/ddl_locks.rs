@@ -235,7 +235,7 @@ impl Locker<'_> {
         if !is_free && !state.can_adopt(&latest) {
             self.branches.snapshot_state.catalog.get_or_init(|| SnapshotCatalog(state.committed().clone()));
         }
-        state.refresh(latest)
+        state.refresh(&latest)
     }
 
     /// Checks that the commits since a catalog are unrelated to a footprint.

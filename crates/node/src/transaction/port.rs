@@ -81,7 +81,7 @@ impl Transaction for Txn {
     }
 
     fn latest_catalog(&self) -> Arc<Catalog> {
-        self.catalog_view().latest().catalog.clone()
+        self.catalog_view().with_latest(|latest, _| latest.catalog.clone())
     }
 
     fn set_single_read(&self) {

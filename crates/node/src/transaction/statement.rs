@@ -45,7 +45,7 @@ impl Statements<'_> {
                 self.branches.wait_for_acknowledged_commits(participant).await?;
             }
         }
-        let latest = self.node.catalog.current.load_full();
+        let latest = self.node.catalog.current.load();
         self.usage.begin_statement();
         self.choices.if_used(Vec::clear);
         self.snapshot_state.local_branches.if_used(Vec::clear);
@@ -54,7 +54,7 @@ impl Statements<'_> {
             if needs_consistent_reads {
                 self.snapshot_state.renew(coordinator.ledger_time());
             }
-            self.catalog_state.lock().refresh(latest)?;
+            self.catalog_state.lock().refresh(&latest)?;
             self.branch_set.begin_statement();
         }
         Ok(())

@@ -93,13 +93,13 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
     if node.role.term.is_none() {
         // Other participants and leaderless replicas must be known before the snapshot is taken.
         if node.coordinator.has_single_participant() && !catalog.tags().any(Tag::Leaderless) {
-            txn.catalog_state.lock().refresh(catalog)?;
+            txn.catalog_state.lock().refresh(&catalog)?;
             branches.branch_at(node.home.site.id()).await?;
         }
     } else if branches.uses_timestamp() {
         for _ in 0..MAX_ATTEMPTS {
             txn.snapshot_state.discard_timestamp();
-            txn.catalog_state.lock().refresh(catalog.clone())?;
+            txn.catalog_state.lock().refresh(&catalog)?;
             let later = branches.ensure_timestamp().await?.later_catalog.clone();
             if later.version() == catalog.version() {
                 break;
@@ -113,7 +113,7 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
 /// Like [`fix`], and also takes the snapshots of those sites that do not read at the timestamp.
 pub(super) async fn pin(txn: &Txn, sites: &[SiteId]) -> Result<()> {
     let node = &*txn.node;
-    txn.catalog_state.lock().refresh(node.catalog.current.load_full())?;
+    txn.catalog_state.lock().refresh(&node.catalog.current.load_full())?;
     let mut untimed = Vec::from_iter(node.role.term.is_none().then(|| node.home.site.id()));
     for site in sites {
         if !txn.branches().is_timestamped(node.sites.participant(*site)?) {
@@ -176,7 +176,7 @@ fn switch_catalog(state: &mut CatalogState, catalog: Arc<IndexedCatalog>) -> Res
             "cannot import a snapshot with older table definitions in a session that has temporary objects",
         ));
     }
-    state.refresh(catalog)
+    state.refresh(&catalog)
 }
 
 /// Exports the transaction's snapshot, or a new one in `ReadCommitted`.

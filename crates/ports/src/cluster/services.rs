@@ -26,7 +26,7 @@ use crate::verify::VerifyEvent;
 use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
 use atoll_model::vector_search::GraphStatus;
-use atoll_model::{Catalog, FragmentId, RelationId, RelationName, Result, SiteId, Table};
+use atoll_model::{Catalog, CatalogVersion, FragmentId, RelationId, RelationName, Result, SiteId, Table};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::sync::Arc;
@@ -38,6 +38,9 @@ use std::sync::Arc;
 pub trait Cluster: Send + Sync {
     /// Returns the latest committed catalog.
     fn catalog(&self) -> Arc<Catalog>;
+
+    /// Returns the version of that catalog. Unlike cloning the catalog, this writes to no memory that threads share.
+    fn catalog_version(&self) -> CatalogVersion;
 
     /// Begins a transaction. This is cheap because branches are opened on first use.
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction>;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, FragmentId, RelationId};
+use atoll_model::{Catalog, CatalogVersion, FragmentId, RelationId};
 use atoll_node::Node;
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::cluster::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
@@ -39,6 +39,10 @@ impl CurrentNode {
 impl Cluster for CurrentNode {
     fn catalog(&self) -> Arc<Catalog> {
         self.0.load().catalog()
+    }
+
+    fn catalog_version(&self) -> CatalogVersion {
+        self.0.load().catalog_version()
     }
 
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {

@@ -118,7 +118,7 @@ impl TransactionBlock {
 
     /// Updates the settings if the session's roles have been renamed, dropped or altered.
     pub(super) fn follow_roles(&mut self) {
-        let version = self.shared().cluster.catalog().version();
+        let version = self.shared().cluster.catalog_version();
         // Each change of the session user or the role, also by a rollback, replaces this pointer.
         if self.followed.0 == version && Arc::ptr_eq(&self.followed.1, &self.identity().current_user) {
             return;

@@ -399,7 +399,7 @@ impl Capture<'_> {
     }
 
     fn newest_catalog(&self) -> Arc<Catalog> {
-        self.branches.catalog.latest().catalog.clone()
+        self.branches.catalog.with_latest(|latest, _| latest.catalog.clone())
     }
 
     /// Creates the outboxes that a command adds, and records its effects on rows.
