@@ -12,14 +12,14 @@ use atoll_ports::site::RowChange;
 
 /// Who needs the changes of a write.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Audience {
+pub(in crate::transaction) struct Audience {
     pub(super) has_archive: bool,
     /// The table's database, if the stream needs them.
     pub(super) stream: Option<DatabaseId>,
 }
 
 impl Audience {
-    pub(super) fn is_empty(self) -> bool {
+    pub(in crate::transaction) fn is_empty(self) -> bool {
         !self.has_archive && self.stream.is_none()
     }
 

@@ -9,6 +9,8 @@ mod entries;
 mod order;
 mod schema;
 
+pub(super) use audience::Audience;
+
 use super::branches::{BranchList, Branches};
 use super::pending_catalog::CatalogOverlay;
 use super::placement::PlacedChange;
@@ -23,7 +25,6 @@ use atoll_ports::change_log::{LoggedAction, LoggedChange};
 use atoll_ports::cluster::Release;
 use atoll_ports::group::Blob;
 use atoll_ports::slots::LogicalMessage;
-use audience::Audience;
 use entries::Entry;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -204,8 +205,7 @@ impl Capture<'_> {
     }
 
     /// Returns true if the changes that are about to be made to a table must have no unread values.
-    pub(super) fn needs_whole_rows(&self, table: &Table) -> bool {
-        let audience = self.audience(table);
+    pub(super) fn needs_whole_rows(&self, table: &Table, audience: Audience) -> bool {
         if audience.is_empty() {
             return false;
         }
@@ -219,7 +219,8 @@ impl Capture<'_> {
     }
 
     /// Returns who needs the changes that are about to be made to a table, and records who will not get them.
-    fn audience(&self, table: &Table) -> Audience {
+    /// The answer holds for one write: a log that is widened during it finds the omission.
+    pub(super) fn audience(&self, table: &Table) -> Audience {
         if self.log().is_none() || !self.branches.catalog.definitions().logging().is_logged(table) {
             return Audience::default();
         }
@@ -260,8 +261,7 @@ impl Capture<'_> {
     }
 
     /// Encodes changes before they are applied. Returns no entries if they need not be captured.
-    pub(super) fn encode(&self, table: &Table, placed: &[PlacedChange]) -> Result<Vec<Entry>> {
-        let audience = self.audience(table);
+    pub(super) fn encode(&self, table: &Table, audience: Audience, placed: &[PlacedChange]) -> Result<Vec<Entry>> {
         if audience.is_empty() {
             return Ok(vec![]);
         }
@@ -279,7 +279,7 @@ impl Capture<'_> {
             return Ok(vec![]);
         }
         // The log can have been widened since the writer has asked whether it needs these values.
-        if placed.iter().any(|own| own.change.has_unread_values()) && self.needs_whole_rows(table) {
+        if placed.iter().any(|own| own.change.has_unread_values()) && self.needs_whole_rows(table, audience) {
             let message = format!("the change log has begun to cover table \"{}\" during a write", table.name);
             return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
         }

@@ -204,21 +204,21 @@ impl<'w> Writer<'w> {
         let branch = snapshots.branch_for_locking(replica.site, &[replica.site]).await?;
         // A replica group may have moved to this node since the check above.
         let has_become_local = |error: &Error| error.kind() == ErrorKind::NotSupported;
-        let is_captured = self.capture.covers(table);
+        let audience = self.capture.audience(table);
         // Arithmetic uses no large value.
         if set.iter().all(|(_, expr)| matches!(expr, SiteExpr::Arithmetic(..) | SiteExpr::Value(..)))
-            && !(is_captured && self.capture.needs_whole_rows(table))
+            && !self.capture.needs_whole_rows(table, audience)
         {
             replica.needed = ColumnMask::NONE;
         }
-        let outcome = if is_captured {
+        let outcome = if !audience.is_empty() {
             let change = match branch.update_returning(&replica, key, set).await {
                 Err(error) if has_become_local(&error) => return Ok(None),
                 change => self.branches.detect_site_failure(replica.site, change)?,
             };
             let placed =
                 change.map(|change| PlacedChange { change, from: Some(fragment_index), to: Some(fragment_index) });
-            Box::pin(self.capture.record(table, self.capture.encode(table, placed.as_slice())?)).await?;
+            Box::pin(self.capture.record(table, self.capture.encode(table, audience, placed.as_slice())?)).await?;
             Ok(placed.is_some())
         } else {
             branch.update_row(&replica, key, set).await
@@ -286,7 +286,8 @@ impl<'w> Writer<'w> {
         mut placed: Vec<PlacedChange>,
         depth: usize,
     ) -> Result<Option<ChangedParents>> {
-        if self.lacks_values(table, &placed) {
+        let audience = self.capture.audience(table);
+        if self.lacks_values(table, audience, &placed) {
             Box::pin(self.read_missing_values(table, &mut placed)).await?;
         }
         let definitions = self.catalog.definitions();
@@ -316,7 +317,7 @@ impl<'w> Writer<'w> {
         let queues = definitions.topics().get(&table.id).map_or(&[][..], |topic| &topic.queue_tables);
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
         let target_changes = target_writes(table, &placed)?;
-        let captured = self.capture.encode(table, &placed)?;
+        let captured = self.capture.encode(table, audience, &placed)?;
         let mut entry_changes = self.entry_changes(table, &definitions, &placed)?;
         let is_written = self.prefers_phase(table, &placed, checks.has_lookups() || !entry_changes.is_empty())
             && Box::pin(self.write_in_phase(table, &placed, &mut entry_changes, Some(&mut checks))).await?;

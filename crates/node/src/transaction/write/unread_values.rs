@@ -6,6 +6,7 @@
 //! archive that has it in an earlier row of that key.
 
 use super::Writer;
+use crate::transaction::capture::Audience;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{ColumnMask, Error, ErrorKind, Result, Table, Value};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -16,14 +17,14 @@ const MAX_MISSING_BYTES: u64 = 1 << 30;
 
 impl Writer<'_> {
     /// Returns true if the changes have unread values that the write needs.
-    pub(super) fn lacks_values(&self, table: &Table, placed: &[PlacedChange]) -> bool {
+    pub(super) fn lacks_values(&self, table: &Table, audience: Audience, placed: &[PlacedChange]) -> bool {
         let moves = |own: &PlacedChange| match &own.change {
             RowChange::Update { old, new } => own.from != own.to || table.key_of(old) != table.key_of(new),
             RowChange::Insert(_) | RowChange::Delete(_) => false,
         };
         placed.iter().any(|own| own.change.has_unread_values())
             && (placed.iter().any(moves)
-                || self.capture.needs_whole_rows(table)
+                || self.capture.needs_whole_rows(table, audience)
                 || self.catalog.definitions().logging().copies_whole_rows(table))
     }
 
