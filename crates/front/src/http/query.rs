@@ -14,8 +14,8 @@ use super::trace::{Trace, Tracer};
 use crate::cells::{Cell, columns_of};
 use crate::client::Client;
 use crate::config::Limits;
-use crate::statement_metrics::{Entrance, StatementKind, record_error};
 use crate::process_ids::ProcessIds;
+use crate::statement_metrics::{Entrance, StatementKind, record_error};
 use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
 use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
 use atoll_ports::task;
@@ -219,8 +219,7 @@ async fn run(
     }
     let synced = session.sync(result.is_err()).await;
     options.session_context.capture_clock(&*session);
-    let mut result =
-        result.and_then(|result| synced.map(|()| result)).inspect_err(record_error)?;
+    let mut result = result.and_then(|result| synced.map(|()| result)).inspect_err(record_error)?;
     result.achieved = Achieved::from_session(&*session);
     result.notices = session.notices().into_iter().map(|n| format!("{}: {}", n.severity, n.message)).collect();
     Ok(result)

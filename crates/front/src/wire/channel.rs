@@ -326,11 +326,7 @@ impl Channel {
 }
 
 /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
-async fn fill(
-    io: &mut (impl AsyncRead + Unpin),
-    input: &mut BytesMut,
-    limit: usize,
-) -> Result<(), Stop> {
+async fn fill(io: &mut (impl AsyncRead + Unpin), input: &mut BytesMut, limit: usize) -> Result<(), Stop> {
     // Grow the buffer as data arrives instead of trusting the length in the message header.
     let additional = frontend::missing_bytes(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
     input.reserve(additional);

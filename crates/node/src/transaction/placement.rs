@@ -15,8 +15,8 @@ use atoll_model::{
     ColumnId, ColumnMask, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value,
     hash_values,
 };
-use atoll_ports::site::{LockMode, RowChange};
 use atoll_ports::rare_mutex::RareMutex;
+use atoll_ports::site::{LockMode, RowChange};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;

@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use atoll_model::{CatalogVersion, CommitTime, SiteId};
-use atoll_ports::site::{Branch, ParticipantId};
 use atoll_ports::rare_mutex::RareMutex;
+use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
 
 use super::snapshot_catalog::SnapshotCatalog;

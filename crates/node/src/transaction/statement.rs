@@ -9,8 +9,8 @@ use super::snapshot_state::SnapshotState;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use atoll_model::{FragmentId, Result, SiteId};
-use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::rare_mutex::RareMutex;
+use atoll_ports::site::{BranchOptions, Isolation};
 use parking_lot::Mutex;
 
 /// The replica that the current statement reads, for each replicated fragment.

@@ -6,9 +6,9 @@ use atoll_model::vector_search::{GraphState, GraphStatus};
 use atoll_model::{IndexId, RelationId, Result};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::progress::{Command, IndexCommand, RunningCommands};
+use atoll_ports::rare_mutex::RareMutex;
 use atoll_query::catalogs::graph_statuses;
 use atoll_query::system::index_oids;
-use atoll_ports::rare_mutex::RareMutex;
 use std::time::Duration;
 
 /// The number of indexes for which a session waits after one transaction. Further ones are built all the same.

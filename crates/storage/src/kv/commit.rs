@@ -94,8 +94,6 @@ pub(crate) struct Committer {
     space_left: u64,
     /// The timestamp from which a round saves all changed fragment sizes.
     sizes_due_at: u64,
-    /// The size changes of the latest round. Keeping the map saves an allocation.
-    deltas: Deltas,
     scratch: Vec<u8>,
 }
 
@@ -115,7 +113,6 @@ impl Committer {
             space_checked: None,
             space_left: u64::MAX,
             sizes_due_at: 0,
-            deltas: Deltas::new(),
             scratch: Vec::new(),
         };
         committer.tick();
@@ -225,9 +222,9 @@ impl Committer {
         }
         // Update fragment versions before publishing, so that a reader whose snapshot is not older than a fragment's
         // version always reads that version.
+        shared.sizes.apply(round.accepted.iter().map(|(timestamp, request)| (*timestamp, request.writes.deltas())));
         for (timestamp, request) in &round.accepted {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
-            shared.sizes.apply(request.writes.deltas(), *timestamp);
             self.oversized.record(shared, &request.writes);
             fill_gaps(&request.writes, *timestamp);
             if bulk::is_large(shared, &request.writes) {
@@ -562,17 +559,20 @@ impl Committer {
 
     /// Adds the fragment sizes that are due to the batch that commits a round.
     fn add_due_sizes(&mut self, shared: &Shared, accepted: &[(u64, Request)], batch: &mut OwnedWriteBatch) {
-        self.deltas.clear();
-        for (key, delta) in accepted.iter().flat_map(|(_, request)| request.writes.deltas()) {
-            let sum = self.deltas.entry(*key).or_default();
-            sum.rows += delta.rows;
-            sum.bytes += delta.bytes;
-        }
         let takes_all = self.clock >= self.sizes_due_at;
         if takes_all {
             self.sizes_due_at = self.clock + SIZES_INTERVAL_MICROS;
         }
-        add_sizes(shared, batch, &self.deltas, takes_all);
+        if let [(_, only)] = accepted {
+            return add_sizes(shared, batch, only.writes.deltas(), takes_all);
+        }
+        let mut sums = Deltas::new();
+        for (key, delta) in accepted.iter().flat_map(|(_, request)| request.writes.deltas()) {
+            let sum = sums.entry(*key).or_default();
+            sum.rows += delta.rows;
+            sum.bytes += delta.bytes;
+        }
+        add_sizes(shared, batch, &sums, takes_all);
     }
 
     /// Syncs the journal, which makes asynchronous commits durable.

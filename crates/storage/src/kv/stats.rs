@@ -12,7 +12,7 @@
 
 use atoll_model::{MAX_INLINE_BYTES, invariant};
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// A count is far from the saved one if they differ by more than this fraction of the smaller (1/8), and by more than
 /// a minimum.
@@ -28,7 +28,7 @@ pub(crate) struct Delta {
 }
 
 /// Size changes by (space index, fragment).
-pub(crate) type Deltas = HashMap<(u32, u32), Delta>;
+pub(crate) type Deltas = BTreeMap<(u32, u32), Delta>;
 
 /// The approximate size of a replica.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub(super) struct Garbage {
 /// The sizes of all fragments of a store.
 #[derive(Default)]
 pub(crate) struct Sizes {
-    by_fragment: RwLock<HashMap<(u32, u32), Entry>>,
+    by_fragment: RwLock<BTreeMap<(u32, u32), Entry>>,
     garbage: Mutex<HashMap<u32, Garbage>>,
 }
 
@@ -92,12 +92,11 @@ impl Sizes {
         self.by_fragment.write().insert((space, fragment), Entry { size, saved: size });
     }
 
-    pub(crate) fn apply(&self, deltas: &Deltas, timestamp: u64) {
-        if deltas.is_empty() {
-            return;
-        }
+    /// Applies the changes of a round's commits, each with its timestamp.
+    pub(crate) fn apply<'a>(&self, commits: impl Iterator<Item = (u64, &'a Deltas)>) {
         let mut map = self.by_fragment.write();
-        for (key, delta) in deltas {
+        let changes = commits.flat_map(|(timestamp, deltas)| deltas.iter().map(move |change| (timestamp, change)));
+        for (timestamp, (key, delta)) in changes {
             let size = &mut map.entry(*key).or_default().size;
             *size = size.changed_by(*delta);
             invariant!(size.last_commit < timestamp, "the version of a fragment increases with each commit");
@@ -137,7 +136,7 @@ impl Sizes {
     /// Returns the size of the rows in all fragments of a space.
     pub(super) fn row_bytes(&self, space: u32) -> u64 {
         let map = self.by_fragment.read();
-        map.iter().filter(|((own, _), _)| *own == space).map(|(_, entry)| entry.size.bytes).sum()
+        map.range((space, 0)..=(space, u32::MAX)).map(|(_, entry)| entry.size.bytes).sum()
     }
 
     /// Resets a fragment's size to zero after a purge.
@@ -183,7 +182,7 @@ mod tests {
             let deltas = Deltas::from([((0, fragment), Delta { rows, bytes })]);
             let taken = sizes.take_unsaved(&deltas, takes_all);
             timestamp += 1;
-            sizes.apply(&deltas, timestamp);
+            sizes.apply(std::iter::once((timestamp, &deltas)));
             let mut saved: Vec<(u32, u64)> = taken.into_iter().map(|((_, own), size)| (own, size.rows)).collect();
             saved.sort_unstable();
             saved

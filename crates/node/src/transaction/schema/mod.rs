@@ -28,9 +28,9 @@ use atoll_model::{
     ObjectCommand, ObjectId, PublicationCommand, RelationId, RepartitionStep, Result, Table, TableChange,
 };
 use atoll_ports::cluster::{Release, TableLock};
+use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::BranchOptions;
 use groups::GroupChange;
-use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
 use replica_sync::ReplicaSync;
 use std::collections::BTreeSet;

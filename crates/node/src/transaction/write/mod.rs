@@ -35,6 +35,7 @@ use atoll_model::{ColumnMask, Error, ErrorKind, Fragmentation, RelationId, Resul
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
+use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{Buffering, RowChange};
 use atoll_ports::work::join_all;
 use backfill::BackfillWriter;
@@ -42,7 +43,6 @@ use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks};
 use cascade::{Cascades, ChangedParents};
 use event_buffer::BrokerEventBuffer;
 use futures::future::BoxFuture;
-use atoll_ports::rare_mutex::RareMutex;
 use repartition::{TargetWriter, target_writes};
 use row_version::RowVersion;
 use std::sync::Arc;
