@@ -19,14 +19,15 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Generated, Result, Row, SiteEngine, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::progress::ProgressState;
-use atoll_ports::session::RowSink;
+use atoll_ports::session::{BatchStream, RowSink};
 use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
+use atoll_ports::work;
 use atoll_sql::algebra::{Action, Expr, Relation};
 use atoll_sql::eval::Evaluator;
 use atoll_sql::syntax::{build, tree};
 use atoll_sql::types::Datum;
 use datafusion::arrow::array::RecordBatch;
-use futures::TryStreamExt as _;
+use futures::{FutureExt as _, TryStreamExt as _, future};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ use std::sync::Arc;
 /// each write.
 const WRITE_CHUNK_ROWS: usize = 4096;
 
-/// The number of rows, and their size in bytes, at which one scan of [`BulkInsert::copy_from`] ends.
+/// The number of rows, and their size in bytes, that [`BulkInsert::copy_from`] reads at a time.
 const SCAN_ROWS: usize = 8 * WRITE_CHUNK_ROWS;
 const SCAN_BYTES: usize = 16 << 20;
 
@@ -127,20 +128,9 @@ impl BulkInsert {
             let fragment = FragmentRef { table: source.clone(), position };
             let mut after = Bound::Unbounded;
             if is_embedded(&self.cx, &fragment) {
-                // A scan without a limit can read column segments, and freezes the transaction's writes only once.
-                let mut scan = self.cx.txn.scan(&fragment, scan_request(positions.to_vec(), Bound::Unbounded, None))?.1;
-                let mut batches = Vec::new();
-                let mut rows = 0;
-                let mut bytes = 0;
-                while let Some(batch) = scan.try_next().await? {
-                    (rows, bytes) = (rows + batch.num_rows(), bytes + batch.get_array_memory_size());
-                    batches.push(batch);
-                    if rows >= SCAN_ROWS || bytes >= SCAN_BYTES {
-                        self.write_batches(&std::mem::take(&mut batches)).await?;
-                        (rows, bytes) = (0, 0);
-                    }
-                }
-                self.write_batches(&batches).await?;
+                // A single scan freezes the transaction's writes only once.
+                let scan = self.cx.txn.scan(&fragment, scan_request(positions.to_vec(), Bound::Unbounded, None))?.1;
+                self.write_scan(scan).await?;
                 continue;
             }
             while let batches @ [.., last] = read_batches(&self.cx, &fragment, after).await?.as_slice() {
@@ -151,6 +141,18 @@ impl BulkInsert {
             }
         }
         Ok(())
+    }
+
+    /// Writes the batches of a scan, and reads the next ones meanwhile.
+    async fn write_scan(&mut self, scan: BatchStream) -> Result<()> {
+        let mut group = read_group(scan).await?;
+        while let Some(scan) = group.rest {
+            let reading = start_on_another_thread(work::fork(read_group(scan)));
+            let (read, written) = future::join(reading, self.write_batches(&group.batches)).await;
+            written?;
+            group = read??;
+        }
+        self.write_batches(&group.batches).await
     }
 
     /// Returns a row with all columns of the table.
@@ -249,6 +251,41 @@ fn is_embedded(cx: &RunContext, fragment: &FragmentRef) -> bool {
 fn scan_request(columns: Vec<usize>, lower: Bound<Vec<Value>>, limit: Option<usize>) -> ScanRequest {
     let range = KeyRange { lower, upper: Bound::Unbounded };
     ScanRequest { columns, index: None, range, reverse: false, limit, batch_size: WRITE_CHUNK_ROWS }
+}
+
+/// Consecutive batches of a scan.
+struct BatchGroup {
+    batches: Vec<RecordBatch>,
+    /// The scan, unless it has ended.
+    rest: Option<BatchStream>,
+}
+
+async fn read_group(mut scan: BatchStream) -> Result<BatchGroup> {
+    let mut batches = Vec::new();
+    let mut rows = 0;
+    let mut bytes = 0;
+    // Two groups are in memory at a time.
+    while rows < SCAN_ROWS / 2 && bytes < SCAN_BYTES / 2 {
+        let Some(batch) = scan.try_next().await? else { return Ok(BatchGroup { batches, rest: None }) };
+        rows += batch.num_rows();
+        bytes += batch.get_array_memory_size();
+        batches.push(batch);
+    }
+    Ok(BatchGroup { batches, rest: Some(scan) })
+}
+
+/// Runs a future on a blocking thread until it has to wait, as a scan of another node does. The caller's task then
+/// continues it.
+async fn start_on_another_thread<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Result<T> {
+    let mut task = task.boxed();
+    let started = tokio::task::spawn_blocking(move || {
+        let output = task.as_mut().now_or_never();
+        output.ok_or(task)
+    });
+    match started.await.map_err(|panic| Error::internal(panic.to_string()))? {
+        Ok(output) => Ok(output),
+        Err(waiting) => Ok(waiting.await),
+    }
 }
 
 /// Reads the next rows of a fragment in non-empty batches. The scan ends here, because an external database cannot
