@@ -6,10 +6,11 @@
 //! Invariant: a store that imports the exports of all commits in order has the same keys, payloads and sizes, however
 //! it groups them into transactions. Test: `imports_reproduce_random_transactions`.
 
+use super::load::Chunk;
 use super::locks::LockOwner;
 use super::piece::{Item, PieceWriter};
 use super::site_writes::{SiteWriteSet, spill_read_error};
-use super::sorted::{Cursor, SortedMap};
+use super::sorted::{Cursor, PageRun, SortedMap};
 use super::space::Space;
 use super::stats::Delta;
 use super::view::View;
@@ -20,11 +21,20 @@ use std::iter::{self, Peekable};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-type Items = Box<dyn Iterator<Item = Result<Item<Slice>>> + Send>;
+/// One or more items of an export.
+enum Step {
+    Item(Item<Slice>),
+    /// Keys without a committed version.
+    NewKeys(PageRun),
+}
+
+type Steps = Box<dyn Iterator<Item = Result<Step>> + Send>;
 
 /// The remainder of an export. Later writes and commits do not change it.
 pub struct Export {
-    items: Peekable<Items>,
+    /// The rest of the current step.
+    new_keys: Option<PageRun>,
+    steps: Peekable<Steps>,
     has_load: bool,
 }
 
@@ -42,13 +52,13 @@ impl Export {
     pub(super) fn of_transaction(writes: &WriteSet, space: &Space, locks: Option<&LockOwner>) -> Export {
         let deltas = writes.deltas().iter().filter(|((index, _), _)| *index == space.index);
         let sizes: Vec<_> = deltas.map(|((_, fragment), delta)| Item::Size(*fragment, *delta)).collect();
-        let others = sizes.into_iter().chain(locks.map(lock_items).into_iter().flatten()).map(Ok);
+        let others = sizes.into_iter().chain(locks.map(lock_items).into_iter().flatten()).map(Step::Item).map(Ok);
         let part = writes.for_site(space).cloned();
         let avoids_load = writes.min_bulk_keys > 0 && part.as_ref().is_some_and(|part| part.bulk_load.is_empty());
         let threshold = avoids_load.then_some(Item::MinBulkKeys(writes.min_bulk_keys as u64));
-        let changes = threshold.into_iter().map(Ok).chain(part.into_iter().flat_map(write_items));
-        let items: Items = Box::new(changes.chain(others));
-        Export { items: items.peekable(), has_load: writes.has_bulk_load() }
+        let changes = threshold.into_iter().map(Step::Item).map(Ok).chain(part.into_iter().flat_map(write_steps));
+        let steps: Steps = Box::new(changes.chain(others));
+        Export { new_keys: None, steps: steps.peekable(), has_load: writes.has_bulk_load() }
     }
 
     /// Exports ranges of a view. `last_change` returns the time of a fragment's last change.
@@ -59,8 +69,9 @@ impl Export {
         };
         let horizons: Vec<Item<Slice>> = ranges.iter().filter_map(|range| horizon(range.rows_of?)).collect();
         let contents = ranges.into_iter().flat_map(move |range| range_items(&view, range));
-        let items: Items = Box::new(horizons.into_iter().map(Ok).chain(contents));
-        Export { items: items.peekable(), has_load: false }
+        let items = horizons.into_iter().map(Ok).chain(contents);
+        let steps: Steps = Box::new(items.map(|item: Result<Item<Slice>>| item.map(Step::Item)));
+        Export { new_keys: None, steps: steps.peekable(), has_load: false }
     }
 
     /// Returns true if [`Export::split_piece`] may have to sort the keys of a load, which blocks the thread.
@@ -74,13 +85,24 @@ impl Export {
     /// `DataCorrupted`, `Io`.
     pub fn split_piece(mut self, bytes: usize) -> Result<(Vec<u8>, Option<Export>)> {
         let mut writer = PieceWriter::new();
-        for item in &mut self.items {
-            writer.push(&item?);
+        loop {
+            if let Some((key, payload)) = self.new_keys.as_mut().and_then(PageRun::next_entry) {
+                writer.push_new(key, payload);
+            } else {
+                match self.steps.next().transpose()? {
+                    Some(Step::Item(item)) => writer.push(&item),
+                    Some(Step::NewKeys(run)) => {
+                        self.new_keys = Some(run);
+                        continue;
+                    }
+                    None => break,
+                }
+            }
             if writer.size() >= bytes {
                 break;
             }
         }
-        let has_more = self.items.peek().is_some();
+        let has_more = self.new_keys.as_ref().is_some_and(|run| !run.is_empty()) || self.steps.peek().is_some();
         Ok((writer.finish(), has_more.then_some(self)))
     }
 }
@@ -90,17 +112,19 @@ fn entries(map: Arc<SortedMap>) -> Cursor {
 }
 
 /// Returns the new keys in order, and then the other writes, which take precedence.
-fn write_items(part: SiteWriteSet) -> impl Iterator<Item = Result<Item<Slice>>> {
+fn write_steps(part: SiteWriteSet) -> impl Iterator<Item = Result<Step>> {
     let SiteWriteSet { space, map, fresh, bulk_load, .. } = part;
     let (new, changed) = if fresh { (map, Arc::default()) } else { (Arc::default(), map) };
-    let inserts = bulk_load.range(new, Bound::Unbounded, Bound::Unbounded, false).map(move |write| match write {
-        Ok((key, Some(payload))) => Ok(Item::Insert(key, payload)),
-        Ok((key, None)) => Ok(Item::Delete(key)),
+    let chunks = bulk_load.range(new, Bound::Unbounded, Bound::Unbounded, false).into_chunks();
+    let inserts = chunks.map(move |chunk| match chunk {
+        Ok(Chunk::Run(run)) => Ok(Step::NewKeys(run)),
+        Ok(Chunk::One((key, Some(payload)))) => Ok(Step::Item(Item::Insert(key, payload))),
+        Ok(Chunk::One((key, None))) => Ok(Step::Item(Item::Delete(key))),
         Err(error) => Err(spill_read_error(&space, &error)),
     });
     inserts.chain(entries(changed).map(|write| match write {
-        (key, Some(payload)) => Ok(Item::Put(key, payload)),
-        (key, None) => Ok(Item::Delete(key)),
+        (key, Some(payload)) => Ok(Step::Item(Item::Put(key, payload))),
+        (key, None) => Ok(Step::Item(Item::Delete(key))),
     }))
 }
 

@@ -4,6 +4,7 @@
 //! engine deletes those that never do when it next opens.
 //! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `killed_loads_are_atomic`.
 
+use super::load::Chunk;
 use super::priority::{Priority, Yielder};
 use super::site_writes::SiteWriteSet;
 use super::value::stamped;
@@ -90,14 +91,23 @@ impl Job {
             let upper = range.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             let mut writer = space.keyspace.start_ingestion()?;
             let mut yielder = Yielder::start();
-            for entry in bulk_load.range(map.clone(), lower, upper, false) {
+            let mut write = |key: Slice, payload: Option<&[u8]>| -> fjall::Result<()> {
                 yielder.step(&self.priority);
+                // The keys have no committed version, so a delete only cancels the transaction's own insert.
+                let Some(payload) = payload else { return Ok(()) };
+                writer.write(key, stamped(self.stamp, payload, &mut scratch))
+            };
+            for chunk in bulk_load.range(map.clone(), lower, upper, false).into_chunks() {
                 if self.decision.get() == Some(&false) {
                     return Ok(());
                 }
-                // The keys have no committed version, so a delete only cancels the transaction's own insert.
-                if let (key, Some(payload)) = entry? {
-                    writer.write(key, stamped(self.stamp, &payload, &mut scratch))?;
+                match chunk? {
+                    Chunk::One((key, payload)) => write(key, payload.as_deref())?,
+                    Chunk::Run(mut run) => {
+                        while let Some((key, payload)) = run.next_entry() {
+                            write(Slice::new(key), payload)?;
+                        }
+                    }
                 }
             }
             writers.push(writer);

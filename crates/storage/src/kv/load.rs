@@ -6,16 +6,16 @@
 //! - A layer is never written across a savepoint or once it is being spilled, so a rollback simply drops layers.
 //!   Checked in `adopt`. Test: `spilled_load_supports_reads_updates_savepoints_and_commit`.
 
-use super::sorted::{Cursor, SortedMap};
+use super::sorted::{Cursor, NewEntry, PageRun, SortedMap};
 use super::spill::{self, Spill};
 use super::unsorted::UnsortedMap;
 use atoll_model::invariant;
 use fjall::Slice;
 use std::collections::VecDeque;
-use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
+use std::{io, iter};
 
 /// A read sorts an unsorted layer, and the next write starts a new one. After this many such reads, the buffer keeps
 /// all entries in order, which bounds the number of layers.
@@ -84,7 +84,7 @@ impl BulkLoadBuffer {
             match layer {
                 Layer::Memory(map) => Box::new(map.iter().map(|(key, _)| key)),
                 Layer::Unsorted(map) => Box::new(map.keys()),
-                Layer::Spilled(..) => Box::new(std::iter::empty()),
+                Layer::Spilled(..) => Box::new(iter::empty()),
             }
         })
     }
@@ -128,6 +128,16 @@ impl BulkLoadBuffer {
         self.buffered -= map.bytes();
         Arc::make_mut(map).set(key, Some(payload));
         self.buffered += map.bytes();
+    }
+
+    /// Like [`BulkLoadBuffer::put`], for the leading entries that [`SortedMap::fill_page`] takes. Returns their number.
+    pub(crate) fn fill_page(&mut self, entries: &[NewEntry<'_>], excluded: &SortedMap) -> usize {
+        let open = self.layers[self.frozen_layers..].iter_mut().find(|layer| matches!(layer, Layer::Memory(_)));
+        let Some(Layer::Memory(map)) = open else { return 0 };
+        self.buffered -= map.bytes();
+        let count = Arc::make_mut(map).fill_page(entries, excluded);
+        self.buffered += map.bytes();
+        count
     }
 
     /// Like [`BulkLoadBuffer::put`], but postpones sorting. If the key is present, either payload may remain.
@@ -272,6 +282,31 @@ pub(crate) struct Merge {
     reverse: bool,
 }
 
+/// Consecutive writes of a merge.
+pub(crate) enum Chunk {
+    One(Write),
+    Run(PageRun),
+}
+
+impl Merge {
+    /// Returns the same writes as the iterator, but copies none from a page that no other layer overlaps.
+    pub(crate) fn into_chunks(mut self) -> impl Iterator<Item = io::Result<Chunk>> {
+        iter::from_fn(move || match self.next_run() {
+            Some(run) => Some(Ok(Chunk::Run(run))),
+            None => self.next().map(|write| write.map(Chunk::One)),
+        })
+    }
+
+    fn next_run(&mut self) -> Option<PageRun> {
+        // The next keys of all other sources are then among the heads.
+        let &[source] = self.needs_advance.as_slice() else { return None };
+        match &mut self.sources[source] {
+            Source::Memory(cursor) if !self.reverse => cursor.next_run(self.heads.last().map(|((key, _), _)| &key[..])),
+            _ => None,
+        }
+    }
+}
+
 impl Iterator for Merge {
     type Item = io::Result<Write>;
 
@@ -300,5 +335,69 @@ impl Iterator for Merge {
             self.needs_advance.push(shadowed_source);
         }
         Some(Ok(write))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    type Pairs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
+    fn key(number: u32) -> [u8; 4] {
+        number.to_be_bytes()
+    }
+
+    /// Returns the writes of a merge, and the number of those that came in runs.
+    fn read_chunks(merge: Merge) -> io::Result<(Pairs, usize)> {
+        let mut pairs = Pairs::new();
+        let mut in_runs = 0;
+        for chunk in merge.into_chunks() {
+            match chunk? {
+                Chunk::One((key, payload)) => pairs.push((key.to_vec(), payload.map(|payload| payload.to_vec()))),
+                Chunk::Run(mut run) => {
+                    while let Some((key, payload)) = run.next_entry() {
+                        pairs.push((key.to_vec(), payload.map(<[u8]>::to_vec)));
+                        in_runs += 1;
+                    }
+                }
+            }
+        }
+        Ok((pairs, in_runs))
+    }
+
+    #[test]
+    fn chunks_have_the_newest_write_of_each_key() -> io::Result<()> {
+        let mut buffer = BulkLoadBuffer::default();
+        let mut model: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
+        // The second layer overlaps the first, and the third follows both.
+        for (layer, numbers) in [(1_u8, 0..5000), (2, 2000..2500), (3, 6000..9000)] {
+            for number in numbers {
+                buffer.put(&key(number), &[layer; 60]);
+                model.insert(key(number).to_vec(), Some(vec![layer; 60]));
+            }
+            buffer.freeze();
+        }
+        let mut overlay = SortedMap::default();
+        // A page has 256 entries, so some of these keys begin or end one.
+        for number in [255, 512, 1000, 2255, 8999] {
+            overlay.set(&key(number), None);
+            model.insert(key(number).to_vec(), None);
+        }
+        let overlay = Arc::new(overlay);
+        for (first, end) in [(0, 10_000), (300, 4096), (4000, 7001)] {
+            let first = key(first);
+            let end = key(end);
+            let merge = buffer.range(overlay.clone(), Bound::Included(&first[..]), Bound::Excluded(&end[..]), false);
+            let (pairs, in_runs) = read_chunks(merge)?;
+            let expected: Pairs = model
+                .range(first.to_vec()..end.to_vec())
+                .map(|(key, payload)| (key.clone(), payload.clone()))
+                .collect();
+            assert_eq!(pairs, expected);
+            assert!(in_runs > pairs.len() / 2, "{in_runs} of {}", pairs.len());
+        }
+        Ok(())
     }
 }

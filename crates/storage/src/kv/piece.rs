@@ -86,6 +86,14 @@ impl PieceWriter {
         }
     }
 
+    /// Appends an [`Item::Insert`], or an [`Item::Delete`] if there is no payload.
+    pub(super) fn push_new(&mut self, key: &[u8], payload: Option<&[u8]>) {
+        match payload {
+            Some(payload) => self.write(INSERT, key, payload, &[]),
+            None => self.write(DELETE, key, &[], &[]),
+        }
+    }
+
     /// Appends an item whose payload is `head` followed by `tail`.
     fn write(&mut self, tag: u8, key: &[u8], head: &[u8], tail: &[u8]) {
         self.0.push(tag);

@@ -28,6 +28,9 @@ pub(crate) const MAX_PAYLOAD: usize = NO_PAYLOAD as usize - 1;
 /// A key and its payload.
 pub(crate) type Entry<'a> = (&'a [u8], Option<&'a [u8]>);
 
+/// A key that is being inserted, and its payload.
+pub(crate) type NewEntry<'a> = (&'a [u8], &'a [u8]);
+
 /// The location of a record, which consists of the key followed by the payload.
 #[derive(Clone, Copy)]
 struct Slot {
@@ -126,8 +129,42 @@ impl Page {
         self.slots.is_empty() || self.records.len() + record <= PAGE_BYTES
     }
 
-    fn insert(&mut self, index: usize, (key, payload): Entry<'_>) {
-        self.shrink_prefix(key);
+    fn insert(&mut self, index: usize, entry: Entry<'_>) {
+        self.shrink_prefix(entry.0);
+        let slot = self.push_record(entry);
+        self.slots.insert(index, slot);
+    }
+
+    /// Returns the number of leading entries that continue the page in key order, and fit in its free memory.
+    fn count_appendable(&self, entries: &[NewEntry<'_>]) -> usize {
+        let mut free = self.records.capacity().min(PAGE_BYTES).saturating_sub(self.records.len());
+        let mut previous = self.last_key();
+        let mut count = 0;
+        for &(key, payload) in entries.iter().take(self.slots.capacity() - self.slots.len()) {
+            let record = key.len() + payload.len();
+            if record > free || key <= previous {
+                break;
+            }
+            free -= record;
+            previous = key;
+            count += 1;
+        }
+        count
+    }
+
+    /// Adds [appendable](Page::count_appendable) entries.
+    fn append(&mut self, entries: &[NewEntry<'_>]) {
+        let Some(&(last, _)) = entries.last() else { return };
+        // The other keys lie between the page's first key and this one, so they share the prefix too.
+        self.shrink_prefix(last);
+        for &(key, payload) in entries {
+            let slot = self.push_record((key, Some(payload)));
+            self.slots.push(slot);
+        }
+    }
+
+    /// Stores the record of a key that has the page's prefix.
+    fn push_record(&mut self, (key, payload): Entry<'_>) -> Slot {
         // The casts are safe: the page size bounds the offset, and the caller bounds the key and payload lengths.
         let slot = Slot {
             head: head(&key[self.prefix_len..]),
@@ -137,7 +174,7 @@ impl Page {
         };
         self.records.extend_from_slice(key);
         self.records.extend_from_slice(payload.unwrap_or_default());
-        self.slots.insert(index, slot);
+        slot
     }
 
     fn remove(&mut self, index: usize) {
@@ -279,6 +316,22 @@ impl SortedMap {
         self.len += 1;
     }
 
+    /// Inserts the leading entries that belong at the end of the most recently written page and fit in its free memory.
+    /// None of them is a key of `excluded`. Returns their number.
+    pub(crate) fn fill_page(&mut self, entries: &[NewEntry<'_>], excluded: &SortedMap) -> usize {
+        let Some(DirectoryEntry { page, .. }) = self.pages.get(self.last) else { return 0 };
+        let mut run = &entries[..page.count_appendable(entries)];
+        let Some(&(first, _)) = run.first() else { return 0 };
+        let next_fence = self.pages.get(self.last + 1).map(|next| &next.fence_key[..]);
+        let next_excluded = excluded.entry_at(excluded.position(first, false)).map(|(key, _)| key);
+        for end in [next_fence, next_excluded].into_iter().flatten() {
+            run = &run[..run.partition_point(|&(key, _)| key < end)];
+        }
+        self.change(self.last, |page| page.append(run));
+        self.len += run.len();
+        run.len()
+    }
+
     /// Removes a key.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         if let (index, Ok(slot)) = self.locate(key) {
@@ -339,6 +392,11 @@ impl SortedMap {
         }
     }
 
+    fn entry_at(&self, position: Position) -> Option<Entry<'_>> {
+        let DirectoryEntry { page, .. } = self.pages.get(position.page)?;
+        Some(page.entry(*page.slots.get(position.slot)?))
+    }
+
     /// Returns the position of the first entry at or after `key`, or strictly after it if `after` is true.
     fn position(&self, key: &[u8], after: bool) -> Position {
         let page_index = self.page_of(key);
@@ -383,9 +441,39 @@ impl Cursor {
     }
 
     fn entry(&self, position: Position) -> Option<(Slice, Option<Slice>)> {
-        let DirectoryEntry { page, .. } = self.map.pages.get(position.page)?;
-        let (key, payload) = page.entry(*page.slots.get(position.slot)?);
+        let (key, payload) = self.map.entry_at(position)?;
         Some((Slice::new(key), payload.map(Slice::new)))
+    }
+
+    /// Takes the remaining entries of the current page, if all of them precede `end`.
+    pub(crate) fn next_run(&mut self, end: Option<&[u8]>) -> Option<PageRun> {
+        if self.from.page >= self.to.page {
+            return None;
+        }
+        let page = &self.map.pages.get(self.from.page)?.page;
+        if end.is_some_and(|end| page.last_key() >= end) {
+            return None;
+        }
+        let run = PageRun { page: page.clone(), slots: self.from.slot..page.slots.len() };
+        self.from = Position { page: self.from.page + 1, slot: 0 };
+        Some(run)
+    }
+}
+
+/// Consecutive entries of a page, which are read without being copied.
+pub(crate) struct PageRun {
+    page: Arc<Page>,
+    slots: Range<usize>,
+}
+
+impl PageRun {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub(crate) fn next_entry(&mut self) -> Option<Entry<'_>> {
+        let index = self.slots.next()?;
+        Some(self.page.entry(self.page.slots[index]))
     }
 }
 

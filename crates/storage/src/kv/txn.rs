@@ -523,6 +523,14 @@ impl Writer<'_> {
         )
     }
 
+    /// Like [`Writer::put_new`] for each key and payload, but faster if the keys ascend.
+    ///
+    /// # Errors
+    /// As [`Txn::put`].
+    pub fn put_all_new(&mut self, entries: &[(&[u8], &[u8])]) -> Result<()> {
+        self.state.writes.insert_all(&self.shared.write_limits, self.space, entries, self.limit)
+    }
+
     /// Like [`Writer::put_new`], for keys that arrive in no particular order and that the transaction rarely reads. If
     /// it has already inserted the key and not deleted it since, either payload may remain.
     ///

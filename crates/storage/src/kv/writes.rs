@@ -13,7 +13,7 @@ use super::load::BulkLoadBuffer;
 use super::options::StoreOptions;
 use super::priority::Priority;
 use super::site_writes::SiteWriteSet;
-use super::sorted::MAX_PAYLOAD;
+use super::sorted::{MAX_PAYLOAD, NewEntry};
 use super::space::Space;
 use super::stamped::is_stamped;
 use super::stats::Deltas;
@@ -260,6 +260,28 @@ impl WriteSet {
         }
         // An open scan may share the map. Copy-on-write preserves its view.
         Arc::make_mut(&mut part.map).set(key, payload);
+        Ok(())
+    }
+
+    /// Like [`WriteSet::set`] with [`KeyState::Uncommitted`] for each entry, but faster for the ascending keys of a load.
+    ///
+    /// # Errors
+    /// As [`WriteSet::set`].
+    pub(crate) fn insert_all(
+        &mut self,
+        limits: &WriteLimits,
+        space: &Arc<Space>,
+        mut entries: &[NewEntry<'_>],
+        limit: usize,
+    ) -> Result<()> {
+        while let Some((&(key, payload), rest)) = entries.split_first() {
+            self.set(limits, space, key, Some(payload), KeyState::Uncommitted, limit)?;
+            // The rest of a page is already reserved, and too small for a key or a payload that is too long.
+            let part = self.parts.iter_mut().find(|part| part.space.index == space.index);
+            let count = part.map_or(0, |part| part.bulk_load.fill_page(rest, &part.map));
+            invariant!(count == 0 || !is_stamped(rest[count - 1].0), "a stamped key is never bulk-loaded");
+            entries = &rest[count..];
+        }
         Ok(())
     }
 

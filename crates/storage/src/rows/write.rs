@@ -22,6 +22,9 @@ pub(super) const KEY_PREFIX_LEN: usize = 6;
 /// Minimum number of new keys in one call that triggers bulk locking and a uniqueness check with a single scan.
 const BULK_KEY_THRESHOLD: usize = 32;
 
+/// The size in bytes from which encoded new rows are written together.
+const INSERT_GROUP_BYTES: usize = 32 << 10;
+
 /// The number of removed index entries that are deleted together.
 const MAX_REMOVED_ENTRIES: usize = 8192;
 
@@ -218,7 +221,10 @@ impl TableCodec {
                 pending_rows.iter().filter(|i| i.new_key).map(|i| (i.key.as_slice(), i.row)).collect();
             self.lock_and_check_unique(context, None, &new_keys).await?;
         }
-        {
+        let is_plain_insert = |pending: &PendingRow<'_>| pending.old.is_none() && !self.has_large_values(pending.row);
+        if pending_rows.len() >= BULK_KEY_THRESHOLD && pending_rows.iter().all(is_plain_insert) {
+            bytes += self.insert_rows(context, &pending_rows)?;
+        } else {
             let mut writer = txn.writer(space)?;
             for PendingRow { row, key, old, new_key } in &pending_rows {
                 if self.has_large_values(row) || old.is_some_and(|old| self.has_large_values(old)) {
@@ -257,6 +263,29 @@ impl TableCodec {
         }
         txn.record_size_change(space, fragment, rows, bytes);
         Ok(())
+    }
+
+    /// Writes new rows that have no large values. Returns their size in bytes.
+    fn insert_rows(&self, context: WriteContext<'_>, mut rows: &[PendingRow<'_>]) -> Result<i64> {
+        let mut writer = context.txn.writer(context.space)?;
+        let mut encoder = RowEncoder::default();
+        let mut payloads: Vec<u8> = Vec::new();
+        let mut spans = Vec::new();
+        let mut bytes = 0;
+        while !rows.is_empty() {
+            payloads.clear();
+            while payloads.len() < INSERT_GROUP_BYTES
+                && let Some(pending) = rows.split_off_first()
+            {
+                let start = payloads.len();
+                encoder.encode(&self.slots, pending.row, &mut payloads)?;
+                spans.push((pending.key.as_slice(), start..payloads.len()));
+            }
+            let entries: Vec<(&[u8], &[u8])> = spans.drain(..).map(|(key, span)| (key, &payloads[span])).collect();
+            writer.put_all_new(&entries)?;
+            bytes += payloads.len() as i64;
+        }
+        Ok(bytes)
     }
 
     /// Adds the keys of a row's entries to those that will be [deleted](delete_in_order).

@@ -90,6 +90,42 @@ fn check(map: &SortedMap) {
     assert_eq!(map.bytes(), bytes);
 }
 
+#[test]
+fn page_is_filled_only_with_keys_that_belong_at_its_end() {
+    let mut map = SortedMap::default();
+    let mut model = Model::new();
+    let mut excluded = SortedMap::default();
+    let excluded_numbers = [700, 701, 2500];
+    for number in excluded_numbers {
+        excluded.set(&numbered(number), None);
+    }
+    // The keys ascend, repeat, fill a gap below existing pages, and then replace existing keys.
+    let numbers = (2000..4000).chain([3999, 3999]).chain(0..3000);
+    let pending: Vec<(Vec<u8>, Vec<u8>)> =
+        numbers.enumerate().map(|(index, number)| (numbered(number), payload(index, 50))).collect();
+    let entries: Vec<NewEntry<'_>> = pending.iter().map(|(key, payload)| (&key[..], &payload[..])).collect();
+    let mut rest = &entries[..];
+    let mut filled = 0;
+    while let Some(&(key, payload)) = rest.split_off_first() {
+        if !excluded.contains(key) {
+            set(&mut map, &mut model, key.to_vec(), Some(payload.to_vec()));
+        }
+        let bytes = map.bytes();
+        let count = map.fill_page(rest, &excluded);
+        assert_eq!(map.bytes(), bytes);
+        model.extend(rest[..count].iter().map(|&(key, payload)| (key.to_vec(), Some(payload.to_vec()))));
+        rest = &rest[count..];
+        filled += count;
+    }
+    check(&map);
+    assert!(filled > 1500, "{filled}");
+    assert_eq!(map.len(), 4000 - excluded_numbers.len());
+    assert_eq!(pairs(map.iter()), expected(&model, Bound::Unbounded, Bound::Unbounded));
+    for (key, payload) in &model {
+        assert_eq!(map.get(key), Some(payload.as_deref()));
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 

@@ -12,7 +12,7 @@ use crate::kv::locks::finished_error;
 use crate::kv::piece::{self, Item};
 use crate::kv::prepared::Staged;
 use crate::kv::request::Task;
-use crate::kv::sorted::SortedMap;
+use crate::kv::sorted::{NewEntry, SortedMap};
 use crate::kv::space::Space;
 use crate::kv::versioning::ImportedWrite;
 use crate::kv::writes::{KeyState, WriteSet};
@@ -20,6 +20,9 @@ use atoll_model::{CommitTime, Result};
 use fjall::Slice;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The number of imported inserts that are written together.
+const MAX_GATHERED_INSERTS: usize = 1024;
 
 impl Txn {
     /// [Protects](Txn::protect_commit) the commit. Also validates a serializable transaction, and protects its reads
@@ -100,13 +103,22 @@ impl Txn {
         if let Some(time) = time {
             list_writes(writes, space, piece, time)?;
         }
-        // A bulk load can have only one time.
-        let inserted = if time.is_some() { KeyState::Unknown } else { KeyState::Uncommitted };
+        let limits = &self.shared.write_limits;
+        // The consecutive inserts that have not been written yet.
+        let mut inserts: Vec<NewEntry<'_>> = Vec::new();
         piece::read(piece, |item| {
-            let (key, payload, known) = match item {
-                Item::Put(key, payload) => (key, Some(payload), KeyState::Unknown),
-                Item::Insert(key, payload) => (key, Some(payload), inserted),
-                Item::Delete(key) => (key, None, KeyState::Unknown),
+            if inserts.len() == MAX_GATHERED_INSERTS || !matches!(item, Item::Insert(..)) {
+                writes.insert_all(limits, space, &inserts, usize::MAX)?;
+                inserts.clear();
+            }
+            let (key, payload) = match item {
+                // A bulk load can have only one time.
+                Item::Insert(key, payload) if time.is_none() => {
+                    inserts.push((key, payload));
+                    return Ok(());
+                }
+                Item::Put(key, payload) | Item::Insert(key, payload) => (key, Some(payload)),
+                Item::Delete(key) => (key, None),
                 Item::Size(fragment, delta) => {
                     writes.record_size_change(space, fragment, delta.rows, delta.bytes);
                     return Ok(());
@@ -121,8 +133,9 @@ impl Txn {
                 }
                 Item::Lock(..) | Item::RunLock(..) | Item::RangeEnd(..) => return Ok(()),
             };
-            writes.set(&self.shared.write_limits, space, key, payload, known, usize::MAX)
-        })
+            writes.set(limits, space, key, payload, KeyState::Unknown, usize::MAX)
+        })?;
+        writes.insert_all(limits, space, &inserts, usize::MAX)
     }
 
     /// Takes the locks of an exported piece without waiting. No transaction that holds a conflicting lock may be able
