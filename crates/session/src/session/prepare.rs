@@ -11,7 +11,7 @@ use super::cursor::Cursors;
 use super::show;
 use super::template::Templated;
 use crate::commands::{cluster, utility};
-use crate::shared::{MAX_STATEMENT_BYTES, PlanKey};
+use crate::shared::{CachedPattern, MAX_STATEMENT_BYTES, PlanKey};
 use crate::statement::execute;
 use crate::statement::named::PreparedSource;
 use crate::{ddl, routines};
@@ -48,9 +48,22 @@ impl<'a> Preparer<'a> {
         }
         let templated = statement.tree.downcast_ref::<Templated>().filter(|_| declared.is_empty());
         let instance = templated.and_then(|templated| {
-            templated.instance(&statement.sql, cached(&templated.template.sql, &templated.declared_types())?)
+            let pattern = templated.pattern.as_deref();
+            if let Some(plan) = pattern.and_then(CachedPattern::last_plan).filter(|plan| self.is_current(plan)) {
+                return templated.instance(&statement.sql, plan);
+            }
+            let plan = cached(&templated.template.sql, &templated.declared_types())?;
+            if let Some(pattern) = pattern {
+                pattern.set_last_plan(&plan);
+            }
+            templated.instance(&statement.sql, plan)
         });
         instance.or_else(|| cached(&statement.sql, declared))
+    }
+
+    /// Returns true if a statement was bound for this catalog and identity.
+    fn is_current(&self, prepared: &Prepared) -> bool {
+        prepared.plan.downcast_ref::<Bound>().is_some_and(|own| own.is_valid_for(&self.catalog, self.block.identity()))
     }
 
     /// Prepares a client's statement, as an instance of its template if possible.

@@ -4,7 +4,7 @@
 //! Otherwise it is bound as it was written, so its errors refer to the client's text.
 
 use super::bound::{Bound, Instance, Syntax};
-use crate::shared::{MAX_STATEMENT_BYTES, PlanCache};
+use crate::shared::{CachedPattern, MAX_STATEMENT_BYTES, PlanCache};
 use atoll_model::{Error, Result, SqlType, Value, Zone, text};
 use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_sql::catalog::TypeId;
@@ -15,6 +15,8 @@ use std::sync::Arc;
 /// Takes the place of the syntax tree of a statement whose template has been parsed.
 pub(super) struct Templated {
     pub(super) template: Parsed,
+    /// The pattern that the statement has matched. It determines the types of the constants.
+    pub(super) pattern: Option<Arc<CachedPattern>>,
     constants: Vec<Constant>,
     /// The client's query string, up to the end of the statement.
     text: Arc<str>,
@@ -28,10 +30,11 @@ impl Templated {
         }
         let fingerprint = Pattern::fingerprint(source);
         let known = fingerprint.and_then(|fingerprint| cache.pattern(fingerprint));
-        if let Some((pattern, template)) = known.as_deref()
-            && let Some((constants, span)) = pattern.read(source)
+        if let Some(cached) = &known
+            && let Some((constants, span)) = cached.pattern.read(source)
         {
-            return Some(Templated::statement(source, span, template.clone(), constants));
+            let template = cached.template.clone();
+            return Some(Templated::statement(source, span, template, known, constants));
         }
         let found = Template::of(source)?;
         let template = cache.parsed(&found.text).or_else(|| {
@@ -47,13 +50,19 @@ impl Templated {
         {
             cache.insert_pattern(fingerprint, pattern, &template);
         }
-        Some(Templated::statement(source, found.span, template, found.constants))
+        Some(Templated::statement(source, found.span, template, None, found.constants))
     }
 
-    fn statement(source: &str, span: Range<usize>, template: Parsed, constants: Vec<Constant>) -> Parsed {
+    fn statement(
+        source: &str,
+        span: Range<usize>,
+        template: Parsed,
+        pattern: Option<Arc<CachedPattern>>,
+        constants: Vec<Constant>,
+    ) -> Parsed {
         let text: Arc<str> = source[..span.end].into();
         let sql = if span.start == 0 { text.clone() } else { source[span].into() };
-        Parsed { sql, tree: Arc::new(Templated { template, constants, text }) }
+        Parsed { sql, tree: Arc::new(Templated { template, pattern, constants, text }) }
     }
 
     /// Parses the statement as it was written.

@@ -12,7 +12,7 @@ mod results;
 pub(crate) mod temporary;
 
 pub(crate) use activity::ActivityHandle;
-pub(crate) use plans::{MAX_STATEMENT_BYTES, PlanCache, PlanKey};
+pub(crate) use plans::{CachedPattern, MAX_STATEMENT_BYTES, PlanCache, PlanKey};
 pub(crate) use results::{CacheLookup, ResultKey};
 
 use crate::job_state::Jobs;

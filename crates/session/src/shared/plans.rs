@@ -9,12 +9,16 @@ use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
 use atoll_query::row::{LiteralSettings, RowPlan};
 use atoll_sql::syntax::Pattern;
+use parking_lot::Mutex;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 /// Maximum length of a cached statement in bytes. This bounds the memory of an entry.
 pub(crate) const MAX_STATEMENT_BYTES: usize = 16 << 10;
+
+/// The number of times that a pattern reuses its plan before it asks the cache, which must see that the plan is in use.
+const MAX_REUSES: u32 = 64;
 
 /// The key of a plan cache entry.
 #[derive(Clone, PartialEq, Eq)]
@@ -45,6 +49,31 @@ impl PlanKey {
     }
 }
 
+/// The pattern of statements that differ only in their constants, with their template.
+pub(crate) struct CachedPattern {
+    pub(crate) pattern: Pattern,
+    pub(crate) template: Parsed,
+    /// The plan that was last found for the template, and the number of its reuses since then.
+    last_plan: Mutex<(Weak<Prepared>, u32)>,
+}
+
+impl CachedPattern {
+    /// Returns the last plan of the template, without a lookup. It may be for another catalog or identity.
+    pub(crate) fn last_plan(&self) -> Option<Arc<Prepared>> {
+        let (plan, reuses) = &mut *self.last_plan.lock();
+        if *reuses >= MAX_REUSES {
+            return None;
+        }
+        *reuses += 1;
+        plan.upgrade()
+    }
+
+    /// Remembers a plan that the cache has returned for the template.
+    pub(crate) fn set_last_plan(&self, plan: &Arc<Prepared>) {
+        *self.last_plan.lock() = (Arc::downgrade(plan), 0);
+    }
+}
+
 /// The cache of bound statements.
 pub(crate) struct PlanCache {
     /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
@@ -54,7 +83,7 @@ pub(crate) struct PlanCache {
     /// Syntax trees of single statements and templates.
     syntax_trees: Cache<String, Parsed>,
     /// The syntax trees of templates, with the patterns of their statements, by fingerprint.
-    patterns: Cache<u64, (Pattern, Parsed)>,
+    patterns: Cache<u64, CachedPattern>,
     /// The address of the catalog that the entries belong to.
     catalog: AtomicUsize,
 }
@@ -84,12 +113,13 @@ impl PlanCache {
     }
 
     /// Returns the pattern that a statement with this fingerprint is likely to match, and its template.
-    pub(crate) fn pattern(&self, fingerprint: u64) -> Option<Arc<(Pattern, Parsed)>> {
+    pub(crate) fn pattern(&self, fingerprint: u64) -> Option<Arc<CachedPattern>> {
         self.patterns.get(&fingerprint)
     }
 
     pub(crate) fn insert_pattern(&self, fingerprint: u64, pattern: Pattern, template: &Parsed) {
-        self.patterns.insert(fingerprint, Arc::new((pattern, template.clone())));
+        let cached = CachedPattern { pattern, template: template.clone(), last_plan: Mutex::default() };
+        self.patterns.insert(fingerprint, Arc::new(cached));
     }
 
     /// Returns the cache key for a statement, or `None` if it is too long. `catalog` is the `published` one with the
