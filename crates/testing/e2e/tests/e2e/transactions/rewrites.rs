@@ -29,6 +29,19 @@ fn rewrites_tables_in_a_cluster() {
 }
 
 #[test]
+fn long_rewrite_keeps_every_row() {
+    let cluster = Cluster::start(3);
+    // At least one of the two nodes reads the rows from another node.
+    let first = &mut connect(cluster.node(1));
+    let second = &mut connect(cluster.node(2));
+    run(first, "CREATE TABLE t (id int, n int)");
+    run(first, "INSERT INTO t SELECT id, nullif(id % 3, 0) FROM generate_series(1, 22000) id");
+    run(first, "ALTER TABLE t ADD PRIMARY KEY (id)");
+    run(second, "ALTER TABLE t DROP CONSTRAINT t_pkey");
+    assert_eq!(rows(second, "SELECT count(*) || ' ' || sum(id) || ' ' || sum(n) FROM t"), ["22000 242011000 22000"]);
+}
+
+#[test]
 fn rewrites_tables_in_external_databases() -> std::io::Result<()> {
     let atoll = Atoll::start();
     let mut mariadb = MariaDb::start(&[])?;
