@@ -49,16 +49,19 @@ impl LockLog {
         self.entries.push(LogEntry { key, previous: None, level });
     }
 
-    /// Adds keys to one of the owner's runs. A key's payload is its level, unless that is 0.
+    /// Adds keys to one of the owner's runs. A key's payload is its level, or empty for level 0.
     pub(super) fn extend_run<'a>(&mut self, run: &mut SortedMap, keys: impl Iterator<Item = &'a [u8]>) {
         self.run_level = self.level();
-        let payload = self.run_level.to_le_bytes();
-        for key in keys {
-            if self.run_level == 0 {
-                run.set(key, None);
-            } else if !run.contains(key) {
-                run.set(key, Some(payload.as_slice()));
+        let level = self.run_level.to_le_bytes();
+        let payload = if self.run_level == 0 { &level[..0] } else { &level[..] };
+        let entries: Vec<_> = keys.map(|key| (key, payload)).collect();
+        let mut rest = entries.as_slice();
+        while let Some(&(key, _)) = rest.split_off_first() {
+            if self.run_level == 0 || !run.contains(key) {
+                run.set(key, Some(payload));
             }
+            let count = run.fill_page(rest, &SortedMap::default());
+            rest = &rest[count..];
         }
     }
 }
