@@ -16,6 +16,7 @@ use super::peer::{Peer, fatal_error};
 use super::quorum::Standing;
 use crate::wire;
 use atoll_model::Result;
+use atoll_ports::ticks;
 use atoll_protocol::lease::is_quorum;
 use bytes::Bytes;
 use openraft::Vote;
@@ -23,33 +24,36 @@ use openraft::raft::VoteRequest;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Runs until the replica stops. Election timeouts range from `min_timeout` to the leader's lease.
 pub(super) async fn run(peer: Peer, min_timeout: Duration) {
     loop {
         let timeout = rand::random_range(min_timeout..peer.leader_lease);
-        if run_round(&peer, timeout).await.is_err() {
-            return;
+        match run_round(&peer, timeout).await {
+            // The random delay keeps the candidates apart.
+            Ok(true) => sleep(timeout).await,
+            Ok(false) => sleep_until(ticks::last_before(Instant::now() + timeout)).await,
+            Err(_) => return,
         }
-        sleep(timeout).await;
     }
 }
 
-/// Waits until the leader is overdue, and starts an election if a quorum would vote for this node.
-async fn run_round(peer: &Peer, timeout: Duration) -> Result<()> {
+/// Waits until the leader is overdue, and starts an election if a quorum would vote for this node. Returns false at
+/// once if this node cannot be a candidate.
+async fn run_round(peer: &Peer, timeout: Duration) -> Result<bool> {
     let standing = loop {
         let standing = peer.standing().await?;
         let is_voter = standing.voter_sets.iter().any(|voters| voters.contains(&peer.node_id));
         if standing.is_leader || !is_voter || !peer.is_candidate.load(Ordering::Relaxed) {
-            return Ok(());
+            return Ok(false);
         }
         let lease = if standing.vote.is_committed() { peer.leader_lease } else { Duration::ZERO };
         let remaining = (lease + timeout).saturating_sub(standing.silence);
         if remaining.is_zero() || is_quorum(&standing.voter_sets, &BTreeSet::from([peer.node_id])) {
             break standing;
         }
-        sleep(remaining).await;
+        sleep_until(ticks::last_before(Instant::now() + remaining)).await;
     };
     if would_win(peer, &standing).await? {
         // A leader or another candidate may have called during the poll.
@@ -59,7 +63,7 @@ async fn run_round(peer: &Peer, timeout: Duration) -> Result<()> {
             let _ = peer.raft.trigger().elect().await;
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 async fn would_win(peer: &Peer, standing: &Standing) -> Result<bool> {

@@ -4,6 +4,7 @@
 //! waiting at the same time therefore share an entry.
 
 use super::record::Value;
+use super::runtime::TickingRuntime;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_protocol::election::holder::Proposal;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = openraft::BasicNode,
         SnapshotData = Cursor<Vec<u8>>,
+        AsyncRuntime = TickingRuntime,
 );
 
 /// Maximum size of one command in bytes. It must fit in one message with room to spare.

@@ -6,6 +6,7 @@
 //! Invariant: a leader that accepts connections is never replaced sooner than by that timeout.
 
 use super::peer::Peer;
+use atoll_ports::ticks;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -29,8 +30,12 @@ pub(super) async fn run(peer: Peer) {
             continue;
         };
         let due = heard_at + peer.leader_lease + LEASE_MARGIN + CANDIDACY_INTERVAL * rank;
-        sleep_until(due.max(Instant::now() + CANDIDACY_INTERVAL)).await;
+        let due = due.max(Instant::now() + CANDIDACY_INTERVAL);
         let is_silent = || heard_at == *peer.leader_heard_at.lock() && followed == followed_leader(&peer);
+        sleep_until(ticks::last_before(due)).await;
+        if Instant::now() < due && is_silent() {
+            sleep_until(due).await;
+        }
         if is_silent() && peer.refuses_connections(leader).await && is_silent() {
             tracing::info!(leader, "the leader of the cluster's log has stopped; starting an election");
             if peer.raft.trigger().elect().await.is_err() {

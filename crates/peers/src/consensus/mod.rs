@@ -13,6 +13,7 @@
 //! | `end` | detects that the store has lost the end of the log |
 //! | `stored` | reads or erases them before Raft starts |
 //! | `network`, `message` | the messages between replicas |
+//! | `runtime` | aligns Raft's timer with the other periodic jobs |
 //! | `peer` | sends requests to the leader, or handles them as the leader |
 //! | `terms` | the current term |
 //! | `upgrade` | the release that all members run |
@@ -55,6 +56,7 @@ mod replica;
 mod resets;
 mod resignation;
 mod retry;
+mod runtime;
 mod state;
 mod stored;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::transport::sockets::Connection;
 use crate::transport::tcp::Options;
 use crate::transport::tcp::connection_count::CountedConnection;
 use crate::transport::tcp::envelope::Codec;
-use atoll_ports::task;
+use atoll_ports::{task, ticks};
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -211,13 +211,15 @@ impl Driver {
         let now = Instant::now();
         let interval = self.keepalive_timeout / 2;
         let mut state = self.link.state.lock();
-        if now < state.last_read + interval {
-            return Ok(state.last_read + interval);
+        let ping_at = ticks::end_of_pause(state.last_read, interval);
+        if now < ping_at {
+            return Ok(ping_at);
         }
         if self.silent_steps == 0 {
-            if state.multiplexer.is_unused() && now < state.last_read + self.counted.unused_interval(interval) {
+            let unused_ping_at = ticks::end_of_pause(state.last_read, self.counted.unused_interval(interval));
+            if state.multiplexer.is_unused() && now < unused_ping_at {
                 // A call may begin at any time, and must not wait longer than usual for a dead peer.
-                return Ok(now + interval);
+                return Ok(ticks::end_of_pause(now, interval));
             }
             state.multiplexer.send_control(Frame::empty(kind::PING, 0));
         }
