@@ -1,17 +1,22 @@
 //! The bounded connection pool of one site. It tests connections that have been idle and replaces old ones.
 //!
-//! Invariant: no request waits for a site that is known to be down. The first request to find it unreachable waits at
-//! most `connect_timeout`. Later requests fail immediately with the same error, until a background task has reconnected
-//! (the circuit breaker in Nygard, *Release It!*). A statement may run for any time as long as the site accepts new
-//! connections.
+//! A connection belongs to the event loop that opened it. If another loop borrows it, two threads wake each other for
+//! every request and response. A loop that keeps borrowing therefore gets a connection of its own.
+//!
+//! Invariants:
+//!
+//! - Every connection is idle or has a permit, and there are no more connections than permits.
+//!   Test: `event_loop_that_keeps_borrowing_gets_its_own_connection`.
+//! - No request waits for a site that is known to be down. The first request to find it unreachable waits at most
+//!   `connect_timeout`. Later requests fail immediately with the same error, until a background task has reconnected
+//!   (the circuit breaker in Nygard, *Release It!*). A statement may run for any time as long as the site accepts new
+//!   connections.
 
 use super::limits::Limits;
 use super::name::SiteName;
 use crate::per_event_loop::current_event_loop;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::supervisor;
-use deadpool::Runtime;
-use deadpool::managed::{self, Metrics, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts};
+use atoll_ports::{supervisor, task};
 use parking_lot::Mutex;
 use std::future::Future;
 use std::ops::{Deref, DerefMut};
@@ -20,10 +25,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::ThreadId;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-
-/// A connection borrowed from the pool. Dropping it returns it.
-pub(super) type Lease<C> = managed::Object<Manager<C>>;
 
 /// Opens and tests connections for one database engine.
 pub(super) trait Connector: Send + Sync + 'static {
@@ -41,9 +44,14 @@ pub(super) trait Connector: Send + Sync + 'static {
 }
 
 /// A pooled connection and the event loop that performs its I/O.
-pub(super) struct PooledConnection<T> {
+struct PooledConnection<T> {
     connection: T,
+    opened_at: Instant,
+    /// The time at which the connection last left the pool.
+    leased_at: Instant,
     home_loop: Option<ThreadId>,
+    /// The number of uses on other event loops.
+    foreign_uses: u64,
     /// The event loop with the majority of recent uses, if there is one. Together with `majority_margin`, this
     /// implements the Boyer-Moore majority vote.
     majority_loop: Option<ThreadId>,
@@ -51,8 +59,22 @@ pub(super) struct PooledConnection<T> {
 }
 
 impl<T> PooledConnection<T> {
+    fn new(connection: T, home_loop: Option<ThreadId>) -> Self {
+        let now = Instant::now();
+        PooledConnection {
+            connection,
+            opened_at: now,
+            leased_at: now,
+            home_loop,
+            foreign_uses: 0,
+            majority_loop: home_loop,
+            majority_margin: 0,
+        }
+    }
+
     /// Records a use on the given event loop.
     fn record_use(&mut self, current_loop: Option<ThreadId>) {
+        self.foreign_uses += u64::from(current_loop != self.home_loop);
         if current_loop == self.majority_loop {
             self.majority_margin = (self.majority_margin + 1).min(MIGRATION_THRESHOLD);
         } else if self.majority_margin == 0 {
@@ -70,26 +92,59 @@ impl<T> PooledConnection<T> {
     }
 }
 
-impl<T> Deref for PooledConnection<T> {
-    type Target = T;
+/// A connection borrowed from the pool. Dropping it returns it.
+pub(super) struct Lease<C: Connector> {
+    /// `None` only while the lease ends.
+    pooled: Option<PooledConnection<C::Connection>>,
+    pool: Weak<Pool<C>>,
+    /// Released after the connection has been returned or closed.
+    _permit: OwnedSemaphorePermit,
+}
 
-    fn deref(&self) -> &T {
-        &self.connection
+impl<C: Connector> Lease<C> {
+    /// Closes the connection instead of returning it to the pool.
+    pub(super) fn close(mut self) {
+        if let Some(pooled) = self.pooled.take()
+            && let Some(pool) = self.pool.upgrade()
+        {
+            pool.close(pooled);
+        }
     }
 }
 
-impl<T> DerefMut for PooledConnection<T> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.connection
+impl<C: Connector> Deref for Lease<C> {
+    type Target = C::Connection;
+
+    fn deref(&self) -> &C::Connection {
+        &self.pooled.as_ref().expect("a lease has its connection until it ends").connection
     }
 }
 
-/// The maximum number of other event loops' connections to skip while searching for a local one.
-const MAX_SKIPPED: usize = 4;
+impl<C: Connector> DerefMut for Lease<C> {
+    fn deref_mut(&mut self) -> &mut C::Connection {
+        &mut self.pooled.as_mut().expect("a lease has its connection until it ends").connection
+    }
+}
 
-/// The margin of uses by which another event loop must lead before a connection is replaced by one on that loop.
-/// Reconnecting costs less than repeatedly waking another thread.
+impl<C: Connector> Drop for Lease<C> {
+    fn drop(&mut self) {
+        if let Some(pooled) = self.pooled.take()
+            && let Some(pool) = self.pool.upgrade()
+        {
+            pool.idle.lock().push(pooled);
+        }
+    }
+}
+
+/// The number of times that other event loops borrow a connection before the pool tries to open one more.
+const GROWTH_THRESHOLD: u64 = 64;
+
+/// The margin of uses by which another event loop must lead before a connection is closed, to make room for one on that
+/// loop. Reconnecting costs less than repeatedly waking another thread.
 const MIGRATION_THRESHOLD: u32 = 64;
+
+/// The approximate number of round trips needed to open a connection.
+const CONNECT_ROUND_TRIPS: u128 = 4;
 
 /// The initial delay between attempts to reach a site that is down. It doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -103,10 +158,18 @@ const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connection pool of a site.
 pub(super) struct Pool<C: Connector> {
-    inner: managed::Pool<Manager<C>>,
-    connector: Arc<C>,
+    connector: C,
     limits: Limits,
     site: SiteName,
+    size: usize,
+    /// One permit for each connection that may be in use.
+    permits: Arc<Semaphore>,
+    /// The idle connections, in the order in which they were returned.
+    idle: Mutex<Vec<PooledConnection<C::Connection>>>,
+    /// The estimated round-trip time in microseconds, or 0 if it is unknown.
+    round_trip: AtomicU64,
+    /// The time at which a connection was last found closed. The server may have closed the idle ones too.
+    last_loss: Mutex<Option<Instant>>,
     /// The connection error, while the site is down.
     down_error: Mutex<Option<Error>>,
     /// The time of the last successful liveness probe. Locked during a probe.
@@ -117,22 +180,19 @@ pub(super) struct Pool<C: Connector> {
 impl<C: Connector> Pool<C> {
     /// Creates an empty pool of at most `size` connections.
     pub(super) fn new(connector: C, limits: Limits, site: SiteName, size: usize) -> Arc<Self> {
-        let connector = Arc::new(connector);
-        let (round_trip, last_loss) = Default::default();
-        let inner = managed::Pool::builder(Manager { connector: connector.clone(), limits, round_trip, last_loss })
-            .max_size(size)
-            // The most recently used connection has the warmest caches on the server, and surplus connections age
-            // out.
-            .queue_mode(QueueMode::Lifo)
-            .wait_timeout(Some(limits.pool_timeout))
-            .create_timeout(Some(limits.connect_timeout))
-            .recycle_timeout(Some(HEALTH_CHECK_TIMEOUT))
-            .runtime(Runtime::Tokio1)
-            .build()
-            .expect("the runtime that pool timeouts require is set");
-        let down_error = Mutex::default();
-        let last_probe = tokio::sync::Mutex::default();
-        Arc::new_cyclic(|this| Pool { inner, connector, limits, site, down_error, last_probe, this: this.clone() })
+        Arc::new_cyclic(|this| Pool {
+            connector,
+            limits,
+            site,
+            size,
+            permits: Arc::new(Semaphore::new(size)),
+            idle: Mutex::new(Vec::new()),
+            round_trip: AtomicU64::new(0),
+            last_loss: Mutex::new(None),
+            down_error: Mutex::new(None),
+            last_probe: tokio::sync::Mutex::new(None),
+            this: this.clone(),
+        })
     }
 
     /// Returns the site's name.
@@ -140,60 +200,137 @@ impl<C: Connector> Pool<C> {
         &self.site
     }
 
-    /// Returns a connection, preferably one on the current event loop. With a connection on another loop, two threads
-    /// wake each other for every request and response.
+    /// Returns a connection, preferably one on the current event loop.
     ///
     /// # Errors
     /// `SiteUnavailable` if the site is down. `TooManyConnections` if no connection became free in time or the server
     /// has reached its limit.
     pub(super) async fn get(&self) -> Result<Lease<C>> {
-        let current_loop = current_event_loop();
-        let mut lease = self.get_local(current_loop).await?;
-        lease.record_use(current_loop);
-        Ok(lease)
-    }
-
-    async fn get_local(&self, current_loop: Option<ThreadId>) -> Result<Lease<C>> {
-        let first = self.get_any().await?;
-        if first.home_loop == current_loop {
-            return Ok(first);
-        }
-        let mut skipped = vec![first];
-        // Consider only idle connections; do not open new ones for this.
-        while skipped.len() < MAX_SKIPPED
-            && self.inner.status().available > 0
-            && let Some(next) = self.try_get().await
-        {
-            if next.home_loop == current_loop {
-                return Ok(next);
-            }
-            skipped.push(next);
-        }
-        Ok(skipped.swap_remove(0))
-    }
-
-    async fn get_any(&self) -> Result<Lease<C>> {
-        if let Some(error) = self.down_error.lock().clone() {
+        if let Some(error) = self.down_error() {
             return Err(error);
         }
-        let site = &self.site;
-        match self.inner.get().await {
-            Ok(lease) => Ok(lease),
-            Err(PoolError::Timeout(TimeoutType::Wait)) => Err(Error::new(
-                ErrorKind::TooManyConnections,
-                format!("all {} connections to site \"{}\" are in use", self.inner.status().max_size, site.0),
-            )
-            .hint("Increase the site's pool_size, or end idle transactions.")),
-            Err(PoolError::Backend(error)) if error.kind() == ErrorKind::TooManyConnections => Err(error),
-            Err(PoolError::Backend(error)) => Err(self.mark_down(error)),
-            Err(PoolError::Timeout(_)) => Err(self.mark_down(self.timeout_error(self.limits.connect_timeout))),
-            Err(other) => Err(Error::internal(format!("could not get a connection to site \"{}\": {other}", site.0))),
+        let permit = match self.try_permit() {
+            Some(permit) => permit,
+            None => Box::pin(self.wait_for_permit()).await?,
+        };
+        match self.lease(permit).await {
+            Err(error) if error.kind() != ErrorKind::TooManyConnections => Err(self.mark_down(error)),
+            outcome => outcome,
+        }
+    }
+
+    /// Like [`Pool::get`], but returns `None` if all connections are in use or none can be opened.
+    pub(super) async fn try_get(&self) -> Option<Lease<C>> {
+        if self.is_down() {
+            return None;
+        }
+        let permit = self.try_permit()?;
+        self.lease(permit).await.ok()
+    }
+
+    fn try_permit(&self) -> Option<OwnedSemaphorePermit> {
+        self.permits.clone().try_acquire_owned().ok()
+    }
+
+    async fn wait_for_permit(&self) -> Result<OwnedSemaphorePermit> {
+        let waiting = tokio::time::timeout(self.limits.pool_timeout, self.permits.clone().acquire_owned());
+        // The semaphore is never closed.
+        let Ok(Ok(permit)) = waiting.await else {
+            let message = format!("all {} connections to site \"{}\" are in use", self.size, self.site.0);
+            return Err(Error::new(ErrorKind::TooManyConnections, message)
+                .hint("Increase the site's pool_size, or end idle transactions."));
+        };
+        Ok(permit)
+    }
+
+    /// Leases an idle connection that still works, or else a new one.
+    async fn lease(&self, permit: OwnedSemaphorePermit) -> Result<Lease<C>> {
+        let current_loop = current_event_loop();
+        let mut pooled = loop {
+            let Some(mut candidate) = self.take_idle(current_loop) else {
+                break Box::pin(self.open()).await?;
+            };
+            if self.recycle(&mut candidate, current_loop).await {
+                break candidate;
+            }
+            self.close(candidate);
+        };
+        pooled.record_use(current_loop);
+        if pooled.foreign_uses >= GROWTH_THRESHOLD {
+            pooled.foreign_uses = 0;
+            if self.grow() {
+                pooled.majority_margin = 0;
+            }
+        }
+        Ok(Lease { pooled: Some(pooled), pool: self.this.clone(), _permit: permit })
+    }
+
+    /// Takes an idle connection of the given event loop, or else of any. The most recently used one has the warmest
+    /// caches on the server.
+    fn take_idle(&self, current_loop: Option<ThreadId>) -> Option<PooledConnection<C::Connection>> {
+        let mut idle = self.idle.lock();
+        let local = idle.iter().rposition(|pooled| pooled.home_loop == current_loop);
+        match local {
+            Some(position) => Some(idle.remove(position)),
+            None => idle.pop(),
+        }
+    }
+
+    /// Prepares an idle connection for its next use. Returns false if it should be closed instead.
+    async fn recycle(&self, pooled: &mut PooledConnection<C::Connection>, current_loop: Option<ThreadId>) -> bool {
+        let now = Instant::now();
+        let is_old = now - pooled.opened_at > self.limits.max_lifetime;
+        if is_old || self.connector.is_closed(&pooled.connection) || pooled.should_migrate_to(current_loop) {
+            return false;
+        }
+        let leased_at = std::mem::replace(&mut pooled.leased_at, now);
+        let may_be_lost = self.last_loss.lock().is_some_and(|loss| loss >= leased_at);
+        if !may_be_lost && now - leased_at <= self.limits.idle_check {
+            return true;
+        }
+        let check = tokio::time::timeout(HEALTH_CHECK_TIMEOUT, self.connector.check_health(&mut pooled.connection));
+        Box::pin(check).await.unwrap_or(false)
+    }
+
+    /// Opens a connection on the current event loop. The caller must hold a permit for it.
+    async fn open(&self) -> Result<PooledConnection<C::Connection>> {
+        let start = Instant::now();
+        let timeout = self.limits.connect_timeout;
+        let connecting = tokio::time::timeout(timeout, self.connector.connect());
+        let connection = connecting.await.map_err(|_| self.timeout_error(timeout))??;
+        let micros = start.elapsed().as_micros() / CONNECT_ROUND_TRIPS;
+        self.round_trip.store(u64::try_from(micros).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
+        Ok(PooledConnection::new(connection, current_event_loop()))
+    }
+
+    /// Starts to open an idle connection on the current event loop. Returns false if the pool is full.
+    fn grow(&self) -> bool {
+        let Some(pool) = self.this.upgrade() else { return false };
+        let Some(permit) = self.try_permit() else { return false };
+        let idle = self.idle.lock();
+        if idle.len() > self.permits.available_permits() {
+            return false;
+        }
+        drop(idle);
+        task::spawn(async move {
+            // A failure is ignored, because no request needs this connection.
+            if let Ok(pooled) = pool.open().await {
+                pool.idle.lock().push(pooled);
+            }
+            drop(permit);
+        });
+        true
+    }
+
+    fn close(&self, pooled: PooledConnection<C::Connection>) {
+        if self.connector.is_closed(&pooled.connection) {
+            *self.last_loss.lock() = Some(Instant::now());
         }
     }
 
     /// Returns the estimated round-trip time, once a connection has been opened.
     pub(super) fn round_trip(&self) -> Option<Duration> {
-        let micros = self.inner.manager().round_trip.load(Ordering::Relaxed);
+        let micros = self.round_trip.load(Ordering::Relaxed);
         (micros > 0).then(|| Duration::from_micros(micros))
     }
 
@@ -260,18 +397,10 @@ impl<C: Connector> Pool<C> {
         self.site.unavailable(format!("no response within {} ms", timeout.as_millis()))
     }
 
-    /// Returns a connection if one is available without waiting.
-    pub(super) async fn try_get(&self) -> Option<Lease<C>> {
-        if self.down_error.lock().is_some() {
-            return None;
-        }
-        let timeouts = Timeouts { wait: Some(Duration::ZERO), ..self.inner.timeouts() };
-        self.inner.timeout_get(&timeouts).await.ok()
-    }
-
     /// Closes all idle connections.
     pub(super) fn close_idle(&self) {
-        self.inner.retain(|_, _| false);
+        let idle = std::mem::take(&mut *self.idle.lock());
+        idle.into_iter().for_each(|pooled| self.close(pooled));
     }
 
     /// Marks the site as down and starts reconnecting in the background.
@@ -308,76 +437,89 @@ async fn reconnect<C: Connector>(pool: Weak<Pool<C>>) {
     }
 }
 
-/// Creates and recycles connections for the `deadpool` pool.
-pub(super) struct Manager<C> {
-    connector: Arc<C>,
-    limits: Limits,
-    /// The estimated round-trip time in microseconds, or 0 if it is unknown.
-    round_trip: AtomicU64,
-    /// The time at which a connection was last found closed. The server may have closed the idle ones too.
-    last_loss: Mutex<Option<Instant>>,
-}
-
-/// The approximate number of round trips needed to open a connection.
-const CONNECT_ROUND_TRIPS: u128 = 4;
-
-impl<C: Connector> managed::Manager for Manager<C> {
-    type Type = PooledConnection<C::Connection>;
-    type Error = Error;
-
-    async fn create(&self) -> Result<PooledConnection<C::Connection>> {
-        let start = Instant::now();
-        let connection = Box::pin(self.connector.connect()).await?;
-        let micros = start.elapsed().as_micros() / CONNECT_ROUND_TRIPS;
-        self.round_trip.store(u64::try_from(micros).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
-        let current_loop = current_event_loop();
-        Ok(PooledConnection { connection, home_loop: current_loop, majority_loop: current_loop, majority_margin: 0 })
-    }
-
-    async fn recycle(
-        &self,
-        connection: &mut PooledConnection<C::Connection>,
-        metrics: &Metrics,
-    ) -> RecycleResult<Error> {
-        if self.connector.is_closed(connection) {
-            return Err(RecycleError::message("closed"));
-        }
-        if metrics.age() > self.limits.max_lifetime {
-            return Err(RecycleError::message("old"));
-        }
-        if connection.should_migrate_to(current_event_loop()) {
-            return Err(RecycleError::message("mostly used on another event loop"));
-        }
-        let since_loss = self.last_loss.lock().map_or(Duration::MAX, |time| time.elapsed());
-        let needs_check = metrics.last_used() > self.limits.idle_check.min(since_loss);
-        if needs_check && !Box::pin(self.connector.check_health(connection)).await {
-            return Err(RecycleError::message("broken"));
-        }
-        Ok(())
-    }
-
-    fn detach(&self, connection: &mut PooledConnection<C::Connection>) {
-        if self.connector.is_closed(connection) {
-            *self.last_loss.lock() = Some(Instant::now());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
+    use tokio::runtime::Builder;
+
+    /// Opens connections that are just their numbers, starting at 0.
+    #[derive(Default)]
+    struct Numbers(AtomicU64);
+
+    impl Connector for Numbers {
+        type Connection = u64;
+
+        async fn connect(&self) -> Result<u64> {
+            Ok(self.0.fetch_add(1, Ordering::Relaxed))
+        }
+
+        fn is_closed(&self, _: &u64) -> bool {
+            false
+        }
+
+        async fn check_health(&self, _: &mut u64) -> bool {
+            true
+        }
+    }
+
+    fn new_pool(size: usize) -> Arc<Pool<Numbers>> {
+        let limits = Limits::from_options(&BTreeMap::new(), None).expect("the defaults are valid");
+        Pool::new(Numbers::default(), limits, SiteName("s".to_owned()), size)
+    }
+
+    /// Leases a connection `count` times on a new event loop, and returns the last one.
+    fn use_on_new_loop(pool: &Pool<Numbers>, count: u64) -> Option<u64> {
+        let uses = async {
+            let mut last = None;
+            for _ in 0..count {
+                last = pool.try_get().await.map(|lease| *lease);
+                tokio::task::yield_now().await;
+            }
+            last
+        };
+        let run = move || Builder::new_current_thread().enable_time().build().ok()?.block_on(uses);
+        std::thread::scope(|scope| scope.spawn(run).join().expect("the thread should not panic"))
+    }
+
+    fn idle_connections(pool: &Pool<Numbers>) -> Vec<u64> {
+        let mut numbers: Vec<u64> = pool.idle.lock().iter().map(|pooled| pooled.connection).collect();
+        numbers.sort_unstable();
+        numbers
+    }
+
+    #[tokio::test]
+    async fn event_loop_that_keeps_borrowing_gets_its_own_connection() -> Result<()> {
+        let pool = new_pool(2);
+        assert_eq!(*pool.get().await?, 0);
+        assert_eq!(use_on_new_loop(&pool, 1), Some(0));
+        assert_eq!(use_on_new_loop(&pool, 2 * GROWTH_THRESHOLD), Some(1));
+        assert_eq!(idle_connections(&pool), [0, 1]);
+        // This loop gets its own connection, although the other was returned later.
+        assert_eq!(pool.try_get().await.as_deref(), Some(&0));
+        // The pool is full, so a third loop's connection replaces one.
+        assert_eq!(use_on_new_loop(&pool, 8 * GROWTH_THRESHOLD), Some(2));
+        assert_eq!(idle_connections(&pool), [1, 2]);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn closing_a_connection_makes_room_for_a_new_one() -> Result<()> {
+        let pool = new_pool(1);
+        let lease = pool.get().await?;
+        assert!(pool.try_get().await.is_none());
+        assert_eq!(pool.get().await.err().map(|error| error.kind()), Some(ErrorKind::TooManyConnections));
+        assert!(!pool.is_down());
+        lease.close();
+        assert_eq!(*pool.get().await?, 1);
+        Ok(())
+    }
 
     #[test]
     fn connection_migrates_to_event_loop_with_most_uses() {
         let threads: Vec<_> = (0..3).map(|_| std::thread::spawn(|| {}).thread().id()).map(Some).collect();
-        let new_connection = || PooledConnection {
-            connection: (),
-            home_loop: threads[0],
-            majority_loop: threads[0],
-            majority_margin: 0,
-        };
         let migration_target = |uses: &[usize]| {
-            let mut connection = new_connection();
+            let mut connection = PooledConnection::new((), threads[0]);
             (0..10_000).find_map(|n| {
                 let current_loop = threads[uses[n % uses.len()]];
                 connection.record_use(current_loop);

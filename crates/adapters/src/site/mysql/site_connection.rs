@@ -402,11 +402,11 @@ impl SiteConnection {
         let was_open = self.is_open.swap(false, Ordering::Relaxed);
         if self.is_abandoned.load(Ordering::Relaxed) {
             self.spawn_kill();
-            close(lease);
+            lease.close();
             return;
         }
         if self.is_prepared.load(Ordering::Relaxed) {
-            close(lease);
+            lease.close();
             return;
         }
         if !was_open {
@@ -423,12 +423,12 @@ impl SiteConnection {
                     drop(rollback);
                     lease.is_broken = !matches!(rolled_back, Ok(Ok(())));
                     if lease.is_broken {
-                        close(lease);
+                        lease.close();
                     }
                 });
             }
             // Without a runtime the process is exiting, which closes the connection.
-            None => close(lease),
+            None => lease.close(),
         }
     }
 
@@ -456,11 +456,6 @@ async fn send_kill(control_pool: Arc<Pool>, server_run: ServerRun, command: Stri
 /// Returns true if the error means that the statement was interrupted.
 fn is_interruption(error: &mysql_async::Error) -> bool {
     matches!(error, mysql_async::Error::Server(server) if server.code == number::INTERRUPTED)
-}
-
-/// Closes a connection instead of returning it to the pool.
-fn close(lease: Lease) {
-    drop(Lease::take(lease));
 }
 
 /// Returns the error for a connection that holds a partially read response.

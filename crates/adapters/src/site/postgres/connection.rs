@@ -486,7 +486,7 @@ impl Drop for SiteConnection {
         }
         if is_abandoned && let Some(lease) = self.lease.take() {
             // Close the connection. The driver first waits for the commands already sent.
-            drop(Lease::take(lease));
+            lease.close();
         }
     }
 }

@@ -108,7 +108,6 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("parquet", &["atoll-front"]),
     ("utoipa", &["atoll-front"]),
     ("metrics-exporter-prometheus", &["atoll-front"]),
-    ("deadpool", &["atoll-adapters"]),
     ("rdkafka", &["atoll-adapters", "atoll-bench"]),
     ("redis", &["atoll-adapters"]),
     ("mysql_async", &["atoll-adapters"]),
