@@ -44,7 +44,8 @@ impl StatementKind {
 
     /// Classifies a statement by its command tag.
     pub(crate) fn from_tag(tag: &str) -> StatementKind {
-        match tag.split(' ').next().unwrap_or_default() {
+        let length = tag.bytes().position(|byte| byte == b' ').unwrap_or(tag.len());
+        match &tag[..length] {
             "SELECT" | "FETCH" => StatementKind::Select,
             "INSERT" => StatementKind::Insert,
             "UPDATE" => StatementKind::Update,

@@ -132,6 +132,11 @@ impl CatalogView<'_> {
         self.catalog_state.lock().definitions.clone()
     }
 
+    /// Calls `read` with the transaction's catalog, while the state is locked.
+    pub(super) fn with_definitions<T>(&self, read: impl FnOnce(&IndexedCatalog) -> T) -> T {
+        read(&self.catalog_state.lock().definitions)
+    }
+
     /// Returns true if the transaction holds the catalog lock.
     pub(super) fn holds_catalog_lock(&self) -> bool {
         self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::is_locked)

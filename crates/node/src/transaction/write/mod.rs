@@ -127,7 +127,7 @@ impl<'w> Writer<'w> {
         }
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table)?;
-        if self.catalog.definitions().topics().broker_topic(table.id).is_some() {
+        if self.catalog.with_definitions(|own| own.topics().broker_topic(table.id).is_some()) {
             return self.outgoing.lock().add(table, changes);
         }
         let placement_positions = table.placement_positions();
@@ -252,7 +252,7 @@ impl<'w> Writer<'w> {
 
     /// Rejects updates of a topic's events, which consumers may already have processed.
     fn check_updates(&self, table: &Table) -> Result<()> {
-        if !self.catalog.definitions().topics().contains_key(&table.id) {
+        if !self.catalog.with_definitions(|own| own.topics().contains_key(&table.id)) {
             return Ok(());
         }
         Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change events of topic \"{}\"", table.name))

@@ -6,6 +6,7 @@ use super::Writer;
 use crate::transaction::publication_gates;
 use atoll_model::{Catalog, PublishedAction, Result, Table};
 use atoll_ports::site::RowChange;
+use std::sync::Arc;
 
 /// A leaf of a table, and what is done to its rows.
 type LeafAction = (Option<usize>, PublishedAction);
@@ -18,22 +19,21 @@ impl Writer<'_> {
         changes: &[T],
         change_of: fn(&T) -> &RowChange,
     ) -> Result<()> {
-        let catalog = self.catalog.latest();
-        if !is_relevant(&catalog, table) {
-            return Ok(());
-        }
+        let Some(catalog) = self.catalog_if_relevant(table) else { return Ok(()) };
         let actions = leaf_actions(&catalog, table, changes.iter().map(change_of));
         self.check_actions(&catalog, table, &actions).await
     }
 
     /// Checks an update of a row of the fragment at `position`.
     pub(super) async fn check_identity_at(&self, table: &Table, position: usize) -> Result<()> {
-        let catalog = self.catalog.latest();
-        if !is_relevant(&catalog, table) {
-            return Ok(());
-        }
+        let Some(catalog) = self.catalog_if_relevant(table) else { return Ok(()) };
         let actions = [(catalog.publishing().leaf_of(table, position), PublishedAction::Update)];
         self.check_actions(&catalog, table, &actions).await
+    }
+
+    /// Returns the latest catalog if a table's changes must be checked against it.
+    fn catalog_if_relevant(&self, table: &Table) -> Option<Arc<Catalog>> {
+        self.catalog.with_latest(|latest, _| is_relevant(latest, table).then(|| latest.catalog.clone()))
     }
 
     async fn check_actions(&self, catalog: &Catalog, table: &Table, actions: &[LeafAction]) -> Result<()> {
