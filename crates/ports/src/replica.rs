@@ -17,18 +17,26 @@ pub struct Replica {
     /// The positions whose contents the caller needs. At any other, a request that returns rows (not batches) may
     /// return an [`UnreadValue`](atoll_model::UnreadValue) for a large value.
     pub needed: ColumnMask,
+    /// The positions that the caller of a lookup by key reads. At any other, the lookup may return NULL.
+    pub projection: ColumnMask,
 }
 
 impl Replica {
     /// Returns a replica whose rows are read with all their values.
     pub fn new(site: SiteId, fragment: FragmentId, table: Arc<Table>) -> Replica {
-        Replica { site, fragment, table, needed: ColumnMask::ALL }
+        Replica { site, fragment, table, needed: ColumnMask::ALL, projection: ColumnMask::ALL }
     }
 
     /// Sets [`Replica::needed`].
     #[must_use]
     pub fn needing(self, needed: ColumnMask) -> Replica {
         Replica { needed, ..self }
+    }
+
+    /// Sets [`Replica::projection`].
+    #[must_use]
+    pub fn projecting(self, projection: ColumnMask) -> Replica {
+        Replica { projection, ..self }
     }
 }
 

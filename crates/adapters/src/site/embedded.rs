@@ -265,8 +265,9 @@ impl Site for EmbeddedSite {
             return branch.get(replica, key).await;
         }
         let view = self.engine.storage.store.view(self.engine.storage.space(replica.site)?);
-        let needed = ColumnMask::of(projection.iter().copied());
-        self.engine.storage.codec(&replica.table)?.get_in_view(&view, replica.fragment.0, key, needed)
+        let columns = ColumnMask::of(projection.iter().copied());
+        let codec = self.engine.storage.codec(&replica.table)?;
+        codec.get_projected_in_view(&view, replica.fragment.0, key, columns, columns)
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
@@ -567,11 +568,11 @@ impl Branch for EmbeddedBranch {
         }
         let (space, codec) = self.space_and_codec_for_read(replica)?;
         let Some(past) = self.past_view(&space, replica) else {
-            return codec.get(&self.txn, &space, replica.fragment.0, key, replica.needed);
+            return codec.get_projected(&self.txn, &space, replica.fragment.0, key, replica.needed, replica.projection);
         };
         // The future of every lookup would otherwise have room for this wait.
         let view = Box::pin(self.open_past(past)).await?;
-        codec.get_in_view(&view, replica.fragment.0, key, replica.needed)
+        codec.get_projected_in_view(&view, replica.fragment.0, key, replica.needed, replica.projection)
     }
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {

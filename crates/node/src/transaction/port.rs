@@ -238,11 +238,11 @@ impl Transaction for Txn {
     }
 
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
-        self.reader().get(fragment, key, ColumnMask::ALL).await
+        self.reader().get(fragment, key, ColumnMask::ALL, ColumnMask::ALL).await
     }
 
-    async fn get_columns(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
-        self.reader().get(fragment, key, needed).await
+    async fn get_columns(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask, projection: ColumnMask) -> Result<Option<Row>> {
+        self.reader().get(fragment, key, needed, projection).await
     }
 
     async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {

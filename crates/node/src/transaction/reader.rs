@@ -45,10 +45,10 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
+    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask, projection: ColumnMask) -> Result<Option<Row>> {
         self.record_read(fragment);
         self.node.meters.count_key(&fragment.table, fragment.position, key);
-        let replica = self.replica_for_read(fragment)?.needing(needed);
+        let replica = self.replica_for_read(fragment)?.needing(needed).projecting(projection);
         let branch = self.snapshots.branch_for_read(replica.site).await?;
         self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
         let branch = reading_branch(self.snapshots.snapshot_state, replica.site, branch);
@@ -79,7 +79,8 @@ impl Reader<'_> {
             }
         }
         self.snapshots.set_reads_announced(true);
-        self.get(fragment, key, ColumnMask::of(columns.iter().copied())).await
+        let columns = ColumnMask::of(columns.iter().copied());
+        self.get(fragment, key, columns, columns).await
     }
 
     /// Chooses the replica of a fragment to read. The choice is stable within a statement.

@@ -285,11 +285,17 @@ pub trait Transaction: Send + Sync {
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>>;
 
     /// Like [`Transaction::get`], but may leave large values unread. This and all other parameters called `needed` are
-    /// [`Replica::needed`](crate::site::Replica::needed).
+    /// [`Replica::needed`](crate::site::Replica::needed). The row may have NULL at the positions outside `projection`.
     ///
     /// # Errors
     /// As above.
-    async fn get_columns(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>>;
+    async fn get_columns(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        needed: ColumnMask,
+        projection: ColumnMask,
+    ) -> Result<Option<Row>>;
 
     /// Like [`Transaction::get`], for the only row that the statement reads, so its snapshot need not be consistent
     /// with other reads. Columns whose positions are not in `projection` may be returned as NULL or unread.

@@ -59,6 +59,8 @@ pub(super) struct KeyLookup {
     columns: Vec<usize>,
     /// The positions whose contents are needed.
     needed: ColumnMask,
+    /// The positions of the columns, and of the key if it identifies the row.
+    projection: ColumnMask,
     identifies_rows: bool,
     exact_path: Option<usize>,
 }
@@ -88,6 +90,8 @@ impl KeyLookup {
         let is_on_key =
             |(index, _): &&(usize, Restriction)| table.visible.get(*index).is_some_and(|own| table.key.contains(own));
         let exact_path = (request.restrictions.iter().filter(is_on_key).count() == key.len()).then_some(0);
+        let identifying = table.key.iter().copied().filter(|_| request.identifies_rows);
+        let projection = ColumnMask::of(columns.iter().map(|index| table.visible[*index]).chain(identifying));
         Some(KeyLookup {
             source: cx.source(),
             table: tables.get(cx, table),
@@ -95,6 +99,7 @@ impl KeyLookup {
             key: Some(key),
             columns,
             needed: table.needed_positions(request.needed),
+            projection,
             identifies_rows: request.identifies_rows,
             exact_path,
         })
@@ -143,7 +148,7 @@ impl TableRows for KeyLookup {
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         let Some(key) = self.key.take() else { return Ok(Vec::new()) };
-        let Some(row) = self.source.get(&self.fragment, &key, self.needed).await? else {
+        let Some(row) = self.source.get(&self.fragment, &key, self.needed, self.projection).await? else {
             self.table.misses.fetch_add(1, Ordering::Relaxed);
             return Ok(Vec::new());
         };

@@ -221,13 +221,19 @@ impl Run<'_> {
             let fragment = stored.fragment(position);
             let found = match fragments.len() {
                 1 => self.cx.txn.get_single_row(&fragment, &key, positions).await?,
-                _ => self.cx.txn.get_columns(&fragment, &key, ColumnMask::of(positions.iter().copied())).await?,
+                _ => self.get(&fragment, &key, positions).await?,
             };
             if let Some(row) = found {
                 return Ok(vec![self.result_row(&fragment.table, row, positions)?]);
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Reads the columns at `positions` of a row in the transaction's snapshot.
+    async fn get(&self, fragment: &FragmentRef, key: &[Value], positions: &[usize]) -> Result<Option<Row>> {
+        let columns = ColumnMask::of(positions.iter().copied());
+        self.cx.txn.get_columns(fragment, key, columns, columns).await
     }
 
     /// Reads an entry and then its row, each at its own time. Returns `None` if that does not decide the result.
@@ -385,7 +391,7 @@ impl Run<'_> {
     async fn is_in_snapshot(&self, key: &[Value], fragments: Range<usize>) -> Result<bool> {
         self.announce(&self.point.table, fragments.clone());
         for position in fragments {
-            if self.cx.txn.get_columns(&self.point.table.fragment(position), key, ColumnMask::NONE).await?.is_some() {
+            if self.get(&self.point.table.fragment(position), key, &[]).await?.is_some() {
                 return Ok(true);
             }
         }

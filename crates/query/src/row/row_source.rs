@@ -46,11 +46,12 @@ impl RowSource {
         }
     }
 
-    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
+    /// See [`Transaction::get_columns`].
+    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask, projection: ColumnMask) -> Result<Option<Row>> {
         match self {
-            RowSource::Transaction(txn) => txn.get_columns(fragment, key, needed).await,
+            RowSource::Transaction(txn) => txn.get_columns(fragment, key, needed, projection).await,
             RowSource::Observed(txn, observer) => {
-                let row = txn.get_columns(fragment, key, needed).await?;
+                let row = txn.get_columns(fragment, key, needed, projection).await?;
                 // The size of the whole row would reveal the lengths of values that the role may not read.
                 let found = row.as_ref().map(|_| key.to_vec());
                 observer.record_rows(txn.site_for_read(fragment), fragment, found.as_slice());
@@ -58,7 +59,7 @@ impl RowSource {
             }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Key(key.to_vec()));
-                reader.branch.get(&reader.replica(fragment)?.needing(needed), key).await
+                reader.branch.get(&reader.replica(fragment)?.needing(needed).projecting(projection), key).await
             }
         }
     }

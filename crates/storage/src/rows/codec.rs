@@ -14,7 +14,7 @@
 
 use super::key::{PRESENT, byte_range, describe, encode_value, extend_prefix, key_prefix, write_escaped};
 use super::row::{RowReader, corrupt, encode_row};
-use atoll_model::{ColumnId, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed};
+use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed};
 use fjall::Slice;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -202,11 +202,17 @@ impl TableCodec {
     /// # Errors
     /// Returns `DataCorrupted`, with the table name, if the payload is invalid.
     pub fn decode(&self, payload: &[u8]) -> Result<Row> {
+        self.decode_columns(payload, ColumnMask::ALL)
+    }
+
+    /// Like [`TableCodec::decode`], with NULL at the positions outside `projection`.
+    pub(super) fn decode_columns(&self, payload: &[u8], projection: ColumnMask) -> Result<Row> {
         let decode = || -> Result<Row> {
             let reader = RowReader::new(payload)?;
             let mut row = Vec::with_capacity(self.slots.len());
             for ((slot, ty), column) in self.slots.iter().zip(&self.table.columns) {
-                row.push(reader.value(*slot, ty, &column.missing)?);
+                let is_read = projection.contains(row.len());
+                row.push(if is_read { reader.value(*slot, ty, &column.missing)? } else { Value::Null });
             }
             Ok(row)
         };

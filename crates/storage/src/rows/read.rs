@@ -134,8 +134,30 @@ impl TableCodec {
         key: &[Value],
         needed: ColumnMask,
     ) -> Result<Option<Row>> {
+        self.get_projected(txn, space, fragment, key, needed, ColumnMask::ALL)
+    }
+
+    /// Like [`TableCodec::get`], but may return NULL at the positions outside `projection` instead of decoding them.
+    ///
+    /// # Errors
+    /// As [`TableCodec::get`].
+    pub fn get_projected(
+        &self,
+        txn: &Txn,
+        space: &Arc<Space>,
+        fragment: u32,
+        key: &[Value],
+        needed: ColumnMask,
+        projection: ColumnMask,
+    ) -> Result<Option<Row>> {
         let key = self.row_key(fragment, key)?;
-        self.read_row(txn.get(space, &key)?, needed, || txn.view(space))
+        match txn.get(space, &key)? {
+            Some(stored) if is_whole(&stored) => {
+                count_row(&stored);
+                self.decode_columns(stored.payload(), projection).map(Some)
+            }
+            found => self.read_row(found, needed, || txn.view(space)),
+        }
     }
 
     /// Like [`TableCodec::get`], in a view.
@@ -143,8 +165,26 @@ impl TableCodec {
     /// # Errors
     /// As [`TableCodec::get`].
     pub fn get_in_view(&self, view: &View, fragment: u32, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
+        self.get_projected_in_view(view, fragment, key, needed, ColumnMask::ALL)
+    }
+
+    /// Like [`TableCodec::get_projected`], in a view.
+    ///
+    /// # Errors
+    /// As [`TableCodec::get`].
+    pub fn get_projected_in_view(
+        &self,
+        view: &View,
+        fragment: u32,
+        key: &[Value],
+        needed: ColumnMask,
+        projection: ColumnMask,
+    ) -> Result<Option<Row>> {
         let Some(stored) = view.get(&self.row_key(fragment, key)?)? else { return Ok(None) };
         count_row(&stored);
+        if is_whole(&stored) {
+            return self.decode_columns(stored.payload(), projection).map(Some);
+        }
         self.decode_in(view, stored.payload(), needed).map(Some)
     }
 
@@ -349,6 +389,12 @@ impl TableCodec {
         let values = self.large_values(view, columns);
         Ok(RowBatches { source: StoredRows::new(self, fragment, scan, usize::MAX), builder, entries: None, values })
     }
+}
+
+/// Returns true if a row holds all its values itself.
+#[inline]
+fn is_whole(stored: &StoredValue) -> bool {
+    matches!(SplitRow::of(stored.payload()), Ok(None))
 }
 
 #[inline]

@@ -144,7 +144,7 @@ impl DefinitionCache {
         let table = entry
             .or_else(|| Some(self.insert(replica_ref.table, *replica_ref.definition.table()?)))
             .ok_or_else(Error::unknown_definition)?;
-        Ok(Replica { site: replica_ref.site, fragment: replica_ref.fragment, table, needed })
+        Ok(Replica::new(replica_ref.site, replica_ref.fragment, table).needing(needed))
     }
 
     fn insert(&self, number: u64, table: Table) -> Arc<Table> {

@@ -235,7 +235,8 @@ impl Reader {
 
     /// Returns some columns of the row with a primary key.
     pub async fn get(&self, fragment: usize, key: &[Value], positions: &[usize]) -> Result<Option<Row>> {
-        let row = self.source.get(&self.stored.fragment(fragment), key, self.needed).await?;
+        let projection = ColumnMask::of(positions.iter().copied());
+        let row = self.source.get(&self.stored.fragment(fragment), key, self.needed, projection).await?;
         Ok(row.map(|row| positions.iter().map(|position| row[*position].clone()).collect()))
     }
 

@@ -277,7 +277,8 @@ async fn read_one(
     RowRequest { replica_ref, key, columns }: RowRequest<'static>,
 ) -> Result<Option<Row>> {
     // The read is its statement's only operation, so a failure here has no effects.
-    let replica = server.definitions.replica(replica_ref).map_err(Error::before_any_effect)?.needing(columns);
+    let replica = server.definitions.replica(replica_ref).map_err(Error::before_any_effect)?;
+    let replica = replica.needing(columns).projecting(columns);
     let mut row = match source {
         RowSource::Snapshot(branch) => branch.get(&replica, &key).await?,
         RowSource::Group(group) => {
