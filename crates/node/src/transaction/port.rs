@@ -241,7 +241,13 @@ impl Transaction for Txn {
         self.reader().get(fragment, key, ColumnMask::ALL, ColumnMask::ALL).await
     }
 
-    async fn get_columns(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask, projection: ColumnMask) -> Result<Option<Row>> {
+    async fn get_columns(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        needed: ColumnMask,
+        projection: ColumnMask,
+    ) -> Result<Option<Row>> {
         self.reader().get(fragment, key, needed, projection).await
     }
 

@@ -45,7 +45,13 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask, projection: ColumnMask) -> Result<Option<Row>> {
+    pub(super) async fn get(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        needed: ColumnMask,
+        projection: ColumnMask,
+    ) -> Result<Option<Row>> {
         self.record_read(fragment);
         self.node.meters.count_key(&fragment.table, fragment.position, key);
         let replica = self.replica_for_read(fragment)?.needing(needed).projecting(projection);

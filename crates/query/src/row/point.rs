@@ -76,6 +76,39 @@ pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum
     Ok(Execution::Done { tag, rows: Some(count) })
 }
 
+/// Runs the point query of a routine in its snapshot, if the row is on this node. Returns `None` if the evaluator must
+/// run the statement.
+pub(super) async fn run_nested_lookup(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+) -> Result<Option<Vec<Vec<Datum>>>> {
+    let Some(point) = &plan.point else { return Ok(None) };
+    let Operation::Select(positions) = &point.operation else { return Ok(None) };
+    let stored = &*point.table;
+    let is_possible = parameters.len() == plan.algebra.parameters.len()
+        && stored.is_placed_by_key()
+        && !plan.reads_remote_site(&*cx.cluster)
+        && stored.earlier_layout(&*cx.txn).is_none();
+    if !is_possible || cx.nesting.hidden_writes(None, &stored.table)?.is_some() {
+        return Ok(None);
+    }
+    let run = Run { plan, point, cx: PointContext::of(cx), parameters };
+    // The evaluator raises an error of the key only if the table has rows.
+    let Ok((key, mut fragments)) = run.key_and_fragments(stored) else { return Ok(None) };
+    let mut rows = Vec::new();
+    if let Some(position) = fragments.next() {
+        let fragment = stored.fragment(position);
+        plan.declare_reads(&*cx.txn, false);
+        cx.txn.site_for_read(&fragment);
+        if let Some(row) = run.get(&fragment, &key, positions).await? {
+            rows.push(stored.project(row, positions.iter().map(|position| stored.index_at(*position)))?);
+        }
+    }
+    run.count_lookup(!rows.is_empty());
+    Ok(Some(rows))
+}
+
 /// Runs a query for one row by a global index, without a timestamp. Returns `None` if the evaluator must run it.
 pub(super) async fn run_global_lookup(
     plan: &RowPlan,
@@ -398,14 +431,18 @@ impl Run<'_> {
         Ok(false)
     }
 
-    /// Returns the key and the fragments that can have it. There are none for a key that no row can have.
+    /// Like [`Run::key_and_fragments`], and counts the statement in the metrics.
     fn locate(&self, stored: &StoredTable) -> Result<(Vec<Value>, Range<usize>)> {
+        self.key_and_fragments(stored).inspect(|(_, fragments)| metrics::record_statement(fragments.len()))
+    }
+
+    /// Returns the key and the fragments that can have it. There are none for a key that no row can have.
+    fn key_and_fragments(&self, stored: &StoredTable) -> Result<(Vec<Value>, Range<usize>)> {
         let mut key = Vec::with_capacity(self.point.key.len());
         for (value, position) in self.point.key.iter().zip(&stored.key) {
             key.extend(self.value(value, &stored.table.columns[*position].ty)?);
         }
         let fragments = if key.len() == stored.key.len() { stored.fragments_of(&key) } else { 0..0 };
-        metrics::record_statement(fragments.len());
         Ok((key, fragments))
     }
 

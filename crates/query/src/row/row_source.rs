@@ -47,7 +47,13 @@ impl RowSource {
     }
 
     /// See [`Transaction::get_columns`].
-    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value], needed: ColumnMask, projection: ColumnMask) -> Result<Option<Row>> {
+    pub(super) async fn get(
+        &self,
+        fragment: &FragmentRef,
+        key: &[Value],
+        needed: ColumnMask,
+        projection: ColumnMask,
+    ) -> Result<Option<Row>> {
         match self {
             RowSource::Transaction(txn) => txn.get_columns(fragment, key, needed, projection).await,
             RowSource::Observed(txn, observer) => {

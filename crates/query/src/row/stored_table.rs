@@ -98,6 +98,11 @@ impl StoredTable {
         &self.table.columns[self.visible[index]]
     }
 
+    /// Returns the index of the visible column at a position.
+    pub(super) fn index_at(&self, position: usize) -> usize {
+        self.visible.iter().position(|own| *own == position).expect("the column should be visible")
+    }
+
     /// Returns the column that a restriction refers to, which can be a hidden column of an index. For a collated key,
     /// it is the column with the strings.
     pub(super) fn restricted_column(&self, number: usize) -> &Column {

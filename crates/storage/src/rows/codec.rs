@@ -14,7 +14,9 @@
 
 use super::key::{PRESENT, byte_range, describe, encode_value, extend_prefix, key_prefix, write_escaped};
 use super::row::{RowReader, corrupt, encode_row};
-use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed};
+use atoll_model::{
+    ColumnId, ColumnMask, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed,
+};
 use fjall::Slice;
 use std::ops::Bound;
 use std::sync::Arc;

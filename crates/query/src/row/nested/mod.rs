@@ -22,7 +22,7 @@ use super::environment::StatementEnvironment;
 use super::location;
 use super::nesting::Nesting;
 use super::plan::RowPlan;
-use super::point::{PointContext, run_point};
+use super::point::{PointContext, run_nested_lookup, run_point};
 use super::query;
 use atoll_model::{Error, ErrorKind, Result, Table};
 use atoll_ports::session::Execution;
@@ -142,6 +142,10 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
             _ => 0,
         };
         return Ok(Outcome { count, rows: Vec::new() });
+    }
+    if let Some(mut rows) = run_nested_lookup(plan, cx, parameters).await? {
+        rows.truncate(max_rows.unwrap_or(usize::MAX));
+        return Ok(Outcome { count: rows.len() as u64, rows });
     }
     let past = cx.at_system_times(plan, parameters).await?;
     let cx = past.as_ref().unwrap_or(cx);

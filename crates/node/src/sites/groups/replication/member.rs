@@ -124,7 +124,9 @@ impl Member {
     pub(crate) fn replica(&self, replica: &Replica) -> Replica {
         // Any other log has whole rows, which an external member may have to apply.
         let needed = if self.node_log.is_some() { replica.needed } else { ColumnMask::ALL };
-        Replica::new(self.id(), replica.fragment, self.table(&replica.table)).needing(needed).projecting(replica.projection)
+        Replica::new(self.id(), replica.fragment, self.table(&replica.table))
+            .needing(needed)
+            .projecting(replica.projection)
     }
 
     fn table(&self, table: &Arc<Table>) -> Arc<Table> {
