@@ -14,7 +14,7 @@ use super::point_plan::{IndexLookup, LockingLookup, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Cause, ColumnId, ColumnMask, Error, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_model::{Cause, ColumnId, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
@@ -61,6 +61,9 @@ pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum
     let tag = super::output::tag(plan.algebra.command);
     // The futures of changes are boxed, so that the future of a read stays small.
     let count = match &point.operation {
+        Operation::Select(_) if !run.keeps_row()? => {
+            return Ok(Execution::Rows { columns: plan.columns.clone(), rows: Vec::new(), tag });
+        }
         Operation::Select(positions) => {
             let rows = run.select(positions).await?;
             run.count_lookup(!rows.is_empty());
@@ -94,6 +97,9 @@ pub(super) async fn run_nested_lookup(
         return Ok(None);
     }
     let run = Run { plan, point, cx: PointContext::of(cx), parameters };
+    if !run.keeps_row()? {
+        return Ok(None);
+    }
     // The evaluator raises an error of the key only if the table has rows.
     let Ok((key, mut fragments)) = run.key_and_fragments(stored) else { return Ok(None) };
     let mut rows = Vec::new();
@@ -122,6 +128,9 @@ pub(super) async fn run_global_lookup(
         return Ok(None);
     }
     let run = Run { plan, point, cx, parameters };
+    if !run.keeps_row()? {
+        return Ok(None);
+    }
     let Some(rows) = run.select_by_entry(*index, positions).await? else { return Ok(None) };
     cx.txn.counters().add_scans(Subject::Index(point.table.table.id, *index), 1, rows.len() as u64);
     metrics::record_statement(rows.len());
@@ -142,7 +151,8 @@ pub(super) async fn run_local_lookup(
     let is_possible = parameters.len() == plan.algebra.parameters.len()
         && cx.switches == Switches::default()
         && !plan.reads_remote_site(&*cx.cluster)
-        && plan.can_use_all_indexes(txn);
+        && plan.can_use_all_indexes(txn)
+        && Run { plan, point, cx: PointContext::of(cx), parameters }.keeps_row()?;
     let Some(key) = is_possible.then(|| index_key(plan, point, *index, cx, parameters)).flatten() else {
         return Ok(None);
     };
@@ -180,6 +190,9 @@ pub(super) async fn run_locking_lookup(
         return Ok(None);
     }
     let run = Run { plan, point, cx, parameters };
+    if !run.keeps_row()? {
+        return Ok(None);
+    }
     let (key, mut fragments) = run.locate(&point.table)?;
     let mut rows = Vec::new();
     if let Some(position) = fragments.next() {
@@ -243,6 +256,22 @@ struct Run<'a> {
 impl Run<'_> {
     fn count_lookup(&self, is_found: bool) {
         self.cx.txn.counters().add_scans(Subject::Index(self.point.table.table.id, None), 1, is_found.into());
+    }
+
+    /// Returns true if the OFFSET and LIMIT of a query keep its only row.
+    fn keeps_row(&self) -> Result<bool> {
+        let Some(limit) = &self.point.limit else { return Ok(true) };
+        let skipped = self.row_count(limit.offset.as_ref(), ErrorKind::InvalidOffset, "OFFSET")?;
+        let returned = self.row_count(limit.count.as_ref(), ErrorKind::InvalidLimit, "LIMIT")?;
+        Ok(skipped.unwrap_or(0) == 0 && returned != Some(0))
+    }
+
+    fn row_count(&self, expr: Option<&Expr>, kind: ErrorKind, clause: &str) -> Result<Option<i64>> {
+        let Some(expr) = expr else { return Ok(None) };
+        match eval::evaluate_constant(expr, self.parameters, &self.environment())?.get::<Option<i64>>()? {
+            Some(..0) => Err(Error::new(kind, format!("{clause} must not be negative"))),
+            count => Ok(count),
+        }
     }
 
     async fn select(&self, positions: &[usize]) -> Result<Vec<Row>> {

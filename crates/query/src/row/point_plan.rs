@@ -14,7 +14,8 @@ use crate::schema::Source;
 use atoll_model::{IndexId, SqlType};
 use atoll_ports::site::{LockMode, LockWait};
 use atoll_sql::algebra::{
-    self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, IndexKind, Modify, Relation, Scan,
+    self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, IndexKind, Limit, Modify, Relation,
+    Scan,
 };
 use atoll_sql::catalog::{self, CastMethod, Volatility};
 use std::collections::BTreeSet;
@@ -31,6 +32,8 @@ pub(super) struct Point {
     /// The value of each key column. Empty for an insert.
     pub(super) key: Vec<Expr>,
     pub(super) operation: Operation,
+    /// The OFFSET and LIMIT of a query. They read no column.
+    pub(super) limit: Option<Box<Limit>>,
 }
 
 pub(super) enum Operation {
@@ -116,9 +119,11 @@ pub(super) struct LockingLookup {
 impl LockingLookup {
     pub(super) fn of(root: &Relation, sources: &Sources) -> Option<LockingLookup> {
         let Relation::Project(input, output) = root else { return None };
-        let (Relation::Lock(input, locks), output) = skip_copies(input, output)? else { return None };
+        let Unwrapped { input, output, limit } = Unwrapped::of(input, output)?;
+        let Relation::Lock(input, locks) = input else { return None };
         let [lock] = locks.as_slice() else { return None };
-        let point = select(input, &output, sources, None)?;
+        let point = select(input, &output, sources, None).filter(|point| point.limit.is_none())?;
+        let point = Point { limit, ..point };
         let (mode, wait) = lock_options(lock.strength, lock.wait);
         (point.table.is_placed_by_key() && has_cheap_exprs(root)).then_some(LockingLookup { point, mode, wait })
     }
@@ -135,21 +140,42 @@ pub(super) fn is_short_insert(root: &Relation) -> bool {
         && all_exprs(root, is_cheap)
 }
 
-/// Returns the relation below the operators that only copy columns, and its columns that `output` stands for.
-fn skip_copies<'a>(mut input: &'a Relation, output: &[ColumnId]) -> Option<(&'a Relation, Vec<ColumnId>)> {
-    let mut output = output.to_vec();
-    while let Relation::Map(below, columns) = input {
-        for (column, expr) in columns.iter().rev() {
-            let source = expr.as_column()?;
-            output.iter_mut().filter(|own| *own == column).for_each(|own| *own = source);
+/// A query for at most one row, without the operators that only copy its columns, sort it or limit it.
+struct Unwrapped<'a> {
+    input: &'a Relation,
+    /// The columns of `input` that the query returns.
+    output: Vec<ColumnId>,
+    limit: Option<Box<Limit>>,
+}
+
+impl<'a> Unwrapped<'a> {
+    fn of(mut input: &'a Relation, output: &[ColumnId]) -> Option<Unwrapped<'a>> {
+        let mut output = output.to_vec();
+        let mut limit: Option<Box<Limit>> = None;
+        let is_simple =
+            |limit: &Limit| limit.offset.iter().chain(&limit.count).all(|expr| expr.is_constant() && is_cheap(expr));
+        loop {
+            match input {
+                Relation::Map(below, columns) => {
+                    for (column, expr) in columns.iter().rev() {
+                        let source = expr.as_column()?;
+                        output.iter_mut().filter(|own| *own == column).for_each(|own| *own = source);
+                    }
+                    input = below;
+                }
+                Relation::Sort(below, keys) if keys.iter().all(|key| key.expr.as_column().is_some()) => input = below,
+                Relation::Limit(below, own) if limit.is_none() && is_simple(own) => {
+                    limit = Some(own.clone());
+                    input = below;
+                }
+                _ => return Some(Unwrapped { input, output, limit }),
+            }
         }
-        input = below;
     }
-    Some((input, output))
 }
 
 fn select(input: &Relation, output: &[ColumnId], sources: &Sources, index: Option<IndexId>) -> Option<Point> {
-    let (input, output) = skip_copies(input, output)?;
+    let Unwrapped { input, output, limit } = Unwrapped::of(input, output)?;
     let (scan, table, key) = keyed_scan(input, sources, index)?;
     let mut positions = Vec::new();
     for column in output {
@@ -159,7 +185,7 @@ fn select(input: &Relation, output: &[ColumnId], sources: &Sources, index: Optio
         }
         positions.push(position);
     }
-    Some(Point { table, key, operation: Operation::Select(positions) })
+    Some(Point { table, key, operation: Operation::Select(positions), limit })
 }
 
 fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point> {
@@ -168,7 +194,8 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
     }
     if let Some(rows) = inserted_rows(input, modify) {
         let operation = Operation::Insert(rows.to_vec(), Constraints::of(modify));
-        return Some(Point { table: sources.stored(&modify.table).ok()?.clone(), key: Vec::new(), operation });
+        let table = sources.stored(&modify.table).ok()?.clone();
+        return Some(Point { table, key: Vec::new(), operation, limit: None });
     }
     let (scan, table, key) = keyed_scan(input, sources, None)?;
     let operation = match modify.actions.as_slice() {
@@ -178,7 +205,7 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
     };
     // Locking a key in several fragments pays off only for counters, whose updates would often have to start again.
     let is_counter = matches!(&operation, Operation::Update(update) if update.formulas.is_some());
-    (table.is_placed_by_key() || is_counter).then_some(Point { table, key, operation })
+    (table.is_placed_by_key() || is_counter).then_some(Point { table, key, operation, limit: None })
 }
 
 /// Returns true if the hidden columns of an index must be computed for the change.

@@ -304,7 +304,7 @@ fn bind(frame: &Frame<'_>, source: &Source<'_>) -> Result<RowPlan> {
         variables: Some(source),
         transition_tables,
         row_ids,
-        inlines_functions: matches!(source.statement, Statement::Dml(_)) && row_ids == RowIds::None,
+        inlines_functions: matches!(source.statement, Statement::Dml(_)) && row_ids != RowIds::LockedOrScanned,
         ..BindOptions::default()
     };
     let dml = utility::dml_of(source.statement)?;
