@@ -36,13 +36,21 @@ pub(super) async fn run(peer: Peer) {
         if Instant::now() < due && is_silent() {
             sleep_until(due).await;
         }
-        if is_silent() && peer.refuses_connections(leader).await && is_silent() {
+        if is_silent() && peer.refuses_connections(leader).await && still_follows(&peer, leader).await && is_silent() {
             tracing::info!(leader, "the leader of the cluster's log has stopped; starting an election");
             if peer.raft.trigger().elect().await.is_err() {
                 return;
             }
         }
     }
+}
+
+/// Asks Raft itself, which reports no metrics while it has queued requests. If storing a vote is slow, candidacies that
+/// relied on the metrics would keep that queue filled, and each would cancel the one before.
+async fn still_follows(peer: &Peer, leader: u64) -> bool {
+    peer.standing()
+        .await
+        .is_ok_and(|standing| standing.vote.is_committed() && standing.vote.leader_id.node_id == leader)
 }
 
 /// Returns the leader and this node's rank among the other voters, if this node is a voter that follows a leader.

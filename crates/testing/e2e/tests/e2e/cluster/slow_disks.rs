@@ -108,6 +108,21 @@ fn no_node_hands_over_if_all_disks_are_slow_or_hung() -> TestResult {
 }
 
 #[test]
+#[ignore = "long tier: an election on slow disks can take long on a loaded machine"]
+fn nodes_with_slow_disks_replace_a_killed_leader() -> TestResult {
+    let disks = SlowDisks::new()?;
+    let mut cluster = start(&disks)?;
+    (1..=3).try_for_each(|node| disks.set_delay(node, Duration::from_millis(50)))?;
+    // The founder leads the cluster's log.
+    cluster.kill(1);
+    cluster
+        .eventually("DDL works", |_| cluster.node(2).connect()?.query("COMMENT ON TABLE probe IS 'x'").map(|_| true))?;
+    let candidacies = [2, 3].map(|id| cluster.node(id).log_output().matches("stopped; starting an election").count());
+    assert!(candidacies.iter().all(|count| *count <= 1), "{candidacies:?}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "long tier: needs an idle machine"]
 fn coordinator_keeps_its_role_while_no_node_can_flush() -> TestResult {
     let disks = SlowDisks::new()?;
