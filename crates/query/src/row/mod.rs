@@ -84,6 +84,7 @@ mod system_time;
 mod tracking;
 mod trigger_columns;
 mod triggers;
+mod union_limits;
 mod usage;
 mod violations;
 mod virtual_tables;

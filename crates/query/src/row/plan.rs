@@ -15,6 +15,7 @@ use super::set_functions;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
 use super::summary::Summary;
+use super::union_limits;
 use crate::access::{FilterColumns, Identity, TransitionTable};
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
@@ -207,6 +208,7 @@ impl RowPlan {
             catalogs::expose_keys(&mut algebra.root);
         }
         algebra.optimize();
+        union_limits::limit_inputs(&mut algebra.root, &algebra.column_types);
         check_system_time_tables(&algebra, definitions)?;
         let mut sources = Sources::default();
         let mut targets = Vec::<Arc<Table>>::new();
