@@ -3,6 +3,7 @@
 //! Invariant: each reason names the operator's next step and is logged once. Clients see it before they have
 //! authenticated, so it contains no address of another node.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use atoll_front::{Availability, Unavailable};
@@ -67,10 +68,21 @@ pub(super) fn for_admission(me: NodeId, marks: &HighWaterMarks) -> Error {
         .or_else(|| marks.contacting_cluster())
         .map(|former| former.roster.voters)
         .unwrap_or_default();
-    let others: Vec<NodeId> = voters.into_iter().filter(|node| *node != me).collect();
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a majority of its cluster to admit it")
         .detail("A node with an empty or outdated data directory does not count towards that majority.")
-        .hint(format!("Start {}, or check the network between the nodes.", format_nodes(&others)))
+        .hint(admission_hint(me, &voters))
+}
+
+fn admission_hint(me: NodeId, voters: &BTreeSet<NodeId>) -> String {
+    let others: Vec<NodeId> = voters.iter().copied().filter(|node| *node != me).collect();
+    let nodes = format_nodes(&others);
+    if voters.len() == 2 && voters.contains(&me) {
+        return format!(
+            "In a cluster of two, {nodes} alone is not a majority. Start this node with its current data directory. \
+             If that is lost, restore a backup into a new cluster, or use \"atoll salvage\"."
+        );
+    }
+    format!("Start {nodes}, or check the network between the nodes.")
 }
 
 /// Returns the reason for a member whose advertised address differs from the recorded one.
@@ -94,4 +106,18 @@ pub(super) fn for_invitation(address: &str) -> Error {
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a cluster to add it")
         .detail("The node was started with --spare.")
         .hint(format!("Run ADD NODE '{address}' on a node of the cluster."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hint_asks_for_other_nodes_only_if_they_can_form_a_majority() {
+        let hint = |voters: &[u16]| admission_hint(NodeId(1), &voters.iter().copied().map(NodeId).collect());
+        assert!(hint(&[1, 2]).starts_with("In a cluster of two, node 2 alone is not a majority."));
+        assert!(hint(&[1, 2, 3]).starts_with("Start nodes 2 and 3,"));
+        assert!(hint(&[2, 3]).starts_with("Start nodes 2 and 3,"));
+        assert!(hint(&[2]).starts_with("Start node 2,"));
+    }
 }
