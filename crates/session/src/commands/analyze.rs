@@ -16,6 +16,11 @@ use atoll_query::system::Relations;
 use atoll_sql::syntax::tree::{Maintenance, Name, OptionValue};
 use std::sync::Arc;
 
+/// PostgreSQL's options. Only `analyze` and `verbose` have an effect.
+const ANALYZE_OPTIONS: &str = "buffer_usage_limit skip_locked verbose";
+const VACUUM_OPTIONS: &str = "analyze buffer_usage_limit disable_page_skipping freeze full index_cleanup \
+    only_database_stats parallel process_main process_toast skip_database_stats skip_locked truncate verbose";
+
 /// The state of the session that runs the statement.
 pub(crate) struct Analyzer<'a> {
     pub(crate) shared: &'a EngineShared,
@@ -31,10 +36,17 @@ impl Analyzer<'_> {
     }
 
     pub(crate) async fn vacuum(self, arguments: &Maintenance) -> Result<()> {
-        if is_on(arguments, "analyze") { self.analyze(arguments).await } else { self.tables(arguments).map(drop) }
+        check_options(arguments, "VACUUM", VACUUM_OPTIONS)?;
+        if is_on(arguments, "analyze") { self.collect(arguments).await } else { self.tables(arguments).map(drop) }
     }
 
     pub(crate) async fn analyze(self, arguments: &Maintenance) -> Result<()> {
+        check_options(arguments, "ANALYZE", ANALYZE_OPTIONS)?;
+        self.collect(arguments).await
+    }
+
+    /// Collects the statistics of the tables.
+    async fn collect(self, arguments: &Maintenance) -> Result<()> {
         let sites = self.shared.cluster.sites();
         for id in self.tables(arguments)? {
             let committed = self.session.committed_catalog();
@@ -101,6 +113,17 @@ impl Analyzer<'_> {
         }
         Ok(tables)
     }
+}
+
+/// Rejects an option that is not one of the words in `known`.
+fn check_options(arguments: &Maintenance, command: &str, known: &str) -> Result<()> {
+    for option in &arguments.options {
+        let name = option.name.as_str();
+        if !known.split_whitespace().any(|word| word == name) {
+            return Err(Error::new(ErrorKind::Syntax, format!("unrecognized {command} option \"{name}\"")));
+        }
+    }
+    Ok(())
 }
 
 fn is_on(arguments: &Maintenance, name: &str) -> bool {

@@ -334,7 +334,7 @@ fn copy_format(name: &str) -> Result<CopyFormat> {
     }
 }
 
-fn string(option: &UtilityOption) -> Result<String> {
+pub(super) fn string(option: &UtilityOption) -> Result<String> {
     match &option.value {
         Some(OptionValue::String(value) | OptionValue::Number(value)) => Ok(value.to_string()),
         Some(OptionValue::Integer(value)) => Ok(value.to_string()),

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the caller has locked the table's definition, so an index keeps its name between the steps.
 
-use super::{computed, index_progress, locks};
+use super::{computed, copy, index_progress, locks};
 use crate::ddl::{self, Binder, Upgrade};
 use crate::statement::StatementContext;
 use atoll_model::{
@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 /// Evaluates the expressions of indexes again, rebuilds their graphs, and upgrades those that are outdated.
 pub(super) async fn run(cx: &StatementContext, reindex: &Reindex) -> Result<Execution> {
+    check_options(reindex)?;
     let targets = loop {
         let targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
         let tables: Vec<_> = targets.iter().map(|(table, _)| *table).collect();
@@ -38,6 +39,20 @@ pub(super) async fn run(cx: &StatementContext, reindex: &Reindex) -> Result<Exec
         rebuild_global(cx, id, &name).await?;
     }
     Ok(Execution::Done { tag: "REINDEX", rows: None })
+}
+
+/// Rejects unknown options and invalid values.
+pub(super) fn check_options(reindex: &Reindex) -> Result<()> {
+    for option in &reindex.options {
+        match option.name.as_str() {
+            "concurrently" | "verbose" => {
+                copy::boolean(option)?;
+            }
+            "tablespace" => ddl::check_index_tablespace(Some(copy::string(option)?.as_str()))?,
+            name => return Err(Error::new(ErrorKind::Syntax, format!("unrecognized REINDEX option \"{name}\""))),
+        }
+    }
+    Ok(())
 }
 
 /// Returns the global indexes that have a name. That of a primary key can stand for two.

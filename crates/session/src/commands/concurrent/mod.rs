@@ -151,6 +151,7 @@ fn has_external_member(catalog: &Catalog, table: &Table) -> bool {
 }
 
 async fn reindex_all(cx: &StatementContext, statement: &Reindex) -> Result<()> {
+    reindex::check_options(statement)?;
     for (id, name) in cx.with_binder(|binder| ddl::reindex_targets(binder, statement))? {
         let table = reindex::current_table(&cx.catalog(), id)?;
         let progress = index_progress::start(cx, IndexCommand::ReindexConcurrently, Some(&*table));

@@ -77,16 +77,22 @@ pub(super) fn key(element: &IndexElement) -> IndexKey<String> {
     }
 }
 
+/// Rejects any tablespace but the default one.
+pub(crate) fn check_index_tablespace(tablespace: Option<&str>) -> Result<()> {
+    if tablespace.is_some_and(|name| name != "pg_default") {
+        return Err(Error::unsupported("TABLESPACE is not supported in indexes")
+            .detail("An index is stored with the rows of its table."));
+    }
+    Ok(())
+}
+
 /// Validates WITH and TABLESPACE, and returns the parameters.
 pub(crate) fn storage_options(
     method: &str,
     options: &[StorageOption],
     tablespace: Option<&str>,
 ) -> Result<Vec<(String, String)>> {
-    if tablespace.is_some_and(|name| name != "pg_default") {
-        return Err(Error::unsupported("TABLESPACE is not supported in indexes")
-            .detail("An index is stored with the rows of its table."));
-    }
+    check_index_tablespace(tablespace)?;
     let known = index_method::parameters(method)?;
     let mut options = pairs(options);
     for (name, value) in &mut options {

@@ -7,6 +7,7 @@ pub(super) const SQL: &[(&str, &str)] = &[
     ("CREATE TABLE x (id int PRIMARY KEY, t text COLLATE \"en_US\")", "0A000"),
     ("SELECT text FROM notes ORDER BY text COLLATE \"en_US\"", "0A000"),
     ("CREATE INDEX ON notes (text) TABLESPACE beijing", "0A000"),
+    ("REINDEX (TABLESPACE beijing) TABLE notes", "0A000"),
     ("CREATE DATABASE x ENCODING 'LATIN1'", "0A000"),
     ("CREATE FUNCTION x() RETURNS int LANGUAGE c AS 'x'", "0A000"),
     ("CREATE TYPE x (input = x_in, output = x_out)", "0A000"),
