@@ -44,10 +44,9 @@ impl RowPlan {
         self.any_call(|call| call.code.is_none() && !functions::runs_on_any_node(call.function.name))
     }
 
-    /// Returns true for an access by key or a query with locks, if it needs at most one request to another node. Such a
-    /// request leaves the locked rows with the session, so that later statements on them need none.
-    pub fn is_simple_access(&self) -> bool {
-        let Some(point) = &self.point else { return self.locks_rows && !self.writes() };
+    /// Returns true for a query, which is shipped as a plan, and for a change by key that needs at most one request.
+    pub fn is_query_or_simple_change(&self) -> bool {
+        let Some(point) = &self.point else { return !self.writes() };
         let table = &*point.table.table;
         match &point.operation {
             Operation::Select(_) | Operation::Insert(..) => true,

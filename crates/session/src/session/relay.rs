@@ -17,8 +17,9 @@ pub(super) fn is_wanted(block: &TransactionBlock, plan: &RowPlan) -> bool {
     let settings = block.settings();
     let cluster = &*block.shared().cluster;
     let is_chosen = match settings.relay() {
-        // The leader would begin a long statement only to decline it, and it may be cheaper on this node's replicas.
-        Relay::Auto => block.is_open() && !plan.is_simple_access() && plan.is_likely_short(),
+        // A call costs the leader more than a shipped plan, so it must save requests. The leader would begin a long
+        // statement only to decline it.
+        Relay::Auto => block.is_open() && !plan.is_query_or_simple_change() && plan.is_likely_short(),
         Relay::On => true,
         Relay::Off => false,
     };

@@ -172,11 +172,10 @@ fn check_modes(node: &Node) -> TestResult {
     let client = &mut connect(node);
     let query = "SELECT sum(balance) FROM accounts WHERE owner = 1";
     let change = "UPDATE accounts SET name = name || 'x' WHERE id = 1";
-    for sql in [query, change] {
-        repeat_until_relayed(&[sql], || is_relayed(node, client, &format!("BEGIN; {sql}; ROLLBACK")))?;
-    }
+    repeat_until_relayed(&[change], || is_relayed(node, client, &format!("BEGIN; {change}; ROLLBACK")))?;
     for sql in [
         query,
+        &format!("BEGIN; {query}; ROLLBACK"),
         "BEGIN; SELECT * FROM entries WHERE id = 1; DELETE FROM entries WHERE id = 1; ROLLBACK",
         &format!("BEGIN; SET LOCAL atoll.relay = off; {query}; {change}; ROLLBACK"),
     ] {
