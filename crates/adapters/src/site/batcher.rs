@@ -3,7 +3,7 @@
 //! Running a batch requires a permit, called a lane. A caller that finds a free lane takes it and runs the queued
 //! requests along with its own. This is group commit (DeWitt et al., SIGMOD 1984) applied to reads. One lane is added
 //! for each millisecond that every batch takes. A nearby server therefore gets large batches, and a request to a
-//! distant server does not wait for two round trips.
+//! distant server does not wait for two round trips. A full batch does not wait for another either.
 //!
 //! A caller that has just received a response usually *returns*: it sends another request immediately, possibly to
 //! another batcher. A new batch therefore waits briefly until all of these [`ExpectedCallers`] have sent a request.
@@ -112,7 +112,7 @@ impl<Q, A> State<Q, A> {
     }
 
     fn max_lanes(&self) -> u32 {
-        (1 + self.base_latency_micros / 1000).min(MAX_LANES)
+        if self.is_full() { MAX_LANES } else { (1 + self.base_latency_micros / 1000).min(MAX_LANES) }
     }
 
     /// Updates the base latency, which rises slowly and falls at once. An average would include waits for a busy CPU,
@@ -370,6 +370,23 @@ mod tests {
         };
         let (responses, ()) = tokio::join!(all_responses, release_permits);
         assert_eq!(responses, [(0, 1), (1, 7), (2, 7), (3, 7), (4, 7), (5, 7), (6, 7), (7, 7)]);
+        assert_eq!(batcher.state.lock().lanes_in_use, 0);
+    }
+
+    #[tokio::test]
+    async fn full_batch_gets_another_lane() {
+        let batcher = Batcher::default();
+        let semaphore = Semaphore::new(0);
+        let submit = |n| Box::pin(batcher.submit(n, |requests| respond_with_batch_size(&semaphore, requests)));
+        let mut pending: Vec<_> = (0..=MAX_BATCH_SIZE as u32).map(submit).collect();
+        for submission in &mut pending {
+            assert!(batcher.state.lock().lanes_in_use <= 1);
+            assert!(submission.now_or_never().is_none());
+        }
+        assert_eq!(batcher.state.lock().lanes_in_use, 2);
+        semaphore.add_permits(2);
+        let responses = futures::future::join_all(pending).await;
+        assert_eq!([responses[0], responses[1]], [(0, 1), (1, MAX_BATCH_SIZE)]);
         assert_eq!(batcher.state.lock().lanes_in_use, 0);
     }
 

@@ -5,7 +5,6 @@
 //! site; its COMMENT records the user's name. An adopted table keeps its name and is never dropped.
 
 use super::types;
-use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::Batcher;
 use crate::site::columns;
 use crate::site::index_columns;
@@ -32,9 +31,9 @@ pub(super) struct PointReaders {
     pub(super) all_columns: OnceLock<Arc<Reader>>,
 }
 
-/// The batchers and statements for reading one set of columns.
+/// The batcher and the statements for reading one set of columns.
 pub(super) struct Reader {
-    pub(super) batcher: PerEventLoop<Batcher<Value, Result<Option<Row>>>>,
+    pub(super) batcher: Batcher<Value, Result<Option<Row>>>,
     /// The requested columns and the key columns, in select-list order.
     pub(super) columns: Vec<usize>,
     pub(super) single_key_sql: OnceLock<String>,

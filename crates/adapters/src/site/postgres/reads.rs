@@ -1,5 +1,5 @@
 //! Point reads outside a transaction. Concurrent reads are batched into one statement that fetches only the requested
-//! columns.
+//! columns. A batch has the reads of all event loops, because a statement costs more than waking a thread.
 //!
 //! Invariant: a row is read in a snapshot taken after it was requested, so the result is one that a separate
 //! transaction could have returned. Only single-column keys whose equality is bytewise are batched.
@@ -10,7 +10,6 @@ use super::layout::{Layout, PointReaders, Reader};
 use super::predicate::with_pg_types;
 use super::shared::SharedSite;
 use super::values::Param;
-use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::{Batcher, ExpectedCallers};
 use atoll_model::{Result, Row, SqlType, Value, effort};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -18,9 +17,8 @@ use std::sync::{Arc, LazyLock, OnceLock};
 /// The maximum number of column sets with their own reader. Requests for other sets fetch all columns.
 const MAX_READERS: usize = 16;
 
-/// Tracks, for each event loop, the callers that are expected to send another read soon. Shared by all PostgreSQL
-/// sites.
-static EXPECTED_CALLERS: LazyLock<PerEventLoop<ExpectedCallers>> = LazyLock::new(PerEventLoop::default);
+/// Tracks the callers that are expected to send another read soon. Shared by all PostgreSQL sites.
+static EXPECTED_CALLERS: LazyLock<Arc<ExpectedCallers>> = LazyLock::new(Arc::default);
 
 impl PointReaders {
     /// Returns the reader for the requested columns, or the one for all columns if there are too many readers.
@@ -48,7 +46,7 @@ impl Reader {
         columns.sort_unstable();
         columns.dedup();
         Reader {
-            batcher: PerEventLoop::default(),
+            batcher: Batcher::with_expected_callers(Arc::clone(&EXPECTED_CALLERS)),
             columns,
             single_key_sql: OnceLock::new(),
             batch_sql: Default::default(),
@@ -74,8 +72,7 @@ pub(super) async fn read(
     let reader = &*layout.point_readers.reader(layout, requested_columns);
     match key {
         [only] if is_batchable(layout) => {
-            let batcher = reader.batcher.get_or_insert_with(|| Batcher::with_expected_callers(EXPECTED_CALLERS.get()));
-            batcher.submit(only.clone(), |keys| read_batch(site, layout, reader, keys)).await
+            reader.batcher.submit(only.clone(), |keys| read_batch(site, layout, reader, keys)).await
         }
         _ => read_one(site, layout, reader, key).await,
     }
