@@ -107,7 +107,7 @@ install_dependencies() {
 
 install_long_tier_dependencies() {
     has sysbench || apt_install sysbench
-    conda_install "$ATOLL_TEST_POSTGRES18" postgres18 postgresql=18
+    conda_install "$ATOLL_TEST_POSTGRES18" postgres18 postgresql=18 pgvector
     conda_install "$ATOLL_TEST_MYSQL9" mysql9 mysql-server=9 mysql-client=9
     conda_install "$ATOLL_TEST_MINIO" minio minio-server
     conda_install "$ATOLL_TEST_OPENSEARCH" opensearch opensearch=3
