@@ -13,7 +13,8 @@ psql -Xq -v ON_ERROR_STOP=1 "$POSTGRES/pagila_before" -f "$pagila/pagila-schema.
 
 psql -Xq -c 'CREATE ROLE postgres SUPERUSER'
 pg_dump --format=custom "$POSTGRES/pagila_before" | pg_restore --exit-on-error --dbname="$DATABASE_URL"
-expect "SELECT count(DISTINCT site) FROM atoll.replicas WHERE table_name LIKE '%rental'" 3
+eventually expect "SELECT count(DISTINCT member) FROM atoll.replicas JOIN atoll.group_members ON group_name = site
+    WHERE table_name LIKE '%rental'" 3
 # pg_dump 17 and later set a timeout that earlier servers do not know.
 pg_dump | grep -v '^SET transaction_timeout' | psql -Xq -v ON_ERROR_STOP=1 "$POSTGRES/pagila_after" >/dev/null
 
