@@ -74,11 +74,12 @@ take_port() {
     port[$1]=$3
 }
 
-# Sets $free to an unused port below the ephemeral port range.
+# Sets $free to an unused port above Linux's ephemeral ports and those of the tests. A port stays unused until its server
+# starts, so scripts that run at the same time begin their search at different offsets.
 free_port() {
     local tries
     for ((tries = 0; tries < 1000; tries++)); do
-        free=$((12000 + RANDOM % 20000))
+        free=$((61000 + ($$ * 32 + tries) % 4500))
         [[ " ${port[*]} " == *" $free "* ]] && continue
         is_taken "$free" || return 0
     done
