@@ -4,7 +4,7 @@
 //! chunks of a blob are in memory at a time, regardless of its size. Cross-origin uploads are accepted only from
 //! allowed origins.
 
-use super::error::{HttpError, not_found};
+use super::error::HttpError;
 use super::query::QueryRunner;
 use super::{body, cors};
 use crate::client::Client;
@@ -127,6 +127,11 @@ async fn is_lost(database: &dyn Database, blob: &Blob) -> bool {
     matches!(first.await, Err(error) if matches!(error.kind(), ErrorKind::NoRow | ErrorKind::Io | ErrorKind::DataCorrupted | ErrorKind::UndefinedObject))
 }
 
+/// Returns the error for a valid path that leads to no blob.
+pub(super) fn no_such_blob() -> HttpError {
+    HttpError::with_status(StatusCode::NOT_FOUND, Error::new(ErrorKind::UndefinedObject, "blob does not exist"))
+}
+
 /// Downloads a blob.
 #[utoipa::path(get, path = "/blobs/{id}", params(("id" = String, Path, description = "The blob ID")), responses(
     (status = 200, description = "The content of the blob", body = Vec<u8>, content_type = "application/octet-stream"),
@@ -142,9 +147,7 @@ pub(super) async fn get(
 ) -> Result<Response, HttpError> {
     let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
     check_privileges(&database.catalog(), &user, Privileges::SELECT)?;
-    let Some(blob) = find(&queries, &*database, user, &id).await? else {
-        return Err(not_found(request.uri().clone()).await);
-    };
+    let blob = find(&queries, &*database, user, &id).await?.ok_or_else(no_such_blob)?;
     // Blobs are immutable, so clients can cache them indefinitely.
     respond(&*database, request.method(), request.headers(), &blob, "private, max-age=31536000, immutable").await
 }

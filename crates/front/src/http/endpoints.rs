@@ -8,7 +8,7 @@ use super::blobs;
 use super::body;
 use super::built_in;
 use super::caller::not_allowed;
-use super::error::{HttpError, not_found};
+use super::error::HttpError;
 use super::idempotency::{self, IdempotentRequest};
 use super::json::RawParam;
 use super::query::{ExecutionOptions, QueryRunner};
@@ -120,9 +120,8 @@ async fn run_endpoint(
     if endpoint.definition.returns == Returns::Blob {
         // The statement can return any blob ID, so check that the endpoint's owner may read blobs.
         blobs::check_privileges(catalog, catalog.security().owner_of(endpoint.id), Privileges::SELECT)?;
-        let Some(id) = blob_id(&result)? else { return Err(not_found(uri).await) };
-        let blob = blobs::find(&endpoints.queries, database, user, &id).await?;
-        let Some(blob) = blob else { return Err(not_found(uri).await) };
+        let id = blob_id(&result)?.ok_or_else(blobs::no_such_blob)?;
+        let blob = blobs::find(&endpoints.queries, database, user, &id).await?.ok_or_else(blobs::no_such_blob)?;
         // The endpoint may return a different blob later, so clients must revalidate.
         return blobs::respond(database, &method_and_headers.0, &method_and_headers.1, &blob, "no-cache").await;
     }

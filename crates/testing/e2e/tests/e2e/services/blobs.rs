@@ -83,6 +83,7 @@ fn check_blob_lifecycle(atoll: &mut Atoll) -> TestResult {
     for article_id in ["a2", "a9"] {
         assert_eq!(get(atoll, &format!("/api/articles/{article_id}/picture"), &[])?.status, 404);
     }
+    assert!(get(atoll, "/api/articles/a2/picture", &[])?.text().contains("blob does not exist"));
     assert_eq!(expect_sql_error(&mut client, &format!("DELETE FROM atoll.blobs WHERE id = '{id}'")).0, "23503");
 
     // Referenced blobs are retained. Blobs unreferenced for more than a day are deleted together with their content.
