@@ -48,11 +48,8 @@ pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Ve
         }
         Cell::Text(v) => {
             out.extend_from_slice(result_text::displayed(v).as_bytes());
-            match ty {
-                // Counting characters is slower than this check.
-                SqlType::Char(n) if v.is_ascii() => out.resize(out.len() + (*n as usize).saturating_sub(v.len()), b' '),
-                SqlType::Char(n) => text::pad(v, *n, out),
-                _ => {}
+            if let SqlType::Char(n) = ty {
+                text::pad(v, *n, out);
             }
         }
         Cell::Bytes(v) => text::write_bytea(v, out),
