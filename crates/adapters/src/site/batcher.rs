@@ -3,12 +3,8 @@
 //! Running a batch requires a permit, called a lane. A caller that finds a free lane takes it and runs the queued
 //! requests along with its own. This is group commit (DeWitt et al., SIGMOD 1984) applied to reads. One lane is added
 //! for each millisecond that every batch takes. A nearby server therefore gets large batches, and a request to a
-//! distant server does not wait for two round trips. A full batch does not wait for another either.
-//!
-//! A caller that has just received a response usually *returns*: it sends another request immediately, possibly to
-//! another batcher. A new batch therefore waits briefly until all of these [`ExpectedCallers`] have sent a request.
-//! Otherwise the callers would split into two alternating groups, which doubles the number of batches. If callers do
-//! not return, later batches wait less often.
+//! distant server does not wait for two round trips. A full batch does not wait for another either. A new
+//! batch waits briefly for its [`ExpectedCallers`].
 //!
 //! Waking a thread costs more than a request. All responses for another event loop are therefore sent to one caller on
 //! that loop, which forwards them. A lane stays on its event loop as long as a caller is queued there.
@@ -17,6 +13,7 @@
 //! If the holder is cancelled, the lane passes to the next queued caller, and the other callers in its batch resubmit
 //! their requests. The queue is bounded by the number of callers.
 
+use super::expected_callers::ExpectedCallers;
 use crate::per_event_loop::current_event_loop;
 use atoll_ports::work;
 use parking_lot::Mutex;
@@ -34,19 +31,6 @@ const MAX_LANES: u32 = 8;
 /// The maximum number of requests in a batch.
 const MAX_BATCH_SIZE: usize = 64;
 
-/// How long a batch waits for the next expected caller.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_micros(60);
-
-/// How long a caller is expected to return after its last response.
-const RETURN_WINDOW: Duration = Duration::from_millis(1);
-
-/// The maximum number of times that a batch polls for expected callers.
-const MAX_POLLS: u32 = 64;
-
-/// The limit of the exponential backoff. If callers never return, one in every `2^MAX_BACKOFF_EXPONENT` batches still
-/// waits for them.
-const MAX_BACKOFF_EXPONENT: u32 = 6;
-
 /// Combines concurrent requests of type `Q` into batches. Each request gets a response of type `A`.
 pub(super) struct Batcher<Q, A> {
     state: Arc<Mutex<State<Q, A>>>,
@@ -58,25 +42,6 @@ struct State<Q, A> {
     /// The latency of a batch that nothing delays, in microseconds.
     base_latency_micros: u32,
     waiting: VecDeque<(Q, Waiter<Q, A>)>,
-}
-
-/// Tracks callers that have just received a response and are likely to send another request. Several batchers can share
-/// it.
-#[derive(Default)]
-pub(super) struct ExpectedCallers(Mutex<ArrivalStats>);
-
-#[derive(Default)]
-struct ArrivalStats {
-    /// The time of the latest response.
-    last_response: Option<Instant>,
-    /// The number of callers expected as of the latest response. `not_returned` counts those that have not sent another
-    /// request yet.
-    expected_count: usize,
-    not_returned: usize,
-    /// The number of unsuccessful waits since callers last returned.
-    failed_waits: u32,
-    /// The number of batches started.
-    batches_started: u32,
 }
 
 /// A queued caller.
@@ -128,54 +93,6 @@ impl<Q, A> State<Q, A> {
     }
 }
 
-impl ArrivalStats {
-    /// Stops expecting callers if the latest response is too old.
-    fn expire(&mut self, now: Instant) {
-        if self.last_response.is_none_or(|last| now - last >= RETURN_WINDOW) {
-            self.not_returned = 0;
-        }
-    }
-
-    /// Records that `count` more callers have received a response.
-    fn record_responses(&mut self, now: Instant, count: usize) {
-        self.expire(now);
-        self.last_response = Some(now);
-        self.not_returned += count;
-        self.expected_count = self.not_returned;
-    }
-
-    /// Counts a new batch and returns how many times it may poll for expected callers.
-    fn next_poll_budget(&mut self, now: Instant) -> u32 {
-        self.expire(now);
-        self.batches_started = self.batches_started.wrapping_add(1);
-        if self.not_returned == 0 {
-            0
-        } else if self.batches_started.is_multiple_of(1 << self.failed_waits.min(MAX_BACKOFF_EXPONENT)) {
-            MAX_POLLS
-        } else {
-            1
-        }
-    }
-
-    /// Updates the backoff after a wait that was allowed the given number of polls. The wait was successful if at least
-    /// half of the callers returned.
-    fn record_wait(&mut self, max_polls: u32) {
-        if self.not_returned * 2 <= self.expected_count {
-            self.failed_waits = 0;
-        } else if max_polls == MAX_POLLS {
-            self.failed_waits = self.failed_waits.saturating_add(1);
-        }
-    }
-}
-
-impl ExpectedCallers {
-    /// Records a new request. Callers are not identified, so any request counts as a returning caller.
-    fn record_arrival(&self) {
-        let mut expected = self.0.lock();
-        expected.not_returned = expected.not_returned.saturating_sub(1);
-    }
-}
-
 impl<Q, A> Batcher<Q, A> {
     /// Creates a batcher that shares its expected callers with other batchers.
     pub(super) fn with_expected_callers(expected_callers: Arc<ExpectedCallers>) -> Self {
@@ -206,13 +123,13 @@ impl<Q: Clone, A> Batcher<Q, A> {
                     Err(_) => continue,
                 },
             };
-            self.wait_for_expected_callers().await;
+            self.expected_callers.wait(|| self.state.lock().is_full()).await;
             let (requests, others) = self.take_batch(request.clone());
             let start = Instant::now();
             let mut responses = run(requests).await.into_iter();
             let now = Instant::now();
             self.state.lock().record_latency(now - start);
-            self.expected_callers.0.lock().record_responses(now, others.len() + 1);
+            self.expected_callers.record_responses(now, others.len() + 1);
             let own_response = responses.next();
             drop(lane);
             distribute(others.into_iter().zip(responses));
@@ -231,29 +148,6 @@ impl<Q: Clone, A> Batcher<Q, A> {
         let (sender, receiver) = oneshot::channel();
         state.waiting.push_back((request.clone(), Waiter { loop_id: current_event_loop(), sender }));
         Err(receiver)
-    }
-
-    /// Waits for expected callers as long as they keep arriving.
-    async fn wait_for_expected_callers(&self) {
-        let mut last_progress = Instant::now();
-        let max_polls = self.expected_callers.0.lock().next_poll_budget(last_progress);
-        if max_polls == 0 {
-            return;
-        }
-        let mut not_returned = usize::MAX;
-        for poll in 1..=max_polls {
-            tokio::task::yield_now().await;
-            let is_full = self.state.lock().is_full();
-            let mut expected = self.expected_callers.0.lock();
-            let now = Instant::now();
-            // Restart the timeout if a caller returned or more responses were sent.
-            if expected.not_returned != not_returned {
-                (not_returned, last_progress) = (expected.not_returned, now);
-            }
-            if not_returned == 0 || is_full || poll == max_polls || now - last_progress >= ARRIVAL_TIMEOUT {
-                return expected.record_wait(max_polls);
-            }
-        }
     }
 
     /// Takes a batch from the queue. Returns its requests, starting with `first`, and the callers waiting for the
@@ -404,32 +298,11 @@ mod tests {
         assert_eq!(futures::future::join_all(twice).await, [(1, 4), (4, 3), (4, 3), (4, 3)]);
     }
 
-    #[test]
-    fn backs_off_when_callers_do_not_return() {
-        let mut expected = ArrivalStats::default();
-        let mut full_waits = 0;
-        let mut now = Instant::now();
-        for _ in 0..640 {
-            now += RETURN_WINDOW;
-            expected.record_responses(now, 8);
-            let max_polls = expected.next_poll_budget(now);
-            expected.record_wait(max_polls);
-            full_waits += u32::from(max_polls == MAX_POLLS);
-        }
-        assert!((10..20).contains(&full_waits), "{full_waits}");
-        // Half of the callers return.
-        expected.not_returned = 4;
-        expected.record_wait(1);
-        assert_eq!(expected.next_poll_budget(now), MAX_POLLS);
-        // The callers are no longer expected.
-        assert_eq!(expected.next_poll_budget(now + RETURN_WINDOW), 0);
-    }
-
     #[tokio::test]
     async fn request_to_another_batcher_counts_as_return() {
         let expected_callers = Arc::<ExpectedCallers>::default();
         let [first_batcher, other] = [(); 2].map(|()| Batcher::with_expected_callers(expected_callers.clone()));
-        let expected = |not_returned| assert_eq!(expected_callers.0.lock().not_returned, not_returned);
+        let expected = |not_returned| assert_eq!(expected_callers.count(), not_returned);
         assert_eq!(first_batcher.submit(1, async |requests: Vec<u32>| requests).await, 1);
         expected(1);
         let pending = other.submit(2, async |requests: Vec<u32>| {

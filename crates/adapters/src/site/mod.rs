@@ -8,7 +8,7 @@
 //! | `branch`, `locks` | transaction state, savepoints and value locks at an external database |
 //! | `rollbacks` | rollbacks that run in the background |
 //! | `ddl_checks` | checks for schema changes that no external database supports |
-//! | `batcher` | batching of concurrent requests |
+//! | `batcher`, `expected_callers` | batching of concurrent requests |
 //! | `owner` | markers on database connections that identify those of a failed node |
 //! | `schema_claim` | the reservation of a schema for the tables of one cluster |
 //! | `drift` | reports on tables that differ from their definition |
@@ -34,6 +34,7 @@ mod columns;
 mod ddl_checks;
 mod drift;
 pub mod embedded;
+mod expected_callers;
 mod external;
 mod index_columns;
 mod limits;

@@ -10,7 +10,8 @@ use super::layout::{Layout, PointReaders, Reader};
 use super::predicate::with_pg_types;
 use super::shared::SharedSite;
 use super::values::Param;
-use crate::site::batcher::{Batcher, ExpectedCallers};
+use crate::site::batcher::Batcher;
+use crate::site::expected_callers::ExpectedCallers;
 use atoll_model::{Result, Row, SqlType, Value, effort};
 use std::sync::{Arc, LazyLock, OnceLock};
 
