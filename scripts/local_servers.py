@@ -1,10 +1,13 @@
-"""Starts local Atoll servers and runs clients, for the scripts that measure or profile a binary."""
+"""Starts local Atoll and PostgreSQL servers and runs clients, for the scripts that measure or profile a binary."""
 
 import os
 import random
+import shutil
+import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -91,6 +94,40 @@ def start(atoll: Sequence[str | Path], count: int, data: Path) -> Iterator[list[
             servers[0].wait_until(f"count(*) = {count} FROM atoll.nodes WHERE state = 'alive'")
             servers[0].wait_until("count(*) = 0 FROM atoll.under_replicated")
         yield servers
+
+
+def postgres_programs() -> Path:
+    """Returns the directory of initdb and postgres. Debian keeps them outside the search path."""
+    if initdb := shutil.which("initdb"):
+        return Path(initdb).parent
+    installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    if not installed:
+        sys.exit("initdb is missing: install postgresql")
+    return installed[-1].parent
+
+
+@contextmanager
+def start_postgres() -> Iterator[Server]:
+    """Runs a PostgreSQL server that can serve as a site, and that does not flush its data."""
+    programs = postgres_programs()
+    # PostgreSQL refuses to run as root.
+    owner = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"] if os.geteuid() == 0 else []
+    address = next(free_addresses())
+    host, port = address.split(":")
+    with tempfile.TemporaryDirectory(prefix="atoll-postgres-") as data:
+        if owner:
+            shutil.chown(data, "nobody")
+        run(*owner, programs / "initdb", "--username=postgres", "--encoding=UTF8", "--no-locale", "--no-sync", data)
+        flags = ["-D", data, "-h", host, "-p", port, "-k", "", "-F", "--max_prepared_transactions=20"]
+        with running([*owner, programs / "postgres", *flags, "--log_min_messages=panic"]) as process:
+            server = Server(process, f"postgres://postgres@{address}/postgres?sslmode=disable")
+            try:
+                server.wait_until("true")
+                yield server
+            finally:
+                # Unlike SIGKILL, this also ends its child processes.
+                process.send_signal(signal.SIGQUIT)
+                process.wait(TIMEOUT_SECONDS)
 
 
 def shut_down(servers: list[Server]) -> None:
