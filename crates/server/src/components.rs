@@ -57,8 +57,10 @@ fn uses_tiny_segments() -> bool {
 }
 
 pub(crate) async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
+    let sizes = MemorySizes::of(config);
     let options = StoreOptions {
-        cache_bytes: MemorySizes::of(config).blocks.0,
+        cache_bytes: sizes.blocks.0,
+        group_bytes: sizes.commit_round().as_usize(),
         memtable_bytes: (config.cache.write_buffer.0 / 2).max(1 << 20),
         transaction_bytes: usize::try_from(config.cache.transaction.0).unwrap_or(usize::MAX),
         segments: if uses_tiny_segments() { SegmentOptions::tiny() } else { SegmentOptions::default() },

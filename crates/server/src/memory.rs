@@ -16,6 +16,10 @@ const FALLBACK_MEMORY: ByteSize = ByteSize::mib(2048);
 /// The smallest budget in which a node can run.
 const MIN_BUDGET: ByteSize = ByteSize::mib(512);
 
+/// The ratio of the budget to a round of commits, and the largest round.
+const BUDGET_PER_COMMIT_ROUND: u64 = 32;
+const MAX_COMMIT_ROUND: ByteSize = ByteSize::mib(64);
+
 /// The part of the budget for each connection. An idle one uses 1/32 of that.
 const BYTES_PER_CONNECTION: u64 = 4 << 20;
 /// The bounds of the default connection limit.
@@ -52,6 +56,12 @@ impl MemorySizes {
     /// Returns the size of the node's budget. The block cache cannot shrink, so it must leave room for other work.
     pub fn budget(&self) -> ByteSize {
         ByteSize(self.total.0.max(MIN_BUDGET.0).max(self.blocks.0.saturating_mul(2)))
+    }
+
+    /// Returns the size of a round of commits. Several rounds can be in memtables at once, with their undo records. A
+    /// larger commit waits until the previous one is flushed.
+    pub fn commit_round(&self) -> ByteSize {
+        ByteSize((self.budget().0 / BUDGET_PER_COMMIT_ROUND).min(MAX_COMMIT_ROUND.0))
     }
 }
 
