@@ -1,4 +1,7 @@
-//! Filters and projections whose expressions have faster kernels.
+//! Filters and projections whose expressions have faster kernels, and filters of rows that can be wide.
+//!
+//! DataFusion's filter collects thousands of rows for each batch, whatever their size. This one keeps the batches of
+//! its input apart, which are bounded in bytes.
 //!
 //! Invariant: the planned node keeps its expressions, from which DataFusion has derived orders and partitionings.
 
@@ -7,6 +10,7 @@ use super::exec::{Operator, Output, Plan, Task};
 use crate::read::kernels::{accelerate, accelerate_condition};
 use atoll_macros::dyn_async;
 use datafusion::arrow::compute::filter_record_batch;
+use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::Result;
 use datafusion::common::cast::as_boolean_array;
 use datafusion::physical_expr::PhysicalExprRef;
@@ -22,7 +26,7 @@ pub(super) struct Map {
 }
 
 impl Map {
-    /// Returns `None` unless a kernel applies.
+    /// Returns `None` if DataFusion's own operator will do.
     pub fn of(plan: &Plan) -> Result<Option<Map>> {
         let mut map = if let Some(filter) = plan.downcast_ref::<FilterExec>() {
             let columns = match filter.projection() {
@@ -43,8 +47,14 @@ impl Map {
             is_faster |= !Arc::ptr_eq(expr, &faster);
             *expr = faster;
         }
-        Ok(is_faster.then_some(map))
+        let may_collect_wide_rows = map.condition.is_some() && !has_fixed_width(&plan.schema());
+        Ok((is_faster || may_collect_wide_rows).then_some(map))
     }
+}
+
+fn has_fixed_width(schema: &Schema) -> bool {
+    let mut types = schema.fields().iter().map(|field| field.data_type());
+    types.all(|ty| ty.is_primitive() || *ty == DataType::Boolean)
 }
 
 #[dyn_async]
@@ -61,6 +71,32 @@ impl Operator for Map {
             }
             output.send(columns, rows).await?;
         }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::read::operators::install;
+    use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
+    use datafusion::datasource::memory::MemorySourceConfig;
+    use datafusion::execution::TaskContext;
+    use datafusion::physical_expr::expressions::col;
+    use datafusion::physical_plan::collect;
+
+    #[tokio::test]
+    async fn filter_does_not_combine_batches_of_text() -> Result<()> {
+        let columns: [(&str, ArrayRef); 2] = [
+            ("passes", Arc::new(BooleanArray::from(vec![Some(true), None, Some(false), Some(true)]))),
+            ("text", Arc::new(StringArray::from(vec!["a", "b", "c", "d"]))),
+        ];
+        let batch = RecordBatch::try_from_iter(columns)?;
+        let schema = batch.schema();
+        let source = MemorySourceConfig::try_new_exec(&[vec![batch; 3]], schema.clone(), None)?;
+        let filter = Arc::new(FilterExec::try_new(col("passes", &schema)?, source)?);
+        let batches = collect(install(filter)?, Arc::new(TaskContext::default())).await?;
+        assert_eq!(batches.iter().map(RecordBatch::num_rows).collect::<Vec<_>>(), [2, 2, 2]);
         Ok(())
     }
 }
