@@ -5,7 +5,7 @@ use crate::faults::{
     missing_root_certificate, read_first_account,
 };
 use crate::fixture::{
-    TestResult, account, accounts, begin, count, error_kind_of, full_scan, insert, lock, postgres, replica, rows,
+    TestResult, account, accounts, begin, count, error_kind_of, full_scan, insert, key, lock, postgres, replica, rows,
 };
 use crate::proxy::{is_postgres_response_complete, response_dropping_proxy};
 use crate::server::Server;
@@ -15,6 +15,7 @@ use atoll_ports::site::{FinishOutcome, Isolation, PreparedName};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
+use tokio_postgres::NoTls;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_scans_report_a_crash() -> TestResult {
@@ -74,6 +75,32 @@ async fn cancels_abandoned_statement() -> TestResult {
     let lock_waits_sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
     faults::abandoned_statement_is_cancelled(&site, async || server.query_number("postgres", lock_waits_sql).await)
         .await
+}
+
+/// Each abandoned read would otherwise keep one of the server's connections.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancels_abandoned_point_read() -> TestResult {
+    let server = Server::start().await?;
+    let site = postgres(1, &server.url("postgres"), &[])?;
+    let replica = create_accounts(&site, 1).await?;
+    let (holder, connection) = tokio_postgres::connect(&server.url("postgres"), NoTls).await?;
+    tokio::spawn(connection);
+    holder.batch_execute(&format!("BEGIN; LOCK TABLE atoll.f{}", replica.fragment)).await?;
+    let wait_for_waiters = async |count| -> TestResult {
+        // The server's own lock timeout would end the read after 30 s.
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while server.query_number("postgres", "SELECT count(*) FROM pg_locks WHERE NOT granted").await? != count {
+            assert!(Instant::now() < deadline, "the site should have {count} waiting statements");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    };
+    let key = key(1);
+    tokio::select! {
+        row = site.read(&replica, &key, &[0]) => panic!("the table is locked: {row:?}"),
+        waited = wait_for_waiters(1) => waited?,
+    }
+    wait_for_waiters(0).await
 }
 
 /// A cancel request must not overtake `BEGIN`, or the following statement would autocommit. The test detects a cancel

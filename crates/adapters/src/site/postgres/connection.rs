@@ -2,8 +2,8 @@
 //!
 //! Invariants: the driver queues statements in the order in which their futures are first polled, so they can be
 //! pipelined and `BEGIN` need not be awaited. A connection returns to its pool only after any open transaction's
-//! rollback has been queued, ahead of the next user's statements. If a statement is abandoned before its response
-//! arrives, it is cancelled and the connection is closed, so that the cancellation cannot hit the next user.
+//! rollback has been queued, ahead of the next user's statements. If a client's read or a statement in a transaction
+//! is abandoned, it is cancelled and the connection is closed, so that the cancellation cannot hit the next user.
 //!
 //! The server autocommits any statement that it receives outside a transaction. Nothing is therefore sent after a
 //! rollback, even by a call that is still in progress. No cancellation is sent before `BEGIN` has completed, because it
@@ -73,6 +73,8 @@ pub(super) struct SiteConnection {
     pool: Arc<Pool>,
     /// True if the commands sent so far leave a transaction open.
     is_open: AtomicBool,
+    /// True if the connection only reads, outside a transaction.
+    is_for_reads: bool,
     /// The pending `BEGIN`, or `None` once it has succeeded.
     pending_begin: Mutex<Option<PendingBegin>>,
     /// True after a rollback. Any code that may send a command holds this lock for reading.
@@ -112,6 +114,13 @@ impl SiteConnection {
         Ok(SiteConnection::from_lease(pool, pool.get().await?))
     }
 
+    /// Like [`SiteConnection::autocommit`], for a client's reads. They are cancelled if the client abandons them.
+    pub(super) async fn for_reads(pool: &Arc<Pool>) -> Result<Self> {
+        let mut conn = SiteConnection::autocommit(pool).await?;
+        conn.is_for_reads = true;
+        Ok(conn)
+    }
+
     /// Like [`SiteConnection::autocommit`], but returns `None` unless a connection is available without waiting.
     pub(super) async fn try_autocommit(pool: &Arc<Pool>) -> Option<Self> {
         Some(SiteConnection::from_lease(pool, pool.try_get().await?))
@@ -122,6 +131,7 @@ impl SiteConnection {
             lease: Some(lease),
             pool: pool.clone(),
             is_open: AtomicBool::new(false),
+            is_for_reads: false,
             pending_begin: Mutex::default(),
             is_rolled_back: RwLock::new(false),
             in_flight: AtomicUsize::new(0),
@@ -478,10 +488,12 @@ fn begin_error(site: &SiteName, error: &tokio_postgres::Error) -> Error {
 impl Drop for SiteConnection {
     fn drop(&mut self) {
         let is_abandoned = self.is_abandoned.load(Ordering::Relaxed);
-        if self.is_open.swap(false, Ordering::Relaxed) {
-            if is_abandoned {
-                self.spawn_cancel();
-            }
+        let is_open = self.is_open.swap(false, Ordering::Relaxed);
+        // Cancelling COMMIT PREPARED would end its wait for the server's standbys, so other statements complete.
+        if is_abandoned && (is_open || self.is_for_reads) {
+            self.spawn_cancel();
+        }
+        if is_open {
             self.queue_rollback();
         }
         if is_abandoned && let Some(lease) = self.lease.take() {

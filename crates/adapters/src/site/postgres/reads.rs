@@ -126,7 +126,7 @@ async fn run_select(
     sql: &str,
     parameters: &[Param<'_>],
 ) -> Result<Vec<Row>> {
-    let conn = SiteConnection::autocommit(&site.pool).await?;
+    let conn = SiteConnection::for_reads(&site.pool).await?;
     let rows = conn.query(sql, &with_pg_types(parameters)).await?;
     effort::add_rows_read(rows.len() as u64);
     rows.iter().map(|row| decode_columns(layout, row, 0, reader.columns.iter().copied())).collect()
