@@ -26,6 +26,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// The time after which a direct read gives way to one that has the transaction's lock timeout.
+const MAX_DIRECT_READ_TIME: Duration = Duration::from_secs(1);
 
 /// The batches or rows of a scan.
 type Chunks<T> = BoxStream<'static, Result<T>>;
@@ -75,8 +79,7 @@ impl Reader<'_> {
         if may_read_directly && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
             self.node.meters.count_key(&fragment.table, fragment.position, key);
             match self.read_committed(&*site, &replica, key, columns).await {
-                // Only a branch can wait for a prepared transaction without delaying other reads.
-                Err(error) if error.kind() == ErrorKind::LockTimeout && site.engine() == SiteEngine::Quorum => {}
+                Err(error) if error.kind() == ErrorKind::LockTimeout && self.waits_in_branch(&*site) => {}
                 result => {
                     let row = self.branches.detect_site_failure(replica.site, result)?;
                     self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
@@ -293,7 +296,24 @@ impl Reader<'_> {
         if self.node.coordinator.needs_consistent_reads(self.options) {
             self.branches.await_commits_at(site.participant()).await?;
         }
-        site.read(replica, key, columns).await
+        let read = site.read(replica, key, columns);
+        if !self.has_other_lock_timeout(site) {
+            return read.await;
+        }
+        let outcome = Box::pin(tokio::time::timeout(MAX_DIRECT_READ_TIME, read)).await;
+        outcome.unwrap_or_else(|_| Err(Error::new(ErrorKind::LockTimeout, "a read may be waiting for a lock")))
+    }
+
+    /// Returns true if a branch must repeat a direct read that has met a lock. In a replica group, only a branch can
+    /// wait for a prepared transaction without delaying other reads.
+    fn waits_in_branch(&self, site: &dyn Site) -> bool {
+        site.engine() == SiteEngine::Quorum || self.has_other_lock_timeout(site)
+    }
+
+    /// Returns true if a direct read could wait for a table lock with another timeout than the transaction's.
+    fn has_other_lock_timeout(&self, site: &dyn Site) -> bool {
+        matches!(site.engine(), SiteEngine::Postgres | SiteEngine::Mysql)
+            && self.branches.lock_set.timeout.get() != BranchOptions::LOCK_TIMEOUT
     }
 
     /// Records that the statement reads a fragment.

@@ -21,6 +21,22 @@ fn start_with_site(url: &str) -> (Atoll, Client) {
     (atoll, client)
 }
 
+#[test]
+fn point_read_has_the_lock_timeout_of_its_session() {
+    let server = PostgreSql::start();
+    let mut site_client = connect(&server);
+    run(&mut site_client, "CREATE TABLE locked (id int PRIMARY KEY); INSERT INTO locked VALUES (1)");
+    let (_atoll, mut client) = start_with_site(&server.url());
+    run(&mut client, "CREATE TABLE locked (id int PRIMARY KEY) TABLESPACE s OPTIONS (table 'public.locked')");
+    run(&mut client, "SET lock_timeout = '100ms'; SET statement_timeout = '20s'");
+    let read = "SELECT id FROM locked WHERE id = 1";
+    assert_eq!(rows(&mut client, read), ["1"]);
+    run(&mut site_client, "BEGIN; LOCK TABLE locked");
+    assert_eq!(expect_sql_error(&mut client, read).0, "55P03");
+    run(&mut site_client, "COMMIT");
+    assert_eq!(rows(&mut client, read), ["1"]);
+}
+
 /// Atoll's session settings depend neither on a connection pooler nor on the server's defaults.
 #[test]
 fn session_settings_are_unchanged_behind_pgbouncer() {
