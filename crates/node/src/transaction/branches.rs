@@ -490,7 +490,7 @@ pub(super) fn name_unavailable_site(catalog: &Catalog, site: SiteId, error: Erro
         error
     } else {
         error.hint(format!(
-            "Check that node {node} is running. To survive the loss of a node, give the table more replicas."
+            "Check that node {node} is running. Default tables and quorum tables survive the loss of a node."
         ))
     }
 }
