@@ -1,18 +1,18 @@
 //! Decides whether a row has changed since a statement has read it.
 //!
 //! A site may return a large value although it is not needed, so one image of a row can have it
-//! [unread](UnreadValue) and the other not. They are then compared by their lengths, which are all that a statement can
-//! use of an unread value. A write keeps whichever value is stored.
+//! [unread](UnreadValue) and the other not. A string or a `bytea` is stored as it is, so it is then compared by its
+//! checksum. Other types count as unchanged, and a write keeps whichever value is stored.
 
 use atoll_model::{Row, UnreadValue, Value};
 use atoll_sql::types::{Datum, Settings};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The part of a stored or computed value that can be compared with an unread one.
 #[derive(Clone, Copy)]
 enum Contents<'a> {
     Null,
     Unread(UnreadValue),
-    Text(&'a str),
     Bytes(&'a [u8]),
     Other,
 }
@@ -22,7 +22,7 @@ impl<'a> Contents<'a> {
         match value {
             Value::Null => Contents::Null,
             Value::Unread(unread) => Contents::Unread(*unread),
-            Value::Text(text) => Contents::Text(text),
+            Value::Text(text) => Contents::Bytes(text.as_bytes()),
             Value::Bytea(bytes) => Contents::Bytes(bytes),
             _ => Contents::Other,
         }
@@ -32,7 +32,7 @@ impl<'a> Contents<'a> {
         match datum {
             Datum::Null => Contents::Null,
             Datum::Unread(unread) => Contents::Unread(*unread),
-            Datum::Text(text) => Contents::Text(text),
+            Datum::Text(text) => Contents::Bytes(text.as_bytes()),
             Datum::Bytea(bytes) => Contents::Bytes(bytes),
             _ => Contents::Other,
         }
@@ -42,10 +42,7 @@ impl<'a> Contents<'a> {
         match self {
             Contents::Null => false,
             Contents::Unread(other) => other == unread,
-            Contents::Text(text) => {
-                text.len() == unread.bytes as usize && text.chars().count() == unread.characters as usize
-            }
-            Contents::Bytes(bytes) => bytes.len() == unread.bytes as usize,
+            Contents::Bytes(bytes) => bytes.len() == unread.bytes as usize && xxh3_64(bytes) == unread.checksum,
             Contents::Other => true,
         }
     }
@@ -82,16 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unread_value_equals_a_read_one_of_its_lengths() {
-        let unread = UnreadValue { bytes: 3, characters: 2, checksum: 7 };
+    fn unread_value_equals_a_read_one_with_its_checksum() {
+        let unread = UnreadValue { bytes: 3, characters: 2, checksum: xxh3_64("äb".as_bytes()) };
         let row = vec![Value::Unread(unread)];
         for (other, expected) in [
             (Value::Unread(unread), true),
             (Value::Unread(UnreadValue { checksum: 8, ..unread }), false),
             (Value::Text("äb".into()), true),
-            (Value::Text("abc".into()), false),
-            (Value::Bytea(vec![0; 3]), true),
-            (Value::Bytea(vec![0; 4]), false),
+            (Value::Text("äc".into()), false),
+            (Value::Bytea("äb".into()), true),
+            (Value::Bytea(vec![0; 3]), false),
             (Value::Null, false),
         ] {
             let other = vec![other];
