@@ -36,7 +36,7 @@ fn create_counter_table(cluster: &Cluster, nodes: &[usize]) -> TestResult {
 /// Returns the name of a node's embedded site.
 fn embedded_site_name(cluster: &Cluster, id: usize) -> TestResult<String> {
     let reply = cluster.connect()?.query(&format!("SELECT name FROM atoll.sites WHERE node = {id}"))?;
-    Ok(reply.scalar().ok_or("node has no site")?.to_owned())
+    Ok(reply.scalar().ok_or_else(|| format!("node {id} has the sites {:?}", reply.rows))?.to_owned())
 }
 
 /// Injects a fault while a client writes through each of `nodes`, and keeps writing briefly afterwards. After each
