@@ -133,13 +133,11 @@ async fn control_transaction(
                 }
                 block.warn("25P01", "there is no transaction in progress");
             }
-            let is_deferrable = *chain && block.settings().get(set::DEFERRABLE)? == "on";
+            let chained_modes = chain.then(|| block.settings().nominal_modes());
             let committed = end_transaction(block, cursors, commit).await?;
-            if *chain {
+            if let Some(modes) = chained_modes {
                 block.begin(options);
-            }
-            if is_deferrable {
-                set::set_value(block, set::DEFERRABLE, Some("on"), true)?;
+                set::change_nominal_modes(block, |nominal| *nominal = modes);
             }
             Ok(if committed { "COMMIT" } else { "ROLLBACK" })
         }

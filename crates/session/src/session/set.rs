@@ -3,14 +3,12 @@
 //! Invariant: when a session's role is set, the session user is a member of it.
 
 use super::block::TransactionBlock;
+use crate::settings::modes::{self, NominalModes, switch};
 use crate::settings::{self, Settings};
 use atoll_model::{Error, ErrorKind, Result, SqlType, text};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::row;
 use atoll_sql::syntax::tree::{Expr, IsolationLevel, Phrase, Setting, TransactionMode};
-
-/// The setting that shows the DEFERRABLE mode, which has no other effect.
-pub(super) const DEFERRABLE: &str = "transaction_deferrable";
 
 /// Executes SET.
 pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) -> Result<()> {
@@ -54,12 +52,14 @@ pub(super) fn reset(block: &mut TransactionBlock, name: Option<&str>) -> Result<
 fn set_with_modes(block: &mut TransactionBlock, name: &str, value: Option<&str>, local: bool) -> Result<()> {
     let mut options = block.options();
     match name.to_ascii_lowercase().as_str() {
-        "transaction_isolation" if block.is_open() => {
+        modes::ISOLATION if block.is_open() => {
             options.isolation = value
-                .and_then(|value| settings::isolation(&value.to_lowercase()))
+                .and_then(|value| modes::isolation(&value.to_lowercase()))
                 .ok_or_else(|| Error::invalid_value("invalid value for parameter \"transaction_isolation\""))?;
+            block.settings_mut().set_local(name, value)?;
         }
-        "transaction_read_only" if block.is_open() => {
+        modes::DEFERRABLE if block.is_open() => return block.settings_mut().set_local(name, value),
+        modes::READ_ONLY if block.is_open() => {
             let mut probe = Settings::clone(block.settings());
             probe.set(name, value)?;
             options.read_only = probe.get(name)? == "on";
@@ -151,9 +151,11 @@ pub(super) fn apply_modes(block: &mut TransactionBlock, modes: &[TransactionMode
                     IsolationLevel::ReadUncommitted | IsolationLevel::ReadCommitted => Isolation::ReadCommitted,
                     IsolationLevel::RepeatableRead => Isolation::RepeatableRead,
                     IsolationLevel::Serializable => Isolation::Serializable,
-                }
+                };
+                let is_read_uncommitted = level == IsolationLevel::ReadUncommitted;
+                change_nominal_modes(block, |nominal| nominal.is_read_uncommitted = is_read_uncommitted);
             }
-            TransactionMode::Deferrable(is_on) => block.settings_mut().set_local(DEFERRABLE, Some(switch(is_on)))?,
+            TransactionMode::Deferrable(is_on) => change_nominal_modes(block, |nominal| nominal.is_deferrable = is_on),
             TransactionMode::SystemTime(_) => {}
         }
     }
@@ -166,6 +168,12 @@ pub(super) fn apply_modes(block: &mut TransactionBlock, modes: &[TransactionMode
     Ok(options)
 }
 
-fn switch(is_on: bool) -> &'static str {
-    if is_on { "on" } else { "off" }
+/// Changes the nominal modes of the transaction. They mostly stay the same, and the settings are then not copied.
+pub(super) fn change_nominal_modes(block: &mut TransactionBlock, change: impl FnOnce(&mut NominalModes)) {
+    let before = block.settings().nominal_modes();
+    let mut after = before;
+    change(&mut after);
+    if after != before {
+        block.settings_mut().set_nominal_modes(after);
+    }
 }

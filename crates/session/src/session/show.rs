@@ -26,7 +26,7 @@ pub(super) fn show(block: &mut TransactionBlock, name: Option<&str>) -> Result<E
     let value = |name: &str, stored: &str| {
         let clock_value = settings::clock_setting(name, &block.state.clock, &*block.shared().cluster);
         let local_value = clock_value.or_else(|| block.shared().server_setting(name));
-        Value::Text(local_value.unwrap_or_else(|| settings::mode(&options, name).unwrap_or(stored).to_owned()))
+        Value::Text(local_value.unwrap_or_else(|| block.settings().mode(&options, name).unwrap_or(stored).to_owned()))
     };
     let row = |(name, stored): (&str, &str)| {
         vec![Value::Text(name.into()), value(name, stored), Value::Text(settings::description(name).into())]

@@ -108,7 +108,7 @@ impl SessionAccess for SessionView {
         if let Some(warning) = value.and_then(|value| settings::warning(name, value)) {
             self.session.notice(&self.settings, Notice::new("WARNING", "01000", warning));
         }
-        if settings::mode(&self.txn.options(), name).is_some_and(|mode| validated.get(name).ok() != Some(mode)) {
+        if self.settings.mode(&self.txn.options(), name).is_some_and(|mode| validated.get(name).ok() != Some(mode)) {
             let message = format!("parameter \"{name}\" must be set before any query");
             return Err(Error::new(ErrorKind::ActiveTransaction, message));
         }
@@ -471,7 +471,7 @@ impl SessionView {
         let local_value = clock_value.or_else(|| self.shared().server_setting(name));
         // A shipped call does not carry these values, and is declined when it ends.
         let local_value = local_value.filter(|_| self.txn.require_own_node().is_ok());
-        local_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
+        local_value.unwrap_or_else(|| self.settings.mode(&self.txn.options(), name).unwrap_or(value).to_owned())
     }
 
     fn set_role(&self, role: Option<&str>, local: bool) -> Result<String> {
