@@ -12,7 +12,9 @@ use super::graph::{InputSet, only};
 /// The number of inputs up to which all orders are compared.
 const MAX_EXHAUSTIVE_INPUTS: usize = 8;
 /// The number of plans that a round keeps if there are more inputs.
-const BEAM_WIDTH: usize = 8;
+const MAX_BEAM_WIDTH: usize = 8;
+/// Limits the product of that number and the square of the inputs, with which the time of the search grows.
+const MAX_BEAM_WORK: usize = 5000;
 
 /// The joins of one executor, for the inputs of one graph.
 pub(super) trait Joiner {
@@ -89,7 +91,8 @@ fn prune<J: Joiner>(joiner: &J, mut plans: Vec<J::Plan>) -> Vec<J::Plan> {
     plans.dedup_by_key(|plan| J::kind(plan));
     if joiner.count() > MAX_EXHAUSTIVE_INPUTS {
         plans.sort_by(by_rank);
-        plans.truncate(BEAM_WIDTH);
+        let width = MAX_BEAM_WORK / joiner.count().pow(2);
+        plans.truncate(width.clamp(1, MAX_BEAM_WIDTH));
     }
     plans
 }

@@ -12,11 +12,11 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-/// The maximum number of inputs. Further joins form graphs of their own.
-const MAX_INPUTS: usize = 24;
+/// The maximum number of inputs. Further joins form graphs of their own, which can need cross products.
+const MAX_INPUTS: usize = 64;
 
 /// A set of inputs, with one bit for each.
-pub(super) type InputSet = u32;
+pub(super) type InputSet = u128;
 
 /// Returns the set that has just one input.
 pub(super) fn only(input: usize) -> InputSet {
