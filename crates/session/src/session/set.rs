@@ -54,7 +54,7 @@ fn set_with_modes(block: &mut TransactionBlock, name: &str, value: Option<&str>,
     match name.to_ascii_lowercase().as_str() {
         modes::ISOLATION if block.is_open() => {
             options.isolation = value
-                .and_then(|value| modes::isolation(&value.to_lowercase()))
+                .and_then(|value| settings::isolation(&value.to_lowercase()))
                 .ok_or_else(|| Error::invalid_value("invalid value for parameter \"transaction_isolation\""))?;
             block.settings_mut().set_local(name, value)?;
         }

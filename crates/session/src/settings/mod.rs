@@ -18,7 +18,7 @@ mod values;
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
 pub(crate) use text_search::qualified;
-pub(crate) use values::{Forwarding, Relay, text_of, warning};
+pub(crate) use values::{Forwarding, Relay, isolation, text_of, warning};
 
 use atoll_model::text::DateStyle;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};

@@ -52,16 +52,6 @@ impl Settings {
     }
 }
 
-/// Parses the name of an isolation level.
-pub(crate) fn isolation(name: &str) -> Option<Isolation> {
-    Some(match name {
-        READ_COMMITTED | READ_UNCOMMITTED => Isolation::ReadCommitted,
-        "repeatable read" => Isolation::RepeatableRead,
-        "serializable" => Isolation::Serializable,
-        _ => return None,
-    })
-}
-
 /// Returns the value of a Boolean setting.
 pub(crate) fn switch(is_on: bool) -> &'static str {
     if is_on { "on" } else { "off" }

@@ -2,8 +2,7 @@
 //!
 //! Invariant: the values have been validated, so parsing cannot fail.
 
-use super::modes::isolation;
-use super::values::{Forwarding, Relay, parse_duration};
+use super::values::{Forwarding, Relay, isolation, parse_duration};
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::read::DistributionMode;
 use atoll_query::row::LocalReads;

@@ -6,6 +6,7 @@ use super::builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS};
 use super::units::normalize;
 use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
+use atoll_ports::site::Isolation;
 use atoll_query::names::split_identifiers;
 use atoll_sql::catalog::setting_named;
 use atoll_sql::syntax::quote_identifier;
@@ -197,6 +198,16 @@ pub(crate) fn warning(name: &str, value: &str) -> Option<String> {
     let has_dollars = ["", "C", "POSIX", "en_US"].iter().any(|known| known.eq_ignore_ascii_case(language));
     (name.eq_ignore_ascii_case("lc_monetary") && !has_dollars)
         .then(|| format!("locale \"{value}\" is not supported for money, which is always formatted in dollars"))
+}
+
+/// Parses the name of an isolation level.
+pub(crate) fn isolation(name: &str) -> Option<Isolation> {
+    Some(match name {
+        "read committed" | "read uncommitted" => Isolation::ReadCommitted,
+        "repeatable read" => Isolation::RepeatableRead,
+        "serializable" => Isolation::Serializable,
+        _ => return None,
+    })
 }
 
 pub(super) fn read_only_error(name: &str) -> Error {
