@@ -17,6 +17,9 @@ use std::io;
 const SWITCHES: [&str; 8] =
     ["seqscan", "indexscan", "indexonlyscan", "bitmapscan", "nestloop", "hashjoin", "mergejoin", "sort"];
 
+/// The rows that the batch executor scans in the time in which the row executor fetches one through an index.
+const COLUMN_ROWS_PER_FETCH: f64 = 8.0;
+
 /// The size of a run.
 struct Extent {
     schemas: u64,
@@ -55,9 +58,11 @@ fn rows_read_by_postgres(node: &Value) -> f64 {
 
 /// Describes the plan of a query if it reads much more than PostgreSQL's.
 fn find_waste(atoll: &mut Client, postgres: &mut Client, query: &str) -> Option<String> {
-    let read = analyze(atoll, query)["Rows Read"].as_f64().expect("the plan should count its rows");
+    let analyzed = analyze(atoll, query);
+    let read = analyzed["Rows Read"].as_f64().expect("the plan should count its rows");
+    let work = if analyzed["Plan"]["Executor"] == "batches" { read / COLUMN_ROWS_PER_FETCH } else { read };
     let needed = rows_read_by_postgres(&analyze(postgres, query)["Plan"]);
-    (read > 3.0 * needed + 100.0).then(|| {
+    (work > 3.0 * needed + 100.0).then(|| {
         let plans = [atoll, postgres].map(|client| rows(client, &format!("EXPLAIN {query}")).join("\n"));
         format!("{query}\nAtoll read {read} rows:\n{}\nPostgreSQL read {needed}:\n{}\n", plans[0], plans[1])
     })
