@@ -3,8 +3,8 @@
 //! Invariant: when a session's role is set, the session user is a member of it.
 
 use super::block::TransactionBlock;
-use crate::settings::modes::{self, NominalModes, switch};
-use crate::settings::{self, Settings};
+use crate::settings::modes::{self, NominalModes};
+use crate::settings::{self, Settings, switch};
 use atoll_model::{Error, ErrorKind, Result, SqlType, text};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::row;

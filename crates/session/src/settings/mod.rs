@@ -18,6 +18,7 @@ mod values;
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
 pub(crate) use text_search::qualified;
+pub(crate) use units::switch;
 pub(crate) use values::{Forwarding, Relay, isolation, text_of, warning};
 
 use atoll_model::text::DateStyle;
@@ -78,7 +79,7 @@ impl Settings {
         let mut values: BTreeMap<&'static str, String> =
             BUILTIN_SETTINGS.iter().map(|(k, v)| (*k, (*v).to_owned())).collect();
         values.insert("lock_timeout", format_duration(lock_timeout));
-        values.insert("synchronous_commit", if synchronous_commit { "on" } else { "off" }.into());
+        values.insert("synchronous_commit", switch(synchronous_commit).into());
         Settings {
             defaults: values.clone(),
             parsed: ParsedSettings::of(&values),
@@ -305,16 +306,18 @@ impl Settings {
         Ok(())
     }
 
-    /// Executes RESET ALL. As in PostgreSQL, the role is not reset.
+    /// Executes RESET ALL. As in PostgreSQL, the role and the transaction's modes are not reset.
     pub(crate) fn reset(&mut self) {
+        let is_kept =
+            |name: &str| ROLE_SETTINGS.contains(&name) || [modes::ISOLATION, modes::DEFERRABLE].contains(&name);
         for (name, value) in self.defaults.clone() {
-            if !ROLE_SETTINGS.contains(&name) {
+            if !is_kept(name) {
                 self.put(name, value);
             }
         }
         self.custom.clone_from(&self.custom_defaults);
         self.clock.reset();
-        self.saved_by_local.retain(|name, _| ROLE_SETTINGS.contains(&name.as_str()));
+        self.saved_by_local.retain(|name, _| is_kept(name));
     }
 
     pub(crate) fn request_id(&self) -> Option<&str> {
@@ -334,7 +337,7 @@ impl Settings {
     /// membership.
     pub(crate) fn set_role(&mut self, role: Option<&str>, superuser: bool, local: bool) {
         self.put_scoped("role", role.unwrap_or("none"), local);
-        self.put_scoped("is_superuser", if superuser { "on" } else { "off" }, local);
+        self.put_scoped("is_superuser", switch(superuser), local);
     }
 
     /// Makes an object's owner the current role, which functions then cannot change.
@@ -395,7 +398,7 @@ impl Settings {
         if self.values["role"] != "none" {
             self.put("role", current.to_owned());
         }
-        self.put("is_superuser", if superuser { "on" } else { "off" }.to_owned());
+        self.put("is_superuser", switch(superuser).to_owned());
     }
 
     /// Returns true if the current role may change the settings that only superusers can.
@@ -456,7 +459,7 @@ impl Settings {
     /// Sets the session user and its superuser flag, without validation.
     pub(crate) fn set_session_user(&mut self, user: &str, superuser: bool) {
         self.set_value_and_default("session_authorization", user);
-        self.set_value_and_default("is_superuser", if superuser { "on" } else { "off" });
+        self.set_value_and_default("is_superuser", switch(superuser));
         self.identity = Identity::of(user);
     }
 

@@ -1,6 +1,7 @@
 //! The settings that show the modes of the current transaction.
 
 use super::Settings;
+use super::units::switch;
 use atoll_ports::site::{BranchOptions, Isolation};
 
 pub(crate) const ISOLATION: &str = "transaction_isolation";
@@ -50,9 +51,4 @@ impl Settings {
         self.put_scoped(ISOLATION, if modes.is_read_uncommitted { READ_UNCOMMITTED } else { READ_COMMITTED }, true);
         self.put_scoped(DEFERRABLE, switch(modes.is_deferrable), true);
     }
-}
-
-/// Returns the value of a Boolean setting.
-pub(crate) fn switch(is_on: bool) -> &'static str {
-    if is_on { "on" } else { "off" }
 }

@@ -17,13 +17,13 @@ const TIMES: Units = &[("d", 8.64e10), ("h", 3.6e9), ("min", 6e7), ("s", 1e6), (
 pub(super) fn normalize(setting: &SettingDefinition, value: &str) -> Result<String> {
     let name = setting.name;
     let invalid = || Error::invalid_value(format!("invalid value for parameter \"{name}\": \"{value}\""));
-    let switch = parse_bool(value).ok().map(|is_on| if is_on { "on" } else { "off" });
+    let boolean = parse_bool(value).ok().map(switch);
     match setting.kind {
-        "bool" => switch
+        "bool" => boolean
             .map(str::to_owned)
             .ok_or_else(|| Error::invalid_value(format!("parameter \"{name}\" requires a Boolean value"))),
         "enum" => {
-            let alias = if value.eq_ignore_ascii_case("debug") { Some("debug2") } else { switch };
+            let alias = if value.eq_ignore_ascii_case("debug") { Some("debug2") } else { boolean };
             let mut choices = setting.choices.iter().copied();
             let choice = choices.find(|choice| choice.eq_ignore_ascii_case(value) || Some(*choice) == alias);
             let hint = || format!("Available values: {}.", setting.choices.join(", "));
@@ -81,4 +81,9 @@ fn units_of(setting: &SettingDefinition) -> Option<(Units, f64)> {
         "8kB" => Some((SIZES, 8192.0)),
         own => size_in(SIZES, own).or_else(|| size_in(TIMES, own)),
     }
+}
+
+/// Returns the value of a Boolean setting.
+pub(crate) fn switch(is_on: bool) -> &'static str {
+    if is_on { "on" } else { "off" }
 }

@@ -3,7 +3,7 @@
 //! Invariant: a validated value is in the form that SHOW returns.
 
 use super::builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS};
-use super::units::normalize;
+use super::units::{normalize, switch};
 use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::site::Isolation;
@@ -156,7 +156,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "atoll.cache_ttl" if lower == "tables" => Ok(lower),
         "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request ID can be at most 255 bytes long.")),
         "atoll.check_ctid_ranges" | "atoll.explain_internal" | "atoll.report_writes" | "row_security" => {
-            Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into())
+            Ok(switch(parse_bool(value).map_err(|_| invalid())?).into())
         }
         "log_min_duration_statement" if lower == "-1" => Ok(lower),
         "lock_timeout"

@@ -483,7 +483,7 @@ impl SessionView {
         let user = &*self.settings.identity().session_user;
         privileges::check_set_role(auth.current(), user, role)?;
         self.session.roles.record(auth.current().roles(), role);
-        let is_superuser = if auth.current().roles().is_superuser(role.unwrap_or(user)) { "on" } else { "off" };
+        let is_superuser = settings::switch(auth.current().roles().is_superuser(role.unwrap_or(user)));
         let role = role.unwrap_or("none");
         let mut pending = self.session.pending_settings.lock();
         pending.push("role", Some(role.into()), local, &self.settings);
