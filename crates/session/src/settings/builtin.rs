@@ -2,6 +2,10 @@
 
 use super::clock::{LAST_WRITE, SESSION_CLOCK};
 
+pub(crate) const ISOLATION: &str = "transaction_isolation";
+pub(crate) const READ_ONLY: &str = "transaction_read_only";
+pub(crate) const DEFERRABLE: &str = "transaction_deferrable";
+
 /// The server version reported to clients. It names the PostgreSQL release whose dialect Atoll follows.
 const SERVER_VERSION: &str = concat!("15.0 (Atoll ", env!("CARGO_PKG_VERSION"), ")");
 

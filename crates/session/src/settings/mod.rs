@@ -309,7 +309,7 @@ impl Settings {
     /// Executes RESET ALL. As in PostgreSQL, the role and the transaction's modes are not reset.
     pub(crate) fn reset(&mut self) {
         let is_kept =
-            |name: &str| ROLE_SETTINGS.contains(&name) || [modes::ISOLATION, modes::DEFERRABLE].contains(&name);
+            |name: &str| ROLE_SETTINGS.contains(&name) || [builtin::ISOLATION, builtin::DEFERRABLE].contains(&name);
         for (name, value) in self.defaults.clone() {
             if !is_kept(name) {
                 self.put(name, value);

@@ -4,9 +4,7 @@ use super::Settings;
 use super::units::switch;
 use atoll_ports::site::{BranchOptions, Isolation};
 
-pub(crate) const ISOLATION: &str = "transaction_isolation";
-pub(crate) const READ_ONLY: &str = "transaction_read_only";
-pub(crate) const DEFERRABLE: &str = "transaction_deferrable";
+pub(crate) use super::builtin::{DEFERRABLE, ISOLATION, READ_ONLY};
 
 const READ_COMMITTED: &str = "read committed";
 const READ_UNCOMMITTED: &str = "read uncommitted";
