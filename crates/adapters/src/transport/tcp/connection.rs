@@ -33,7 +33,9 @@ pub(super) async fn connect(
         match handshake(socket, address, class, options).await {
             Ok(socket) => Ok(Arc::new(Connection::start(socket, address, options, on_misdirected))),
             Err(HandshakeError::Outdated) => Err(RpcError::outdated(address)),
-            Err(HandshakeError::Foreign) => Err(RpcError::unreachable(address, "the peer is not a node of Atoll")),
+            Err(HandshakeError::Foreign | HandshakeError::UsesTls) => {
+                Err(RpcError::unreachable(address, "the peer is not a node of Atoll"))
+            }
             Err(HandshakeError::Io(error)) => Err(handshake_failure(address, &error)),
         }
     };

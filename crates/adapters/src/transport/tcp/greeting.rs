@@ -20,11 +20,16 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 /// What follows the length in an HTTP/2 server's first frame: the type `SETTINGS`, no flags, and stream 0.
 const HTTP2_SETTINGS: &[u8] = b"\x04\x00\x00\x00\x00\x00";
 
+/// The start of a TLS handshake: the record's type and the major version.
+const TLS_HANDSHAKE: &[u8] = b"\x16\x03";
+
 /// The reason why a connection cannot be used.
 #[derive(Debug)]
 pub(super) enum HandshakeError {
     /// The peer runs release 0.3.0 or earlier.
     Outdated,
+    /// The peer has started a TLS handshake, which this node does not expect.
+    UsesTls,
     /// The peer is another program, such as an SQL client.
     Foreign,
     Io(io::Error),
@@ -71,6 +76,8 @@ async fn read_greeting(socket: &mut Box<dyn Connection>) -> Result<(), Handshake
         Ok(())
     } else if input.starts_with(HTTP2_PREFACE) || after_length(input).starts_with(HTTP2_SETTINGS) {
         Err(HandshakeError::Outdated)
+    } else if input.starts_with(TLS_HANDSHAKE) {
+        Err(HandshakeError::UsesTls)
     } else {
         Err(HandshakeError::Foreign)
     }

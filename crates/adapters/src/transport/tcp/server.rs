@@ -20,7 +20,7 @@ use tokio::time::Instant;
 /// The maximum number of concurrent connections. Each peer has up to three per event loop, and their replacements.
 const MAX_CONNECTIONS: usize = 1 << 14;
 
-/// The minimum interval between warnings about rejected peers, because a node reconnects many times a second.
+/// The minimum interval between warnings about incompatible nodes, which reconnect many times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A running server for other nodes. Dropping it aborts all calls immediately; see [`RpcServer::shutdown`].
@@ -116,7 +116,7 @@ struct Server {
     node: Arc<LocalNode>,
     options: Options,
     stopping: watch::Receiver<bool>,
-    /// The time of the last warning about a rejected peer.
+    /// The time of the last warning about an incompatible node.
     warned_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -172,7 +172,15 @@ impl Server {
         let carries_data = match greeted.unwrap_or_else(|elapsed| Err(HandshakeError::Io(elapsed.into()))) {
             Ok(carries_data) => carries_data,
             Err(HandshakeError::Outdated) => return self.warn_of_outdated_node(peer),
-            Err(HandshakeError::Foreign) => return self.warn_of_foreign_peer(peer),
+            Err(HandshakeError::UsesTls) => {
+                let hint = "Either all nodes of a cluster have certificates, or none has.";
+                return self.warn_of_incompatible_node(peer, "the peer uses TLS, and this node does not", Some(hint));
+            }
+            Err(HandshakeError::Foreign) => {
+                let hint = "This port is only for cluster nodes. Clients connect to --sql-addr or --http-addr.";
+                tracing::warn!(hint, "closed connection from {peer}: the peer is not a node of Atoll");
+                return;
+            }
             Err(HandshakeError::Io(error)) => {
                 tracing::debug!("connection from {peer}: {error}");
                 return;
@@ -190,16 +198,10 @@ impl Server {
 
     fn warn_of_outdated_node(&self, peer: SocketAddr) {
         let error = RpcError::outdated(&peer.ip().to_string()).error();
-        self.warn_of_rejection(peer, error.message(), error.hint_text());
+        self.warn_of_incompatible_node(peer, error.message(), error.hint_text());
     }
 
-    fn warn_of_foreign_peer(&self, peer: SocketAddr) {
-        let hint = "This port is only for cluster nodes, and either all of them use TLS or none does. \
-                    Clients connect to --sql-addr or --http-addr.";
-        self.warn_of_rejection(peer, "the peer is not a node of Atoll", Some(hint));
-    }
-
-    fn warn_of_rejection(&self, peer: SocketAddr, reason: &str, hint: Option<&str>) {
+    fn warn_of_incompatible_node(&self, peer: SocketAddr, reason: &str, hint: Option<&str>) {
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_some_and(|time| time.elapsed() < WARNING_INTERVAL) {
             return;

@@ -261,6 +261,20 @@ fn tolerates_garbage_on_peer_port() -> TestResult {
     })
 }
 
+/// A node with a certificate keeps connecting to one without.
+#[test]
+fn unexpected_tls_on_peer_port_is_logged_once() -> TestResult {
+    const REASON: &str = "the peer uses TLS, and this node does not";
+    let cluster = Cluster::start(1);
+    let client_hello = b"\x16\x03\x01\x00\xF0\x01";
+    for _ in 0..3 {
+        send_garbage(cluster.node(1).peers_address(), client_hello)?;
+    }
+    cluster.wait_for_log_line(1, &["WARN", REASON])?;
+    assert_eq!(cluster.node(1).log_output().matches(REASON).count(), 1);
+    Ok(())
+}
+
 /// Sends `garbage` to an address and reads until the connection closes or times out. Returns the local port.
 fn send_garbage(address: SocketAddr, garbage: &[u8]) -> io::Result<u16> {
     let mut stream = TcpStream::connect(address)?;
