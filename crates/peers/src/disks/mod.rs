@@ -28,6 +28,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(150);
+/// A longer time between two checks means that this process was paused.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(750);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// A disk that flushes faster than this is never slow.
 const MIN_SLOW_FLUSH: Duration = Duration::from_millis(50);
@@ -124,10 +126,16 @@ impl DiskMonitor {
     async fn judge(&self, transport: &dyn Transport, consensus: &Consensus, coordination: &Coordination) {
         let mut previous = None;
         let mut degraded_until = Instant::now();
+        let mut checked_at = Instant::now();
         loop {
             ticks::pause(CHECK_INTERVAL).await;
+            if checked_at.elapsed() > MAX_CHECK_INTERVAL {
+                // A flush that spans the pause looks slow, and may be the only recent one.
+                self.probe.restart_window();
+            }
+            checked_at = Instant::now();
             let current = self.find_fault(transport, consensus).await;
-            // A pause of this process can look like a fault, but only once.
+            // A pause of this process can also look like a hang, but only once.
             let fault = std::mem::replace(&mut previous, current).and(current);
             if let Some(fault) = fault {
                 if !self.is_degraded.send_replace(true) {

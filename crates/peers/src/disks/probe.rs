@@ -117,6 +117,11 @@ impl DiskProbe {
         self.0.lock().measuring_since.is_some_and(|since| since.elapsed() >= WINDOW)
     }
 
+    /// Makes [`DiskProbe::has_full_window`] wait for new measurements.
+    pub(super) fn restart_window(&self) {
+        self.0.lock().measuring_since = None;
+    }
+
     /// Checks that no flush hangs.
     ///
     /// # Errors

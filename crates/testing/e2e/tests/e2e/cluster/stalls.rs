@@ -28,11 +28,16 @@ fn commit_transactions(clients: &mut [Client; 3]) {
 
 #[test]
 fn stalls_of_all_nodes_move_no_role_and_end_no_transaction() -> TestResult {
-    let cluster = Cluster::start(3);
+    let disks = SlowDisks::new()?;
+    let cluster = Cluster::start_with(3, &|node| disks.settings(node.id));
     let mut clients = begin_transactions(&cluster);
     let coordinator = rows(&mut connect(&cluster), COORDINATOR);
-    for _ in 0..3 {
+    for node in NODES {
+        // One node stalls during a flush, which must not count as slow.
+        disks.set_delay(node, Duration::from_secs(600))?;
+        thread::sleep(Duration::from_millis(300));
         cluster.signal_together(&NODES, "-STOP")?;
+        disks.set_delay(node, Duration::ZERO)?;
         thread::sleep(Duration::from_secs(2));
         cluster.signal_together(&NODES, "-CONT")?;
         // A node that has lost its lease would leave the term within this time.
