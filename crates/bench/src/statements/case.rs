@@ -6,6 +6,12 @@
 const SCHEMA: &str = include_str!("schema.sql");
 const CASES: &str = include_str!("cases.sql");
 
+const MAX_RUNS_PER_ROUND: usize = 1000;
+/// The warm-up doubles its runs up to those of a round, so it has fewer than this many rounds would.
+const WARM_UP_ROUNDS: usize = 2;
+/// The rounds that fit in any limit on a case's runs.
+const MIN_ROUNDS: usize = 20;
+
 /// How the statements of a case reach the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
@@ -26,6 +32,20 @@ pub(super) struct Case {
     pub(super) parameters: Vec<String>,
     pub(super) delivery: Delivery,
     pub(super) statements: Vec<String>,
+    /// `-- run limit: N`: for a case that uses something up. A dropped column still counts toward a table's 1,600.
+    run_limit: usize,
+}
+
+impl Case {
+    pub(super) fn max_runs_per_round(&self) -> usize {
+        MAX_RUNS_PER_ROUND.min(self.run_limit / (WARM_UP_ROUNDS + MIN_ROUNDS))
+    }
+
+    /// Returns the most rounds that may follow the warm-up. They form pairs, which have both orders of the servers.
+    pub(super) fn max_rounds(&self, runs_per_round: usize) -> usize {
+        let rounds = self.run_limit / runs_per_round - WARM_UP_ROUNDS;
+        rounds - rounds % 2
+    }
 }
 
 /// Returns the statements that create and fill the tables.
@@ -57,11 +77,32 @@ fn parse_case(text: &str) -> Case {
         Some(&"connect") => Delivery::NewConnection,
         _ => Delivery::Extended,
     };
+    let run_limit = comments.iter().find_map(|comment| comment.strip_prefix("run limit: ")?.parse().ok());
     Case {
         name: comments.first().copied().unwrap_or_default().to_owned(),
         preparation: directives("before: "),
         parameters: directives("parameter: "),
         delivery,
         statements: split_statements(&body.join("\n")),
+        run_limit: run_limit.unwrap_or(usize::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_columns_stay_below_the_limit_of_a_table() {
+        const FREE_COLUMNS: usize = 1590;
+        let cases = cases(2000);
+        let drops_column = |case: &&Case| case.statements.iter().any(|statement| statement.ends_with("DROP extra"));
+        let case = cases.iter().find(drops_column).expect("a case drops a column");
+        for runs in [1, 2, 32, case.max_runs_per_round()] {
+            let warm_up = runs.next_power_of_two() - 1;
+            let rounds = case.max_rounds(runs);
+            assert!(rounds >= MIN_ROUNDS, "{rounds} rounds of {runs} runs");
+            assert!(warm_up + rounds * runs <= FREE_COLUMNS, "{rounds} rounds of {runs} runs");
+        }
     }
 }

@@ -217,6 +217,7 @@ INSERT INTO history (content) VALUES (NULL);
 TRUNCATE history;
 
 -- a new column with a default
+-- run limit: 1500
 -- unprepared
 ALTER TABLE orders ADD extra int NOT NULL DEFAULT 0;
 ALTER TABLE orders DROP extra;

@@ -27,7 +27,6 @@ const POSTGRES: usize = 1;
 
 /// The time for which the slower server runs a case in one round.
 const ROUND: Duration = Duration::from_millis(100);
-const MAX_RUNS_PER_ROUND: usize = 1000;
 
 /// Runs the benchmark on Atoll and PostgreSQL.
 pub async fn run(servers: [&Server; 2], args: &StatementsArgs, rule: StoppingRule) -> Result<Table, BenchError> {
@@ -76,17 +75,18 @@ async fn compare(
 
     // This also warms the caches up.
     let mut runs = 1;
-    while runs < MAX_RUNS_PER_ROUND {
+    while runs < case.max_runs_per_round() {
         let sets = draw_parameters(case, &sessions[POSTGRES], &mut random, runs).await?;
         let elapsed = run_round(&sessions, &[ATOLL, POSTGRES], &sets).await?;
         if elapsed.iter().any(|elapsed| *elapsed >= ROUND / 2) {
             break;
         }
-        runs = (2 * runs).min(MAX_RUNS_PER_ROUND);
+        runs = (2 * runs).min(case.max_runs_per_round());
     }
 
     let mut times = Comparison::new(&case.name, rule, sessions.len(), &[POSTGRES]);
-    while let Some(order) = times.next_round() {
+    for _ in 0..case.max_rounds(runs) {
+        let Some(order) = times.next_round() else { break };
         let sets = draw_parameters(case, &sessions[POSTGRES], &mut random, runs).await?;
         for (system, elapsed) in run_round(&sessions, &order, &sets).await?.iter().enumerate() {
             times.record(system, elapsed.as_secs_f64() * 1000.0 / runs as f64);
