@@ -11,8 +11,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The newest and the oldest supported format version. Release 0.4.0 has version 4, and 0.5.0 has version 5.
-pub(crate) const VERSION: u8 = 5;
+/// The newest and the oldest supported format version. Release 0.5.0 has version 5, and 0.6.0 has version 6.
+pub(crate) const VERSION: u8 = 6;
 pub(crate) const MIN_VERSION: u8 = 1;
 
 /// Encodes a value that every version can decode.

@@ -29,6 +29,8 @@ use std::time::Duration;
 pub enum Release {
     /// Release 0.5.0.
     V0_5,
+    /// Release 0.6.0.
+    V0_6,
 }
 
 /// The identity of a data directory, which distinguishes the directory from its copies.

@@ -23,8 +23,8 @@ use tokio::time::sleep;
 /// Interval between attempts to record an upgrade.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The version of release 0.4.0.
-const PREVIOUS_VERSION: u8 = 4;
+/// The version of release 0.5.0.
+const PREVIOUS_VERSION: u8 = 5;
 
 /// Decides whether a node may run beside nodes of the previous release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,6 +63,7 @@ impl Consensus {
     pub fn all_nodes_run(&self, release: Release) -> bool {
         let version = match release {
             Release::V0_5 => 5,
+            Release::V0_6 => 6,
         };
         self.peer.replica.read(State::required_version) >= version
     }

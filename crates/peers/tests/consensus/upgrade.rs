@@ -18,15 +18,15 @@ async fn upgrade_waits_for_a_stopped_member_and_then_lasts() -> TestResult {
     cluster.kill(3).await?;
     (1..=2).for_each(|node| complete_upgrade(cluster.node(node)));
     tokio::time::sleep(Duration::from_millis(600)).await;
-    assert!(!cluster.node(1).all_nodes_run(Release::V0_5));
+    assert!(!cluster.node(1).all_nodes_run(Release::V0_6));
 
     complete_upgrade(&cluster.start(3).await?);
-    eventually("the upgrade is recorded", || (1..=3).all(|node| cluster.node(node).all_nodes_run(Release::V0_5)))
+    eventually("the upgrade is recorded", || (1..=3).all(|node| cluster.node(node).all_nodes_run(Release::V0_6)))
         .await?;
     cluster.kill(2).await?;
     cluster.kill(3).await?;
     let restarted = cluster.start(2).await?;
-    Ok(eventually("the restarted node has the record", || restarted.all_nodes_run(Release::V0_5)).await?)
+    Ok(eventually("the restarted node has the record", || restarted.all_nodes_run(Release::V0_6)).await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,7 +37,7 @@ async fn offline_upgrade_needs_only_a_majority() -> TestResult {
     tokio::join!(cluster.node(1).upgrade_offline(), cluster.node(2).upgrade_offline());
     assert_eq!(cluster.node(2).upgrade_stage(|| Ok(false))?, UpgradeStage::Complete);
     let late = cluster.start(3).await?;
-    Ok(eventually("the last member has the record", || late.all_nodes_run(Release::V0_5)).await?)
+    Ok(eventually("the last member has the record", || late.all_nodes_run(Release::V0_6)).await?)
 }
 
 /// Responds as release 0.4.0 does, without the three bytes of the newer fields at the end.

@@ -1,6 +1,6 @@
 //! Decides between a rolling and an offline upgrade when a node starts.
 //!
-//! Only a cluster that has completed its upgrade to release 0.4.0 can run that release beside this one. Any other must
+//! Only a cluster that has completed its upgrade to release 0.5.0 can run that release beside this one. Any other must
 //! be stopped first: a node refuses to start if it finds a peer of an earlier release. It notices that from its store
 //! before Raft runs, so the earlier release can still open the data directory.
 //!
