@@ -78,23 +78,6 @@ pub fn default_groups_are_built(catalog: &Catalog, value: impl Fn(&[u8]) -> Opti
         && catalog.sites().default_groups().all(is_built)
 }
 
-/// Returns true if the cluster has commit timestamps and keeps the logs of all embedded groups in the node log, as it
-/// does once an upgrade to release 0.4.0 is complete. `value` looks up the replicated values by key.
-///
-/// # Errors
-/// `DataCorrupted` or `NotSupported`: the catalog or a roster cannot be decoded.
-pub fn has_switched(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Result<bool> {
-    let Some(catalog) = catalog(&value)? else { return Ok(false) };
-    for group in catalog.sites().groups().filter(|group| catalog.sites().is_stored_embedded(group.id)) {
-        if let Some(stored) = value(&persist::roster_key(group.id))
-            && !Roster::decode(&stored)?.uses_node_log
-        {
-            return Ok(false);
-        }
-    }
-    Ok(value(persist::TIMESTAMPS_SINCE).is_some())
-}
-
 /// Checks that a data directory has no database that joining a cluster would hide.
 ///
 /// # Errors

@@ -153,7 +153,7 @@ impl RpcError {
     pub fn outdated(address: &str) -> RpcError {
         let error = unavailable(format!("the node at {address} still runs release 0.3.0 or earlier"))
             .detail("A rolling upgrade goes from one release to the next.")
-            .hint("Stop all nodes and then start them on this release, or upgrade all nodes to 0.4.0 first.");
+            .hint("Stop all nodes and then start them on this release, or upgrade them one release at a time.");
         RpcError::Outdated(error)
     }
 

@@ -54,8 +54,11 @@ pub(super) enum Command {
     SetZone { node: NodeId, zone: Option<String> },
     /// Raises the [format version](crate::wire) that every member must support.
     RequireVersion(u8),
-    /// Sets a key, if it has the expected value. Needs release 0.5.0.
+    /// Sets a key, if it has the expected value.
     Replace { key: Vec<u8>, expected: Option<Value>, value: Value },
+    /// Like `RequireVersion`, for an offline upgrade. Releases before 0.6.0 cannot decode it. It therefore commits only
+    /// if a majority runs a later one, and no other node gets past it in the log.
+    ForceVersion(u8),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -100,7 +103,7 @@ impl Command {
                     key.len() + expected.as_ref().map_or(0, Value::len) + value.len()
                 }
                 Command::Propose(_) | Command::Fence { .. } | Command::BeginTerm(_) => 0,
-                Command::Convert | Command::RequireVersion(_) => 0,
+                Command::Convert | Command::RequireVersion(_) | Command::ForceVersion(_) => 0,
             }
     }
 }

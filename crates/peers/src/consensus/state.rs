@@ -140,7 +140,7 @@ impl State {
                 touched(CONVERSION_KEY);
             }
             Command::BeginTerm(epoch) if *epoch == self.head.coordinator_epoch() => self.head.begin_term(*epoch),
-            Command::RequireVersion(version) if *version > self.required_version() => {
+            Command::RequireVersion(version) | Command::ForceVersion(version) if *version > self.required_version() => {
                 self.values.insert(VERSION_KEY.to_vec(), vec![*version].into());
                 touched(VERSION_KEY);
             }
@@ -148,7 +148,8 @@ impl State {
                 self.values.insert(key.clone(), value.clone());
                 touched(key);
             }
-            Command::Convert | Command::BeginTerm(_) | Command::RequireVersion(_) | Command::Replace { .. } => {}
+            Command::Convert | Command::BeginTerm(_) | Command::Replace { .. } => {}
+            Command::RequireVersion(_) | Command::ForceVersion(_) => {}
         }
     }
 }

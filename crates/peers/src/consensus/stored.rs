@@ -81,11 +81,8 @@ impl StoredState {
     }
 
     /// See [`Consensus::upgrade_stage`](super::Consensus::upgrade_stage).
-    ///
-    /// # Errors
-    /// That of `has_switched`.
-    pub fn upgrade_stage(&self, has_switched: impl FnOnce() -> Result<bool>) -> Result<UpgradeStage> {
-        UpgradeStage::of(&self.replica, has_switched)
+    pub fn upgrade_stage(&self) -> UpgradeStage {
+        UpgradeStage::of(&self.replica)
     }
 
     /// Returns the members of the cluster.

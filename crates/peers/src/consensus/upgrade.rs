@@ -31,8 +31,8 @@ const PREVIOUS_VERSION: u8 = 5;
 pub enum UpgradeStage {
     /// The node has no state of a cluster yet.
     Unknown,
-    /// The cluster has not completed an upgrade to the previous release. Its data must be converted, so no node may run
-    /// an earlier release than this one.
+    /// The cluster has not completed an upgrade to the previous release, and may still have the nodes and the data of
+    /// an older one. No node may run an earlier release than this one.
     Offline,
     /// The members may run this release or the previous one.
     Rolling,
@@ -41,15 +41,21 @@ pub enum UpgradeStage {
 }
 
 impl UpgradeStage {
-    /// `has_switched` returns true if the cluster's data has the formats of the previous release.
-    pub(super) fn of(replica: &Replica, has_switched: impl FnOnce() -> Result<bool>) -> Result<UpgradeStage> {
-        let required_version = replica.read(|state| state.head.cluster.map(|_| state.required_version()));
-        Ok(match required_version {
+    pub(super) fn of(replica: &Replica) -> UpgradeStage {
+        match replica.read(|state| state.head.cluster.map(|_| state.required_version())) {
             None => UpgradeStage::Unknown,
             Some(wire::VERSION..) => UpgradeStage::Complete,
-            Some(PREVIOUS_VERSION) if has_switched()? => UpgradeStage::Rolling,
+            Some(PREVIOUS_VERSION) => UpgradeStage::Rolling,
             Some(_) => UpgradeStage::Offline,
-        })
+        }
+    }
+
+    /// Returns the oldest [version](wire::VERSION) that a peer may have.
+    pub(crate) fn min_peer_version(self) -> u8 {
+        match self {
+            UpgradeStage::Unknown | UpgradeStage::Rolling => PREVIOUS_VERSION,
+            UpgradeStage::Offline | UpgradeStage::Complete => wire::VERSION,
+        }
     }
 }
 
@@ -68,13 +74,9 @@ impl Consensus {
         self.peer.replica.read(State::required_version) >= version
     }
 
-    /// Returns the stage according to the applied state. `has_switched` returns true if the cluster's data has the
-    /// formats of the previous release.
-    ///
-    /// # Errors
-    /// That of `has_switched`.
-    pub fn upgrade_stage(&self, has_switched: impl FnOnce() -> Result<bool>) -> Result<UpgradeStage> {
-        UpgradeStage::of(&self.peer.replica, has_switched)
+    /// Returns the stage according to the applied state.
+    pub fn upgrade_stage(&self) -> UpgradeStage {
+        UpgradeStage::of(&self.peer.replica)
     }
 
     /// Makes the cluster require this release without waiting for all members, and waits for a majority to record that.
@@ -82,14 +84,7 @@ impl Consensus {
     pub async fn upgrade_offline(&self) {
         self.convert().await;
         while !is_complete(&self.peer) {
-            // Earlier releases cannot decode this command, unlike `RequireVersion`. It therefore commits only if a
-            // majority runs this release, and no other node gets past it in the log.
-            let command = Command::Replace {
-                key: VERSION_KEY.to_vec(),
-                expected: self.value(VERSION_KEY).map(Into::into),
-                value: vec![wire::VERSION].into(),
-            };
-            if let Err(error) = self.writes.write(command).await {
+            if let Err(error) = self.writes.write(Command::ForceVersion(wire::VERSION)).await {
                 tracing::debug!(%error, "could not record the upgrade of the cluster yet");
             }
             sleep(RETRY_DELAY).await;

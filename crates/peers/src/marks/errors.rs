@@ -41,14 +41,20 @@ pub(super) fn second_cluster(
         ))
 }
 
+pub(super) fn skipped_release(peer: NodeId) -> Error {
+    Error::new(ErrorKind::CannotConnectNow, format!("node {peer} still runs release 0.4.0"))
+        .detail("A rolling upgrade goes from one release to the next.")
+        .hint("Stop all nodes and then start them on this release, or upgrade all nodes to 0.5.0 first.")
+}
+
 pub(super) fn incomplete_upgrade(peer: NodeId) -> Error {
     let message =
-        format!("node {peer} runs release 0.4.0, but the cluster has not completed its upgrade to that release");
+        format!("node {peer} runs release 0.5.0, but the cluster has not completed its upgrade to that release");
     Error::new(ErrorKind::CannotConnectNow, message)
-        .detail("A rolling upgrade needs a cluster that has switched to the node log and to commit timestamps.")
+        .detail("A rolling upgrade needs a cluster in which no member can run an earlier release than 0.5.0.")
         .hint(
-            "Run all members on 0.4.0 until pg_export_snapshot() succeeds on this node. Or stop all nodes and then \
-             start them on this release.",
+            "Run all members, including this node, on 0.5.0 until they log \"all nodes are upgraded\". Or stop all \
+             nodes and then start them on this release.",
         )
 }
 

@@ -74,7 +74,7 @@ pub(super) struct Report {
     is_witness: bool,
     /// True if the receiver must store the histories before it responds.
     pub(super) flush: bool,
-    /// The sender's [`wire::VERSION`]. It follows the other fields, where release 0.4.0 ignores it and sends none.
+    /// The sender's [`wire::VERSION`]. It follows the other fields. Release 0.4.0 is recognized by sending none.
     #[serde(skip)]
     version: Option<u8>,
     /// True if the report omits members, and the response may too. It follows the version.
@@ -213,9 +213,14 @@ impl State {
 
     /// Processes a peer's report.
     pub(super) fn receive(&mut self, report: Report) {
-        let excludes_previous_release = matches!(self.stage, UpgradeStage::Offline | UpgradeStage::Complete);
-        if report.version.is_none() && excludes_previous_release && report.cluster == self.cluster {
-            return self.reject_outdated(Some(report.from), errors::incomplete_upgrade(report.from));
+        // A node without a cluster calls only those nodes with which it is to form one.
+        let is_peer = self.cluster.is_none() || report.cluster == self.cluster;
+        if is_peer && report.version.is_none_or(|version| version < self.stage.min_peer_version()) {
+            let refusal = match report.version {
+                None => errors::skipped_release(report.from),
+                Some(_) => errors::incomplete_upgrade(report.from),
+            };
+            return self.reject_outdated(Some(report.from), refusal);
         }
         self.outdated.remove(&report.from);
         let Some(remote_cluster) = report.cluster else {

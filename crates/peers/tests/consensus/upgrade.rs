@@ -33,21 +33,27 @@ async fn upgrade_waits_for_a_stopped_member_and_then_lasts() -> TestResult {
 async fn offline_upgrade_needs_only_a_majority() -> TestResult {
     let mut cluster = Cluster::with_nodes(3).await?;
     cluster.kill(3).await?;
-    assert_eq!(cluster.node(1).upgrade_stage(|| Ok(true))?, UpgradeStage::Offline);
+    assert_eq!(cluster.node(1).upgrade_stage(), UpgradeStage::Offline);
     tokio::join!(cluster.node(1).upgrade_offline(), cluster.node(2).upgrade_offline());
-    assert_eq!(cluster.node(2).upgrade_stage(|| Ok(false))?, UpgradeStage::Complete);
+    assert_eq!(cluster.node(2).upgrade_stage(), UpgradeStage::Complete);
     let late = cluster.start(3).await?;
     Ok(eventually("the last member has the record", || late.all_nodes_run(Release::V0_6)).await?)
 }
 
-/// Responds as release 0.4.0 does, without the three bytes of the newer fields at the end.
-struct PreviousRelease(Arc<HighWaterMarks>);
+/// Responds as an earlier release does. A report ends with three bytes: an optional version, and a flag.
+struct EarlierRelease {
+    marks: Arc<HighWaterMarks>,
+    ending: &'static [u8],
+}
+
+const ENDING_OF_0_4: &[u8] = &[];
+const ENDING_OF_0_5: &[u8] = &[1, 5, 0];
 
 #[dyn_async]
-impl RpcHandler for PreviousRelease {
+impl RpcHandler for EarlierRelease {
     async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
-        let response = self.0.handle_call(from, request).await?;
-        Ok(response.slice(..response.len() - 3))
+        let response = self.marks.handle_call(from, request).await?;
+        Ok([&response[..response.len() - 3], self.ending].concat().into())
     }
 }
 
@@ -92,7 +98,8 @@ async fn start_beside(store: &Arc<Store>, stage: UpgradeStage, transport: Arc<dy
 async fn node_starts_only_beside_the_releases_that_its_stage_allows() -> TestResult {
     use UpgradeStage::{Complete, Offline, Rolling, Unknown};
     const NOT_COMPLETED: &str =
-        "refuses: node 2 runs release 0.4.0, but the cluster has not completed its upgrade to that release";
+        "refuses: node 2 runs release 0.5.0, but the cluster has not completed its upgrade to that release";
+    const SKIPPED: &str = "refuses: node 2 still runs release 0.4.0";
     const TOO_OLD: &str = "refuses: the node at node2:1 still runs release 0.3.0 or earlier";
     const REJECTED: &str = "rejects: node 2 runs an earlier release, and must be upgraded to rejoin the cluster";
 
@@ -106,16 +113,18 @@ async fn node_starts_only_beside_the_releases_that_its_stage_allows() -> TestRes
         network.listen(&address(2), RpcHandlers::default().with(Service::HighWaterMarks, peer));
     };
     let peer = open_marks(2, &cluster.open_store(2).await?, Rolling, transport(2)).await?;
-    for (stage, beside_0_4, beside_0_3) in [
-        (Unknown, "starts", TOO_OLD),
-        (Offline, NOT_COMPLETED, TOO_OLD),
-        (Rolling, "starts", REJECTED),
-        (Complete, REJECTED, REJECTED),
+    for (stage, beside_0_5, beside_0_4, beside_0_3) in [
+        (Unknown, "starts", SKIPPED, TOO_OLD),
+        (Offline, NOT_COMPLETED, SKIPPED, TOO_OLD),
+        (Rolling, "starts", REJECTED, REJECTED),
+        (Complete, REJECTED, REJECTED, REJECTED),
     ] {
         listen(peer.clone());
         assert_eq!(start_beside(&store, stage, transport(1)).await?, "starts", "{stage:?}");
-        listen(Arc::new(PreviousRelease(peer.clone())));
-        assert_eq!(start_beside(&store, stage, transport(1)).await?, beside_0_4, "{stage:?}");
+        for (ending, expected) in [(ENDING_OF_0_5, beside_0_5), (ENDING_OF_0_4, beside_0_4)] {
+            listen(Arc::new(EarlierRelease { marks: peer.clone(), ending }));
+            assert_eq!(start_beside(&store, stage, transport(1)).await?, expected, "{stage:?}");
+        }
         assert_eq!(start_beside(&store, stage, Arc::new(OutdatedPeers)).await?, beside_0_3, "{stage:?}");
     }
     Ok(())

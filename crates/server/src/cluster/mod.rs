@@ -180,7 +180,7 @@ async fn start_without_listeners(
     let detours = Detours::new(direct.clone());
     let transport: Arc<dyn Transport> = Arc::new(detours.clone());
     let stored = StoredState::read(&store).await?;
-    let stage = releases::stored_stage(&stored)?;
+    let stage = stored.upgrade_stage();
     let marks = HighWaterMarks::open(me, &store, &stored, stage, transport.clone(), config.join.clone())?;
     let services = Services::new();
     let disk = Arc::new(DiskMonitor::default());

@@ -10,33 +10,21 @@
 use std::time::Duration;
 
 use atoll_model::Result;
-use atoll_node::membership;
-use atoll_peers::consensus::{Consensus, StoredState, UpgradeStage};
+use atoll_peers::consensus::{Consensus, UpgradeStage};
 use atoll_peers::marks::HighWaterMarks;
-use atoll_ports::cluster::Release;
-use atoll_storage::Store;
 
-/// The delay between attempts to catch up with the cluster, or to notice its upgrade.
+/// The delay between attempts to catch up with the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// Returns the stage according to a node's store, which may be behind the cluster.
-pub(super) fn stored_stage(stored: &StoredState) -> Result<UpgradeStage> {
-    stored.upgrade_stage(|| membership::has_switched(|key| stored.value(key)))
-}
-
-fn applied_stage(consensus: &Consensus) -> Result<UpgradeStage> {
-    consensus.upgrade_stage(|| membership::has_switched(|key| consensus.value(key)))
-}
 
 /// Waits until the cluster is in a stage in which this member can serve, and upgrades it offline if it must.
 pub(super) async fn prepare_cluster(consensus: &Consensus, marks: &HighWaterMarks) -> Result<()> {
-    let mut stage = applied_stage(consensus)?;
+    let mut stage = consensus.upgrade_stage();
     if stage == UpgradeStage::Offline {
         // This node may only be behind, or have just joined.
         while consensus.wait_until_caught_up().await.is_err() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        stage = applied_stage(consensus)?;
+        stage = consensus.upgrade_stage();
     }
     marks.set_upgrade_stage(stage);
     if stage == UpgradeStage::Offline {
@@ -45,13 +33,4 @@ pub(super) async fn prepare_cluster(consensus: &Consensus, marks: &HighWaterMark
         marks.set_upgrade_stage(UpgradeStage::Complete);
     }
     Ok(())
-}
-
-/// Lets the store use the formats of this release once all nodes run it. Never returns.
-pub(super) async fn allow_new_formats(consensus: &Consensus, store: &Store) {
-    while !consensus.all_nodes_run(Release::V0_5) {
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
-    store.allow_large_values();
-    std::future::pending().await
 }

@@ -138,6 +138,7 @@ impl Startup {
         let cluster = joiner.become_member(&consensus).await?;
         (self.set_cluster)(cluster);
         joiner.with_wait_reason(waiting::for_conversion, releases::prepare_cluster(&consensus, &self.marks)).await?;
+        self.engine.store().allow_large_values();
         consensus::complete_upgrade(&consensus);
 
         let identity_updates = if self.heals_itself {
@@ -154,7 +155,6 @@ impl Startup {
         report_started(started);
         tokio::select! {
             biased;
-            () = releases::allow_new_formats(&terms.consensus, self.engine.store()) => {}
             () = terms.clone().run(&self.availability) => {}
             () = self.disk.run(&*self.transport, &terms.consensus, &terms.coordination) => {}
             () = identity_updates => {}

@@ -190,8 +190,8 @@ impl Store {
         self.shared.format.raise_for_node_log(&self.shared.dir)
     }
 
-    /// Lets transactions store large values apart from their rows, which release 0.4.0 cannot read. Call it once no
-    /// store that imports from this one can run that release.
+    /// Lets transactions store large values apart from their rows, which release 0.4.0 cannot read. Call it once
+    /// neither this store nor one that imports from it can return to that release.
     pub fn allow_large_values(&self) {
         self.shared.format.allows_large_values.store(true, Ordering::Relaxed);
     }
