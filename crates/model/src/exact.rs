@@ -28,7 +28,7 @@ impl ExactType {
 }
 
 impl Value {
-    /// Returns true for an infinite interval, and for an array with one. Release 0.4.0 cannot compare them.
+    /// Returns true for an infinite interval, and for an array with one.
     pub fn has_infinite_interval(&self) -> bool {
         let Value::Exact(value) = self else { return false };
         let has_intervals = match &value.ty {

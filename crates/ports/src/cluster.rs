@@ -27,8 +27,6 @@ use std::time::Duration;
 /// [all its nodes run it](Maintenance::all_nodes_run).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Release {
-    /// Release 0.5.0.
-    V0_5,
     /// Release 0.6.0.
     V0_6,
 }

@@ -11,7 +11,6 @@ use crate::cluster::term::{Term, term_ended};
 use crate::sites::groups::Inquiry;
 use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp, VoteStatus};
 use atoll_ports::calls::CallCommit;
-use atoll_ports::cluster::Release;
 use atoll_ports::group::VoteRequest;
 use atoll_ports::site::Branch;
 use atoll_ports::task::{Completion, run_to_completion};
@@ -135,7 +134,7 @@ impl GroupCommit {
     async fn floor(&self, known: Option<CommitTime>) -> Result<CommitTime> {
         match known {
             Some(floor) => Ok(floor),
-            None if !self.is_parallel() && self.term.all_nodes_run(Release::V0_5) => Ok(CommitTime::default()),
+            None if !self.is_parallel() => Ok(CommitTime::default()),
             None => self.term.now().await,
         }
     }
@@ -153,8 +152,8 @@ impl GroupCommit {
         let mut verdicts = None;
         if self.is_parallel() {
             self.coordinator.record_timestamp(self.id, Some(Timestamp(floor.micros)));
-            // Locks that must not wait allow only so much time for a verdict, and none in release 0.4.0.
-            let is_prompt = started_at.elapsed() < VERDICT_DELAY / 2 && self.term.all_nodes_run(Release::V0_5);
+            // Locks that must not wait allow only so much time for a verdict.
+            let is_prompt = started_at.elapsed() < VERDICT_DELAY / 2;
             match result {
                 Ok(at) if is_prompt => verdicts = self.begin_finish(at),
                 _ => self.finish(&result).await,

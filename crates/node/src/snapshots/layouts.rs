@@ -15,7 +15,7 @@ use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};
 use crate::metadata::persist::{self, Purge};
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogVersion, CommitTime, Fragment, RelationId, Result, SiteId, Table};
-use atoll_ports::cluster::{Release, SiteInfo as _};
+use atoll_ports::cluster::SiteInfo as _;
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -108,10 +108,7 @@ pub(super) async fn record(
     cause: Cause,
 ) -> Result<()> {
     let Some(table) = base.tables().get(&id).filter(|table| has_history(node, base, table)) else { return Ok(()) };
-    // Release 0.4.0 would take a table's only remaining partition for all of its earlier ones.
-    if cause == Cause::NewRows
-        && (base.schemas().is_temporary(table.name.schema()) || !node.role.all_nodes_run(Release::V0_5))
-    {
+    if cause == Cause::NewRows && base.schemas().is_temporary(table.name.schema()) {
         return Ok(());
     }
     let until = super::now(node).await?;

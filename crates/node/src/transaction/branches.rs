@@ -13,7 +13,6 @@ use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::sites::damage;
 use atoll_model::{Catalog, Cause, CommitTime, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
-use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -453,11 +452,7 @@ impl Branches<'_> {
     /// Returns a retryable error if `error` shows damage at `site`, and other replicas may be able to stand in.
     pub(crate) fn avoid_damage(&self, site: SiteId, error: Error) -> Error {
         let catalog = self.catalog.definitions();
-        // An earlier release does not record the damage, so a retry would use the same replica.
-        if error.kind() != ErrorKind::StoreDamaged
-            || catalog.sites().is_group(site)
-            || !self.node.role.all_nodes_run(Release::V0_5)
-        {
+        if error.kind() != ErrorKind::StoreDamaged || catalog.sites().is_group(site) {
             return error;
         }
         if damaged_sites::has_joining_replica(&catalog, site)

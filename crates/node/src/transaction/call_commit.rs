@@ -11,7 +11,7 @@ use super::{Txn, commit_metrics};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, Outcome, Result};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
-use atoll_ports::cluster::{Release, Transaction as _};
+use atoll_ports::cluster::Transaction as _;
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use std::future::poll_fn;
@@ -27,7 +27,6 @@ pub(super) fn is_possible(txn: &Txn, group: ParticipantId) -> bool {
         && !txn.has_public_id()
         && txn.node.coordinator.timestamp_source().is_some()
         && txn.node.sites.is_timestamped_group(group)
-        && txn.node.role.all_nodes_run(Release::V0_5)
 }
 
 /// Sends a call with the request to commit it. Returns `None` if it was lost without an effect. The transaction keeps

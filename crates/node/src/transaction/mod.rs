@@ -69,7 +69,6 @@ mod write;
 
 pub(crate) use call_commit::admit_commit;
 pub(crate) use calls::host_call;
-pub(crate) use formats::awaits_upgrade;
 pub(crate) use read_locks::close_gate;
 
 use crate::shared::context::NodeContext;

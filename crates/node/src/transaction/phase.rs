@@ -12,7 +12,6 @@ use super::early_floor::EarlyFloor;
 use super::savepoints::Savepoints;
 use crate::sites::route::{self, Route};
 use atoll_model::{ColumnMask, Error, ErrorKind, Result, SiteId, Table};
-use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, Isolation, NO_LOCK_WAIT, ParticipantId, Replica, Step, StepAction, StepResult};
 use futures::future::join;
@@ -243,7 +242,6 @@ impl Branches<'_> {
     pub(super) fn has_remote_fragment(&self, table: &Table) -> bool {
         self.node.role.term.is_some()
             && table.fragments.iter().flat_map(|fragment| &fragment.replicas).any(|site| self.is_remote(*site))
-            && self.node.role.all_nodes_run(Release::V0_5)
     }
 
     /// Returns a fragment's replica if it is the only one to lock and write, and uses the embedded engine. Other

@@ -17,7 +17,7 @@ use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::publication_gate_id;
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, PublishedAction, RelationId, Result, Table};
-use atoll_ports::cluster::{Release, TableLock};
+use atoll_ports::cluster::TableLock;
 use std::collections::BTreeSet;
 
 /// The number of gates beyond which a transaction closes that of the database instead. Every statement scans them.
@@ -58,10 +58,7 @@ impl Locker<'_> {
     /// Waits for the writers whose changes the slots or changefeeds could not send under `next`, and prevents new ones.
     pub(super) async fn close_publication_gates(&self, previous: &Catalog, next: &Catalog) -> Result<()> {
         let mut tables = affected_tables(previous, next);
-        // No value is stored apart before that release.
-        if self.node.role.all_nodes_run(Release::V0_5) {
-            tables.extend(new_changefeed_tables(previous, next));
-        }
+        tables.extend(new_changefeed_tables(previous, next));
         tables.retain(|table| self.lock_set.mode(table.id) != Some(TableLock::Exclusive));
         let has_many = self.lock_set.accesses.lock().gates.len() + tables.len() > MAX_GATES;
         for table in tables {

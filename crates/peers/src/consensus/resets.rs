@@ -5,8 +5,7 @@
 use super::Consensus;
 use super::entry::Command;
 use crate::wire;
-use atoll_model::{Error, NodeId, Result, clock};
-use atoll_ports::cluster::Release;
+use atoll_model::{NodeId, Result, clock};
 use atoll_protocol::reset::{Ledger, ResetState};
 use std::sync::Arc;
 
@@ -35,12 +34,9 @@ impl Consensus {
     /// Reads the cluster's current ledger, in order to change it.
     ///
     /// # Errors
-    /// `NotSupported` during an upgrade from release 0.4.0, or `SiteUnavailable` if the cluster does not respond.
+    /// `SiteUnavailable` if the cluster does not respond.
     pub async fn begin_ledger_change(&self) -> Result<LedgerChange> {
         self.wait_until_caught_up().await?;
-        if !self.all_nodes_run(Release::V0_5) {
-            return Err(Error::unsupported("a node cannot rebuild itself until all nodes run release 0.5.0"));
-        }
         let stored = self.value(KEY);
         let original: Ledger = stored.as_deref().map(wire::decode).transpose()?.unwrap_or_default();
         Ok(LedgerChange { stored, ledger: original.clone(), original })

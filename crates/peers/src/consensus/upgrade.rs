@@ -68,7 +68,6 @@ impl Consensus {
     /// Returns true if no member can run an earlier release than `release`, now or later.
     pub fn all_nodes_run(&self, release: Release) -> bool {
         let version = match release {
-            Release::V0_5 => 5,
             Release::V0_6 => 6,
         };
         self.peer.replica.read(State::required_version) >= version

@@ -16,7 +16,6 @@ use crate::records::Records;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::cluster::Release;
 use atoll_ports::task::{TaskScope, spawn_essential};
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, Service};
@@ -114,13 +113,10 @@ impl ClusterTimestamps {
     /// # Errors
     /// See [`ClusterTimestamps::generate`].
     pub async fn next(&self) -> Result<Timestamp> {
-        if let Some(current) = self.current_if_at_least(Generation::FIRST.number) {
-            if !current.uses_leases() && self.context.consensus.all_nodes_run(Release::V0_5) {
-                current.enable_leases();
-            }
-            if let Some(timestamp) = current.quorum.next().await {
-                return Ok(timestamp);
-            }
+        if let Some(current) = self.current_if_at_least(Generation::FIRST.number)
+            && let Some(timestamp) = current.quorum.next().await
+        {
+            return Ok(timestamp);
         }
         Box::pin(self.next_from_any_servers()).await
     }

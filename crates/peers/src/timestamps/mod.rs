@@ -56,7 +56,6 @@ use server::Server;
 use server_list::Generation;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A source of unique timestamps in real-time order. A timestamp that is requested after another was received, on any
@@ -80,10 +79,7 @@ impl Timestamps {
         members: Arc<Members>,
         server_list: ServerList,
     ) -> Result<Timestamps> {
-        let timestamps =
-            Timestamps::open(options, Some(store), transport, members, server_list, Generation::FIRST, Duration::ZERO)?;
-        timestamps.enable_leases();
-        Ok(timestamps)
+        Timestamps::open(options, Some(store), transport, members, server_list, Generation::FIRST, Duration::ZERO)
     }
 
     /// Opens one generation. Without a store, this node acts only as a client. `uptime` is that of the process.
@@ -102,21 +98,10 @@ impl Timestamps {
             .zip(server_list.server_id(me.node))
             .map(|(store, id)| Server::open(store, generation, &server_list, id, uptime));
         let server = server.transpose()?;
-        let uses_leases = AtomicBool::new(false);
-        let router =
-            Arc::new(ServerRouter { generation, server_list, server, transport, members, servers, uses_leases });
+        let router = Arc::new(ServerRouter { generation, server_list, server, transport, members, servers });
         let holder = Holder::begin(me, router.clone());
         let quorum = QuorumClient::new(router.clone(), holder.clone());
         Ok(Timestamps { quorum, client: Client::begin(me, servers, options, router.clone()), holder, router })
-    }
-
-    fn uses_leases(&self) -> bool {
-        self.router.uses_leases.load(Ordering::Relaxed)
-    }
-
-    /// Lets this node obtain the lease and ask its holder. All nodes must support that.
-    fn enable_leases(&self) {
-        self.router.uses_leases.store(true, Ordering::Relaxed);
     }
 
     fn generation(&self) -> Generation {

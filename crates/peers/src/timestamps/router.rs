@@ -1,7 +1,6 @@
 //! Sends a request to a timestamp server, which may be on this node, or to the holder of the lease.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use atoll_model::{Error, NodeId, Result, Timestamp};
@@ -62,8 +61,6 @@ pub(super) struct ServerRouter {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) members: Arc<Members>,
     pub(super) servers: ServerCount,
-    /// True once all nodes can decode a [`LeaseRequest`].
-    pub(super) uses_leases: AtomicBool,
 }
 
 impl ServerRouter {
@@ -90,10 +87,6 @@ impl ServerRouter {
         time: u64,
         timeout: Duration,
     ) -> Result<TickResponse> {
-        if !self.uses_leases.load(Ordering::Relaxed) {
-            let reply = Box::pin(self.tick(server, request, time, timeout)).await?;
-            return Ok(TickResponse::Reply { reply, offers_lease: false });
-        }
         let request = self.above(request, time);
         let node = self.node(server)?;
         match self.local_server(node) {

@@ -145,7 +145,7 @@ pub trait ReplicationSlots: Send + Sync {
     /// transactions before the slot's [start](Slot::confirmed).
     ///
     /// # Errors
-    /// `DuplicateObject`, 53400 beyond [`MAX_SLOTS`], and `NotSupported` during a rolling upgrade.
+    /// `DuplicateObject`, and 53400 beyond [`MAX_SLOTS`].
     async fn create(
         &self,
         definition: SlotDefinition,

@@ -153,7 +153,7 @@ pub trait Transaction: Send + Sync {
     /// Makes the current snapshot available to transactions on all nodes, until this one ends.
     ///
     /// # Errors
-    /// `NotSupported` during a rolling upgrade, and `ProgramLimit`.
+    /// `NotSupported` if the transaction reads each site separately, and `ProgramLimit`.
     async fn export_snapshot(&self) -> Result<SnapshotId>;
 
     /// Returns false if an index is newer than the snapshot, which therefore lacks its entries.

@@ -12,7 +12,7 @@ pub struct VoteRequest {
     /// The commit.
     pub id: CommitId,
     /// A value of the timestamp service that was requested after the transaction's last read and lock. It is zero
-    /// if a leader without peers is to request that value itself, which release 0.4.0 does not do.
+    /// if a leader without peers is to request that value itself.
     pub floor: CommitTime,
     /// The other participants.
     pub peers: Vec<ParticipantId>,
@@ -33,9 +33,10 @@ pub enum ResolveRequest {
     Recover(CommitId),
     /// Returns the `Outcomes` that other participants may need. Fails while a parallel commit is prepared.
     Outcomes,
-    /// Makes all further commits exceed a timestamp, and returns `Closed`.
+    /// Makes all further commits exceed a timestamp, and returns `Closed`. Only release 0.5.0 sends it, until it has
+    /// learned that no node runs 0.4.0.
     Close(CommitTime),
-    /// Like `Close`, for the reads of one member. Fails unless that member votes. Release 0.4.0 lacks this request.
+    /// Like `Close`, for the reads of one member. Fails unless that member votes.
     CloseFor(CommitTime, SiteId),
 }
 

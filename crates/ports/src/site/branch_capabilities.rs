@@ -35,7 +35,7 @@ pub trait EmbeddedReads: Send + Sync {
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream>;
 
     /// Like [`EmbeddedReads::scan_rows`], for many ranges in any fragments that the table of `replica` has at its site.
-    /// All chunks are decoded. A node of release 0.4 does not accept this request.
+    /// All chunks are decoded.
     ///
     /// # Errors
     /// As [`Branch::get`](super::Branch::get).

@@ -130,7 +130,7 @@ pub trait EmbeddedStore: Send + Sync {
     /// `SiteUnavailable`.
     async fn segment_usage(&self) -> Result<Vec<SegmentUsage>>;
 
-    /// Describes the graphs that an embedded site has for vector indexes. Release 0.4 does not know the request.
+    /// Describes the graphs that an embedded site has for vector indexes.
     ///
     /// # Errors
     /// `SiteUnavailable`.

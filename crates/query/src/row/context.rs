@@ -9,7 +9,7 @@ use crate::broker::ExternalServices;
 use crate::read::{DistributionMode, Engine, Interrupt, PartialAggregateCache};
 use crate::system::functions::CallContext;
 use atoll_model::{IndexId, Result, Row, Table};
-use atoll_ports::cluster::{Cluster, FragmentRef, Release, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::FragmentStatistics;
 use atoll_sql::planner::Switches;
 use atoll_sql::types::Settings;
@@ -156,8 +156,6 @@ impl ScanContext for RunContext {
     }
 
     fn can_combine_ranges(&self, table: &Table) -> bool {
-        table.leaderless().is_none()
-            && !self.is_external(table)
-            && self.cluster.maintenance().all_nodes_run(Release::V0_5)
+        table.leaderless().is_none() && !self.is_external(table)
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: the caller has locked the table's definition, so an index keeps its name between the steps.
 
 use super::{computed, copy, index_progress, locks};
-use crate::ddl::{self, Binder, Upgrade};
+use crate::ddl::{self, Upgrade};
 use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, CatalogCommand, CollatedOrder, Error, ErrorKind, Index, IndexId, NewIndex, RelationId, RelationName,
@@ -81,7 +81,7 @@ pub(super) async fn order_new_indexes(
     for (id, table) in catalog.tables().updated_since(before.tables()) {
         let old = before.tables().get(id).filter(|_| !rebuilt.contains(&&table.name));
         for name in new_index_names(old.map(Arc::as_ref), table) {
-            if let Some(order) = with_binder(cx, |binder| ddl::missing_order(binder, table, name)) {
+            if let Some(order) = cx.with_binder(|binder| ddl::missing_order(binder, table, name)) {
                 set_order(cx, *id, order, false).await?;
             }
         }
@@ -97,7 +97,7 @@ fn new_index_names<'t>(old: Option<&Table>, table: &'t Table) -> Vec<&'t String>
 /// Returns the upgrade that an index needs in the transaction's catalog. A vector index is always replaced.
 pub(super) fn find_upgrade(cx: &StatementContext, id: RelationId, name: &str) -> Result<Option<Upgrade>> {
     let table = current_table(&cx.catalog(), id)?;
-    Ok(with_binder(cx, |binder| ddl::upgrade(binder, &table, name).or_else(|| ddl::new_graph(binder, &table, name))))
+    Ok(cx.with_binder(|binder| ddl::upgrade(binder, &table, name).or_else(|| ddl::new_graph(binder, &table, name))))
 }
 
 pub(super) async fn upgrade_at_once(
@@ -159,8 +159,4 @@ pub(super) async fn alter(cx: &StatementContext, id: RelationId, change: TableCh
 pub(super) fn current_table(catalog: &Catalog, id: RelationId) -> Result<Arc<Table>> {
     let dropped = || Error::new(ErrorKind::UndefinedTable, "the table was dropped by another statement");
     catalog.tables().get(&id).cloned().ok_or_else(dropped)
-}
-
-fn with_binder<T>(cx: &StatementContext, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
-    cx.with_binder(|binder| bind(&Binder { all_nodes_upgraded: cx.all_nodes_upgraded(), ..*binder }))
 }

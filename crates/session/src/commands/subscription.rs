@@ -13,7 +13,6 @@ use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, connect_to, slot_of, store_connection, target};
 use crate::statement::StatementContext;
 use atoll_model::{CatalogCommand, DatabaseId, Error, ErrorKind, RelationId, Result};
-use atoll_ports::cluster::Release;
 use atoll_ports::publisher::{Lsn, Publisher};
 use atoll_ports::session::{Execution, Notice};
 use atoll_query::subscriptions::{self, Progress, PublisherStatus, SubscribedTable, Subscription};
@@ -92,7 +91,6 @@ async fn create(
     given: Options,
 ) -> Result<()> {
     check_can_create(cx, name)?;
-    check_nodes_support(cx, &given)?;
     let publisher = connect_to(&cx.shared, connection).await?;
     let slot = format!("atoll_{}", uuid::Uuid::new_v4().simple());
     let mut subscription = Subscription {
@@ -125,14 +123,6 @@ fn check_can_create(cx: &StatementContext, name: &str) -> Result<()> {
         return Ok(());
     };
     Err(Error::new(ErrorKind::ProgramLimit, message))
-}
-
-/// A node of release 0.4 runs every subscription as its owner.
-fn check_nodes_support(cx: &StatementContext, given: &Options) -> Result<()> {
-    if given.run_as_owner == Some(false) && !cx.shared.cluster.maintenance().all_nodes_run(Release::V0_5) {
-        return Err(Error::unsupported("run_as_owner = false is not supported until all nodes have been upgraded"));
-    }
-    Ok(())
 }
 
 /// Replaces the subscription's tables with those that are published now. Only the new ones need a copy.
@@ -169,7 +159,6 @@ async fn alter(cx: &StatementContext, id: RelationId, action: &SubscriptionActio
         }
         SubscriptionAction::Set(list) => {
             let given = options::of_set(list)?;
-            check_nodes_support(cx, &given)?;
             subscription.run_as_owner = given.run_as_owner.unwrap_or(subscription.run_as_owner);
             if given.detaches_slot {
                 detach_slot(cx, &mut subscription).await?;

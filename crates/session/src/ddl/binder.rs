@@ -27,22 +27,12 @@ pub(crate) struct Binder<'a> {
     pub(crate) session: Option<&'a dyn SessionAccess>,
     /// True if new columns get exact types, which a table adopted from MySQL cannot have.
     pub(crate) exact_types: bool,
-    /// True if indexes can get the layouts that release 0.4 does not know.
-    pub(crate) all_nodes_upgraded: bool,
 }
 
 impl<'a> Binder<'a> {
     /// Creates a binder without a session.
     pub(crate) fn new(definitions: &'a Arc<Definitions>, identity: &'a Identity, text: &'a str) -> Self {
-        Binder {
-            catalog: definitions.catalog(),
-            definitions,
-            identity,
-            text,
-            session: None,
-            exact_types: false,
-            all_nodes_upgraded: false,
-        }
+        Binder { catalog: definitions.catalog(), definitions, identity, text, session: None, exact_types: false }
     }
 
     /// Binds a query or a change with the session's settings.

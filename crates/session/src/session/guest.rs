@@ -11,7 +11,7 @@ use crate::statement::routines::RoutineCache;
 use crate::statement::{SessionState, SessionView, StatementContext};
 use atoll_model::{CompleteError, Error, Result, Value};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutput, CallSettings, CallStatement, SequenceDraws};
-use atoll_ports::cluster::{Release, Transaction};
+use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
 use atoll_ports::{pacing, task};
 use atoll_query::access::Identity;
@@ -19,7 +19,6 @@ use atoll_query::cache::Cache;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_sql::bind::procedural;
 use atoll_sql::syntax::{self, tree::Statement};
-use atoll_sql::types::result_text;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -164,26 +163,11 @@ async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatemen
     }
 }
 
-fn has_two_texts(value: &Value) -> bool {
-    match value {
-        Value::Text(text) => result_text::is_pair(text),
-        Value::Array(elements) => elements.iter().any(has_two_texts),
-        _ => false,
-    }
-}
-
 /// Returns `None` if the session's node must run the statement again.
 fn answer(state: &SessionState, result: Result<Execution>) -> Option<CallAnswer> {
     let result = match result {
         _ if has_local_state(state) => return None,
         Ok(Execution::Done { rows, .. }) => Ok(CallOutput::Done(rows)),
-        // An older node would send both texts to its client.
-        Ok(Execution::Rows { rows, .. })
-            if rows.iter().flatten().any(has_two_texts)
-                && !state.shared.cluster.maintenance().all_nodes_run(Release::V0_5) =>
-        {
-            return None;
-        }
         Ok(Execution::Rows { rows, .. }) if rows.iter().flatten().map(Value::size).sum::<usize>() <= MAX_CALL_BYTES => {
             Ok(CallOutput::Rows(rows))
         }

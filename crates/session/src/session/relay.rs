@@ -8,7 +8,6 @@
 
 use super::block::TransactionBlock;
 use crate::settings::Relay;
-use atoll_ports::cluster::Release;
 use atoll_query::read::DistributionMode;
 use atoll_query::row::RowPlan;
 
@@ -26,5 +25,4 @@ pub(super) fn is_wanted(block: &TransactionBlock, plan: &RowPlan) -> bool {
     is_chosen
         && !matches!(settings.distribution(), DistributionMode::On | DistributionMode::Shuffle)
         && (plan.reads_remote_site(cluster) || plan.changes_remote_table(cluster))
-        && cluster.maintenance().all_nodes_run(Release::V0_5)
 }

@@ -14,7 +14,7 @@ use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
 use atoll_model::{Catalog, CompleteError, RelationId, Result, SiteId, Value};
 use atoll_ports::calls::{CallAnswer, CallCommit, CallNotice, CallOutcome, CallOutput, CallStatement};
-use atoll_ports::cluster::{Release, Transaction};
+use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
 use atoll_ports::site::Isolation;
 use atoll_query::row::{self, RowPlan};
@@ -125,9 +125,7 @@ fn commit_terms(block: &TransactionBlock, txn: &dyn Transaction, bound: &Bound) 
     let settings = block.settings();
     // With forwarding off, the statement is rejected after it has run.
     let is_final = block.expects_sync && !block.is_open() && settings.forwarding() != Forwarding::Off;
-    let can_vote = txn.options().isolation != Isolation::Serializable
-        && !needs_stamp(&txn.catalog(), bound)
-        && block.shared().cluster.maintenance().all_nodes_run(Release::V0_5);
+    let can_vote = txn.options().isolation != Isolation::Serializable && !needs_stamp(&txn.catalog(), bound);
     let timeout = settings.statement_timeout();
     let time_limit = if timeout.is_zero() { MAX_TIME_TO_COMMIT } else { MAX_TIME_TO_COMMIT.min(timeout / 2) };
     let is_short = bound.plan.as_ref().is_some_and(|plan| plan.is_point());

@@ -272,9 +272,7 @@ impl SessionAccess for SessionView {
 
     fn outdated_indexes(&self) -> Vec<OutdatedIndex> {
         let definitions = self.shared().definitions(&self.txn.catalog());
-        // During a rolling upgrade, the view shows what is left to do afterwards.
-        let binder = Binder { all_nodes_upgraded: true, ..Binder::new(&definitions, self.settings.identity(), "") };
-        ddl::outdated_indexes(&binder)
+        ddl::outdated_indexes(&Binder::new(&definitions, self.settings.identity(), ""))
     }
 
     fn cached_results(&self) -> Vec<Row> {

@@ -36,7 +36,7 @@ use crate::privileges::{self, AuthorizationContext};
 use crate::settings::Settings;
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId, Result};
-use atoll_ports::cluster::{Release, Transaction};
+use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{BatchStream, Execution, Notice};
 use atoll_query::access::Identity;
 use atoll_query::read::Interrupt;
@@ -81,11 +81,6 @@ impl StatementContext {
     /// Runs `resolve` with a binder, to resolve names as DDL does.
     pub(crate) fn with_binder<T>(&self, resolve: impl FnOnce(&Binder<'_>) -> T) -> T {
         resolve(&Binder::new(&self.definitions(), self.identity(), ""))
-    }
-
-    /// Returns true if all nodes run release 0.5 or a later one.
-    pub(crate) fn all_nodes_upgraded(&self) -> bool {
-        self.shared.cluster.maintenance().all_nodes_run(Release::V0_5)
     }
 
     /// Returns the catalogs against which privileges are checked.

@@ -92,15 +92,6 @@ impl Catalog {
         self
     }
 
-    /// Returns this catalog with roles that are identified by their names, as in release 0.4.0.
-    #[must_use]
-    pub fn without_role_keys(mut self) -> Self {
-        for role in self.roles.values_mut().filter(|role| role.key.is_some()) {
-            Arc::make_mut(role).key = None;
-        }
-        self
-    }
-
     /// Returns this catalog with another version.
     pub fn with_version(self, version: CatalogVersion) -> Self {
         Catalog { version, ..self }

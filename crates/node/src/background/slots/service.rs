@@ -12,11 +12,11 @@ use super::{merger, retention, scope};
 use crate::cluster::term::wire::{SlotAction, SlotRequest};
 use crate::shared::change_log::{ChangeLog, await_writers, pause_at_stamp};
 use crate::shared::context::NodeContext;
-use crate::transaction::{Txn, awaits_upgrade};
+use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId};
 use atoll_ports::change_log::Stamp;
-use atoll_ports::cluster::{Release, Transaction};
+use atoll_ports::cluster::Transaction;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::slots::{
     LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo, SlotTotals,
@@ -116,9 +116,6 @@ impl ReplicationSlots for SlotService {
         reader: Option<Arc<dyn Transaction>>,
     ) -> Result<Arc<dyn Slot>> {
         let node = &self.client.node;
-        if !node.role.all_nodes_run(Release::V0_5) {
-            return Err(awaits_upgrade().detail("Release 0.4.0 has no replication slots."));
-        }
         let reader = reader.as_deref();
         let has_snapshot = || reader.is_some_and(|reader| reader.has_fixed_snapshot());
         if has_snapshot() {
@@ -141,9 +138,6 @@ impl ReplicationSlots for SlotService {
 
     async fn acquire(&self, name: &str, pid: i32) -> Result<Arc<dyn Slot>> {
         let node = &self.client.node;
-        if !node.role.all_nodes_run(Release::V0_5) {
-            return Err(undefined_slot_error(name));
-        }
         let hold = Hold::begin(&self.client, name, pid, SlotAction::Acquire).await?;
         let record = Registry::latest(node).await?.slots.remove(name).ok_or_else(|| undefined_slot_error(name))?;
         let confirmed = AtomicU64::new(record.position.unwrap_or_default());

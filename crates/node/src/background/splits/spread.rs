@@ -21,7 +21,7 @@ use atoll_model::{
     Catalog, CatalogVersion, Error, ErrorKind, Fragment, LayoutRequest, NodeId, RelationId, Result, SiteId,
     SpreadCause, SpreadPlan, SpreadThreshold, Table, clock,
 };
-use atoll_ports::cluster::{Release, SiteInfo as _, TransactionInfo};
+use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
 use atoll_ports::site::{FragmentStatistics, Isolation};
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
@@ -108,7 +108,7 @@ pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
 impl Spreader {
     async fn start_due_tables(&mut self, node: &Arc<NodeContext>) -> Result<()> {
         let catalog = node.catalog.latest();
-        self.observe(node, &catalog);
+        self.observe(&catalog);
         let mut running = catalog.tables().values().filter(|table| table.yields_to_clients()).count();
         let mut drains = std::mem::take(&mut self.drains);
         let mut outcome = Ok(());
@@ -136,7 +136,7 @@ impl Spreader {
     }
 
     /// Brings the state up to date with a catalog.
-    fn observe(&mut self, node: &NodeContext, catalog: &Catalog) {
+    fn observe(&mut self, catalog: &Catalog) {
         self.backoffs.retain(|id, backoff| {
             if catalog.tables().get(id).is_some_and(|table| table.yields_to_clients()) {
                 backoff.since = Instant::now();
@@ -147,7 +147,7 @@ impl Spreader {
         self.judged_at.retain(|_, time| time.elapsed() < JUDGEMENT_INTERVAL);
         let relocation = self.relocation.or_else(|| Relocation::in_progress(catalog));
         self.relocation = relocation.filter(|relocation| !relocation.is_over(catalog));
-        if !chooses_keys(node, catalog) {
+        if !chooses_keys(catalog) {
             self.followers.clear();
         } else if self.followers_version.replace(catalog.version()) != Some(catalog.version()) {
             let planner = SpreadPlanner::new(catalog, &self.large_tables);
@@ -195,7 +195,7 @@ impl Spreader {
         // This has the tables that have begun to spread in the same round.
         let catalog = node.catalog.latest();
         let planner = SpreadPlanner::new(&catalog, &self.large_tables);
-        let choices = if node.role.all_nodes_run(Release::V0_5) { planner.choices(table) } else { vec![] };
+        let choices = planner.choices(table);
         let mut plan = None;
         if !choices.is_empty() {
             let statistics = node.sites.load_statistics(table).await?;
@@ -218,7 +218,7 @@ impl Spreader {
         let catalog = node.catalog.latest();
         let min_bytes = catalog.placement().spread_size().map_or(JUDGED_BYTES, |size| size.min(JUDGED_BYTES));
         let is_large = |table: &&Arc<Table>| {
-            chooses_keys(node, &catalog)
+            chooses_keys(&catalog)
                 && catalog.families().member(table).is_some()
                 && stored_size(node, &catalog, table).bytes > min_bytes
         };
@@ -283,10 +283,9 @@ async fn led_fragments(node: &Arc<NodeContext>, catalog: &Catalog) -> BTreeMap<N
     by_leader
 }
 
-/// Returns true if tables that are neither large nor busy may get another layout. Release 0.4.0 would discard their
-/// families.
-fn chooses_keys(node: &NodeContext, catalog: &Catalog) -> bool {
-    catalog.cluster_settings().spread_threshold != SpreadThreshold::Off && node.role.all_nodes_run(Release::V0_5)
+/// Returns true if tables that are neither large nor busy may get another layout.
+fn chooses_keys(catalog: &Catalog) -> bool {
+    catalog.cluster_settings().spread_threshold != SpreadThreshold::Off
 }
 
 fn can_begin(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
@@ -344,7 +343,7 @@ pub(super) async fn before_load(manager: &SplitManager, id: RelationId) -> Resul
         && node.deadlocks().writers(&tables_of_switch(&catalog, id)).await.is_empty()
     {
         let plan = SpreadPlanner::new(&catalog, &BTreeSet::new()).follow(table);
-        outcome = begin(node, table, Change::Spread(plan.filter(|_| chooses_keys(node, &catalog)))).await;
+        outcome = begin(node, table, Change::Spread(plan.filter(|_| chooses_keys(&catalog)))).await;
     }
     // A concurrent load may have begun the change instead.
     let started = node.catalog.latest().tables().get(&id).filter(|table| table.is_spreading_automatically()).cloned();

@@ -14,7 +14,7 @@ use crate::sites::damage;
 use crate::sites::groups::LocalMember;
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, SiteId, Table, Timestamp, Value, clock};
-use atoll_ports::cluster::{LocalReplicas, Release};
+use atoll_ports::cluster::LocalReplicas;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
@@ -145,11 +145,7 @@ async fn close(router: &Router, at: CommitTime) -> Option<Closed> {
     let revision = member.complete_revision().await?;
     let is_old = clock::now().cast_unsigned().saturating_sub(at.micros) >= MIN_AGE_TO_CLOSE_AHEAD;
     let time = if is_old { context.driver.term.as_ref()?.now().await.ok()?.max(at) } else { at };
-    let request = if context.role.all_nodes_run(Release::V0_5) {
-        ResolveRequest::CloseFor(time, member.id())
-    } else {
-        ResolveRequest::Close(time)
-    };
+    let request = ResolveRequest::CloseFor(time, member.id());
     let response = router.call(|host| async move { host.site.resolve(request).await }).await;
     let Ok(ResolveResponse::Closed(index)) = response else { return None };
     if !member.has_applied(revision, index) {

@@ -22,7 +22,6 @@ use crate::shared::change_log::records::{self, SchemaEffects};
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table};
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
-use atoll_ports::cluster::Release;
 use atoll_ports::group::Blob;
 use atoll_ports::slots::LogicalMessage;
 use entries::Entry;
@@ -208,9 +207,6 @@ impl Capture<'_> {
     pub(super) fn needs_whole_rows(&self, table: &Table, audience: Audience) -> bool {
         if audience.is_empty() {
             return false;
-        }
-        if !self.node.role.all_nodes_run(Release::V0_5) {
-            return true;
         }
         // A new changefeed waits at the gates, like a new publication. The caller of a guest has passed them.
         let has_passed = self.branches.branch_set.guest().is_some()

@@ -27,7 +27,7 @@ use atoll_model::{
     Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, NewFragmentation,
     ObjectCommand, ObjectId, PublicationCommand, RelationId, RepartitionStep, Result, Table, TableChange,
 };
-use atoll_ports::cluster::{Release, TableLock};
+use atoll_ports::cluster::TableLock;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::BranchOptions;
 use groups::GroupChange;
@@ -102,8 +102,9 @@ impl SchemaChange<'_> {
         if let Some(owner) = owner {
             next = next.apply(&CatalogCommand::InitializeAccess { first_id, owner: owner.into() })?;
         }
-        next = next.with_global_indexes(&base, &command, self.node.role.all_nodes_run(Release::V0_5))?;
-        Ok((command, formats::restrict_catalog(&self.node.role, &base, next)?))
+        next = next.with_global_indexes(&base, &command)?;
+        formats::check_catalog(&self.node.role, &base, &next)?;
+        Ok((command, next))
     }
 
     /// Locks a command's footprint, and allocates its IDs.

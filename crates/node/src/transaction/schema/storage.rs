@@ -16,7 +16,6 @@ use atoll_model::{
     Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, IndexId, Result,
     RowPlacement, SiteEngine, SiteId, Table, Value,
 };
-use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, BranchOptions, LockMode, ParticipantId, Replica, RowChange};
 use futures::TryStreamExt as _;
@@ -92,10 +91,7 @@ impl StorageChange<'_> {
 
     /// Returns true if a cluster's groups would log a changed definition with the next write. See [`ColumnsVersion`].
     fn may_postpone(&self, old: &Table, new: &Table) -> bool {
-        old.id == new.id
-            && ColumnsVersion::of(old) < ColumnsVersion::of(new)
-            && self.node.role.term.is_some()
-            && self.node.role.all_nodes_run(Release::V0_5)
+        old.id == new.id && ColumnsVersion::of(old) < ColumnsVersion::of(new) && self.node.role.term.is_some()
     }
 
     /// Waits for the commits in progress at a group that have lost their table locks. A definition does that, and

@@ -21,7 +21,6 @@ use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::constraints::deferred::DeferredChecks;
 use super::constraints::{ConstraintChecker, PendingChecks};
-use super::formats;
 use super::leaderless::{LeaderlessAccess, check_keys_unchanged};
 use super::locks::Locker;
 use super::placement::{LockedParents, PlacedChange, Placement};
@@ -120,7 +119,6 @@ impl<'w> Writer<'w> {
     /// Like [`Writer::write_rows`], without giving the rows a new version.
     pub(super) async fn write_images(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
         self.check_writes(table)?;
-        formats::check_rows(&self.node.role, &changes)?;
         if changes.iter().any(|change| matches!(change, RowChange::Update { .. })) {
             self.check_updates(table)?;
             check_keys_unchanged(table, &changes)?;
@@ -164,7 +162,6 @@ impl<'w> Writer<'w> {
         if table.repartition_of(*position).is_some() || self.capture.covers(table) || !table.global_indexes.is_empty() {
             return Box::pin(self.write_images(table, changes)).await;
         }
-        formats::check_rows(&self.node.role, &changes)?;
         self.apply_to_fragment(table, *position, changes).await
     }
 

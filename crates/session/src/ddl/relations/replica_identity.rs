@@ -35,11 +35,7 @@ pub(super) fn set(
         *index = stored.ok_or_else(|| Error::new(ErrorKind::UndefinedObject, message))?;
         check_index(table, index)?;
     }
-    if binder.all_nodes_upgraded {
-        bound.apply(CatalogCommand::Publication(PublicationCommand::SetIdentity(relation, identity)));
-    } else {
-        bound.warning("01000", "REPLICA IDENTITY is not recorded until all nodes have been upgraded".to_owned());
-    }
+    bound.apply(CatalogCommand::Publication(PublicationCommand::SetIdentity(relation, identity)));
     Ok(())
 }
 

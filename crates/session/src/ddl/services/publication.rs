@@ -173,9 +173,6 @@ impl<'a> Editor<'a> {
         if all_tables {
             self.check_superuser("create FOR ALL TABLES publication")?;
         }
-        if !self.binder.all_nodes_upgraded {
-            return Err(Error::unsupported("cannot create a publication until all nodes have been upgraded"));
-        }
         let name = self.name.to_owned();
         self.bound.apply(CatalogCommand::Publication(PublicationCommand::Create {
             database,

@@ -117,7 +117,7 @@ pub(crate) fn add(binder: &Binder<'_>, table: &Table, mut index: NewIndex, bound
         .iter()
         .any(|key| key.encoding == KeyEncoding::Graph || (key.encoding.has_terms() && key.operator.is_none()));
     if keys.iter().all(|key| key.encoding == KeyEncoding::Omitted) {
-        let reason = if matches!(method.as_str(), "hnsw" | "ivfflat") && allows_new_forms(binder, table) {
+        let reason = if matches!(method.as_str(), "hnsw" | "ivfflat") && allows_all_forms(binder, table) {
             format!(
                 "{method} needs a type that declares up to {MAX_GRAPH_DIMENSIONS} dimensions or {MAX_GRAPH_BITS} bits"
             )
@@ -167,7 +167,7 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
     if let Some(predicate) = &mut definition.predicate {
         generated::bind_text(binder, &row, predicate, RowUsage::IndexPredicate)?;
     }
-    let allows_new_forms = allows_new_forms(binder, table);
+    let allows_all_forms = allows_all_forms(binder, table);
     for key in &mut definition.keys {
         let values = bind_key(binder, table, &row, key)?;
         if declared.without_overlaps && key.operator.as_deref() == Some("&&") {
@@ -177,7 +177,7 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
             check_operator_class(binder.catalog, binder.identity.database, &declared.method, class, &values.ty)?;
         }
         key.operator_class.take_if(|class| key.options.is_empty() && index_method::is_default_class(class, &values.ty));
-        key.encoding = index_method::encoding(&declared, key, &values, allows_new_forms)?;
+        key.encoding = index_method::encoding(&declared, key, &values, allows_all_forms)?;
         // Other keys store the strings themselves, and can get a collated order.
         let names_default = key.collation.as_deref().is_some_and(|name| name.ends_with("\"default\""));
         let only_sorts = declared.method == "btree" && !declared.unique && !declared.is_exclusion();
@@ -200,18 +200,16 @@ fn check_period(key: &IndexKey<String>, ty: &Type) -> Result<()> {
     Err(Error::new(ErrorKind::DatatypeMismatch, message))
 }
 
-/// Returns true if an index may have a layout that release 0.4 lacks. Those can need hidden columns.
-fn allows_new_forms(binder: &Binder<'_>, table: &Table) -> bool {
-    binder.all_nodes_upgraded
-        && table.leaderless().is_none()
+/// Returns true if the indexes of a table may have all forms, also those that need hidden columns or graphs.
+fn allows_all_forms(binder: &Binder<'_>, table: &Table) -> bool {
+    table.leaderless().is_none()
         && !binder.catalog.topics().contains_key(&table.id)
         && table.fragments.iter().all(|fragment| fragment.adopted.is_empty())
 }
 
 /// Returns true if a key of this type can be part of a [collated order](atoll_model::CollatedOrder).
 pub(super) fn can_have_collated_order(binder: &Binder<'_>, table: &Table, ty: &Type) -> bool {
-    binder.all_nodes_upgraded
-        && matches!(ty.id, TypeId::TEXT | TypeId::VARCHAR | TypeId::CITEXT)
+    matches!(ty.id, TypeId::TEXT | TypeId::VARCHAR | TypeId::CITEXT)
         && table.leaderless().is_none()
         && schema::is_embedded(binder.catalog, table)
 }

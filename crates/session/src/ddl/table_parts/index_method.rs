@@ -79,13 +79,13 @@ pub(crate) struct KeyValues<'a> {
     pub(crate) is_deterministic: bool,
 }
 
-/// Chooses the form in which a key is stored. Without `allows_new_forms`, it is one that release 0.4 reads, and that
-/// needs hidden columns only where that release does.
+/// Chooses the form in which a key is stored. Without `allows_all_forms`, a key that would need a graph, or terms for
+/// ranges, shapes or scalars, is only recorded.
 pub(super) fn encoding(
     definition: &IndexDefinition<String>,
     key: &IndexKey<String>,
     values: &KeyValues<'_>,
-    allows_new_forms: bool,
+    allows_all_forms: bool,
 ) -> Result<KeyEncoding> {
     let method = definition.method.as_str();
     let ty = &values.ty;
@@ -93,7 +93,7 @@ pub(super) fn encoding(
     let is_set = ty.element().is_some() || matches!(ty.id, TypeId::INET | TypeId::CIDR);
     let has_terms = ty.element().is_some() || matches!(ty.id, TypeId::JSONB | TypeId::TSVECTOR | TypeId::HSTORE);
     let has_trigrams = key.operator_class.as_deref().is_some_and(|class| class.ends_with("_trgm_ops"));
-    let intervals = if allows_new_forms { KeyEncoding::SearchableIntervals } else { KeyEncoding::Intervals };
+    let intervals = if allows_all_forms { KeyEncoding::SearchableIntervals } else { KeyEncoding::Intervals };
     match (method, key.operator.as_deref()) {
         (_, Some("&&")) if is_range || is_set => Ok(intervals),
         (_, Some("-|-")) if is_range => Ok(intervals),
@@ -103,7 +103,7 @@ pub(super) fn encoding(
             ty.name()
         ))
         .hint("Use = or <> on any type, && on ranges, arrays and networks, or -|- on ranges.")),
-        ("gin" | "gist", None) if has_trigrams && ty.id == TypeId::CITEXT && !allows_new_forms => {
+        ("gin" | "gist", None) if has_trigrams && ty.id == TypeId::CITEXT && !allows_all_forms => {
             Ok(KeyEncoding::Omitted)
         }
         ("gin" | "gist", None) if has_terms || has_trigrams => Ok(KeyEncoding::Terms),
@@ -112,9 +112,9 @@ pub(super) fn encoding(
             Err(no_operator_class(ty, method))
         }
         _ if ty.id == TypeId::JSON => Err(no_operator_class(ty, method)),
-        ("hnsw" | "ivfflat", None) if allows_new_forms && fits_graph(ty) => Ok(KeyEncoding::Graph),
+        ("hnsw" | "ivfflat", None) if allows_all_forms && fits_graph(ty) => Ok(KeyEncoding::Graph),
         ("hnsw" | "ivfflat", None) => Ok(KeyEncoding::Omitted),
-        _ if !allows_new_forms || has_terms => Ok(KeyEncoding::Omitted),
+        _ if !allows_all_forms || has_terms => Ok(KeyEncoding::Omitted),
         _ if is_range || matches!(ty.id, TypeId::POINT | TypeId::BOX | TypeId::POLYGON | TypeId::CIRCLE) => {
             Ok(KeyEncoding::Cells)
         }

@@ -89,10 +89,7 @@ fn is_only_recorded(index: &Index) -> bool {
 
 /// Only embedded sites read the newer layouts.
 fn can_upgrade(binder: &Binder<'_>, table: &Table) -> bool {
-    binder.all_nodes_upgraded
-        && table.name.system_name().is_none()
-        && table.leaderless().is_none()
-        && schema::is_embedded(binder.catalog, table)
+    table.name.system_name().is_none() && table.leaderless().is_none() && schema::is_embedded(binder.catalog, table)
 }
 
 /// Binds the declaration of an index again. Returns it under a free name if one of its keys gets another encoding.

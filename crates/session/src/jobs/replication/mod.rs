@@ -26,7 +26,6 @@ use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, slot_of};
 use crate::shared::EngineShared;
 use atoll_model::{Error, ErrorKind, RelationId, Result, clock};
-use atoll_ports::cluster::Release;
 use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::publisher::{Lsn, Publisher, SlotState};
 use atoll_ports::site::BranchOptions;
@@ -96,10 +95,8 @@ impl Worker {
         let error = with_hint_in_message(error);
         let failure = Failure { version: self.subscription.version, message: error.to_string(), sqlstate };
         let engine = self.engine()?;
-        if engine.cluster.maintenance().all_nodes_run(Release::V0_5) {
-            // The cause of the error may also prevent this. The views then lack only the SQLSTATE.
-            store(&engine, self.id, &failure).await.unwrap_or_default();
-        }
+        // The cause of the error may also prevent this. The views then lack only the SQLSTATE.
+        store(&engine, self.id, &failure).await.unwrap_or_default();
         Err(error)
     }
 

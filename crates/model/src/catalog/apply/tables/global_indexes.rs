@@ -161,21 +161,20 @@ impl Catalog {
     }
 
     /// Returns this catalog, which `command` has made of `base`, with the global indexes that the changed tables need.
-    /// Without `is_automatic`, an index becomes global only on request.
     ///
     /// A new entry table is complete if its table has no rows, or if the command builds the index. In the latter case,
     /// the caller must write the entries before it commits.
     ///
     /// # Errors
     /// `ProgramLimit` if there are too many tables.
-    pub fn with_global_indexes(mut self, base: &Catalog, command: &CatalogCommand, is_automatic: bool) -> Result<Self> {
+    pub fn with_global_indexes(mut self, base: &Catalog, command: &CatalogCommand) -> Result<Self> {
         let changed = self.tables.updated_since(&base.tables).map(|(_, table)| table);
         let changed: Vec<Arc<Table>> = changed.filter(|table| is_eligible(&self, table)).cloned().collect();
         for table in &changed {
             // A restored table has the ID of its staging table.
             let old = base.tables.get(&table.id).filter(|_| !matches!(command, CatalogCommand::Restore(..)));
             let change = ChangedTable { base, command, old: old.map(|old| &**old), new: table };
-            let may_choose = is_automatic && !has_declared_partitions(&self, table);
+            let may_choose = !has_declared_partitions(&self, table);
             for index in std::iter::once(None).chain(table.indexes.iter().map(|index| Some(index.id))) {
                 if table.global_index(index).is_none()
                     && change.wants(index, may_choose)

@@ -6,10 +6,10 @@ use super::*;
 impl Script {
     /// Applies a command as a node does.
     #[track_caller]
-    fn run_at_node(&mut self, command: CatalogCommand, is_upgraded: bool) {
+    fn run_at_node(&mut self, command: CatalogCommand) {
         let base = self.catalog.clone();
         self.ok(command.clone());
-        self.catalog = self.catalog.clone().with_global_indexes(&base, &command, is_upgraded).expect("few tables");
+        self.catalog = self.catalog.clone().with_global_indexes(&base, &command).expect("few tables");
         self.assert_consistent();
         let entry_tables = self.catalog.tables.values().filter(|table| table.is_entry_table()).count();
         assert_eq!(entry_tables, self.catalog.global_index_states.len());
@@ -55,7 +55,7 @@ fn unique_constraints_without_the_shard_key_become_global() {
     ];
     for (table, expected) in cases {
         let script = &mut cluster(3);
-        script.run_at_node(create(table), true);
+        script.run_at_node(create(table));
         assert_eq!(script.global_indexes(), expected);
     }
 }
@@ -63,27 +63,29 @@ fn unique_constraints_without_the_shard_key_become_global() {
 #[test]
 fn older_tables_get_global_indexes_only_on_request() {
     let script = &mut cluster(3);
-    script.run_at_node(create(users()), false);
-    script.run_at_node(alter(TableChange::SetAutoSplit(true)), true);
-    script.run_at_node(
-        CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false },
-        true,
-    );
+    // Release 0.4.0 applied the command alone.
+    script.ok(create(users()));
+    script.run_at_node(alter(TableChange::SetAutoSplit(true)));
+    script.run_at_node(CatalogCommand::Truncate {
+        tables: vec!["users".into()],
+        restart_identity: false,
+        cascades: false,
+    });
     assert!(script.global_indexes().is_empty());
-    script.run_at_node(set_global("users_email_key", true), true);
+    script.run_at_node(set_global("users_email_key", true));
     assert_eq!(script.global_indexes(), ["users_email_key (id, email) building"]);
     assert!(script.catalog.tags().tables(Tag::Format(12)).any(|table| table.name.as_str() == "users"));
-    script.run_at_node(set_global("users_email_key", false), true);
+    script.run_at_node(set_global("users_email_key", false));
     assert!(script.global_indexes().is_empty());
 }
 
 #[test]
 fn entry_tables_are_replaced_when_rows_vanish_without_writes() {
     let script = &mut cluster(3);
-    script.run_at_node(create(users()), true);
+    script.run_at_node(create(users()));
     let entry_table = |script: &Script| script.table("users").global_indexes[0].entries;
     let first = entry_table(script);
-    script.run_at_node(alter(TableChange::DropColumn { name: "note".into(), cascade: false }), true);
+    script.run_at_node(alter(TableChange::DropColumn { name: "note".into(), cascade: false }));
     assert_eq!(entry_table(script), first);
 
     let table = script.catalog.tables[&first].name.clone();
@@ -93,15 +95,16 @@ fn entry_tables_are_replaced_when_rows_vanish_without_writes() {
     let error = script.error_of(CatalogCommand::BeginMove { table, fragment, from: None, to: "n4".into() });
     assert!(error.starts_with("0A000 cannot store"), "{error}");
 
-    script.run_at_node(
-        CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false },
-        true,
-    );
+    script.run_at_node(CatalogCommand::Truncate {
+        tables: vec!["users".into()],
+        restart_identity: false,
+        cascades: false,
+    });
     assert_ne!(entry_table(script), first);
     assert_eq!(script.global_indexes(), ["users_email_key (id, email) ready"]);
-    script.run_at_node(alter(TableChange::RebuildGlobalIndex(Some(IndexId(1)))), true);
+    script.run_at_node(alter(TableChange::RebuildGlobalIndex(Some(IndexId(1)))));
     assert_eq!(script.global_indexes(), ["users_email_key (id, email) building"]);
 
-    script.run_at_node(CatalogCommand::DropTable { name: "users".into(), cascade: false }, true);
+    script.run_at_node(CatalogCommand::DropTable { name: "users".into(), cascade: false });
     assert!(script.catalog.tables.is_empty());
 }

@@ -261,11 +261,6 @@ impl Roles {
         self.with_key(key).map_or(DROPPED_ROLE, |role| &role.name)
     }
 
-    /// Returns true if the key of any role differs from its name.
-    pub fn have_keys(&self) -> bool {
-        self.values().any(|role| role.key.is_some())
-    }
-
     /// Returns the stored roles, followed by the predefined ones.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Role>> {
         self.values().chain(ROLES.iter())
