@@ -53,14 +53,6 @@ impl TermSearch {
         (!clauses.is_empty()).then_some(TermSearch(clauses))
     }
 
-    /// Returns the terms that each row needs by themselves.
-    pub fn required_terms(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.iter().filter_map(|clause| match clause.sets.as_slice() {
-            [TermSet::One(term)] => Some(term.as_slice()),
-            _ => None,
-        })
-    }
-
     /// Returns true if a row with these [packed] terms satisfies the search.
     pub fn is_satisfied_by(&self, terms: &Value) -> bool {
         let is_hit = |set: &&TermSet| packed::items(terms).any(|term| set.contains(term));

@@ -33,8 +33,8 @@ pub struct WorkCounts {
     pub requests: u64,
     /// The length of the longest chain of requests that waited for one another.
     pub round_trips: u64,
-    /// True if a node of an earlier release has taken part, which does not report its work.
-    pub is_incomplete: bool,
+    /// Always false. It keeps the encoding that release 0.5.0 expects.
+    pub retired: bool,
 }
 
 /// Counts the work of code that runs in sequence. Clones are the same chain.
@@ -142,7 +142,6 @@ impl Position {
             let mut totals = chain.totals.lock();
             totals.rows_read += report.rows_read;
             totals.requests += report.requests;
-            totals.is_incomplete |= report.is_incomplete;
         });
     }
 
@@ -270,7 +269,7 @@ mod tests {
                 task.await.expect("the task should not panic");
             };
             chain.count(statement).await;
-            assert_eq!(chain.finish(), WorkCounts { rows_read: 7, requests: 7, round_trips: 5, is_incomplete: false });
+            assert_eq!(chain.finish(), WorkCounts { rows_read: 7, requests: 7, round_trips: 5, retired: false });
         }
     }
 

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 
 /// The reason why a group has its leader.
 ///
-/// It is encoded as the overruled member, which is all that release 0.4.0 knows. The other reasons are IDs that no site
-/// has, so that release treats them like [`LeaderChoice::Preferred`].
+/// It is encoded as the overruled member, which is all that release 0.4.0 stored. The other reasons are IDs that no
+/// site has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Option<SiteId>", into = "Option<SiteId>")]
 pub enum LeaderChoice {

@@ -102,7 +102,6 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &())
             }
             NodeRequest::CpuCounters => wire::encode(epoch, &splits::cpu_counters(node)),
-            NodeRequest::DrainUntimedCommits => wire::encode(epoch, &()),
             NodeRequest::HoldSnapshot(oldest) => {
                 node.snapshots.hold_for(from, oldest);
                 wire::encode(epoch, &())
@@ -120,6 +119,7 @@ impl RpcHandler for Node {
             }
             NodeRequest::RetiredCatalog
             | NodeRequest::RetiredCatalogFormat
+            | NodeRequest::RetiredDrainUntimedCommits
             | NodeRequest::RetiredGroups
             | NodeRequest::RetiredElect => {
                 Err(Error::unsupported("message from a node of an earlier release is not supported"))

@@ -6,7 +6,7 @@
 //! A node therefore first *polls* the voters, which changes nothing.
 //!
 //! A poll is a request for a vote in term 0, which no voter can grant. The response has the end of the voter's log, and
-//! is followed by a flag that says whether the voter has a leader. Release 0.4.0 responds without the flag.
+//! is followed by a flag that says whether the voter has a leader.
 //!
 //! Invariant: the candidate wins an ordinary election, so safety does not depend on this module.
 
@@ -98,8 +98,8 @@ pub(super) async fn answer_poll(peer: &Peer) -> Result<Bytes> {
 
 /// Returns true if the sender of this response would vote for a candidate whose log ends with `last_entry`.
 fn would_vote(response: &[u8], last_entry: Option<LogId>) -> bool {
-    let has_leader = matches!(wire::decode::<(VoteReply, bool)>(response), Ok((_, true)));
-    !has_leader && wire::decode::<VoteReply>(response).is_ok_and(|reply| reply.last_log_id <= last_entry)
+    let decoded = wire::decode::<(VoteReply, bool)>(response);
+    decoded.is_ok_and(|(reply, has_leader)| !has_leader && reply.last_log_id <= last_entry)
 }
 
 #[cfg(test)]
@@ -112,10 +112,8 @@ mod tests {
         let entry = |index| Some(LogId::new(CommittedLeaderId::new(1, 1), index));
         let reply = VoteReply { vote: Vote::new_committed(1, 1), vote_granted: false, last_log_id: entry(5) };
         assert!(!would_vote(&wire::encode(&(&reply, true))?, entry(5)));
-        // The second form is that of release 0.4.0.
-        for response in [wire::encode(&(&reply, false))?, wire::encode(&reply)?] {
-            assert_eq!([4, 5, 6].map(|index| would_vote(&response, entry(index))), [false, true, true]);
-        }
+        let response = wire::encode(&(&reply, false))?;
+        assert_eq!([4, 5, 6].map(|index| would_vote(&response, entry(index))), [false, true, true]);
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ pub const PIECE_BYTES: usize = 1 << 20;
 pub const TRANSFER_BYTES: usize = 4 << 20;
 
 /// The bit that is set in [`LogState::restore_count`] while a member is *unsure*: its log may have lost acknowledged
-/// writes. A driver of release 0.4.0 therefore takes such a member for a stale one, and rebuilds it.
+/// writes.
 pub const UNSURE_BIT: u64 = 1 << 63;
 
 /// A member of a group.

@@ -8,7 +8,7 @@ use crate::rows::number;
 use atoll_model::{DROPPED_ROLE, Row, Value};
 use atoll_ports::advisory::AdvisoryKey;
 use atoll_ports::monitor::{LockInfo, LockTarget, SessionInfo};
-use atoll_sql::syntax::{may_contain_password, redact};
+use atoll_sql::syntax::may_contain_password;
 use futures::FutureExt as _;
 use std::collections::HashMap;
 
@@ -95,8 +95,7 @@ fn user(session: &SessionInfo) -> Option<&str> {
 fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
     let is_secret = |query: &str| may_contain_password(query) || query.contains("://");
     let shown = details.filter(|session| !is_secret(&session.query) || cx.session.can_monitor(&session.user));
-    // A node that runs release 0.4.0 reports the text as it was written.
-    shown.map_or(t(HIDDEN_TEXT), |session| t(redact(&session.query)))
+    shown.map_or(t(HIDDEN_TEXT), |session| t(session.query.as_str()))
 }
 
 /// Returns the public ID of a session's transaction, or else its number on its node.

@@ -64,14 +64,9 @@ impl SiteReads {
     }
 }
 
-/// Returns the names and values of the totals that ANALYZE shows. A count that is too low is left out.
+/// Returns the names and values of the totals that ANALYZE shows.
 pub(crate) fn work_fields(work: WorkCounts) -> Vec<(&'static str, u64)> {
-    let mut fields = Vec::new();
-    if !work.is_incomplete {
-        fields.push(("Rows Read", work.rows_read));
-    }
-    fields.extend([("Requests", work.requests), ("Round Trips", work.round_trips)]);
-    fields
+    vec![("Rows Read", work.rows_read), ("Requests", work.requests), ("Round Trips", work.round_trips)]
 }
 
 /// All reads of a plan.

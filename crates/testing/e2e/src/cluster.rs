@@ -284,14 +284,8 @@ impl Cluster {
 
     /// Keeps the leaders from following the clients, because many tests use a node that is not the leader.
     fn fix_leaders(&self) -> io::Result<()> {
-        // Earlier releases lack the setting.
-        let is_on = "SELECT 1 FROM atoll.cluster_settings WHERE name = 'leaders_follow_clients' AND value = 'on'";
-        self.eventually("the leaders are fixed", |client| {
-            if !client.query(is_on)?.rows.is_empty() {
-                client.query("ALTER CLUSTER SET leaders_follow_clients = off")?;
-            }
-            Ok(true)
-        })
+        let sql = "ALTER CLUSTER SET leaders_follow_clients = off";
+        self.eventually("the leaders are fixed", |client| client.query(sql).map(|_| true))
     }
 
     /// Prepares directories and ports for `count` nodes, without starting any.

@@ -8,13 +8,9 @@ use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
-use super::wire::{
-    BranchStatus, CALL_COMMIT_VERSION, Command, Definition, LOCK_EXISTING_VERSION, Outcome, ReplicaRef, Request,
-    STEPS_VERSION, TERM_SEARCH_VERSION,
-};
+use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
 use atoll_macros::dyn_async;
-use atoll_model::term_search::TermSearch;
-use atoll_model::{CommitTime, Error, ErrorKind, HiddenValue, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
@@ -25,7 +21,7 @@ use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, Buffering, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation,
     KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
-    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting, perform_steps,
+    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -170,8 +166,6 @@ impl RemoteBranch {
     ) -> Result<Scan> {
         let table = self.numbered_definition(replica);
         let batch_size = scan.batch_size;
-        let can_search = self.node.peer.protocol_version() >= TERM_SEARCH_VERSION;
-        let scan = if can_search { scan } else { without_term_search(&replica.table, scan) };
         let number = self.stream.enqueue_request(request(table.replica_ref(replica, &self.node.peer), scan))?;
         Ok(Scan::new(self.stream.clone(), number, vec![table], Some(batch_size)))
     }
@@ -593,7 +587,7 @@ impl Shipping for RemoteBranch {
     }
 
     async fn commit_next_call(&self, vote: VoteRequest, terms: CallCommit) -> Result<Option<CommitTime>> {
-        if !self.is_unused()? || self.node.peer.protocol_version() < CALL_COMMIT_VERSION {
+        if !self.is_unused()? {
             return Ok(None);
         }
         let response = self.stream.call(Request::CommitNextCall(vote, terms)).await;
@@ -616,10 +610,6 @@ impl Shipping for RemoteBranch {
         if let Some(row) = self.cached(|rows| rows.locked(replica, key, mode).cloned()) {
             return Ok(Some(row));
         }
-        if self.node.peer.protocol_version() < LOCK_EXISTING_VERSION {
-            let branch: &dyn Branch = self;
-            return branch.get_and_lock(replica, key, mode, wait).await;
-        }
         let request = |replica| Request::LockExisting(replica, Cow::Borrowed(key), mode, wait);
         self.call_to_lock(replica, mode, wait, request, Option::<LockedRow>::as_slice).await
     }
@@ -634,9 +624,6 @@ impl Shipping for RemoteBranch {
     }
 
     async fn run_steps(&self, steps: &[Step]) -> Result<Vec<StepResult>> {
-        if self.node.peer.protocol_version() < STEPS_VERSION {
-            return perform_steps(self, steps).await;
-        }
         let replicas: Vec<Replica> = steps.iter().map(|step| step.replica.clone()).collect();
         let request = |references: Vec<ReplicaRef>| {
             Request::Steps(references.into_iter().zip(steps.iter().map(|step| Cow::Borrowed(&step.action))).collect())
@@ -659,18 +646,5 @@ impl Voting for RemoteBranch {
             return Err(error);
         }
         self.end(Request::Vote(request)).await.map_err(Error::indeterminate)?
-    }
-}
-
-/// Replaces a search of an inverted index with a range that also has each of its rows once: one term, or the table.
-fn without_term_search(table: &Table, scan: ScanRequest) -> ScanRequest {
-    let index = scan.index.and_then(|id| table.index(id));
-    let Some(index) = index.filter(|index| index.hidden_column(HiddenValue::Terms).is_some()) else { return scan };
-    let Some(search) = TermSearch::from_bound(&scan.range.lower) else { return scan };
-    // A long lexeme is probably rare, and so is a trigram without a space.
-    let rarity = |term: &&[u8]| (!term.contains(&b' '), term.len());
-    match search.required_terms().max_by_key(rarity).filter(|_| !index.is_btree()) {
-        Some(term) => ScanRequest { range: KeyRange::prefix(vec![Value::Bytea(term.to_vec())]), ..scan },
-        None => ScanRequest { index: None, range: KeyRange::ALL, ..scan },
     }
 }

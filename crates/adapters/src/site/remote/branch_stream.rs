@@ -12,7 +12,7 @@
 use super::frames::{Inbox, Outbox};
 use super::peer::{OpenStream, Peer};
 use super::wire::{
-    self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, SiteRequest, StreamHeader, WORK_VERSION,
+    self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, SiteRequest, StreamHeader,
 };
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::BranchOptions;
@@ -153,7 +153,7 @@ impl BranchStream {
         }
         let number = state.next_request_number;
         if work::is_counted() {
-            state.count_request(number, self.peer.protocol_version() >= WORK_VERSION)?;
+            state.count_request(number)?;
         }
         state.outbox.push_frame(|buffer| wire::write(&Command::Request(number, request), buffer))?;
         state.next_request_number += 1;
@@ -364,15 +364,10 @@ impl BranchStream {
 }
 
 impl State {
-    /// Counts a request that is about to be queued, and asks the node for its work if it can report that.
-    fn count_request(&mut self, number: u64, has_reports: bool) -> Result<()> {
-        let mut reports = VecDeque::new();
-        if has_reports {
-            self.outbox.push_frame(|buffer| wire::write(&Command::CountWork(number), buffer))?;
-        } else {
-            reports.push_back(WorkCounts { is_incomplete: true, ..WorkCounts::default() });
-        }
-        self.counted.insert(number, CountedRequest { response: work::send_request(), reports });
+    /// Counts a request that is about to be queued, and asks the node for its work.
+    fn count_request(&mut self, number: u64) -> Result<()> {
+        self.outbox.push_frame(|buffer| wire::write(&Command::CountWork(number), buffer))?;
+        self.counted.insert(number, CountedRequest { response: work::send_request(), reports: VecDeque::new() });
         Ok(())
     }
 

@@ -7,13 +7,13 @@ use atoll_ports::site::Replica;
 
 use super::definitions::{MAX_ATTACHED_BYTES, NumberedDefinition};
 use super::peer::Peer;
-use super::wire::{Definition, JsonTable, PROJECTION_VERSION, ReplicaRef};
+use super::wire::{Definition, JsonTable, ReplicaRef};
 
 impl NumberedDefinition {
     /// Returns the wire reference to a replica. It includes the definition unless the node already has it.
     pub(super) fn replica_ref(&self, replica: &Replica, node: &Peer) -> ReplicaRef {
         let definition = (!self.is_sent.load(Ordering::Relaxed)).then(|| self.definition(node));
-        if replica.needed != ColumnMask::ALL && node.protocol_version() >= PROJECTION_VERSION {
+        if replica.needed != ColumnMask::ALL {
             let table = definition.and_then(Definition::table).map(JsonTable);
             return self.reference(replica, Definition::Projected(replica.needed, table));
         }

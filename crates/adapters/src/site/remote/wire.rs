@@ -28,22 +28,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The current protocol version. That of release 0.4.0 is 11.
+/// The current protocol version, which is also that of release 0.5.0.
 pub(super) const VERSION: u16 = 12;
-/// The first version with [`Command::CountWork`].
-pub(super) const WORK_VERSION: u16 = 12;
-/// The first version whose scans can have a [search](atoll_model::term_search) in place of a range.
-pub(super) const TERM_SEARCH_VERSION: u16 = 12;
-/// The first version with [`Request::Steps`].
-pub(super) const STEPS_VERSION: u16 = 12;
-/// The first version with [`Request::CommitNextCall`].
-pub(super) const CALL_COMMIT_VERSION: u16 = 12;
-/// The first version with [`Request::LockExisting`].
-pub(super) const LOCK_EXISTING_VERSION: u16 = 12;
-/// The first version with [`Definition::Projected`].
-pub(super) const PROJECTION_VERSION: u16 = 12;
 
-/// The version in every [`SenderHeader`], including those of release 0.4.0.
+/// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
@@ -116,8 +104,7 @@ pub(super) enum Command<'a> {
     SetCommitTiming(CommitTiming),
     /// Changes the timeout of later lock waits.
     SetLockTimeout(std::time::Duration),
-    /// Asks for a [`Notification::Work`] before each response to the request that follows with this number. Since
-    /// version 12.
+    /// Asks for a [`Notification::Work`] before each response to the request that follows with this number.
     CountWork(u64),
 }
 
@@ -171,8 +158,8 @@ pub(super) enum Request<'a> {
     Physical(MemberId, PhysicalRequest),
     /// `ShippedResult`.
     Shipped(Vec<ReplicaRef>, Cow<'a, ShippedQuery>),
-    /// `usize`: the number of parents that were locked before one was missing. Only release 0.4 sends it.
-    ApplyAndLockParents(ReplicaRef, Cow<'a, [RowChange]>, Vec<ParentLookup>),
+    /// Never sent.
+    RetiredApplyAndLockParents(Retired),
     /// `CommitTime`.
     Vote(VoteRequest),
     /// `CallOutcome`.
@@ -181,23 +168,15 @@ pub(super) enum Request<'a> {
     UpdateAndRead(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
     /// Like [`Request::Scan`], but the response may also have [`ScanFrameKind::Rows`].
     ScanRows(ReplicaRef, ScanRequest),
-    /// Like [`Request::ScanRows`], since version 12. If the scan may stop early, its second batch is read only after
-    /// a [`Command::Credit`].
+    /// Like [`Request::ScanRows`]. If the scan may stop early, its second batch is read only after a
+    /// [`Command::Credit`].
     ScanRanges(ReplicaRef, Box<RangeScan>),
-    /// `Vec<StepResult>`. Since version 12.
+    /// `Vec<StepResult>`.
     Steps(Vec<(ReplicaRef, Cow<'a, StepAction>)>),
-    /// `Option<CommitTime>`. It concerns the next [`Request::Call`]. Since version 12.
+    /// `Option<CommitTime>`. It concerns the next [`Request::Call`].
     CommitNextCall(VoteRequest, CallCommit),
-    /// `Option<LockedRow>`. Since version 12.
+    /// `Option<LockedRow>`.
     LockExisting(ReplicaRef, Cow<'a, [Value]>, LockMode, LockWait),
-}
-
-/// The unique values of a row to which a foreign key refers.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ParentLookup {
-    pub(super) replica: ReplicaRef,
-    pub(super) index: Option<IndexId>,
-    pub(super) values: Vec<Value>,
 }
 
 impl Request<'_> {
@@ -281,7 +260,7 @@ pub(super) enum Definition {
     Json(#[serde(with = "stored")] Box<Table>),
     /// The same JSON, which the node parses only if it lacks the definition.
     Unparsed(String),
-    /// `None` or `Json`, with the replica's [needed](atoll_ports::site::Replica::needed) columns. Since version 12.
+    /// `None` or `Json`, with the replica's [needed](atoll_ports::site::Replica::needed) columns.
     Projected(ColumnMask, Option<JsonTable>),
 }
 

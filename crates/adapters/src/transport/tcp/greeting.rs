@@ -11,7 +11,7 @@ use crate::transport::sockets::Connection;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Release 0.4.0 expects exactly these bytes.
+/// Earlier releases expect exactly these bytes.
 const GREETING: [u8; 15] = *b"\x00\x00\x06\xA7\x00\x00\x00\x00\x00atoll1";
 
 /// The start of an HTTP/2 client's preface.

@@ -194,8 +194,7 @@ pub(crate) enum NodeRequest {
     UncapturedWriters(Option<RelationId>),
     /// Assigns, hands over or operates a replica group.
     Hosts(atoll_protocol::hosts::HostRequest),
-    /// Checks that the node responds. Response: `()`, which since release 0.5.0 is followed by
-    /// [`Links::is_store_busy`](super::Links::is_store_busy).
+    /// Checks that the node responds. Response: [`Links::is_store_busy`](super::Links::is_store_busy).
     Ping,
     /// Runs an encoded request if the node is the active coordinator. Response: `Option<Result<Vec<u8>>>`.
     ForCoordinator(#[serde(with = "serde_bytes")] Vec<u8>),
@@ -214,8 +213,8 @@ pub(crate) enum NodeRequest {
     StopWriters(Vec<RelationId>),
     /// Requests the node's processor counters, if it has any. Response: `Vec<(NodeId, CpuCounters)>`.
     CpuCounters,
-    /// Sent only by release 0.4.0, in a term without timestamps. It keeps the numbers of later variants. Response: `()`.
-    DrainUntimedCommits,
+    /// Never sent.
+    RetiredDrainUntimedCommits,
     /// Reports the sender's oldest open snapshot, whose row versions the node must keep. Response: `()`.
     HoldSnapshot(Option<CommitTime>),
     /// Requests a transaction's exported snapshot, for a node that has the catalog `known`. Response:
@@ -353,9 +352,7 @@ impl NodeRequest {
             NodeRequest::Hosts(_) => 11,
             NodeRequest::Slots(_) => 13,
             NodeRequest::StopWriters(_) | NodeRequest::CpuCounters | NodeRequest::TransactionStatus(_) => 12,
-            NodeRequest::DrainUntimedCommits | NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => {
-                12
-            }
+            NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => 12,
             NodeRequest::CloseReaderGate(_) | NodeRequest::AwaitReaderGate(_) | NodeRequest::ReaderGates => 12,
             _ => FIRST_VERSION,
         }

@@ -118,7 +118,7 @@ impl Workload {
         }
     }
 
-    /// Makes half of the transaction blocks run with `atoll.relay = on`, which release 0.4 does not know.
+    /// Makes half of the transaction blocks run with `atoll.relay = on`.
     #[must_use]
     pub fn with_relay(self) -> Self {
         Workload { relayed_share: 50, ..self }

@@ -100,10 +100,7 @@ fn charge(offload_until: u64, start: u64, elapsed: u64) -> u64 {
 
 fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
     match command {
-        Command::Write(_, changes)
-        | Command::Request(_, Request::Apply(_, changes) | Request::ApplyAndLockParents(_, changes, _)) => {
-            changes.len() <= MAX_ROWS
-        }
+        Command::Write(_, changes) | Command::Request(_, Request::Apply(_, changes)) => changes.len() <= MAX_ROWS,
         Command::Request(_, Request::Lock(_, keys, ..)) => keys.len() <= MAX_ROWS,
         Command::Request(_, Request::Steps(steps)) => {
             let has_scans = steps.iter().any(|(_, action)| matches!(**action, StepAction::Scan { .. }));

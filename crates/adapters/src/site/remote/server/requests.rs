@@ -2,17 +2,17 @@
 
 use super::state::SharedState;
 use super::update::{small_new_row, update_row};
-use crate::site::remote::wire::{Outcome, ParentLookup, Request, RowRequest, SenderHeader, SiteRequest};
+use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::vector_search::GraphStatus;
-use atoll_model::{CommitTime, Error, IndexId, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse, ResolveResponse};
 use atoll_ports::pacing;
 use atoll_ports::shipping::ShippedResult;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockMode, LockedRow, PlacementCheck,
-    PreparedBranch, Replica, Site, Step, StepResult, perform_steps,
+    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck, PreparedBranch, Site,
+    Step, StepResult, perform_steps,
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use atoll_ports::task::{self, TaskError};
@@ -27,7 +27,6 @@ use std::time::Duration;
 pub(super) enum ResponseBody {
     Done(()),
     Flag(bool),
-    Count(usize),
     Shipped(ShippedResult),
     Call(atoll_ports::calls::CallOutcome),
     Change(Option<atoll_ports::site::RowChange>),
@@ -80,15 +79,7 @@ pub(super) async fn handle_branch_request(
         Request::Apply(replica_ref, changes) => {
             ResponseBody::Done(branch.apply(&replica(replica_ref)?, changes.into_owned()).await?)
         }
-        Request::ApplyAndLockParents(replica_ref, changes, parents) => {
-            // An unknown definition must fail the request before it has any effect.
-            let mut lookups = Vec::with_capacity(parents.len());
-            for ParentLookup { replica: parent, index, values } in parents {
-                lookups.push((replica(parent)?, index, values));
-            }
-            branch.apply(&replica(replica_ref)?, changes.into_owned()).await?;
-            ResponseBody::Count(lock_parents(&*branch, &lookups).await?)
-        }
+        Request::RetiredApplyAndLockParents(retired) => match retired {},
         Request::Steps(actions) => {
             let mut steps = Vec::with_capacity(actions.len());
             for (replica_ref, action) in actions {
@@ -150,16 +141,6 @@ pub(super) async fn handle_branch_request(
             return Err(Error::internal("unexpected request type for a branch call"));
         }
     })
-}
-
-/// Locks parent rows until one is missing, and returns the number that exist.
-async fn lock_parents(branch: &dyn Branch, parents: &[(Replica, Option<IndexId>, Vec<Value>)]) -> Result<usize> {
-    for (found, (replica, index, values)) in parents.iter().enumerate() {
-        if branch.find_unique(replica, *index, values, LockMode::KeyShared).await?.is_none() {
-            return Ok(found);
-        }
-    }
-    Ok(parents.len())
 }
 
 /// Executes a request that belongs to no branch.

@@ -1,10 +1,8 @@
 //! Tests that GiST, GIN and the other inverted indexes find the rows that a scan finds, and read few others.
 
-use atoll_e2e::cluster::{Cluster, unreplicated};
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, rows_read, run, verify_findings};
 use atoll_e2e::wire::Client;
-use std::io;
 
 /// `plain` has the rows of `indexed`, but no index.
 const TABLES: &str = r#"
@@ -190,41 +188,4 @@ fn serializable_searches_conflict_only_with_rows_that_they_would_find() {
         }
         assert_eq!(succeeds, !conflicts);
     }
-}
-
-#[test]
-#[ignore = "needs the last release: scripts/test --upgrade"]
-fn rolling_upgrade_searches_earlier_nodes_and_builds_gist_afterwards() -> io::Result<()> {
-    const SEARCHES: &str = "SELECT count(*) FROM t WHERE tags @> '{1,11}' UNION ALL
-        SELECT count(*) FROM t WHERE tags && '{1,11}' UNION ALL SELECT count(*) FROM t WHERE slot @> 5";
-    const OUTDATED: &str = "SELECT name, reason FROM atoll.outdated_indexes";
-    let mut cluster = Cluster::start_earlier_with(3, &|_| unreplicated());
-    let client = &mut connect(cluster.node(1));
-    run(client, "CREATE TABLE t (id int PRIMARY KEY, tags int[], slot int4range) WITH (fragments = 6)");
-    run(client, "CREATE INDEX ON t USING gin (tags)");
-    run(
-        client,
-        "INSERT INTO t SELECT g, ARRAY[g % 10, 10 + g % 25], int4range(g, g + 2) FROM generate_series(1, 1000) g",
-    );
-    for node in 1..=3 {
-        cluster.stop(node)?;
-        cluster.upgrade(node)?;
-        cluster.eventually("all fragments are readable", |client| Ok(client.query("TABLE t")?.rows.len() == 1000))?;
-        let client = &mut connect(cluster.node(1));
-        if node == 1 {
-            run(client, "CREATE INDEX slots ON t USING gist (slot); REINDEX TABLE t");
-            assert_eq!(rows(client, OUTDATED), ["slots,only recorded"]);
-        }
-        run(client, "SET enable_seqscan = off");
-        assert_eq!(rows(client, SEARCHES), ["20", "120", "2"]);
-    }
-    cluster.eventually("REINDEX builds the index", |client| {
-        client.query("REINDEX TABLE t")?;
-        Ok(client.query(OUTDATED)?.rows.is_empty())
-    })?;
-    let client = &mut connect(cluster.node(1));
-    run(client, "SET enable_seqscan = off");
-    assert_eq!(rows(client, SEARCHES), ["20", "120", "2"]);
-    assert_eq!(rows_read(client, "SELECT id FROM t WHERE slot @> 5"), 2);
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! EXPLAIN ANALYZE counts the rows that a statement reads, its requests and its round trips.
 
-use atoll_e2e::cluster::{Cluster, unreplicated};
+use atoll_e2e::cluster::Cluster;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql};
 use atoll_e2e::sql_helpers::{connect, rows, run};
@@ -145,22 +145,6 @@ fn cluster_counts_the_work_of_all_nodes() -> io::Result<()> {
         let has_lease = rows(remote, "SELECT holds_timestamp_lease FROM atoll.nodes WHERE is_this") == ["t"];
         let is_expected = round_trips == 2 || (round_trips == 1 && has_lease);
         assert!(requests >= 2 && is_expected, "{sql}: {requests} requests in {round_trips} round trips");
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "needs the last release: scripts/test --upgrade"]
-fn rolling_upgrade_omits_the_rows_that_earlier_nodes_do_not_report() -> io::Result<()> {
-    let mut cluster = Cluster::start_earlier_with(3, &|_| unreplicated());
-    create_tables(&mut connect(cluster.node(1)), "WITH (fragments = 12)");
-    cluster.stop(1)?;
-    cluster.upgrade(1)?;
-    cluster.eventually("all fragments are readable", |client| Ok(client.query(NO_MATCH)?.rows.is_empty()))?;
-    for settings in [ROW_EXECUTOR, BATCH_EXECUTOR, STAGES] {
-        let lines = explain(&mut connect(cluster.node(1)), settings, "ANALYZE", NO_MATCH);
-        let [read, requests, round_trips] = text_counts(&lines);
-        assert!(read.is_none() && requests > Some(1) && round_trips > Some(0), "{lines:#?}");
     }
     Ok(())
 }

@@ -271,7 +271,7 @@ fn three_nodes_are_isolated_across_spreading_moves_splits_and_clock_jumps() -> i
 fn rolling_upgrade_of_three_nodes_keeps_isolation() {
     for &level in &LEVELS[1..] {
         let mut cluster = Cluster::start_earlier(3);
-        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
+        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0).with_relay();
         let archive = Archive::start(&cluster);
         let history = workload.run(|| {
             for id in 1..=3 {
