@@ -94,7 +94,7 @@ fn opens_data_directory_of_every_release() {
             opened.push(release.file_name());
         }
     }
-    for release in ["0175601", "bc3b3e3", "e23eae3", "3787b99"] {
+    for release in ["0175601", "bc3b3e3", "e23eae3", "3787b99", "70a309e"] {
         assert!(opened.iter().any(|name| name == release), "tests/releases has no data directory for {release}");
     }
 }
@@ -118,9 +118,8 @@ fn opens_cluster_of_three_nodes_of_every_release() -> std::io::Result<()> {
         extract(&archive, directory.path());
         let mut cluster = Cluster::start_archived(directory.path())?;
         wait_until_whole(&cluster)?;
-        // This value needs the formats of the current release.
-        let probe = "BEGIN; CREATE ROLE probe PASSWORD 'md50123456789abcdef0123456789abcdef'; ROLLBACK";
-        cluster.eventually("the upgrade is complete", |client| client.query(probe).map(|_| true))?;
+        let is_upgraded = |id| cluster.node(id).log_output().contains("older releases can no longer be used");
+        cluster.eventually("the upgrade is complete", |_| Ok((1..=3).any(is_upgraded)))?;
         check_answers(&cluster, &archive.with_extension("sql"), &archive.with_extension("txt"));
         let script = archive.with_file_name("restarted.sql");
         if script.exists() {

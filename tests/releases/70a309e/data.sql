@@ -1,0 +1,2 @@
+\ir ../3787b99/data.sql
+\ir new.sql

@@ -1,0 +1,2 @@
+\ir ../3787b99/nodes.sql
+\ir new.sql
