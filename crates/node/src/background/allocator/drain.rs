@@ -67,7 +67,10 @@ pub(super) async fn mark_node_lost(node: &Arc<NodeContext>, leaving: NodeId) -> 
             ErrorKind::NotInPrerequisiteState,
             format!("node {leaving} is down and has the only replica of fragments of {}", tables.join(", ")),
         )
-        .hint("Start the node again. If its disk is lost, start it with an empty data directory and run ACCEPT DATA LOSS, or drop the tables."));
+        .hint(
+            "Start the node with its original data directory. If that is lost, start it with an empty one and run \
+             ACCEPT DATA LOSS, or drop the tables.",
+        ));
     }
     let started = Instant::now();
     for site in lost {

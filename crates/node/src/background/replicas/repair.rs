@@ -31,7 +31,8 @@ pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> R
     if lost == 0 {
         tracing::warn!(site = name, "a site has lost data; its replicas are rebuilt from the others");
     } else {
-        let hint = "atoll.replicas lists them. ACCEPT DATA LOSS puts them back into service.";
+        let hint = "atoll.replicas lists them. If you still have the site's original data directory or database, \
+                    start the site with that first. ACCEPT DATA LOSS then puts them back into service.";
         tracing::error!(
             site = name,
             fragments = lost,

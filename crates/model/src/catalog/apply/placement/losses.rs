@@ -29,8 +29,9 @@ impl Table {
         Err(Error::new(ErrorKind::DataCorrupted, message)
             .detail("Its last serving replica is on a site whose data was erased or replaced with an older version.")
             .hint(format!(
-                "To continue with the remaining rows, run ACCEPT DATA LOSS FOR FRAGMENT \"{fragment}\" OF \"{table}\". \
-atoll.replicas lists all lost fragments."
+                "If you still have the site's original data directory or database, start the site with that first. If \
+statements still fail, run ACCEPT DATA LOSS FOR FRAGMENT \"{fragment}\" OF \"{table}\" to continue with the remaining \
+rows. atoll.replicas lists all lost fragments."
             ))
             .table(table))
     }

@@ -67,9 +67,10 @@ pub(crate) async fn reopen(site: &GroupSite, survivor: SiteId, accepts_loss: boo
     lines.extend(describe_tables(&catalog, setup.group.id));
     if !accepts_loss {
         let message = format!("reopening replica group \"{group}\" from member \"{name}\" needs confirmation");
-        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
-            .detail(lines.join("\n"))
-            .hint("Nothing was changed. To continue, add ACCEPT DATA LOSS to the statement."));
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail(lines.join("\n")).hint(
+            "Nothing was changed. If the other members still have their data, start them instead. Otherwise add \
+             ACCEPT DATA LOSS to the statement.",
+        ));
     }
     reachable.iter().for_each(|(id, found)| supervised.epochs.advance_past(*id, found.epoch));
     repair::resume(supervised, &setup, Resumption::Alone(survivor)).await?;

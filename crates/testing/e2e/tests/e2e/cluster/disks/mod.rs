@@ -231,6 +231,9 @@ fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult
             assert_eq!((state.as_str(), message.contains("\"single_0\"")), ("XX001", true), "{sql}: {message}");
         }
         assert_eq!(expect_sql_error(&mut client, "SELECT count(*) FROM pair").0, "XX001");
+        let hint = client.detail_and_hint();
+        let (first_advice, _) = hint.split_once("ACCEPT DATA LOSS").expect("hint should name the statement");
+        assert!(first_advice.contains("original data directory"), "{hint}");
     }
     let mut client = connect(cluster.node(2));
     let lost_tables_sql = "SELECT table_name FROM atoll.replicas WHERE state = 'lost' ORDER BY 1";
