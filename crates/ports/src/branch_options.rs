@@ -42,6 +42,10 @@ pub struct BranchOptions {
     pub synchronous_commit: bool,
     /// The consistency of reads across participants. Has no effect on a single participant.
     pub read_consistency: ReadConsistency,
+    /// The incarnation number of the node that runs the transaction, or zero for this node. The server of a remote
+    /// branch fills it in.
+    #[serde(skip)]
+    pub origin: u32,
 }
 
 impl BranchOptions {
@@ -57,6 +61,7 @@ impl Default for BranchOptions {
             lock_timeout: Self::LOCK_TIMEOUT,
             synchronous_commit: true,
             read_consistency: ReadConsistency::default(),
+            origin: 0,
         }
     }
 }

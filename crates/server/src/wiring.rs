@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use atoll_adapters::site::Owner;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_front::{Availability, FrontConfig, FrontHandle, Process, TableMetrics};
 use atoll_macros::dyn_async;
-use atoll_model::{NodeId, Site as SiteDefinition, Timestamp};
+use atoll_model::{ClusterId, NodeId, Site as SiteDefinition, SiteEngine, Timestamp};
 use atoll_node::{Environment, Node, Replicator};
 use atoll_peers::disks::DiskProbe;
 use atoll_ports::cluster::Cluster as _;
@@ -134,7 +135,11 @@ impl RunningServer {
 struct StandaloneEnvironment(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
 
 impl Environment for StandaloneEnvironment {
-    fn open(&self, site: &SiteDefinition, _incarnation: u32) -> atoll_model::Result<Arc<dyn Site>> {
+    fn open(&self, site: &SiteDefinition, incarnation: u32) -> atoll_model::Result<Arc<dyn Site>> {
+        if site.engine == SiteEngine::Mysql {
+            // MySQL shows the connections of the previous run only by their marker. A copy of the directory has its own.
+            return atoll_adapters::site::open_database(site, Some(Owner::new(ClusterId(self.2), incarnation)));
+        }
         atoll_adapters::site::open(&self.0, site)
     }
 

@@ -82,8 +82,7 @@ pub fn check_tls_files(site: &Definition) -> Result<()> {
     encryption.map(|_| ()).map_err(|reason| limits::invalid_option(format!("site option \"url\": {reason}")))
 }
 
-/// Opens an external database as a site. In a cluster, `owner` identifies the node incarnation that owns the
-/// connections.
+/// Opens an external database as a site. `owner` identifies the node incarnation that owns the connections.
 ///
 /// # Errors
 /// `InvalidParameterValue` for invalid options.

@@ -1,4 +1,4 @@
-//! Identifies the owner of the connections that cluster nodes open to external databases.
+//! Identifies the owner of the connections that nodes open to external databases.
 //!
 //! A node incarnation that has been fenced may not have detected this yet, and could still commit its open transactions
 //! at a single database. Its connections are therefore terminated ([`atoll_ports::site::Site::fence_incarnations`]).

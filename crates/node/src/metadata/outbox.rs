@@ -9,8 +9,8 @@
 
 use crate::rows;
 use atoll_model::{
-    Catalog, Column, ColumnId, Error, ErrorKind, FragmentId, OUTBOX_NAME, RelationId, RelationName, Result, Row,
-    SiteEngine, SiteId, SqlType, Table, Value,
+    Catalog, Column, ColumnId, CommitTime, Error, ErrorKind, FragmentId, OUTBOX_NAME, RelationId, RelationName, Result,
+    Row, SiteEngine, SiteId, SqlType, Table, Value,
 };
 use atoll_ports::change_log::Stamp;
 use atoll_ports::digest::whole_rows;
@@ -181,6 +181,17 @@ impl Outbox {
             Some(Value::Bytea(bytes)) => Ok(bytes),
             _ => Err(damaged_error()),
         }
+    }
+
+    /// Waits for the commits in progress that a group's snapshot at `at` must contain.
+    pub(crate) async fn wait_for_commits(&self, group: &dyn Site, at: CommitTime) -> Result<()> {
+        let branch = group.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
+        branch.read_at(at);
+        let range = KeyRange {
+            lower: Bound::Excluded(self.record_key(Stamp::default())),
+            upper: Bound::Included(self.record_key(Stamp { run: 1, time: 0 })),
+        };
+        branch.scan(&self.replica, whole_rows(&self.replica, &range))?.try_next().await.map(drop)
     }
 
     /// Returns the first stamp in a range.

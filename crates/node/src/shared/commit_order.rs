@@ -25,6 +25,8 @@ pub(crate) struct CommitOrder {
     state: Mutex<OrderState>,
     /// Wakes the merger of the change stream, which therefore need not poll.
     pub(crate) activity: Arc<Notify>,
+    /// The sites that have no commits of ended incarnations in progress, with the count of those incarnations then.
+    pub(crate) settled_sites: Mutex<BTreeMap<SiteId, u32>>,
 }
 
 #[derive(Default)]
@@ -39,7 +41,14 @@ struct OrderState {
 
 impl CommitOrder {
     pub(crate) fn new(role: Arc<ClusterRole>, incarnation: u32) -> Self {
-        CommitOrder { role, incarnation, lock: RwLock::default(), state: Mutex::default(), activity: Arc::default() }
+        CommitOrder {
+            role,
+            incarnation,
+            lock: RwLock::default(),
+            state: Mutex::default(),
+            activity: Arc::default(),
+            settled_sites: Mutex::default(),
+        }
     }
 
     /// Waits until commits may begin. The caller drops the guard before it commits.

@@ -38,6 +38,8 @@ pub enum ResolveRequest {
     Close(CommitTime),
     /// Like `Close`, for the reads of one member. Fails unless that member votes.
     CloseFor(CommitTime, SiteId),
+    /// Returns the `Origins` of the transactions that can still commit. Needs release 0.6.0.
+    Origins,
 }
 
 /// The response to a [`ResolveRequest`].
@@ -49,4 +51,6 @@ pub enum ResolveResponse {
     Outcomes(Vec<CommitOutcome>),
     /// The index of a committed batch. A member that has applied it has all commits up to the timestamp.
     Closed(u64),
+    /// The incarnation numbers of the nodes whose branches are open, committing or prepared. Held branches are omitted.
+    Origins(Vec<u32>),
 }

@@ -63,6 +63,10 @@ impl SiteHost for GroupHost {
         Ok(())
     }
 
+    fn commits_locally(&self) -> bool {
+        false
+    }
+
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         let (current_epoch, node) = &*self.term.read();
         node.upgrade().filter(|_| *current_epoch == epoch).ok_or_else(term_ended)?.group(id)

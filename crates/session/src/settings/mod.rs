@@ -564,7 +564,7 @@ impl Settings {
     pub(crate) fn transaction_options(&self) -> BranchOptions {
         let ParsedSettings { isolation, read_only, lock_timeout, synchronous_commit, read_consistency, .. } =
             self.parsed;
-        BranchOptions { isolation, read_only, lock_timeout, synchronous_commit, read_consistency }
+        BranchOptions { isolation, read_only, lock_timeout, synchronous_commit, read_consistency, origin: 0 }
     }
 
     /// Returns the consistency of multi-site reads in new transactions.

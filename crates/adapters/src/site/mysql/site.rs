@@ -59,7 +59,7 @@ pub struct MysqlSite {
 }
 
 impl MysqlSite {
-    /// Creates the site without connecting. The site is a separate participant. In a cluster, `owner` identifies the
+    /// Creates the site without connecting. The site is a separate participant. `owner` identifies the
     /// node incarnation that owns its connections.
     ///
     /// # Errors

@@ -9,6 +9,7 @@
 //! | `adopt`, `introspect` | adoption of existing tables, and detection of schema drift |
 //! | `member` | requirements for servers and tables in a replica group |
 //! | `ownership_markers` | the rows that record which Atoll server or cluster uses the site |
+//! | `fencing` | termination of the connections that ended incarnations have left |
 //! | `digest` | checksums for comparing replicas |
 //! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking and writing |
 //! | `last_write` | a cache of the row that a transaction changed last |
@@ -30,6 +31,7 @@ mod define;
 mod digest;
 mod error;
 mod exact;
+mod fencing;
 mod introspect;
 mod last_write;
 mod layout;

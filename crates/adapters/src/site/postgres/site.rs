@@ -9,7 +9,7 @@ use super::pool;
 use super::query::Statement;
 use super::requests::PostgresBranch;
 use super::shared::SharedSite;
-use super::{introspect, member, ownership_markers, reads};
+use super::{fencing, introspect, member, ownership_markers, reads};
 use crate::site::clock::Clock;
 use crate::site::external::{common_database_methods, common_site_methods, estimation_methods};
 use crate::site::name::SiteName;
@@ -46,9 +46,6 @@ const CONTROL_CONNECTIONS: usize = 2;
 /// The lock timeout for listing a site's tables in milliseconds.
 const INTROSPECT_LOCK_TIMEOUT_MS: u32 = 2000;
 
-/// The interval between checks that terminated connections have ended.
-const TERMINATE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
 /// A PostgreSQL database as a site.
 pub struct PostgresSite {
     id: SiteId,
@@ -64,6 +61,7 @@ impl PostgresSite {
     /// `InvalidParameterValue` for invalid options.
     pub fn open(site: &Definition, participant: ParticipantId, owner: Option<Owner>) -> Result<Arc<Self>> {
         let mut options = PostgresOptions::from_site(site)?;
+        fencing::record_first_use();
         if let Some(owner) = &owner {
             options.set_owner_marker(&owner.own_marker());
         }
@@ -164,25 +162,7 @@ impl Site for PostgresSite {
     }
 
     async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
-        let Some(owner) = &self.shared.owner else { return Ok(()) };
-        let (include_pattern, exclude_pattern) = match target {
-            FenceTarget::Incarnation(incarnation) => (format!("%[{}]", owner.marker_of(incarnation)), String::new()),
-            FenceTarget::AllOthers => (format!("%[{}%]", owner.cluster_prefix()), format!("%[{}]", owner.own_marker())),
-        };
-        // A terminated backend stays listed until its transaction has been rolled back.
-        let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
-                   WHERE datname = current_database() AND application_name LIKE $1 AND application_name NOT LIKE $2";
-        let conn = SiteConnection::autocommit(&self.shared.control).await?;
-        let terminate_all = async {
-            loop {
-                let rows = conn.query(sql, &[(&include_pattern, Type::TEXT), (&exclude_pattern, Type::TEXT)]).await?;
-                if rows.first().and_then(|row| row.try_get::<_, i64>(0).ok()) == Some(0) {
-                    return Ok(());
-                }
-                tokio::time::sleep(TERMINATE_POLL_INTERVAL).await;
-            }
-        };
-        self.shared.control.with_control_timeout(terminate_all).await
+        fencing::terminate(&self.shared, target).await
     }
 }
 

@@ -19,7 +19,17 @@ impl View {
     /// Returns true if an incarnation of this or an earlier term has been removed. It is then fenced and its lease
     /// has ended.
     pub(crate) fn has_ended(&self, incarnation: Incarnation) -> bool {
-        incarnation.number <= self.last_number && !self.members.contains(&incarnation)
+        self.has_number_ended(incarnation.number)
+    }
+
+    /// Like [`View::has_ended`], for an incarnation's number.
+    pub(crate) fn has_number_ended(&self, number: u32) -> bool {
+        number <= self.last_number && self.members.iter().all(|member| member.number != number)
+    }
+
+    /// Counts the numbers that have ended. Two views of a term with the same count have the same such numbers.
+    pub(crate) fn ended_count(&self) -> u32 {
+        self.last_number.saturating_sub(self.members.len() as u32)
     }
 
     /// Replaces the members. A new coordinator may still list one that its predecessor has removed.

@@ -3,8 +3,9 @@
 //! Invariant: a commit that the snapshots contain began before the pause. Everything that it has read was therefore
 //! visible before the first snapshot. With the log on, the snapshots contain exactly the commits up to one stamp.
 
+use super::orphans::{self, Unsettled};
 use super::records;
-use crate::cluster::term::{NodeRequest, term_ended};
+use crate::cluster::term::{NodeRequest, View, term_ended};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId};
 use atoll_ports::change_log::{LogPosition, Stamp};
@@ -19,6 +20,9 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for the commits that are in progress on a node.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time after which a site counts as unsettled.
+const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the transactions that began to write before the log was turned on.
 const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,14 +55,24 @@ pub(crate) async fn drain_local(node: &NodeContext) -> Result<(u32, Vec<SiteId>)
     node.role.confirm_term().await.map(|()| (node.coordinator.me().number, sites))
 }
 
-/// Waits for the logged commits that are in progress on any node. Returns the sites with unknown outcomes.
-pub(super) async fn drain(node: &NodeContext) -> Result<Vec<SiteId>> {
+/// Waits for the logged commits that have begun, also on nodes that have failed since. Returns the sites at which some
+/// may still take effect.
+pub(super) async fn drain(node: &NodeContext) -> Result<Unsettled> {
+    let (view, unknown) = drain_members(node).await?;
+    let mut unsettled = orphans::settle(node, view.as_ref(), ORPHANS_TIMEOUT).await;
+    unsettled.extend(unknown.into_iter().map(|site| (site, orphans::unknown_outcome())));
+    Ok(unsettled)
+}
+
+/// Waits for the logged commits of the running nodes. Returns their view, and the sites with unknown outcomes.
+async fn drain_members(node: &NodeContext) -> Result<(Option<View>, Vec<SiteId>)> {
     let others = call_others::<(u32, Vec<SiteId>)>(node, &NodeRequest::DrainCommits);
     let (own, mut all) = try_join(drain_local(node), others).await?;
     all.push(own);
     // A restarted node knows nothing about the commits of its previous incarnation, which must first be fenced.
-    let members = node.role.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
-    if !members.iter().all(|member| all.iter().any(|(number, _)| *number == member.number)) {
+    let view = node.role.term.as_ref().map(|term| term.watch_view().borrow().clone());
+    let mut members = view.iter().flat_map(|view| &view.members);
+    if !members.all(|member| all.iter().any(|(number, _)| *number == member.number)) {
         return Err(Error::new(ErrorKind::LockTimeout, "a node entered the cluster while waiting for commits"));
     }
     // COMMIT PREPARED has no ticket if it has failed after its decision.
@@ -66,7 +80,17 @@ pub(super) async fn drain(node: &NodeContext) -> Result<Vec<SiteId>> {
     for record in prepared {
         record.apply(|participant| node.coordinator.site(participant)).await?;
     }
-    Ok(all.into_iter().flat_map(|(_, sites)| sites).collect())
+    Ok((view, all.into_iter().flat_map(|(_, sites)| sites).collect()))
+}
+
+/// Like [`drain`], but does not wait for orphans. Returns true if snapshots will have all logged commits.
+async fn drain_for_snapshots(node: &NodeContext) -> Result<bool> {
+    let (view, unknown) = drain_members(node).await?;
+    let unsettled = orphans::settle(node, view.as_ref(), Duration::ZERO).await;
+    // An orphan that is decided at one replica is visible at the others, or their reads wait for it.
+    let has_settled_replica = |sites: &Vec<SiteId>| sites.iter().any(|site| !unsettled.contains_key(site));
+    Ok(unknown.is_empty()
+        && (unsettled.is_empty() || records::placements(&node.catalog.latest()).iter().all(has_settled_replica)))
 }
 
 /// Returns true if a transaction on this node may commit changes that are not captured in `log`.
@@ -148,7 +172,7 @@ pub(crate) async fn pause_at_stamp<T>(
         let _lock = node.commits.lock_exclusive().await?;
         let mut stamp = None;
         if needs_stamp {
-            if !drain(node).await?.is_empty() {
+            if !drain_for_snapshots(node).await? {
                 return Err(busy());
             }
             stamp = Some(node.commits.stamp().await?);

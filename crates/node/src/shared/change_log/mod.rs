@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `ticket` | a logged commit in progress |
 //! | `barrier` | waits for commits on all nodes, and pauses them for a backup or a new slot |
+//! | `orphans` | waits for the commits that failed nodes have left at the sites |
 //! | `records` | catalog changes and the archiver's state, on the home site |
 //! | `plan` | decides what the next segment covers |
 //! | `merge` | merges the outboxes into one sequence of transactions |
@@ -17,6 +18,7 @@ mod barrier;
 mod catalogs;
 mod keys;
 mod merge;
+mod orphans;
 mod plan;
 pub(crate) mod records;
 mod service;

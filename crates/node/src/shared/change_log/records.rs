@@ -213,7 +213,8 @@ pub(crate) async fn write_change(
     persist::require_durable(branch)
 }
 
-fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
+/// Returns the serving replicas of the captured fragments.
+pub(super) fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
     let logging = catalog.logging();
     // Messages are recorded at the sites of the stream's table.
     let is_captured = |table: &Table| logging.is_captured(table) || logging.is_stream(table);

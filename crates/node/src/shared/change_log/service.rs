@@ -7,9 +7,9 @@
 
 use super::barrier;
 use super::merge::{Merge, OutboxCursor};
+use super::orphans::Unsettled;
 use super::plan::{self, Coverage};
 use super::records::{self, CatalogRecord};
-use crate::cluster::term::record::TermRecord;
 use crate::cluster::term::term_ended;
 use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::stream_entry;
@@ -26,13 +26,10 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 /// Time after which a site is left out of a round.
 const SITE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Time for a site to complete a commit that it accepted just before the committing node failed.
-const FAILURE_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum size of the catalogs that wait on the home site, which every node of a cluster holds in memory.
 pub(crate) const MAX_CATALOG_BYTES: u64 = 256 << 20;
@@ -75,7 +72,6 @@ pub(crate) struct CaptureService {
     node: Arc<NodeContext>,
     /// This node's epoch as the coordinator. Segments are read and the status is stored only in that epoch.
     epoch: Option<u64>,
-    started_at: Instant,
     /// Held while a segment is planned, and while lost data is accepted.
     planning: tokio::sync::Mutex<()>,
     /// What each consumer has reported in this epoch. It is held while the outboxes are trimmed.
@@ -94,7 +90,6 @@ impl CaptureService {
         Arc::new(CaptureService {
             epoch: node.role.coordinator_epoch(),
             node,
-            started_at: Instant::now(),
             planning: Default::default(),
             progress: Default::default(),
             trimmed: Mutex::default(),
@@ -134,20 +129,9 @@ impl CaptureService {
     }
 
     /// Returns a stamp below which all commits have ended, and the sites at which some may still take effect.
-    async fn close_stamp(&self) -> Result<(Stamp, Vec<SiteId>)> {
-        let term = self.node.role.term.as_ref();
-        sleep(FAILURE_DELAY.saturating_sub(self.started_at.elapsed())).await;
-        let recently = Instant::now().checked_sub(FAILURE_DELAY).unwrap_or(self.started_at);
+    async fn close_stamp(&self) -> Result<(Stamp, Unsettled)> {
         let stamp = self.node.commits.stamp().await?;
-        let mut unknown = barrier::drain(&self.node).await?;
-        if term.is_some() {
-            let branch = self.node.home.coordinator_branch(self.epoch()?).await?;
-            unknown.extend(TermRecord::read(&*branch)?.unfenced.into_iter().map(|(_, site)| site));
-        }
-        if term.is_some_and(|term| term.has_member_left_since(recently)) {
-            sleep(FAILURE_DELAY).await;
-        }
-        Ok((stamp, unknown))
+        Ok((stamp, barrier::drain(&self.node).await?))
     }
 
     /// Returns the site of an outbox, once it has applied all decided commits.
@@ -207,15 +191,16 @@ impl CaptureService {
         pending: Option<Span>,
     ) -> Result<CapturedSegment> {
         let node = &*self.node;
+        let epoch = self.epoch()?;
         let _planning = self.planning.lock().await;
-        let (limit, unknown) = self.close_stamp().await?;
+        let (limit, unsettled) = self.close_stamp().await?;
         let catalog = node.catalog.latest();
         let mut outboxes = Outbox::all(&catalog);
-        outboxes.retain(|outbox| !unknown.contains(&outbox.site()));
+        outboxes.retain(|outbox| !unsettled.contains_key(&outbox.site()));
         let opened = join_all(outboxes.iter().map(|outbox| self.open(outbox, after, limit))).await;
         let opened: BTreeMap<SiteId, Result<Option<Stamp>>> = outboxes.iter().map(Outbox::site).zip(opened).collect();
         // A later coordinator may have emptied the outboxes.
-        node.role.confirm_coordinator(self.epoch()?).await?;
+        node.role.confirm_coordinator(epoch).await?;
         check_not_purged(node, outboxes.iter())?;
         // A sequence that is dropped from now on has its position in a record.
         let mut sequences = SequencePositions::new();
@@ -235,7 +220,7 @@ impl CaptureService {
             Coverage::Lost => Ok(lost_segment(after, limit)),
             Coverage::Needs(site) => {
                 let cause = opened.get(&site).and_then(|opened| opened.as_ref().err());
-                let cause = cause.map_or("the outcome of a commit is unknown", Error::message);
+                let cause = cause.or(unsettled.get(&site)).map_or("it has no outbox", Error::message);
                 let message = format!("cannot read the changes at site \"{}\": {cause}", catalog.sites().name_of(site));
                 Err(Error::new(ErrorKind::SiteUnavailable, message))
             }
@@ -254,7 +239,8 @@ impl CaptureService {
         after: Stamp,
         limit: u64,
     ) -> Result<Option<Stamp>> {
-        let catalog_bytes = records::catalog_bytes(&*self.node.home.branch().await?, log, after)?;
+        let catalog_bytes =
+            records::catalog_bytes(&*self.node.home.coordinator_branch(self.epoch()?).await?, log, after)?;
         let (through, _) = self.close_stamp().await?;
         let outboxes = Outbox::all(&self.node.catalog.latest());
         // A site that cannot be read receives no changes either.

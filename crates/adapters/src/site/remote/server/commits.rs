@@ -65,6 +65,20 @@ impl CommitOutcomes {
         outcome
     }
 
+    /// Waits until the ended incarnations have no commit in progress.
+    pub(super) async fn wait_for_incarnations(&self, has_ended: impl Fn(u32) -> bool) {
+        let is_committing = |(incarnation, history): (&u32, &CommitHistory)| {
+            has_ended(*incarnation) && history.states.values().any(|state| matches!(state, CommitState::InProgress))
+        };
+        loop {
+            let completed = self.completed.notified();
+            if !self.by_incarnation.lock().iter().any(is_committing) {
+                return;
+            }
+            completed.await;
+        }
+    }
+
     /// Removes the records of ended incarnations.
     pub(super) fn remove_incarnations(&self, has_ended: impl Fn(u32) -> bool) {
         self.by_incarnation.lock().retain(|incarnation, _| !has_ended(*incarnation));
@@ -158,6 +172,21 @@ mod tests {
         let (committed, outcome) = tokio::join!(committing, finishing);
         assert_eq!(committed.ok(), Some(Timestamp(5)));
         assert!(matches!(outcome, Outcome::Completed(Ok(Timestamp(5)))));
+    }
+
+    #[tokio::test]
+    async fn fence_waits_only_for_the_commits_of_ended_incarnations() {
+        let commits = CommitOutcomes::default();
+        let (finish, finished) = tokio::sync::oneshot::channel();
+        let commit = async { finished.await.map_err(|e| Error::internal(e.to_string())) };
+        let mut committing = Box::pin(commits.run_commit(INCARNATION, 1, commit));
+        assert!((&mut committing).now_or_never().is_none());
+        assert!(commits.wait_for_incarnations(|number| number != INCARNATION).now_or_never().is_some());
+
+        let mut fencing = Box::pin(commits.wait_for_incarnations(|number| number == INCARNATION));
+        assert!((&mut fencing).now_or_never().is_none());
+        assert!(finish.send(Timestamp(1)).is_ok() && committing.await.is_ok());
+        assert!(fencing.now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -119,7 +119,7 @@ pub(super) async fn handle_branch_request(
         Request::Physical(member, request) => ResponseBody::Physical(branch.physical(member, request).await?),
         // A commit, vote or prepare must not be interrupted, so it has its own task.
         Request::Commit(number) => {
-            let committing = async move { server.commits.run_commit(incarnation, number, branch.commit()).await };
+            let committing = async move { server.commit(incarnation, number, &*branch).await };
             ResponseBody::Time(task::spawn_unboxed(committing).write_result().await?)
         }
         Request::Vote(request) => {

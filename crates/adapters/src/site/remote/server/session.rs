@@ -19,7 +19,7 @@ use crate::site::remote::wire::{
 };
 use atoll_model::{Error, Result, SiteEngine};
 use atoll_ports::exchange::BranchViews;
-use atoll_ports::site::{Branch, RangeScan, Replica, RowStream};
+use atoll_ports::site::{Branch, BranchOptions, RangeScan, Replica, RowStream};
 use atoll_ports::transport::{Outgoing, RpcStream};
 use atoll_ports::work::{self, Chain};
 use bytes::Bytes;
@@ -378,7 +378,8 @@ impl StreamSession {
         if let Some(branch) = &self.branch {
             return Ok(branch.clone());
         }
-        let branch = self.server.host.site(self.header.site, self.sender.epoch)?.begin(self.header.options).await?;
+        let options = BranchOptions { origin: self.sender.incarnation, ..self.header.options };
+        let branch = self.server.host.site(self.header.site, self.sender.epoch)?.begin(options).await?;
         self.branch = Some(branch.clone());
         self.report_owner()?;
         Ok(branch)

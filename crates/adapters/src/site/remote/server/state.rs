@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId, Timestamp};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -63,6 +63,11 @@ pub trait SiteHost: Send + Sync {
     /// Fails if this node cannot commit.
     async fn admit_commit(&self) -> Result<()> {
         Err(Error::unsupported("this site cannot commit a shipped call"))
+    }
+
+    /// Returns false if a commit depends on other nodes. A fence then does not wait for it.
+    fn commits_locally(&self) -> bool {
+        true
     }
 
     /// Admits a coordinator's epoch. When this returns, older epochs are durably fenced, including their operations in
@@ -124,6 +129,17 @@ impl SharedState {
         if epoch < *self.epoch.borrow() { Err(coordinator_changed_error()) } else { Ok(()) }
     }
 
+    /// Commits a branch. A fence either finds the commit in progress, or rejects it.
+    pub(super) async fn commit(&self, incarnation: u32, number: u64, branch: &dyn Branch) -> Result<Timestamp> {
+        let commit = async {
+            if self.incarnations.borrow().has_ended(incarnation) {
+                return Err(coordinator_changed_error());
+            }
+            branch.commit().await
+        };
+        self.commits.run_commit(incarnation, number, commit).await
+    }
+
     pub(super) async fn fence_incarnations(&self, incarnations: &Incarnations, epoch: u64) -> Result<()> {
         self.incarnations.send_if_modified(|current| {
             let merged = current.merge(incarnations);
@@ -132,8 +148,11 @@ impl SharedState {
         let mut fenced = self.fenced.lock().await;
         let current = self.incarnations.borrow().clone();
         if *fenced != current {
-            // Admit the epoch again as a barrier. Admission goes through the commit queue, so it waits for the commits
-            // that were already accepted.
+            if self.host.commits_locally() {
+                self.commits.wait_for_incarnations(|incarnation| current.has_ended(incarnation)).await;
+            }
+            // Admit the epoch again as a barrier. Admission goes through the commit queue, so it waits for the other
+            // writes that were already accepted.
             self.host.admit(epoch).await?;
             self.commits.remove_incarnations(|incarnation| current.has_ended(incarnation));
             *fenced = current;

@@ -49,7 +49,10 @@ impl MemberHandle {
         let synchronous_commit = !self.is_resident && !self.driver.latest_setup().is_local(self.member.id());
         let branch = self.call(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
         let number = self.open_branches.next_number.fetch_add(1, Ordering::Relaxed);
-        self.open_branches.by_number.lock().insert(number, branch.clone());
+        self.open_branches
+            .by_number
+            .lock()
+            .insert(number, OpenBranch { branch: branch.clone(), origin: options.origin });
         let guard = BranchGuard { branch, registry: self.open_branches.clone(), number };
         self.check(Ok(guard))
     }
@@ -153,9 +156,15 @@ impl MemberHandle {
 #[derive(Default)]
 pub(crate) struct OpenBranches {
     next_number: AtomicU64,
-    pub(crate) by_number: Mutex<HashMap<u64, Arc<dyn Branch>>>,
+    pub(crate) by_number: Mutex<HashMap<u64, OpenBranch>>,
     /// Names under which branches are prepared, or about to be prepared, on the member.
     prepared_names: Mutex<HashSet<PreparedName>>,
+}
+
+pub(crate) struct OpenBranch {
+    pub(crate) branch: Arc<dyn Branch>,
+    /// See [`BranchOptions::origin`].
+    pub(crate) origin: u32,
 }
 
 /// A branch on a member that is rolled back on drop.

@@ -12,9 +12,10 @@ use crate::sites::groups::replication::member_handle::MemberHandle;
 use crate::sites::groups::replication::setup::LeaderActivity;
 use atoll_model::{CommitTime, FragmentId, SiteId};
 use atoll_ports::site::PreparedName;
+use atoll_protocol::Gid;
 use atoll_protocol::parallel::VoteGate;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
@@ -53,8 +54,20 @@ impl Leader {
     pub(crate) fn end(&self) {
         self.handle.ended.cancel();
         let branches = std::mem::take(&mut *self.handle.open_branches.by_number.lock());
-        branches.values().for_each(|branch| branch.rollback());
+        branches.values().for_each(|open| open.branch.rollback());
         drop(std::mem::take(&mut *self.prepared.lock()));
+    }
+
+    /// Returns the other nodes' incarnations whose transactions can still take effect here. A branch counts as open
+    /// until its commit is visible. The result is valid only if the leadership has not ended.
+    pub(crate) fn origins(&self) -> Vec<u32> {
+        let mut origins = BTreeSet::from_iter(self.handle.open_branches.by_number.lock().values().map(|b| b.origin));
+        origins.remove(&0);
+        // An inherited branch is known only by its name.
+        let inherited = self.inherited.iter().filter(|name| self.prepared.lock().contains_key(name));
+        let gids = inherited.filter_map(|name| name.as_str().parse::<Gid>().ok());
+        origins.extend(gids.map(|gid| gid.transaction.coordinator.number));
+        origins.into_iter().collect()
     }
 }
 

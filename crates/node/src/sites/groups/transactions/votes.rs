@@ -124,6 +124,7 @@ impl Leader {
             ResolveRequest::Outcomes => ResolveResponse::Outcomes(self.unsettled_outcomes().await?),
             ResolveRequest::Close(at) => ResolveResponse::Closed(self.close(at, None).await?),
             ResolveRequest::CloseFor(at, member) => ResolveResponse::Closed(self.close(at, Some(member)).await?),
+            ResolveRequest::Origins => ResolveResponse::Origins(self.handle.call(async { Ok(self.origins()) }).await?),
         })
     }
 

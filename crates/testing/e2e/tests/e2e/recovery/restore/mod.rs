@@ -4,6 +4,7 @@ mod change_log;
 mod encryption;
 mod failures;
 mod locations;
+mod orphans;
 mod rounds;
 mod sites;
 
