@@ -27,9 +27,10 @@ pub struct LogicalMessage {
 /// A unique point in the order of commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The incarnation number that the issuing node allocated when it became the coordinator.
+    /// The incarnation number that the issuing node allocated when it became the coordinator, or when its clock last
+    /// went back.
     pub run: u32,
-    /// That coordinator's time, in microseconds since the Unix epoch.
+    /// The cluster's time, in microseconds since the Unix epoch.
     pub time: i64,
 }
 

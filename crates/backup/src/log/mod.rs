@@ -16,10 +16,12 @@ mod reader;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod times;
 
 pub use archiver::{Archiver, CopyBlob, check_own_log};
 pub use atoll_ports::change_log::LogEvent;
 pub use reader::{LogEnd, LogReader};
+pub(crate) use times::MAX_STEP_MICROS;
 
 use crate::envelope;
 use atoll_model::{Error, ErrorKind, Result};

@@ -3,8 +3,9 @@
 //! Invariant: the reader returns every transaction from its start to its end, or an error.
 
 use super::segment::SegmentReader;
+use super::times::{self, MAX_STEP_MICROS, time_text};
 use super::{LogArchive, Segment};
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::change_log::{LogEvent, SequencePositions, SpanKind, Stamp};
 use atoll_ports::join::join_all;
 use std::collections::VecDeque;
@@ -18,26 +19,19 @@ const MAX_PREFETCHED_BYTES: u64 = 16 << 20;
 pub enum LogEnd {
     /// After the transactions up to this stamp.
     Stamp(Stamp),
-    /// Before the first transaction that committed after this time, in microseconds since the Unix epoch.
+    /// Before the first transaction that committed after this time, in microseconds since the Unix epoch. The
+    /// transactions of a period in which the clock was ahead do not count.
     Time(i64),
     /// At the end of the archive.
     Latest,
-}
-
-impl LogEnd {
-    fn excludes(self, stamp: Stamp) -> bool {
-        match self {
-            LogEnd::Stamp(end) => stamp > end,
-            LogEnd::Time(end) => stamp.time > end,
-            LogEnd::Latest => false,
-        }
-    }
 }
 
 /// Reads transactions in the order of their stamps. It cannot continue after an error or a cancelled call.
 pub struct LogReader {
     archive: LogArchive,
     end: LogEnd,
+    /// The stamp after which [`LogEnd::Time`] applies, once it has been found.
+    timed_after: Option<Stamp>,
     position: Stamp,
     /// The stamp of the transaction that is being read.
     current: Stamp,
@@ -51,7 +45,17 @@ pub struct LogReader {
 impl LogReader {
     pub(super) fn new(archive: LogArchive, after: Stamp, end: LogEnd) -> Self {
         let (sequences, segment, prefetched, listed) = Default::default();
-        LogReader { archive, end, position: after, current: after, sequences, segment, prefetched, listed }
+        LogReader {
+            archive,
+            end,
+            timed_after: None,
+            position: after,
+            current: after,
+            sequences,
+            segment,
+            prefetched,
+            listed,
+        }
     }
 
     /// Returns a stamp up to which all transactions have been returned, and after which none has been completed.
@@ -64,30 +68,49 @@ impl LogReader {
         &self.sequences
     }
 
+    fn excludes(&self, stamp: Stamp) -> bool {
+        match self.end {
+            LogEnd::Stamp(end) => stamp > end,
+            LogEnd::Time(end) => stamp.time > end && Some(stamp) > self.timed_after,
+            LogEnd::Latest => false,
+        }
+    }
+
     /// Returns the next event, or `None` at the end.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState` if the archive has a gap or ends too early. `DataCorrupted` if a segment is missing or
-    /// damaged.
+    /// `NotInPrerequisiteState` if the archive has a gap or ends too early, or if the clock was wrong at the end's time.
+    /// `DataCorrupted` if a segment is missing or damaged.
     pub async fn next(&mut self) -> Result<Option<LogEvent>> {
-        while !self.end.excludes(Stamp { time: self.position.time.saturating_add(1), ..self.position }) {
+        if let (LogEnd::Time(time), None) = (self.end, self.timed_after) {
+            let segments = Box::pin(self.archive.segments(None)).await?;
+            self.timed_after = Some(times::find(&segments, self.position, time)?);
+            self.listed = Some(segments.into());
+        }
+        while !self.excludes(Stamp { time: self.position.time.saturating_add(1), ..self.position }) {
             let Some(reader) = &mut self.segment else {
                 let Some(segment) = Box::pin(self.find_segment()).await? else { break };
                 self.segment = Some(Box::pin(self.open(segment)).await);
                 continue;
             };
+            let span = reader.segment.span;
             let event = reader.next(&mut self.sequences).await?;
             match &event {
                 Some(LogEvent::Begin { stamp, .. }) => self.current = *stamp,
                 Some(_) => {}
-                None => (self.current, self.segment) = (reader.segment.span.through, None),
+                None => (self.current, self.segment) = (span.through, None),
             }
             if self.current <= self.position {
                 continue;
             }
-            if self.end.excludes(self.current) {
-                if let LogEnd::Stamp(end) = self.end {
-                    self.position = end;
+            if self.excludes(self.current) {
+                match self.end {
+                    LogEnd::Stamp(end) => self.position = end,
+                    // The segment has a whole jump, so earlier transactions may follow.
+                    _ if self.current.time > span.through.time + MAX_STEP_MICROS => {
+                        return Err(times::jump_error(self.position, span.through));
+                    }
+                    _ => {}
                 }
                 self.end = LogEnd::Stamp(self.position);
                 break;
@@ -118,7 +141,7 @@ impl LogReader {
         let mut bytes = 0;
         let batch = following.take(MAX_PREFETCHED_SEGMENTS).take_while(|segment| {
             bytes += segment.bytes;
-            bytes <= MAX_PREFETCHED_BYTES && !self.end.excludes(segment.span.after)
+            bytes <= MAX_PREFETCHED_BYTES && !self.excludes(segment.span.after)
         });
         batch.map(|segment| SegmentReader::new(self.archive.clone(), *segment)).collect()
     }
@@ -172,10 +195,6 @@ fn covering(listed: &mut VecDeque<Segment>, position: Stamp) -> Result<Option<Se
             .detail("A copy of the data directory has archived to the same repository."));
     }
     Ok(first.or(covering.last()).copied())
-}
-
-fn time_text(stamp: Stamp) -> String {
-    text::to_text(&SqlType::TimestampTz(None), &Value::TimestampTz(stamp.time))
 }
 
 impl LogArchive {

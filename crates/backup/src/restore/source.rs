@@ -5,7 +5,7 @@
 use super::changes::{LogSpool, TableChanges};
 use super::spool::{Spool, SpoolFile};
 use crate::inventory::Inventory;
-use crate::log::{LogArchive, LogEnd, LogEvent};
+use crate::log::{LogArchive, LogEnd, LogEvent, MAX_STEP_MICROS};
 use crate::{BackupSummary, Chunk, Manifest, Progress, RepositoryStore, blocking};
 use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, RelationId, Result, Row, Table, Value, clock};
 use atoll_ports::cluster::Cluster;
@@ -305,9 +305,11 @@ fn several_clusters(store: &RepositoryStore) -> Error {
 /// Gives this cluster's archiver some time to reach `time`, unless that is in the future.
 async fn await_archiver(cluster: &dyn Cluster, time: i64) -> Result<()> {
     let started = Instant::now();
+    // An archive that ends in the future has yet to reach the correction of the clock.
+    let is_behind = |archived: i64| archived < time || archived > clock::now() + MAX_STEP_MICROS;
     while time <= clock::now()
         && started.elapsed() < ARCHIVE_TIMEOUT
-        && cluster.change_log().status().await?.is_some_and(|status| status.archived.stamp.time < time)
+        && cluster.change_log().status().await?.is_some_and(|status| is_behind(status.archived.stamp.time))
     {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

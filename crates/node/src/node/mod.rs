@@ -170,12 +170,13 @@ impl Node {
         }
         let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
         let role = Arc::new(ClusterRole { term: term.clone(), minority: state, background });
+        let home = Home { site: home, term };
         let context = Arc::new(NodeContext {
             statuses: TransactionStatuses::new(me),
-            home: Home { site: home, term },
             catalog: CatalogManager::new(role.clone(), catalog, purges),
             serving: ServingReplicas::new(role.clone()),
-            commits: CommitOrder::new(role.clone(), me.number),
+            commits: CommitOrder::new(role.clone(), home.clone(), me.number),
+            home,
             role,
             sites,
             coordinator,

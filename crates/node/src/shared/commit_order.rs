@@ -3,10 +3,12 @@
 //! Invariant: a logged commit gets its ticket while it holds the commit lock, and its stamp afterwards. So once a stamp
 //! has been issued and the tickets of that time have been returned, no commit with a lower stamp is in progress.
 
+use super::home::Home;
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::{ClusterLockGuard, NodeRequest, Resource};
-use atoll_model::{Result, SiteId, clock};
+use atoll_model::{Result, SiteId};
 use atoll_ports::change_log::Stamp;
+use atoll_ports::task::run_to_completion;
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +18,15 @@ use tokio::sync::{Notify, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// How far the stamps may stay ahead of a clock that has gone back, in microseconds.
+const MAX_LEAD_MICROS: i64 = 2_000_000;
+
 /// A node's part in the order of commits.
 pub(crate) struct CommitOrder {
     role: Arc<ClusterRole>,
-    incarnation: u32,
+    home: Home,
+    /// Held while a run is begun.
+    new_run: tokio::sync::Mutex<()>,
     /// The local part of the commit lock.
     lock: RwLock<()>,
     state: Mutex<OrderState>,
@@ -31,7 +38,7 @@ pub(crate) struct CommitOrder {
 
 #[derive(Default)]
 struct OrderState {
-    last_time: i64,
+    last_issued: Stamp,
     last_commit: Stamp,
     next_ticket: u64,
     running: BTreeSet<u64>,
@@ -39,13 +46,28 @@ struct OrderState {
     unknown: BTreeMap<u64, Vec<SiteId>>,
 }
 
+impl OrderState {
+    /// Issues a stamp in the later of `run` and the current run, unless it would be too far ahead of `now`.
+    fn issue(&mut self, run: u32, now: i64) -> Option<Stamp> {
+        let last = self.last_issued.max(Stamp { run, time: 0 });
+        if last.time - now > MAX_LEAD_MICROS {
+            return None;
+        }
+        self.last_issued = Stamp { time: now.max(last.time + 1), ..last };
+        Some(self.last_issued)
+    }
+}
+
 impl CommitOrder {
-    pub(crate) fn new(role: Arc<ClusterRole>, incarnation: u32) -> Self {
+    pub(crate) fn new(role: Arc<ClusterRole>, home: Home, incarnation: u32) -> Self {
+        // In a cluster, a node allocates its first run when it becomes the coordinator.
+        let run = if role.term.is_some() { 0 } else { incarnation };
         CommitOrder {
             role,
-            incarnation,
+            home,
+            new_run: tokio::sync::Mutex::default(),
             lock: RwLock::default(),
-            state: Mutex::default(),
+            state: Mutex::new(OrderState { last_issued: Stamp { run, time: 0 }, ..OrderState::default() }),
             activity: Arc::default(),
             settled_sites: Mutex::default(),
         }
@@ -71,7 +93,7 @@ impl CommitOrder {
     /// Returns a stamp that is greater than all that were issued before the call.
     pub(crate) async fn stamp(&self) -> Result<Stamp> {
         self.role.check_majority()?;
-        self.role.at_coordinator(&NodeRequest::Stamp, |_| std::future::ready(Ok(self.next_stamp()))).await
+        self.role.at_coordinator(&NodeRequest::Stamp, |epoch| self.next_stamp(epoch)).await
     }
 
     /// Like [`CommitOrder::stamp`], for something that the change stream must pass.
@@ -89,12 +111,30 @@ impl CommitOrder {
         self.state.lock().last_commit
     }
 
-    fn next_stamp(&self) -> Stamp {
-        let run = self.role.term.as_ref().map_or(self.incarnation, |term| term.role.run());
-        let now = clock::now();
-        let mut state = self.state.lock();
-        state.last_time = now.max(state.last_time + 1);
-        Stamp { run, time: state.last_time }
+    async fn next_stamp(&self, epoch: u64) -> Result<Stamp> {
+        let run = self.role.term.as_ref().map_or(0, |term| term.role.run());
+        match self.issue(run) {
+            Some(stamp) => Ok(stamp),
+            None => Box::pin(self.issue_in_new_run(run, epoch)).await,
+        }
+    }
+
+    fn issue(&self, run: u32) -> Option<Stamp> {
+        let now = self.role.cluster_time().cast_signed();
+        self.state.lock().issue(run, now)
+    }
+
+    /// Lets the times of the stamps follow a clock that has gone back. A higher run keeps them in order.
+    async fn issue_in_new_run(&self, mut run: u32, epoch: u64) -> Result<Stamp> {
+        let _guard = self.new_run.lock().await;
+        loop {
+            if let Some(stamp) = self.issue(run) {
+                return Ok(stamp);
+            }
+            let home = self.home.clone();
+            run = run_to_completion(async move { home.allocate_number(epoch).await }).await?;
+            tracing::warn!("the clock has gone back, so the times in the change log do not ascend");
+        }
     }
 
     /// Registers a logged commit, and returns its ticket.

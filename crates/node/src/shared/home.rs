@@ -12,6 +12,7 @@ use atoll_ports::site::{Branch, BranchOptions, Site};
 use std::sync::Arc;
 
 /// Access to the home site.
+#[derive(Clone)]
 pub(crate) struct Home {
     pub(crate) site: Arc<dyn Site>,
     pub(crate) term: Option<Arc<Term>>,
@@ -31,6 +32,18 @@ impl Home {
         let Some(term) = &self.term else { return self.branch().await };
         term.links().wait_until_caught_up().await?;
         term.links().coordinator_home(epoch).begin(BranchOptions::default()).await
+    }
+
+    /// Durably allocates an incarnation number as the coordinator of `epoch`. It must not be cancelled, because its commit
+    /// could overwrite a later one.
+    pub(crate) async fn allocate_number(&self, epoch: u64) -> Result<u32> {
+        let _guard = match &self.term {
+            Some(term) => Some(term.number_lock.lock().await),
+            None => None,
+        };
+        let branch = self.coordinator_branch(epoch).await?;
+        let number = allocate_incarnation(&*branch)?;
+        branch.commit().await.map(|_| number)
     }
 }
 

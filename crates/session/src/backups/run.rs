@@ -5,7 +5,7 @@
 
 use super::access::{open_for_backup, record_unnamed_backup, unencrypted_notice};
 use super::state::RepositoryState;
-use crate::shared::EngineShared;
+use crate::shared::{EngineShared, MAX_CLOCK_SKEW_MICROS};
 use atoll_backup::log::check_own_log;
 use atoll_backup::{BackupOptions, BackupSummary, Progress, RepositoryStore};
 use atoll_model::{Error, ErrorKind, Repository, Result};
@@ -71,7 +71,9 @@ pub(crate) async fn back_up(
         }
         return result;
     };
-    if let (Ok(backup), Some(store), Some(keep)) = (&result, &opened, repository.keep()) {
+    if let (Ok(backup), Some(store), Some(keep)) = (&result, &opened, repository.keep())
+        && engine.clock.now().is_some_and(|now| backup.taken_at < now + MAX_CLOCK_SKEW_MICROS)
+    {
         progress.set_phase("removing expired backups");
         if let Err(error) = Box::pin(atoll_backup::apply_retention(store, backup, keep)).await {
             let error = error.context("could not remove expired backups");

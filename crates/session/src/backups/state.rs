@@ -3,6 +3,7 @@
 //! Invariant: a repository's state is changed only under the backup lock.
 
 use super::{describe, save};
+use crate::shared::MAX_CLOCK_SKEW_MICROS;
 use atoll_backup::BackupSummary;
 use atoll_model::clock::now;
 use atoll_model::{Error, Repository, Result};
@@ -23,6 +24,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 pub(super) struct RepositoryState {
     /// The moment of the last successful backup.
     pub(super) last_backup_at: Option<i64>,
+    /// The time of the recording node's clock at the end of that backup.
+    recorded_at: i64,
     /// That backup's position in the change log.
     log: Option<LogPosition>,
     /// The number of attempts that have failed since.
@@ -42,7 +45,12 @@ impl RepositoryState {
     }
 
     pub(super) fn after_success(backup: &BackupSummary) -> Self {
-        RepositoryState { last_backup_at: Some(backup.taken_at), log: backup.log, ..Self::default() }
+        RepositoryState {
+            last_backup_at: Some(backup.taken_at),
+            recorded_at: now(),
+            log: backup.log,
+            ..Self::default()
+        }
     }
 
     pub(super) fn after_failure(self, error: &Error) -> Self {
@@ -70,13 +78,17 @@ pub(crate) async fn repository_statuses(cluster: &dyn Cluster) -> Result<Vec<Rep
     let mut statuses = vec![];
     for repository in catalog.repositories().values() {
         let state = RepositoryState::load(&*cluster.job_store(), repository).await?;
+        // An attempt while the clock was ahead must not postpone the next one.
+        let is_ahead =
+            (if state.failures > 0 { state.failed_at } else { state.recorded_at }) > now() + MAX_CLOCK_SKEW_MICROS;
         let log = if repository.is_logged() { cluster.change_log().status().await? } else { None };
         let log_needs_backup = log.is_some_and(|status| {
             state.log.is_none_or(|position| position.log != status.archived.log || position.stamp < status.last_gap)
         });
+        let due = state.next_backup_at(repository.every(), log_needs_backup);
         statuses.push(RepositoryStatus {
             repository: repository.clone(),
-            next_backup_at: state.next_backup_at(repository.every(), log_needs_backup).map(|due| due.max(now())),
+            next_backup_at: due.map(|due| if is_ahead { now() } else { due.max(now()) }),
             last_backup_at: state.last_backup_at,
             last_error: state.last_error,
         });

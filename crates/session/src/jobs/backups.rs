@@ -6,7 +6,7 @@
 use super::rounds::next_round;
 use crate::backups::{BackupFlags, Job, back_up, forget_dropped_repositories, repository_statuses};
 use crate::shared::EngineShared;
-use atoll_model::{Error, ErrorKind, Repository, Result, Table, clock, large_object_table};
+use atoll_model::{Error, ErrorKind, Repository, Result, Table, large_object_table};
 use atoll_ports::backup::has_backed_up_rows;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
@@ -29,7 +29,7 @@ async fn take_due_backups(engine: &Arc<EngineShared>) -> Result<()> {
     forget_dropped_repositories(&*engine.cluster).await?;
     for status in repository_statuses(&*engine.cluster).await? {
         let repository = &*status.repository;
-        let is_due = status.next_backup_at.is_some_and(|due| due <= clock::now());
+        let is_due = status.next_backup_at.zip(engine.clock.now()).is_some_and(|(due, now)| due <= now);
         if !is_due || (status.last_backup_at.is_none() && awaits_restore(engine, repository).await) {
             continue;
         }

@@ -65,6 +65,11 @@ async fn may_sweep(engine: &Arc<EngineShared>) -> Result<bool> {
     super::blob_presence::may_sweep(&*store, directory, clock::now()).await
 }
 
+/// Returns the time before which the grace period has ended. Nothing expires just after a jump of the clock.
+fn cutoff(engine: &EngineShared, grace_micros: i64) -> i64 {
+    engine.clock.now().map_or(0, |now| now - grace_micros)
+}
+
 fn session(engine: &Arc<EngineShared>, blobs: RelationId) -> Result<SqlSession> {
     SqlSession::internal(engine, BOOTSTRAP_ROLE, blobs, "blobs")
 }
@@ -120,7 +125,7 @@ async fn sweep_rows(engine: &Arc<EngineShared>, after_id: &str) -> Result<Option
         run_and_commit(session(engine, blobs)?, mark, &[ids.as_slice(), &[time(clock::now())]].concat()).await?;
     }
     let mut delete_session = session(engine, blobs)?;
-    let expiry_parameters = [ids.as_slice(), &[time(clock::now() - ROW_GRACE_MICROS)]].concat();
+    let expiry_parameters = [ids.as_slice(), &[time(cutoff(engine, ROW_GRACE_MICROS))]].concat();
     let result = remove_rows(engine, &mut delete_session, blobs, &expiry_parameters).await;
     let deleted = finish_transaction(delete_session, result).await?;
     if !deleted.is_empty() {
@@ -181,7 +186,7 @@ async fn remove_orphaned_objects_in(
     blobs: RelationId,
     store: &dyn ObjectStore,
 ) -> Result<()> {
-    let cutoff = clock::now() - OBJECT_GRACE_MICROS;
+    let cutoff = cutoff(engine, OBJECT_GRACE_MICROS);
     // Objects with other names were not written by Atoll.
     let is_leftover = move |name: &str, written: i64| written < cutoff && is_blob_object(name);
     let candidates = store.list("").try_filter(|entry| std::future::ready(is_leftover(&entry.name, entry.written_at)));

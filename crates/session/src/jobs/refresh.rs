@@ -7,7 +7,7 @@ use super::rounds::{POLL_INTERVAL, next_round};
 use crate::commands::materialized;
 use crate::ddl::table_name;
 use crate::session::SqlSession;
-use crate::shared::EngineShared;
+use crate::shared::{EngineShared, MAX_CLOCK_SKEW_MICROS};
 use atoll_model::{Catalog, FragmentId, RelationId, RelationName, Result, SiteEngine, clock};
 use atoll_ports::supervisor::JobHandle;
 use atoll_sql::syntax::tree::Statement;
@@ -39,7 +39,10 @@ pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHand
         let catalog = engine.cluster.catalog();
         let (Some(table), Some(due)) = (catalog.tables().get(&id), due_at(&catalog, id)) else { return };
         let mut result = Ok(());
-        if due <= clock::now() {
+        let now = clock::now();
+        // A refresh while the clock was ahead must not postpone the next one.
+        let is_ahead = catalog.materialized().get(&id).and_then(|view| view.as_of) > Some(now + MAX_CLOCK_SKEW_MICROS);
+        if due <= now || is_ahead {
             job.set_name(table.name.as_str());
             // Take the fingerprint before running the query, so that concurrent changes trigger the next refresh.
             let inputs = Box::pin(current_inputs(&engine, &catalog, id)).await;

@@ -6,9 +6,7 @@ use super::rounds::next_round;
 use crate::ddl::public_name;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
-use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, RESPONSES_TABLE, RelationId, Result, SqlType, Value, clock,
-};
+use atoll_model::{BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, RESPONSES_TABLE, RelationId, Result, SqlType, Value};
 use atoll_ports::supervisor::JobHandle;
 use atoll_query::uuids;
 use atoll_sql::syntax::build;
@@ -40,7 +38,9 @@ async fn delete_expired(engine: &Arc<EngineShared>) -> Result<()> {
     let responses_table = catalog.table(RESPONSES_TABLE).map(|table| table.id);
     for table in catalog.topics().keys().copied().chain(responses_table) {
         // Reread the catalog for each batch, because the retention period may change.
-        while let Some(expired) = ExpiredRows::of(&engine.cluster.catalog(), table) {
+        while let Some(now) = engine.clock.now()
+            && let Some(expired) = ExpiredRows::of(&engine.cluster.catalog(), table, now)
+        {
             match expired.delete(engine).await {
                 Ok(true) => {}
                 Ok(false) => break,
@@ -67,7 +67,7 @@ struct ExpiredRows {
 
 impl ExpiredRows {
     /// Describes the expired rows of a table. Returns `None` if its rows never expire.
-    fn of(catalog: &Catalog, id: RelationId) -> Option<ExpiredRows> {
+    fn of(catalog: &Catalog, id: RelationId, now: i64) -> Option<ExpiredRows> {
         let table = catalog.tables().get(&id)?;
         let Some(topic) = catalog.topics().get(&id) else {
             return Some(ExpiredRows {
@@ -75,13 +75,13 @@ impl ExpiredRows {
                 table: table.name.to_string(),
                 sort_column: ("answered_at", SqlType::TimestampTz(None)),
                 condition: compare("answered_at", "<", 1),
-                parameters: vec![time(clock::now() - RESPONSE_TTL_MICROS)],
+                parameters: vec![time(now - RESPONSE_TTL_MICROS)],
             });
         };
         let retention = i64::try_from(topic.retention.filter(|_| topic.broker.is_none())?)
             .unwrap_or(i64::MAX)
             .saturating_mul(1_000_000);
-        let cutoff = clock::now().saturating_sub(retention);
+        let cutoff = now.saturating_sub(retention);
         // Generated IDs increase with time, so filter by key. Also check the event time, because clients can supply
         // their own IDs.
         let mut conditions = vec![compare(EVENT_ID, "<", 1), compare(EVENT_AT, "<", 2)];

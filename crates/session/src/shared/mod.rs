@@ -9,11 +9,13 @@ mod monitor;
 mod plans;
 mod result_encoding;
 mod results;
+mod steady_clock;
 pub(crate) mod temporary;
 
 pub(crate) use activity::ActivityHandle;
 pub(crate) use plans::{CachedPattern, MAX_STATEMENT_BYTES, PlanCache, PlanKey};
 pub(crate) use results::{CacheLookup, ResultKey};
+pub(crate) use steady_clock::MAX_CLOCK_SKEW_MICROS;
 
 use crate::job_state::Jobs;
 use crate::settings::Settings;
@@ -33,6 +35,7 @@ use results::ResultCache;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use steady_clock::SteadyClock;
 use tokio::runtime::Handle;
 
 /// Maximum number of catalogs whose definitions are cached.
@@ -65,6 +68,7 @@ pub struct EngineOptions {
 pub(crate) struct EngineShared {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) jobs: Jobs,
+    pub(crate) clock: SteadyClock,
     pub(crate) external: ExternalServices,
     /// The runtime for long-running work.
     pub(crate) workers: OnceLock<Handle>,
@@ -90,6 +94,7 @@ impl EngineShared {
     ) -> Self {
         EngineShared {
             jobs: Jobs::default(),
+            clock: SteadyClock::new(),
             external: ExternalServices(services),
             workers: OnceLock::new(),
             partial_aggregates: Arc::new(PartialAggregateCache::new(options.result_cache_bytes)),

@@ -112,6 +112,7 @@ impl ClusterCoordinator {
 
 /// Durably allocates an incarnation number as the coordinator of `epoch`, and changes the term's record with it.
 async fn allocate_number(term: &Term, epoch: u64, change: impl FnOnce(&mut TermRecord, u32)) -> Result<u32> {
+    let _guard = term.number_lock.lock().await;
     let branch = term.links().coordinator_home(epoch).begin(BranchOptions::default()).await?;
     let number = allocate_incarnation(&*branch)?;
     let mut record = TermRecord::read(&*branch)?;

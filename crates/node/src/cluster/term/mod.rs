@@ -95,6 +95,8 @@ pub(crate) struct Term {
     view: watch::Sender<View>,
     is_leaving: AtomicBool,
     pub(crate) role: CoordinatorRole,
+    /// Held while this node, as the coordinator, allocates an incarnation number.
+    pub(crate) number_lock: tokio::sync::Mutex<()>,
     /// The handler of the requests that this node sends to itself as the coordinator.
     local_handler: OnceLock<Weak<dyn RpcHandler>>,
     locks: ClusterLocks,
@@ -133,6 +135,7 @@ impl Term {
             view: watch::Sender::new(View { members: vec![me], leaving: vec![], last_number: 0 }),
             is_leaving: AtomicBool::new(false),
             role: CoordinatorRole::new(coordinator_epoch),
+            number_lock: tokio::sync::Mutex::default(),
             local_handler: OnceLock::new(),
             locks,
             unapplied: Mutex::default(),

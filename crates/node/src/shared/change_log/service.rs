@@ -15,7 +15,7 @@ use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::stream_entry;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId, clock};
 use atoll_ports::change_log::{
     CapturedSegment, ChangeCapture, LogEvent, LogPosition, LogStatus, SequencePositions, Span, SpanKind, Stamp,
 };
@@ -205,8 +205,11 @@ impl CaptureService {
         // A sequence that is dropped from now on has its position in a record.
         let mut sequences = SequencePositions::new();
         if consumer == Consumer::Archive {
+            // A `setval` has the time of this node's clock, which need not be that of the stamps.
+            let offset = clock::now() - node.role.cluster_time().cast_signed();
+            let since = if after.run == limit.run { after.time + offset } else { i64::MIN };
             for (id, sequence) in catalog.sequences().iter() {
-                sequences.insert(*id, node.sequences.furthest_since(sequence, after.time, &node.home).await?);
+                sequences.insert(*id, node.sequences.furthest_since(sequence, since, &node.home).await?);
             }
         }
         let home = node.home.branch().await?;

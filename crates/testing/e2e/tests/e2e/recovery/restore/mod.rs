@@ -1,6 +1,7 @@
 //! Tests of RESTORE. Each compares a restored state with what the original returned at that time.
 
 mod change_log;
+mod clocks;
 mod encryption;
 mod failures;
 mod locations;
