@@ -8,7 +8,6 @@
 use super::backend::ScanRequest;
 use super::buffer::Usage;
 use super::expression::{compute, compute_now, is_true, is_true_now};
-use super::lock::RowLocks;
 use super::machine::Machine;
 use super::matcher::{Deferred, Matcher};
 use super::modify;
@@ -60,7 +59,6 @@ pub(super) enum Step<'a> {
     /// Copies the first columns to the second ones.
     Copy(Vec<ColumnId>, &'a [ColumnId]),
     Match(Matcher<'a>),
-    Lock(RowLocks<'a>),
     Modify(&'a Modify),
     Test(Box<RowTest<'a>>),
 }
@@ -75,7 +73,6 @@ impl<'a> Step<'a> {
             Step::Map(columns) => compute(m, columns).await.map(|()| true),
             Step::Copy(..) | Step::Test(_) => self.apply_now(m),
             Step::Match(matcher) => matcher.keeps(m).await,
-            Step::Lock(locks) => Box::pin(locks.acquire(m)).await,
             Step::Modify(operator) => Box::pin(modify::apply(m, operator)).await,
         }
     }
@@ -90,7 +87,7 @@ impl<'a> Step<'a> {
                 Ok(true)
             }
             Step::Test(test) => test(m),
-            Step::Match(_) | Step::Lock(_) | Step::Modify(_) => Err(Error::internal("a step may have to wait")),
+            Step::Match(_) | Step::Modify(_) => Err(Error::internal("a step may have to wait")),
         }
     }
 
@@ -99,7 +96,7 @@ impl<'a> Step<'a> {
             Step::Filter(condition) => condition.may_wait(),
             Step::Map(columns) => columns.iter().any(|(_, expr)| expr.may_wait()),
             Step::Copy(..) | Step::Test(_) => false,
-            Step::Match(_) | Step::Lock(_) | Step::Modify(_) => true,
+            Step::Match(_) | Step::Modify(_) => true,
         }
     }
 
@@ -116,7 +113,7 @@ pub(super) struct Cursor<'a> {
     /// The number of leading keys of the hinted order by which the rows are sorted.
     pub sorted_keys: usize,
     /// True if the rows are only roughly in the order of the first requested key. `sorted_keys` is then 0. The sort
-    /// reads as many rows as it returns.
+    /// reads as many rows as it returns, and the following ones that tie with them in that key.
     pub is_approximate: bool,
     /// The path of a scan, if the rows satisfy the conjuncts that it proves. They can lack the columns of those.
     pub exact_path: Option<Arc<BoundPath<'a>>>,

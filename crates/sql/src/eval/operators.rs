@@ -3,13 +3,12 @@
 //! Invariant: a relation is opened only when its first row is needed, so opening may already read its input.
 
 use super::cursor::{Cursor, Operator, Step};
-use super::lock::RowLocks;
 use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
 use super::spool::{self, Spool};
 use super::{
-    aggregate, identities, join, limit, measure, modify, plain_aggregate, read_ahead, scan, sets, sort, sorted_groups,
-    sorted_join, source, upsert, window,
+    aggregate, identities, join, limit, lock, measure, modify, plain_aggregate, read_ahead, scan, sets, sort,
+    sorted_groups, sorted_join, source, upsert, window,
 };
 use crate::algebra::{ColumnId, CommonTable, Expr, Order, Relation};
 use crate::stack::Growing;
@@ -115,10 +114,7 @@ pub(super) fn open_unmeasured<'a, 'm>(
         }),
         Relation::Sort(input, keys) => opening(sort::open(m, input, keys, hints)),
         Relation::Limit(input, operator) => opening(limit::open(m, input, operator)),
-        Relation::Lock(input, locks) => {
-            let hints = Hints { expected_rows: hints.expected_rows, ..Hints::default() };
-            opening(async move { Ok(open(m, input, hints).await?.then(Step::Lock(RowLocks::new(input, locks)))) })
-        }
+        Relation::Lock(input, locks) => opening(lock::open(m, input, locks, hints.expected_rows)),
         Relation::SetOperation(operator) => opening(sets::operation(m, operator)),
         Relation::With(input, tables) => opened(with(m, input, tables)),
         Relation::CommonTableScan { id, columns, .. } => opened(spool::read_common_table(m, *id, columns)),

@@ -59,7 +59,9 @@ pub(super) fn as_written(p: &mut Planner<'_>, relation: &Relation, goal: &Goal) 
         }
         Relation::Lock(input, locks) => {
             let goal = unordered(p, goal);
-            Relation::Lock(plan(p, input, &goal), locks.clone())
+            let mut input = plan(p, input, &goal);
+            keep_columns_for_recheck(&mut input);
+            Relation::Lock(input, locks.clone())
         }
         Relation::SetOperation(operation) => {
             let is_streaming = operation.all && operation.operator == SetOperator::Union;
@@ -84,6 +86,24 @@ pub(super) fn as_written(p: &mut Planner<'_>, relation: &Relation, goal: &Goal) 
         Relation::Modify(input, modify) => Relation::Modify(plan(p, input, &all), modify.clone()),
     };
     finish(p, operator, goal)
+}
+
+/// Makes the views and subqueries below a lock pass on all their columns, from which a changed row is computed again.
+fn keep_columns_for_recheck(relation: &mut Relation) {
+    stack::grow(|| match relation {
+        Relation::Filter(input, _) | Relation::Map(input, _) | Relation::Sort(input, _) | Relation::With(input, _) => {
+            keep_columns_for_recheck(input);
+        }
+        Relation::Project(input, columns) => {
+            keep_columns_for_recheck(input);
+            *columns = input.written_columns();
+        }
+        Relation::Join(join) => {
+            keep_columns_for_recheck(&mut join.left);
+            keep_columns_for_recheck(&mut join.right);
+        }
+        _ => {}
+    });
 }
 
 /// Plans a filter without changing its condition.

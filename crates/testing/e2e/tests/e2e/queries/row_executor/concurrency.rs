@@ -35,6 +35,8 @@ impl<'a> Deployment<'a> {
         cursor_locks_only_fetched_rows(self);
         blocked_update_skips_no_rows_of_a_cursor(self);
         blocked_lock_sees_the_new_version(self);
+        blocked_lock_rechecks_each_joined_row(self);
+        cursor_over_a_view_sees_the_new_version(self);
         upsert_by_unique_key_waits_for_update(self);
         workers_take_each_job_once(self);
         concurrent_increments_are_not_lost(self);
@@ -183,6 +185,65 @@ fn blocked_lock_sees_the_new_version(deployment: &Deployment<'_>) {
     ] {
         assert_eq!(deployment.run_blocked(change, query), [expected], "{change}");
     }
+}
+
+fn blocked_lock_rechecks_each_joined_row(deployment: &Deployment<'_>) {
+    deployment.create_table("orders", 2);
+    let mut client = deployment.create_table("lines", 3);
+    run(&mut client, "CREATE VIEW open_orders AS SELECT id, n * 10 AS tenfold FROM orders WHERE n < 5");
+    run(&mut client, "UPDATE lines SET n = 1");
+    let join = "FROM orders o JOIN lines l ON l.n = o.id";
+    let close = "UPDATE orders SET n = 5 WHERE id = 1";
+    let edit = "UPDATE orders SET n = 2 WHERE id = 1";
+    // Only the locked table shows the change.
+    let edit_both = "UPDATE orders SET n = 2 WHERE id = 1; UPDATE lines SET n = 2 WHERE id = 3";
+    let cases: [(&str, String, &[&str]); 10] = [
+        (close, format!("SELECT l.id {join} WHERE o.n = 0 FOR UPDATE"), &[]),
+        (close, format!("SELECT l.id {join} WHERE o.n = 0 LIMIT 1 FOR SHARE OF o"), &[]),
+        (
+            close,
+            format!(
+                "WITH taken AS (SELECT l.id {join} WHERE o.n = 0 FOR UPDATE)
+                 DELETE FROM lines WHERE id IN (SELECT id FROM taken) RETURNING id"
+            ),
+            &[],
+        ),
+        (edit, format!("SELECT l.id {join} WHERE o.n <> l.id FOR NO KEY UPDATE"), &["1", "3"]),
+        (edit_both, format!("SELECT l.id, o.n {join} FOR UPDATE OF o"), &["1,2", "2,2", "3,2"]),
+        (edit_both, format!("SELECT l.id, o.n {join} FOR UPDATE"), &["1,2", "2,2"]),
+        (edit, "SELECT a.id, b.id FROM orders a JOIN orders b ON a.n = b.n FOR UPDATE".into(), &["1,1", "2,2"]),
+        // The new version matches another line, but the join does not look for it.
+        (
+            edit,
+            "SELECT o.n, coalesce(l.id, 0) FROM orders o LEFT JOIN lines l ON l.id = o.n + 1 FOR UPDATE OF o".into(),
+            &["0,1", "2,0"],
+        ),
+        (close, "SELECT l.id FROM open_orders o JOIN lines l ON l.n = o.id FOR UPDATE".into(), &[]),
+        (
+            edit_both,
+            "SELECT l.id, tenfold FROM open_orders o JOIN lines l ON l.n = o.id ORDER BY -l.id FOR UPDATE OF o".into(),
+            &["1,20", "2,20", "3,20"],
+        ),
+    ];
+    for (change, query, expected) in cases {
+        let mut found = deployment.run_blocked(change, &query);
+        found.sort();
+        assert_eq!(found, expected, "{query}");
+        run(&mut client, "UPDATE orders SET n = 0; UPDATE lines SET n = 1");
+    }
+}
+
+fn cursor_over_a_view_sees_the_new_version(deployment: &Deployment<'_>) {
+    let mut holder = deployment.create_table("viewed", 3);
+    let mut other = deployment.connect();
+    run(&mut holder, "CREATE VIEW pending AS SELECT id, n * 10 AS tenfold FROM viewed WHERE n < 5");
+    run(&mut holder, "BEGIN; DECLARE c CURSOR FOR SELECT * FROM pending ORDER BY id FOR UPDATE");
+    assert_eq!(rows(&mut holder, "FETCH 1 FROM c"), ["1,0"]);
+    run(&mut other, "UPDATE viewed SET n = 5 WHERE id = 2; UPDATE viewed SET n = 4 WHERE id = 3");
+    // This statement takes a snapshot that has the changes.
+    run(&mut holder, "UPDATE viewed SET n = 1 WHERE id = 1");
+    assert_eq!(rows(&mut holder, "FETCH ALL FROM c"), ["3,40"]);
+    run(&mut holder, "COMMIT");
 }
 
 fn upsert_by_unique_key_waits_for_update(deployment: &Deployment<'_>) {
