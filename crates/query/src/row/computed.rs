@@ -202,8 +202,7 @@ impl<'a> Computer<'a> {
         let read = read_columns(bound);
         for (old, row) in rows {
             // An expression can tell 0 from -0, which are equal values.
-            let is_kept =
-                |old: &Value, new: &Value| old == new && !matches!(new, Value::Float4(0.0) | Value::Float8(0.0));
+            let is_kept = |old: &Value, new: &Value| old == new && !has_float_zero(new);
             let inputs = || read.iter().map(|at| self.visible[*at]);
             // A statement that assigns one input reads all.
             let has_unread = inputs().any(|at| row[at].is_unread());
@@ -278,6 +277,14 @@ fn hidden_value(index: &Index, bound: &ComputedIndex, content: HiddenValue, keys
         }
         HiddenValue::End(nth) => interval_bounds(&keys[nth])?.pop().map_or(Value::Null, Value::Bytea),
     })
+}
+
+/// Returns true for a floating-point zero, or an array with one.
+fn has_float_zero(value: &Value) -> bool {
+    match value {
+        Value::Array(elements) => elements.iter().any(has_float_zero),
+        _ => matches!(value, Value::Float4(0.0) | Value::Float8(0.0)),
+    }
 }
 
 fn unbound(table: &Table) -> Error {

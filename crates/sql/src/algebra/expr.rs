@@ -9,7 +9,7 @@ use crate::catalog::{Function, TypeId, Volatility};
 use crate::functions::{self, Implementation};
 use crate::stack;
 use crate::syntax::tree::Position;
-use crate::types::{Datum, Settings, Type};
+use crate::types::{Datum, Type};
 use atoll_model::{Error, ErrorKind};
 use std::sync::Arc;
 
@@ -434,26 +434,7 @@ impl Clone for Expr {
 
 impl PartialEq for Expr {
     fn eq(&self, other: &Self) -> bool {
-        self.ty == other.ty
-            && match (&self.kind, &other.kind) {
-                (ExprKind::Constant(a), ExprKind::Constant(b)) => is_identical(a, b),
-                (a, b) => stack::grow(|| a == b),
-            }
-    }
-}
-
-/// Compares constants. Unlike with `==` on floats, NaN is identical to itself and 0 differs from -0.
-fn is_identical(a: &Datum, b: &Datum) -> bool {
-    match (a, b) {
-        (Datum::Float4(a), Datum::Float4(b)) => a.to_bits() == b.to_bits(),
-        (Datum::Float8(a), Datum::Float8(b)) => a.to_bits() == b.to_bits(),
-        (Datum::Array(a), Datum::Array(b)) => {
-            a.dimensions() == b.dimensions() && a.elements().iter().zip(b.elements()).all(|(a, b)| is_identical(a, b))
-        }
-        (Datum::Record(_) | Datum::Range(_) | Datum::Multirange(_), _) => {
-            a == b && a.try_to_text(&Settings::default()).ok() == b.try_to_text(&Settings::default()).ok()
-        }
-        _ => a == b,
+        self.ty == other.ty && stack::grow(|| self.kind == other.kind)
     }
 }
 

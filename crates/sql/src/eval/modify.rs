@@ -132,7 +132,7 @@ pub(super) async fn complete<'a>(
         let kept = update.filter(|(old, updated)| {
             let has_changed =
                 |column| modify.new_row.iter().zip(*old).any(|(own, old)| *own == column && m.get(column) != old);
-            // NaN seems to have changed. If a value has changed, the plan has read all inputs.
+            // If a value has changed, the plan has read all inputs.
             let is_unread = |column| m.get(column).is_unread();
             !updated.contains(index) && (!expr.reads(has_changed) || expr.reads(is_unread))
         });

@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 /// A value of any SQL type, or NULL.
 ///
-/// `==` tests whether two values are identical, so `1.0` differs from `1.00`. [`Datum::compare`] is SQL's comparison.
-#[derive(Clone, PartialEq, Debug, Default)]
+/// `==` tests whether two values are identical, so that one can replace the other in any expression: `1.0` differs from
+/// `1.00`, 0 differs from -0, and NaN is identical to NaN. [`Datum::compare`] is SQL's comparison.
+#[derive(Clone, Debug, Default)]
 pub enum Datum {
     /// NULL of any type.
     #[default]
@@ -87,6 +88,34 @@ pub enum Datum {
     /// A large value in a column whose contents the plan does not [need](crate::algebra::NeededColumns). It has no
     /// text and no order.
     Unread(UnreadValue),
+}
+
+/// Implements `==`, given the variants whose contents have an `==` that tests for identity.
+macro_rules! identity {
+    ($($variant:ident)*) => {
+        impl PartialEq for Datum {
+            #[inline]
+            fn eq(&self, other: &Datum) -> bool {
+                match self {
+                    Datum::Null => other.is_null(),
+                    Datum::Void => matches!(other, Datum::Void),
+                    Datum::Float4(a) => matches!(other, Datum::Float4(b) if is_same_float((*a).into(), (*b).into())),
+                    Datum::Float8(a) => matches!(other, Datum::Float8(b) if is_same_float(*a, *b)),
+                    Datum::NamedOid(a, own) => matches!(other, Datum::NamedOid(b, name) if a == b && own == name),
+                    $(Datum::$variant(a) => matches!(other, Datum::$variant(b) if a == b),)*
+                }
+            }
+        }
+    };
+}
+
+identity! {
+    Bool Int2 Int4 Int8 Numeric Oid Char Text Bpchar Bytea Bits Date Time TimeTz Timestamp TimestampTz Interval Uuid
+    Inet Cidr Json Jsonb JsonPath Enum Range Multirange Extended Array Record Unread
+}
+
+fn is_same_float(a: f64, b: f64) -> bool {
+    a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan())
 }
 
 impl Datum {

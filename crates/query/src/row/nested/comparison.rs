@@ -65,10 +65,9 @@ pub(in crate::row) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
     a == b || a.zip(b).is_some_and(|(a, b)| a.iter().zip(b).all(is_same))
 }
 
-/// Like [`is_same_row`], for the values that a statement computes with.
+/// Like [`is_same_row`], for the values that a statement computes with. Those that print alike count as the same.
 pub(super) fn are_same_datums(a: &[Datum], b: &[Datum], settings: &Settings) -> bool {
     a.iter().zip(b).all(|(a, b)| {
-        // NaN is not equal to itself, but prints alike.
         compare_without_contents(Contents::of_datum(a), Contents::of_datum(b))
             .unwrap_or_else(|| a == b || a.to_text(settings) == b.to_text(settings))
     })
