@@ -140,6 +140,14 @@ pub(super) fn conversion(b: &mut Binder<'_>, expr: &Expr, target: &Type) {
     }
 }
 
+/// Records that the COLLATE clause at `position` has got its type through a conversion of its operand.
+pub(super) fn operand_typed(b: &mut Binder<'_>, position: Position, ty: &Type) {
+    if let Some(value) = at(b, position).and_then(|annotations| annotations.values.get_mut(&position.0)) {
+        value.converted = value.converted.take().filter(|target| !target.is_same(ty));
+        value.ty = ty.clone();
+    }
+}
+
 /// Records that the string literal at `position` is read as a value of type `ty`.
 pub(super) fn literal(b: &mut Binder<'_>, position: Position, ty: &Type) {
     if let Some(annotations) = at(b, position) {

@@ -150,7 +150,8 @@ pub(super) fn sharing(
 ) -> Result<Expr> {
     /// Small expressions are repeated, because an index can serve `a > 1 AND a < 5` but not the equivalent `Let`.
     const MAX_REPEATED_NODES: usize = 8;
-    if size(&value) <= MAX_REPEATED_NODES && !value.is_volatile() {
+    // Each use of an untyped value can give it another type.
+    if value.ty.id == TypeId::UNKNOWN || (size(&value) <= MAX_REPEATED_NODES && !value.is_volatile()) {
         return build(b, &value);
     }
     let body = build(b, &Expr::new(ExprKind::Operand, value.ty.clone(), value.position))?;

@@ -1,6 +1,7 @@
 //! Conversions between types, and the choice of a common type for several expressions.
 //!
-//! Invariant: only a literal or a parameter has the type `unknown`. Converting it gives it a type and adds no node.
+//! Invariant: only a literal or a parameter has the type `unknown`, with or without COLLATE. Converting it gives it a
+//! type and adds no node.
 
 use super::{domain, literal, type_name};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall};
@@ -9,6 +10,7 @@ use crate::bind::calls::{call, user_operators};
 use crate::bind::expressions::{indirection, reference};
 use crate::bind::{annotations, lenient};
 use crate::catalog::{self, CastContext, CastMethod, Category, TypeId};
+use crate::stack;
 use crate::syntax::tree::Position;
 use crate::types::{Datum, NO_MODIFIER, Type};
 use atoll_model::{Error, ErrorKind, Result};
@@ -146,6 +148,9 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
     type_name::check_supported(target)?;
     let mut ty = target.without_modifier();
     let kind = match &expr.kind {
+        ExprKind::Call(call) if call.function.implementation == "collate" => {
+            return stack::grow(|| give_collated_type(b, call.clone(), expr.position, target));
+        }
         // A text search configuration is resolved here, so that a call with one can be immutable.
         ExprKind::Constant(Datum::Text(name)) if matches!(ty.id, TypeId::REGCONFIG | TypeId::REGDICTIONARY) => {
             let defined = b.schema.search_object(ty.id, name);
@@ -188,6 +193,26 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
         _ => return Err(Error::internal("an expression that is not a literal has no type")),
     };
     Ok(Expr::new(kind, ty, expr.position))
+}
+
+/// Gives the untyped operand of COLLATE the type `target`. A type without collations drops the clause.
+fn give_collated_type(
+    b: &mut Binder<'_>,
+    mut collate: FunctionCall,
+    position: Position,
+    target: &Type,
+) -> Result<Expr> {
+    let operand = std::mem::take(&mut collate.arguments[0]);
+    if !target.id.info().collatable {
+        return give_type(b, operand, target);
+    }
+    annotations::conversion(b, &operand, target);
+    let operand = give_type(b, operand, target)?;
+    let ty = operand.ty.clone();
+    collate.argument_types[0] = ty.id;
+    collate.arguments[0] = operand;
+    annotations::operand_typed(b, position, &ty);
+    Ok(Expr::new(ExprKind::Call(collate), ty, position))
 }
 
 /// Looks up the object with the name or OID that `name` prints as. The session does that at execution.

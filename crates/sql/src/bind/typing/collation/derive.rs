@@ -134,7 +134,7 @@ impl<'b, 'a> Deriver<'b, 'a> {
                 Ok(derived)
             }
             ExprKind::Call(call)
-                if call.function.implementation == "pg_collation_for" && call.arguments[0].ty.id.info().collatable =>
+                if call.function.implementation == "pg_collation_for" && is_collatable(&call.arguments[0]) =>
             {
                 let mut value = call.arguments.swap_remove(0);
                 let derived = self.expr(&mut value)?;
@@ -208,9 +208,8 @@ impl<'b, 'a> Deriver<'b, 'a> {
         let mut compare = |purpose: Purpose| arguments.try_for_each(|argument| derived.apply(purpose, argument));
         match call.function.implementation {
             "<" | "<=" | ">" | ">=" | "compare" | "width_bucket_array" => compare(Purpose::Order),
-            "=" | "<>" | "equality_key" | "arraycontains" | "arraycontained" | "arrayoverlap" => {
-                compare(Purpose::Equality)
-            }
+            "=" | "<>" | "arraycontains" | "arraycontained" | "arrayoverlap" => compare(Purpose::Equality),
+            "equality_key" => arguments.try_for_each(|argument| derived.apply_to_any_type(Purpose::Equality, argument)),
             "array_position" | "array_position_start" | "array_positions" => compare(Purpose::Equality),
             other if other.ends_with("_larger") || other.ends_with("_smaller") => match derived.collation()? {
                 Some(_) => Err(Error::unsupported(format!("{other} is not supported with an ICU collation"))
@@ -251,6 +250,11 @@ impl<'b, 'a> Deriver<'b, 'a> {
         self.step_parameters = None;
         Ok(())
     }
+}
+
+/// Returns true for a value whose type has collations, or an untyped one with COLLATE.
+fn is_collatable(expr: &Expr) -> bool {
+    expr.ty.id.info().collatable || matches!(&expr.kind, ExprKind::Call(call) if call.function.implementation == MARKER)
 }
 
 /// Applies `upper`, `lower` or `initcap` with the rules of a locale.

@@ -132,7 +132,8 @@ impl Derived {
     /// Keeps the collations that a value of type `ty` can have.
     pub(super) fn restricted_to(mut self, ty: TypeId) -> Derived {
         let is_row = matches!(ty, TypeId::RECORD | TypeId::RECORD_ARRAY);
-        self.0.retain(|path, _| if path.is_empty() { ty.info().collatable } else { is_row });
+        let is_string = ty.info().collatable || ty == TypeId::UNKNOWN;
+        self.0.retain(|path, _| if path.is_empty() { is_string } else { is_row });
         self
     }
 
@@ -173,6 +174,15 @@ impl Derived {
 
     /// Replaces the strings in `expr` with their collation keys, as far as the purpose requires that.
     pub(super) fn apply(&self, purpose: Purpose, expr: &mut Expr) -> Result<()> {
+        // As in PostgreSQL, a collation decides the order and the uniqueness of `citext`, but not its equality.
+        if purpose == Purpose::Equality && expr.ty.id.element().unwrap_or(expr.ty.id) == TypeId::CITEXT {
+            return Ok(());
+        }
+        self.apply_to_any_type(purpose, expr)
+    }
+
+    /// Like [`Derived::apply`], without the exception for `citext`.
+    pub(super) fn apply_to_any_type(&self, purpose: Purpose, expr: &mut Expr) -> Result<()> {
         for (path, own) in &self.clone().restricted_to(expr.ty.id).0 {
             own.needed_for(purpose)?.map_or(Ok(()), |collation| to_key(expr, path, collation))?;
         }
