@@ -1,7 +1,7 @@
 //! Scans a table roughly in the order of a distance, with the graph of a vector index.
 //!
 //! The scan can return all rows, so no filter or join above it runs short of them. The sort takes as many rows as its
-//! LIMIT needs, and puts those in their exact order.
+//! LIMIT needs, and any further ones at the same distance if it has more keys. It puts those in their exact order.
 //!
 //! Invariant: a graph decides only which rows reach a sort that has a LIMIT.
 

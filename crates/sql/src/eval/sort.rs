@@ -38,7 +38,6 @@ pub(super) async fn open<'a>(
     let kept = hints.expected_rows.filter(|_| hints.is_exact).unwrap_or(usize::MAX);
     let sort = Sort {
         presorted: cursor.sorted_keys,
-        max_input_rows: if cursor.is_approximate { kept } else { usize::MAX },
         input: cursor,
         keys,
         kept,
@@ -55,8 +54,6 @@ struct Sort<'a> {
     input: Cursor<'a>,
     keys: &'a [SortKey],
     presorted: usize,
-    /// The number of rows after which a group ends.
-    max_input_rows: usize,
     /// The greatest number of rows that will be read.
     kept: usize,
     columns: Vec<ColumnId>,
@@ -81,12 +78,23 @@ impl<'a> Sort<'a> {
         }
         let mut key = Vec::with_capacity(self.keys.len() * buffer::INITIAL_KEY_BYTES);
         let mut input_rows = 0;
-        while input_rows < self.max_input_rows && self.input.advance(m).await? {
+        // In an approximate order, this is the greatest first key so far.
+        let mut farthest = Vec::<u8>::new();
+        let is_approximate = self.input.is_approximate;
+        // Further keys choose among all rows that are as far as the last one within the limit.
+        let max_input_rows = if is_approximate && self.keys.len() == 1 { self.kept } else { usize::MAX };
+        'rows: while input_rows < max_input_rows && self.input.advance(m).await? {
             input_rows += 1;
             key.clear();
             let mut starts_group = false;
             for (nth, SortKey { expr, order }) in self.keys.iter().enumerate() {
                 buffer::append_sort_key(&evaluate(m, expr).await?, *order, &mut key)?;
+                if is_approximate && nth == 0 && key > farthest {
+                    if input_rows > self.kept {
+                        break 'rows;
+                    }
+                    farthest.clone_from(&key);
+                }
                 starts_group |=
                     nth < self.presorted && first_key.as_ref().is_some_and(|first| !first.starts_with(&key));
             }

@@ -59,6 +59,31 @@ fn change_nearest_rows(client: &mut Client) {
     change_tables(client, "INSERT INTO @ VALUES (0, 0, '[3,-7,11]')");
 }
 
+/// Adds many more equal vectors than a search keeps, and checks that a further sort key chooses among all of them.
+fn check_ties(client: &mut Client) {
+    change_tables(client, "INSERT INTO @ SELECT g, g % 5, '[3,-7,10]' FROM generate_series(2001, 2200) g");
+    run(client, "SET enable_seqscan = off");
+    for (condition, rest) in [
+        ("true", "id DESC LIMIT 4"),
+        ("true", "id % 7, id DESC LIMIT 4 OFFSET 50"),
+        ("kind = 3", "id DESC LIMIT 4"),
+        ("true", "id DESC LIMIT 4 OFFSET 198"),
+    ] {
+        let query = |table: &str| format!("SELECT id FROM {table} WHERE {condition} ORDER BY {DISTANCE}, {rest}");
+        assert!(rows(client, &format!("EXPLAIN {}", query("indexed"))).concat().contains("using near"), "{rest}");
+        assert_eq!(rows(client, &query("indexed")), rows(client, &query("plain")), "{condition}, {rest}");
+    }
+}
+
+#[test]
+fn further_sort_keys_choose_among_equal_vectors() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    create_tables(client);
+    check_ties(client);
+    assert!(rows_read(client, &format!("SELECT id FROM indexed ORDER BY {DISTANCE}, id DESC LIMIT 4")) < MAX_ROWS_READ);
+}
+
 #[test]
 fn searches_find_the_rows_that_they_may_see() {
     let atoll = Atoll::start();
@@ -150,6 +175,7 @@ fn spread_table_keeps_its_graphs_after_losing_a_node() -> io::Result<()> {
     for condition in ["true", "kind = 3"] {
         check_rows(client, condition);
     }
+    check_ties(client);
 
     let expected = rows(client, &search("plain", "true"));
     cluster.kill(2);
