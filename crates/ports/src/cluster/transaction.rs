@@ -563,8 +563,8 @@ pub trait Transaction: Send + Sync {
     /// As `write`.
     async fn log_message(&self, message: LogicalMessage) -> Result<()>;
 
-    /// Inserts rows into all replicas of a fragment of a staging table, for RESTORE. Checks only the keys within that
-    /// fragment, and records nothing in the change log.
+    /// Inserts stored rows into all replicas of a fragment, for RESTORE and the copy of a database. It maintains global
+    /// indexes and the change log, but checks no foreign key, and no key in another fragment.
     ///
     /// # Errors
     /// As `write`.

@@ -151,7 +151,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Inserts rows that are already placed, and known to satisfy all constraints.
+    /// Inserts rows that are already placed. Foreign keys and the keys in other fragments are not checked.
     pub(super) async fn load_rows(&self, fragment: &FragmentRef, rows: Vec<Vec<Value>>) -> Result<()> {
         let FragmentRef { table, position } = fragment;
         self.check_writes(table)?;
@@ -159,10 +159,21 @@ impl<'w> Writer<'w> {
         self.catalog.check_current(table)?;
         let mut changes: Vec<RowChange> = rows.into_iter().map(RowChange::Insert).collect();
         self.row_version.stamp(table, &mut changes);
-        if table.repartition_of(*position).is_some() || self.capture.covers(table) || !table.global_indexes.is_empty() {
-            return Box::pin(self.write_images(table, changes)).await;
+        let placed = changes.into_iter().map(|change| PlacedChange { change, from: None, to: Some(*position) });
+        let placed: Vec<PlacedChange> = placed.collect();
+        let target_changes = target_writes(table, &placed)?;
+        let captured = self.capture.encode(table, self.capture.audience(table), &placed)?;
+        let entry_changes = self.entry_changes(table, &self.catalog.definitions(), &placed)?;
+        let changes: Vec<RowChange> = placed.into_iter().map(|own| own.change).collect();
+        self.apply_to_fragment(table, *position, changes).await?;
+        if !captured.is_empty() {
+            Box::pin(self.capture.record(table, captured)).await?;
         }
-        self.apply_to_fragment(table, *position, changes).await
+        Box::pin(self.write_entries(entry_changes)).await?;
+        match target_changes {
+            Some(changes) => Box::pin(self.targets.write_targets(table, changes)).await,
+            None => Ok(()),
+        }
     }
 
     /// Runs the foreign key actions and checks that the earlier writes of a statement have postponed.
