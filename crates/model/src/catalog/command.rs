@@ -426,6 +426,15 @@ pub enum CatalogCommand {
     Publication(PublicationCommand),
     /// Replaces the auxiliary object that has this ID, or else creates one. The caller checks privileges.
     DefineAuxiliary(Box<Auxiliary>),
+    /// CREATE DATABASE … TEMPLATE. Gives a new database the permanent objects of another, with their owners and
+    /// privileges. None of them may depend on a temporary object. The caller must copy the rows, the positions of
+    /// sequences and the large objects.
+    CopyDatabase {
+        /// The database to copy.
+        template: DatabaseId,
+        /// The database that has just been created.
+        copy: DatabaseId,
+    },
 }
 
 /// The object of a [`Grant`].

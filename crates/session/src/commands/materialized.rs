@@ -159,13 +159,13 @@ async fn view_rows(cx: &StatementContext, plan: &Arc<RowPlan>) -> Result<Vec<Vec
     row::query_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
 }
 
-pub(super) fn output(plan: &RowPlan) -> &[OutputColumn] {
+fn output(plan: &RowPlan) -> &[OutputColumn] {
     plan.algebra.output.as_deref().unwrap_or_default()
 }
 
 /// Inserts a query's result into a table that this transaction has created or emptied. Returns the number of rows.
 /// The table's name is resolved for `caller`.
-pub(super) async fn populate(
+async fn populate(
     cx: &StatementContext,
     caller: &Identity,
     name: &RelationName,

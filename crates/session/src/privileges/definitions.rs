@@ -246,6 +246,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         CatalogCommand::InitializeAccess { .. } => Err(insufficient_privilege("must be superuser to claim objects")),
         // The binders of these commands check the privileges when they resolve the object.
         CatalogCommand::Namespace(_)
+        | CatalogCommand::CopyDatabase { .. }
         | CatalogCommand::Object(_)
         | CatalogCommand::Type(_)
         | CatalogCommand::Rule(..)

@@ -9,7 +9,7 @@ use crate::{Auxiliary, Catalog, Error, ErrorKind, ObjectId, RelationId, Result, 
 use std::sync::Arc;
 
 /// Maximum number of auxiliary objects. Each command looks at all of them.
-const MAX_AUXILIARIES: usize = 16_384;
+pub(super) const MAX_AUXILIARIES: usize = 16_384;
 
 /// Replaces the object that has the same ID, or else adds one with a new ID.
 pub(super) fn define(catalog: &mut Catalog, mut object: Auxiliary) -> Result<()> {

@@ -13,6 +13,7 @@
 mod auxiliaries;
 mod change_log;
 mod comments;
+mod copy;
 mod dependencies;
 mod errors;
 mod extensions;
@@ -39,6 +40,7 @@ mod type_rules;
 mod user_types;
 mod views;
 
+pub use copy::CopiedIds;
 pub use large_objects::LargeObjectAccess;
 pub use placement::allocate_to_groups;
 pub use restore::SiteMapping;
@@ -212,6 +214,7 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
         CatalogCommand::DefineAuxiliary(object) => auxiliaries::define(catalog, Auxiliary::clone(object)),
         CatalogCommand::Publication(command) => publications::apply(catalog, command),
         CatalogCommand::Namespace(command) => namespaces::change_namespace(catalog, command),
+        CatalogCommand::CopyDatabase { template, copy } => copy::copy_database(catalog, *template, *copy),
         CatalogCommand::ChangeOwner { object, owner } => roles::change_owner(catalog, *object, owner),
         CatalogCommand::InitializeAccess { first_id, owner } => {
             roles::initialize_new_objects(catalog, *first_id, owner)

@@ -16,7 +16,7 @@ use crate::{
 use std::sync::Arc;
 
 /// Maximum number of databases. The same limit applies separately to schemas and to initial settings.
-const MAX_NAMESPACES: usize = 16_384;
+pub(super) const MAX_NAMESPACES: usize = 16_384;
 
 pub(super) fn change_namespace(catalog: &mut Catalog, command: &NamespaceCommand) -> Result<()> {
     match command {

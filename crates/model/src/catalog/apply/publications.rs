@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Maximum number of publications. A write to a table looks at all of them.
-const MAX_PUBLICATIONS: usize = 1024;
+pub(super) const MAX_PUBLICATIONS: usize = 1024;
 
 pub(super) fn apply(catalog: &mut Catalog, command: &PublicationCommand) -> Result<()> {
     start_recording_identities(catalog);

@@ -2,8 +2,8 @@
 //!
 //! Invariant: these statements are authorized here, when they are bound.
 
-use super::cascade;
 use super::roles::{self, role_name};
+use super::{cascade, dependents};
 use crate::ddl::clauses::collation;
 use crate::ddl::{Binder, BoundDdl, plain_name};
 use crate::settings::{self, Settings};
@@ -128,6 +128,7 @@ fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -
                 .hint("Use the same locale as in the template database, or use template0 as template."));
         }
         locale.clone_from(&template.locale);
+        check_needs_no_temporary_objects(binder, template)?;
     }
     let command = NamespaceCommand::CreateDatabase {
         name: name.into(),
@@ -138,6 +139,22 @@ fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -
         is_template,
     };
     Ok(single("CREATE DATABASE", command))
+}
+
+/// Checks that no permanent object of a template depends on a temporary one, which would not be copied.
+fn check_needs_no_temporary_objects(binder: &Binder<'_>, template: &Database) -> Result<()> {
+    let catalog = binder.catalog;
+    let is_permanent = |id: &RelationId| {
+        let (_, schema) = catalog.objects().location_of(Securable::Relation(*id));
+        schema.is_none_or(|schema| !catalog.schemas().is_temporary(schema))
+    };
+    let schemas = catalog.schemas().in_database(template.id).filter(|schema| schema.temporary.is_some());
+    let members = schemas.flat_map(|schema| dependents::of(binder, &ObjectId::Schema(schema.id)));
+    let users = members.flat_map(|member| dependents::of(binder, &member));
+    let Some(user) = users.filter_map(|user| user.root()).find(is_permanent) else { return Ok(()) };
+    let (kind, name) = catalog.objects().kind_and_name(Securable::Relation(user));
+    Err(Error::unsupported(format!("cannot copy database \"{}\"", template.name))
+        .detail(format!("Its {kind} \"{name}\" depends on a temporary object.")))
 }
 
 /// Returns the database that CREATE DATABASE copies. `template0` and `template1` stand for an empty one.

@@ -147,6 +147,11 @@ pub(crate) fn drop_all(catalog: &mut Catalog) {
     }
 }
 
+/// Makes an index global, if it can be. Its table must have no rows, so that the entries are complete.
+pub(crate) fn create_for_empty_table(catalog: &mut Catalog, table: &Table, index: Option<IndexId>) -> Result<()> {
+    Shape::of(table, index).map_or(Ok(()), |shape| create_global_index(catalog, table, index, shape, true))
+}
+
 pub(super) fn set_state(catalog: &mut Catalog, entries: RelationId, state: GlobalIndexState) -> Result<()> {
     let own = catalog.global_index_states.get_mut(&entries).filter(|own| own.table == state.table);
     *own.ok_or_else(|| Error::internal(format!("table {entries} stores no global index")))? = state;
@@ -168,6 +173,10 @@ impl Catalog {
     /// # Errors
     /// `ProgramLimit` if there are too many tables.
     pub fn with_global_indexes(mut self, base: &Catalog, command: &CatalogCommand) -> Result<Self> {
+        // The copy of a table has exactly the global indexes of its original.
+        if matches!(command, CatalogCommand::CopyDatabase { .. }) {
+            return Ok(self);
+        }
         let changed = self.tables.updated_since(&base.tables).map(|(_, table)| table);
         let changed: Vec<Arc<Table>> = changed.filter(|table| is_eligible(&self, table)).cloned().collect();
         for table in &changed {

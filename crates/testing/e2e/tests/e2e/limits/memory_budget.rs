@@ -47,6 +47,21 @@ fn open_snapshots_do_not_keep_later_writes_in_memory() {
     }
 }
 
+#[test]
+fn template_larger_than_the_budget_is_copied() {
+    let cluster = start(1, SMALL_BUDGET_MIB);
+    let client = &mut connect(&cluster);
+    client.set_timeout(Duration::from_secs(600)).expect("the socket should be open");
+    run(client, "CREATE TABLE wide (pad text)");
+    for _ in 0..150 {
+        run(client, "INSERT INTO wide SELECT repeat('x', 100000) FROM generate_series(1, 40)");
+    }
+    run(client, "CREATE DATABASE copied TEMPLATE atoll");
+    assert_peak_below(cluster.node(1), SMALL_BUDGET_MIB);
+    let copied = &mut Client::connect(cluster.address(), "atoll", "copied").expect("the copy should exist");
+    assert_eq!(rows(copied, "SELECT count(*), min(length(pad)) FROM wide"), ["6000,100000"]);
+}
+
 /// Loads four tables at once. Returns each table's name with its client.
 fn load_in_parallel(
     layout: &str,

@@ -3,7 +3,7 @@
 use super::rounds::retry;
 use super::{Vault, await_archive, now};
 use atoll_e2e::cluster::Cluster;
-use atoll_e2e::server::Atoll;
+use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::fs;
@@ -168,4 +168,24 @@ fn restored_sequences_are_not_behind_their_rows_after_setval_and_crashes() {
     run(client, &format!("RESTORE FROM {} AS OF '{before}'", vault.url));
     let is_ahead = |table| rows(client, &format!("SELECT nextval('{table}_id_seq') > max(id) FROM {table}")).concat();
     assert_eq!(tables.map(is_ahead), ["t"; 4]);
+}
+
+#[test]
+fn restores_a_database_that_was_copied_after_the_backup() {
+    let atoll = Atoll::start();
+    let target = Atoll::start();
+    let vault = Vault::new();
+    let client = &mut connect(&atoll);
+    run(client, "CREATE TABLE t (id serial PRIMARY KEY, parent int, relation regclass DEFAULT 't')");
+    run(client, "INSERT INTO t (parent) VALUES (404), (1); SELECT lo_from_bytea(7, 'abc')");
+    run(client, "ALTER TABLE t ADD FOREIGN KEY (parent) REFERENCES t NOT VALID");
+    vault.start_log(client);
+    run(client, "CREATE DATABASE copied TEMPLATE atoll");
+    let after = now(client);
+    await_archive(client);
+
+    run(&mut connect(&target), &format!("RESTORE FROM {} AS OF '{after}'", vault.url));
+    let copied = &mut Client::connect(target.address(), "atoll", "copied").expect("the copy should be restored");
+    assert_eq!(rows(copied, "TABLE t ORDER BY id"), ["1,404,t", "2,1,t"]);
+    assert_eq!(rows(copied, "SELECT nextval('t_id_seq') > 2, encode(lo_get(7), 'escape')"), ["t,abc"]);
 }
