@@ -1,7 +1,7 @@
 //! The streaming replication protocol: sends the changes of a slot, and reads the client's feedback at the same time.
 //!
 //! Invariants:
-//! - A keepalive follows all messages that precede its position.
+//! - A keepalive follows all messages that precede its position, which is never beyond the end of the stream.
 //! - The slot is released before the client learns that the stream has ended.
 
 use super::backend;

@@ -2,8 +2,11 @@
 //!
 //! All databases share one sequence of LSNs, which count the bytes of the stream. A slot reads those of one database.
 //!
-//! Invariants: an LSN identifies the same change on every node and after every failure. A slot has at most one
-//! [`Slot`] handle in the cluster that can confirm a position.
+//! Invariants:
+//! - An LSN identifies the same change on every node and after every failure.
+//! - A slot has at most one [`Slot`] handle in the cluster that can confirm a position.
+//! - A position that a client has chosen is [aligned](Slot::align) before it is stored or announced. Some clients
+//!   resume one byte after the last announced position, and would otherwise creep past a commit.
 
 use super::Transaction;
 pub use crate::change_log::LogicalMessage;
@@ -197,6 +200,13 @@ pub trait Slot: Send + Sync {
     /// Returns the last confirmed position, which is at first the slot's start.
     fn confirmed(&self) -> Lsn;
 
+    /// Returns the position from which to resume for `lsn`, or for the confirmed position if that is later. It is not
+    /// beyond the end of the stream. Within a transaction, up to its commit, it is the start of that transaction.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` if the slot is invalidated.
+    async fn align(&self, lsn: Lsn) -> Result<Lsn>;
+
     /// Reads the transactions that commit at or after both `from` and the confirmed position. Reading consumes
     /// nothing. A [`SlotEvent::Progress`] comes whenever the stream has caught up.
     ///
@@ -204,8 +214,8 @@ pub trait Slot: Send + Sync {
     /// `NotInPrerequisiteState` if the slot is invalidated, which the stream may also yield later.
     async fn read(&self, from: Lsn) -> Result<SlotEvents>;
 
-    /// Durably lets go of the transactions that commit before `lsn`. The position neither moves back nor passes the end
-    /// of the stream. Each advance is a replicated write, so a caller should combine frequent ones.
+    /// Durably lets go of the transactions that commit before `lsn`. The position is [aligned](Slot::align), and never
+    /// moves back. Each advance is a replicated write, so a caller should combine frequent ones.
     ///
     /// # Errors
     /// `NotInPrerequisiteState` if the slot is invalidated, or if this handle no longer holds it.

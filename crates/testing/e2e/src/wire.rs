@@ -3,6 +3,10 @@
 //! Values are returned as the text that the server sent, so results from two servers can be compared exactly. An error
 //! consists of its SQLSTATE and message. A connection is unusable after an [`Error::Io`].
 
+mod replication;
+
+pub use replication::{ReplicationStream, StreamMessage};
+
 use bytes::{Bytes, BytesMut};
 use fallible_iterator::FallibleIterator;
 use postgres_protocol::IsNull;
@@ -308,13 +312,24 @@ impl Client {
                 }
                 return Ok(message);
             }
-            let mut chunk = [0; 16 * 1024];
-            let n = self.stream.read(&mut chunk)?;
-            if n == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            self.input.extend_from_slice(&chunk[..n]);
+            self.fill_input()?;
         }
+    }
+
+    fn fill_input(&mut self) -> io::Result<()> {
+        let mut chunk = [0; 16 * 1024];
+        let n = self.stream.read(&mut chunk)?;
+        if n == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.input.extend_from_slice(&chunk[..n]);
+        Ok(())
+    }
+
+    fn record_notice(&mut self, body: &backend::NoticeResponseBody) -> io::Result<()> {
+        let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
+        self.notices.extend(message.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned()));
+        Ok(())
     }
 
     fn skip_until_ready(&mut self) -> io::Result<()> {
@@ -357,10 +372,7 @@ impl Client {
                     self.cancel_key = Some((body.process_id(), body.secret_key()))
                 }
                 backend::Message::ErrorResponse(body) => error = Some(self.parse_error_response(&body)?),
-                backend::Message::NoticeResponse(body) => {
-                    let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
-                    self.notices.extend(message.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned()));
-                }
+                backend::Message::NoticeResponse(body) => self.record_notice(&body)?,
                 // This method has no COPY data to send. Abort the COPY so that the server reports an error.
                 backend::Message::CopyInResponse(_) => {
                     frontend::copy_fail("not expected", &mut self.output)?;

@@ -178,7 +178,10 @@ impl SlotCoordinator {
         let deadline = Instant::now() + MERGE_TIMEOUT;
         let mut heads = self.head.subscribe();
         let mut last_commit = None;
-        while StreamTable::current(&self.node).is_some() {
+        loop {
+            if let Some(start) = self.next_stream_start().await? {
+                return Ok(start);
+            }
             // The merger takes a commit's stamp before its first head, which covers those of earlier coordinators.
             if let Some(head) = self.head()
                 && (!is_current || head.stamp >= *last_commit.get_or_insert_with(|| self.node.commits.last_commit()))
@@ -195,7 +198,16 @@ impl SlotCoordinator {
                 return Err(not_merged_error());
             }
         }
-        self.update(|slots| Ok(slots.reserved)).await
+    }
+
+    /// Returns the position at which the next stream will start, unless there is a stream.
+    async fn next_stream_start(&self) -> Result<Option<u64>> {
+        let has_stream = || StreamTable::current(&self.node).is_some();
+        if has_stream() {
+            return Ok(None);
+        }
+        // A stream that has begun in the meantime has reserved positions far beyond its end.
+        self.update(|slots| Ok((!has_stream()).then_some(slots.reserved))).await
     }
 }
 

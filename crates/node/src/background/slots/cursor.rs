@@ -53,6 +53,11 @@ impl Cursor {
         self.position
     }
 
+    /// Returns true if the cursor has reached the last known head.
+    pub(super) fn is_at_end(&self) -> bool {
+        self.position >= self.end
+    }
+
     /// Returns true if the next read needs a request.
     pub(super) fn is_drained(&self) -> bool {
         self.buffer.is_empty()
@@ -61,7 +66,11 @@ impl Cursor {
     /// Starts the next transaction, and waits for one if necessary.
     pub(super) async fn begin(&mut self) -> Result<Header> {
         self.await_changes().await?;
-        Ok(Header::read(&mut self.take(HEADER_BYTES).await?))
+        let header = Header::read(&mut self.take(HEADER_BYTES).await?);
+        if header.length < (HEADER_BYTES + LENGTH_BYTES) as u64 {
+            return Err(damaged_error());
+        }
+        Ok(header)
     }
 
     /// Returns the transaction's next entry, or `None` at its commit.

@@ -4,7 +4,7 @@
 //! unless the transaction has announced another.
 
 use super::cursor::Cursor;
-use super::format::{HEADER_BYTES, Header, LENGTH_BYTES};
+use super::format::Header;
 use super::table::damaged_error;
 use crate::cluster::term::wire::SlotAction;
 use crate::metadata::stream_entry::StreamEntry;
@@ -90,11 +90,8 @@ impl Decoder {
             return Ok(());
         }
         let header = self.cursor.begin().await?;
-        if header.length < (HEADER_BYTES + LENGTH_BYTES) as u64 {
-            return Err(damaged_error());
-        }
         let end = begin + header.length;
-        let commit = end - LENGTH_BYTES as u64;
+        let commit = header.commit_lsn(begin);
         if commit < self.from {
             self.cursor.skip_to(end);
             return Ok(());

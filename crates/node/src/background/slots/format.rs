@@ -26,6 +26,11 @@ pub(super) struct Header {
 }
 
 impl Header {
+    /// Returns the position of the commit, for a transaction that starts at `begin`.
+    pub(super) fn commit_lsn(&self, begin: u64) -> u64 {
+        begin + self.length - LENGTH_BYTES as u64
+    }
+
     fn write(&self, mut out: &mut [u8]) {
         out.put_u64(self.length);
         out.put_u32(self.xid);

@@ -7,7 +7,6 @@ use super::client::{Hold, SlotClient, SlotRef};
 use super::cursor::Cursor;
 use super::decoder::Decoder;
 use super::registry::{Registry, SlotRecord, undefined_slot_error};
-use super::table::{StreamTable, damaged_error};
 use super::{merger, retention, scope};
 use crate::cluster::term::wire::{SlotAction, SlotRequest};
 use crate::shared::change_log::{ChangeLog, await_writers, pause_at_stamp};
@@ -54,11 +53,6 @@ impl SlotService {
     }
 
     async fn end(&self, is_current: bool) -> Result<Lsn> {
-        let node = &self.client.node;
-        // Without a stream, the coordinator may still run a release that has no slots.
-        if StreamTable::current(node).is_none() {
-            return Ok(Lsn(Registry::latest(node).await?.reserved));
-        }
         self.client.call(SlotRequest::End { is_current }).await.map(Lsn)
     }
 
@@ -98,9 +92,6 @@ async fn first_after(slot: &SlotRef, stamp: Stamp, from: u64, end: u64) -> Resul
         let header = cursor.begin().await?;
         if header.stamp > stamp {
             return Ok(begin);
-        }
-        if begin + header.length <= cursor.position() {
-            return Err(damaged_error());
         }
         cursor.skip_to(begin + header.length);
     }
@@ -191,6 +182,20 @@ impl Slot for HeldSlot {
         Lsn(self.confirmed.load(Ordering::Relaxed))
     }
 
+    async fn align(&self, lsn: Lsn) -> Result<Lsn> {
+        let lsn = self.hold.slot.call(SlotAction::Check).await?.max(lsn.0);
+        let mut cursor = Cursor::open(self.hold.slot.clone(), lsn).await?;
+        while cursor.position() < lsn && !cursor.is_at_end() {
+            let begin = cursor.position();
+            let header = cursor.begin().await?;
+            if lsn <= header.commit_lsn(begin) {
+                return Ok(Lsn(begin));
+            }
+            cursor.skip_to(begin + header.length);
+        }
+        Ok(Lsn(lsn.min(cursor.position())))
+    }
+
     async fn read(&self, from: Lsn) -> Result<SlotEvents> {
         let from = self.hold.slot.call(SlotAction::Check).await?.max(from.0);
         let cursor = Cursor::open(self.hold.slot.clone(), from).await?;
@@ -198,8 +203,9 @@ impl Slot for HeldSlot {
     }
 
     async fn confirm(&self, lsn: Lsn) -> Result<()> {
+        let Lsn(aligned) = self.align(lsn).await?;
         let totals = *self.totals.lock();
-        let position = self.hold.slot.call(SlotAction::Confirm(lsn.0, totals)).await?;
+        let position = self.hold.slot.call(SlotAction::Confirm(aligned, totals)).await?;
         self.confirmed.fetch_max(position, Ordering::Relaxed);
         Ok(())
     }

@@ -155,13 +155,13 @@ async fn start(block: &mut TransactionBlock, name: &str, from: Lsn, options: &[P
     let state = block.state.clone();
     let identity = block.identity().clone();
     let slot = state.slots.hold(name, identity.database).await?;
-    let start = from.max(slot.confirmed());
     let opened = async {
         let plugin = PluginKind::named(&slot.definition().plugin)?;
         let decoder = Decoder::new(plugin, options, &state.committed_catalog(), &identity)?;
-        slot.read(start).await.map(|events| (decoder, events))
+        let start = slot.align(from).await?;
+        slot.read(start).await.map(|events| (decoder, start, events))
     };
-    let (decoder, events) = match opened.await {
+    let (decoder, start, events) = match opened.await {
         Ok(opened) => opened,
         Err(error) => return slots::release(&*slot).await.and(Err(error)),
     };

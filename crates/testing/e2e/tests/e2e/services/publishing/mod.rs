@@ -3,4 +3,5 @@
 mod consumers;
 mod definitions;
 mod plugins;
+mod positions;
 mod writers;
