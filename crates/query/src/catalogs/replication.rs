@@ -85,6 +85,8 @@ fn slot_row(cx: &Context<'_>, slot: &SlotInfo, end: Lsn, limit: u64) -> Row {
     let definition = &slot.definition;
     let retained = slot.confirmed.filter(|_| slot.invalidation.is_none());
     let room = retained.map(|start| limit.saturating_sub(end.0.saturating_sub(start.0)));
+    // Debezium 2.6 to 3.1 takes a new snapshot unless this is strictly below the position that it has confirmed.
+    let restart = retained.map(|start| Lsn(start.0.saturating_sub(1)));
     vec![
         t(&definition.name),
         t(&definition.plugin),
@@ -96,7 +98,7 @@ fn slot_row(cx: &Context<'_>, slot: &SlotInfo, end: Lsn, limit: u64) -> Row {
         slot.active_pid.map_or(Value::Null, Value::Int4),
         Value::Null,
         Value::Null,
-        position(retained),
+        position(restart),
         position(slot.confirmed),
         t(if slot.invalidation.is_some() { "lost" } else { "reserved" }),
         room.and_then(|bytes| i64::try_from(bytes).ok()).map_or(Value::Null, Value::Int8),

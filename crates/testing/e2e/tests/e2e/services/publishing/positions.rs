@@ -94,3 +94,25 @@ fn advancing_by_single_bytes_skips_nothing() -> Result<(), Error> {
     assert_eq!(rows(client, PENDING), [""; 0]);
     Ok(())
 }
+
+/// Debezium stores the position of the last commit message and confirms it. At a restart, it compares `restart_lsn`.
+#[test]
+fn restart_position_is_below_the_last_confirmed_commit() -> Result<(), Error> {
+    const RESTART: &str = "SELECT restart_lsn - '0/0' FROM pg_replication_slots";
+    let atoll = Atoll::start();
+    let client = &mut prepare(&atoll)?;
+    assert!(position(client, RESTART) < position(client, CONFIRMED));
+    run(client, "INSERT INTO t VALUES (1)");
+    let mut stream = start(client, 0)?;
+    let stored = loop {
+        match stream.receive()? {
+            StreamMessage::Data { lsn, text } if text.starts_with("COMMIT") => break lsn,
+            _ => {}
+        }
+    };
+    stream.confirm(stored)?;
+    stream.finish()?;
+    assert_eq!(position(client, CONFIRMED), stored);
+    assert!(position(client, RESTART) < stored);
+    Ok(())
+}
