@@ -67,6 +67,10 @@ install_dependencies() {
         install_postgresql
     fi
     has psql pgbench || install_postgresql
+    # The original of the output plugin, with which Atoll's is compared.
+    if [[ -e /usr/lib/postgresql/15/bin/initdb && ! -e /usr/lib/postgresql/15/lib/wal2json.so ]]; then
+        apt_install postgresql-15-wal2json
+    fi
     # Install only the server binaries, without a service.
     has /usr/sbin/mariadbd mariadb-install-db || apt_install mariadb-server-core mariadb-client-core
     # Install only the binary, because the package would start a service.

@@ -67,6 +67,8 @@ pub struct OutputMessage {
 pub struct OutputBatch {
     /// The messages, possibly none.
     pub messages: Vec<OutputMessage>,
+    /// The warnings about changes that the plugin has left out.
+    pub warnings: Vec<String>,
     /// The position before which all commits are in this batch or an earlier one.
     pub end: Lsn,
 }

@@ -10,7 +10,7 @@ use super::frontend::{Message, protocol_violation};
 use super::stop::Stop;
 use atoll_model::{Error, Result, clock};
 use atoll_ports::replication::{Feedback, OutputBatch, OutputStream, PROTOCOL_EPOCH, Sender};
-use atoll_ports::session::{Canceller, CopyFormat};
+use atoll_ports::session::{Canceller, CopyFormat, Notice};
 use atoll_ports::slots::Lsn;
 use bytes::{Buf, BufMut};
 use futures::StreamExt as _;
@@ -120,6 +120,9 @@ impl Link {
 
     fn write_batch(&mut self, out: &mut Vec<u8>, batch: &OutputBatch) -> Result<()> {
         let now = clock::now() - PROTOCOL_EPOCH;
+        for warning in &batch.warnings {
+            backend::notice(out, &Notice::new("WARNING", "01000", warning));
+        }
         for message in &batch.messages {
             let lsn = if message.is_preamble { Lsn(0) } else { message.lsn };
             backend::copy_data(out, |body| {

@@ -6,6 +6,7 @@ mod pgoutput;
 mod plugin;
 mod relations;
 mod test_decoding;
+mod wal2json;
 
 use crate::access::Identity;
 use crate::subscriptions;
@@ -14,6 +15,7 @@ use atoll_ports::replication::{OutputMessage, PluginOption};
 use atoll_ports::slots::{ChangedTable, Lsn, SlotEvent, SlotTransaction};
 use pgoutput::PgOutput;
 use plugin::{Behavior, Piece, Plugin};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use test_decoding::TestDecoding;
 
@@ -24,6 +26,8 @@ pub enum PluginKind {
     PgOutput,
     /// `test_decoding`, a line of text for each change.
     TestDecoding,
+    /// `wal2json`, a JSON object for each transaction or change.
+    Wal2Json,
 }
 
 impl PluginKind {
@@ -35,14 +39,15 @@ impl PluginKind {
         match name {
             "pgoutput" => Ok(PluginKind::PgOutput),
             "test_decoding" => Ok(PluginKind::TestDecoding),
+            "wal2json" => Ok(PluginKind::Wal2Json),
             _ => Err(Error::new(ErrorKind::UndefinedFile, format!("output plugin \"{name}\" does not exist"))
-                .hint("The output plugins are pgoutput and test_decoding.")),
+                .hint("The output plugins are pgoutput, test_decoding and wal2json.")),
         }
     }
 
     /// Returns true if the plugin also describes the changes of unpublished tables.
     pub fn needs_all_tables(self) -> bool {
-        self == PluginKind::TestDecoding
+        self != PluginKind::PgOutput
     }
 }
 
@@ -52,23 +57,33 @@ pub struct Decoder {
     behavior: Behavior,
     /// The open transaction.
     transaction: Option<SlotTransaction>,
-    /// True if its first message has been produced.
+    /// True if the plugin has been told of its start.
     has_begun: bool,
     /// The last catalog that [`Decoder::check_origin`] has accepted.
     checked: Option<Arc<Catalog>>,
+    /// The distinct warnings that have not been taken.
+    warnings: BTreeSet<String>,
 }
 
 impl Decoder {
     /// Starts a plugin for a session. `catalog` is the latest one.
     ///
     /// # Errors
-    /// 22023, 42601 or 0A000 for the options, and 42704 for a publication that does not exist.
+    /// 22023, 42601, 42602 or 0A000 for the options, and 42704 for a publication that does not exist.
     pub fn new(kind: PluginKind, options: &[PluginOption], catalog: &Catalog, identity: &Identity) -> Result<Self> {
         let plugin: Box<dyn Plugin> = match kind {
             PluginKind::PgOutput => Box::new(PgOutput::new(options, catalog, identity)?),
             PluginKind::TestDecoding => Box::new(TestDecoding::new(options, identity)?),
+            PluginKind::Wal2Json => wal2json::start(options, identity)?,
         };
-        Ok(Decoder { behavior: plugin.behavior(), plugin, transaction: None, has_begun: false, checked: None })
+        Ok(Decoder {
+            behavior: plugin.behavior(),
+            plugin,
+            transaction: None,
+            has_begun: false,
+            checked: None,
+            warnings: BTreeSet::new(),
+        })
     }
 
     /// Returns true if the messages are not text.
@@ -76,10 +91,16 @@ impl Decoder {
         self.behavior.is_binary
     }
 
+    /// Returns the warnings about the changes that have been left out since the last call.
+    pub fn take_warnings(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.warnings)
+    }
+
     /// Appends the messages for an event.
     ///
     /// # Errors
-    /// Those of a row filter, and 0A000 if the publications or the options cannot be followed.
+    /// Those of a row filter, 0A000 if the publications or the options cannot be followed, and 53200 or 54000 if a
+    /// transaction is too large for one message.
     pub fn decode(&mut self, event: &SlotEvent, out: &mut Vec<OutputMessage>) -> Result<()> {
         let mut pieces = Vec::new();
         let lsn = match event {
@@ -92,8 +113,9 @@ impl Decoder {
             }
             SlotEvent::Commit(transaction) => {
                 self.transaction = None;
-                if std::mem::take(&mut self.has_begun) {
-                    let data = self.plugin.commit(transaction);
+                if std::mem::take(&mut self.has_begun)
+                    && let Some(data) = self.plugin.commit(transaction)
+                {
                     out.push(OutputMessage {
                         lsn: transaction.end_lsn,
                         xid: transaction.xid,
@@ -106,26 +128,29 @@ impl Decoder {
             SlotEvent::Progress(_) => return Ok(()),
             SlotEvent::Row { lsn, table, change } => {
                 self.check_origin(table)?;
-                relations::by_leaf(table, change, |leaf, change| self.plugin.row(table, leaf, change, &mut pieces))?;
+                relations::by_leaf(table, change, |leaf, change| {
+                    self.plugin.row(*lsn, table, leaf, change, &mut pieces)
+                })?;
                 *lsn
             }
             SlotEvent::Truncate { lsn, tables, partition, cascades, restarts_identity } => {
                 tables.iter().try_for_each(|table| self.check_origin(table))?;
-                self.plugin.truncate(tables, *partition, *cascades, *restarts_identity, &mut pieces)?;
+                self.plugin.truncate(*lsn, tables, *partition, *cascades, *restarts_identity, &mut pieces)?;
                 *lsn
             }
             SlotEvent::Message { lsn, message } => {
-                pieces.extend(self.plugin.message(*lsn, message).map(Piece::Change));
+                pieces.extend(self.plugin.message(*lsn, message)?.map(Piece::Change));
                 *lsn
             }
         };
         let xid = self.transaction.map_or(0, |transaction| transaction.xid);
         for piece in pieces {
             self.begin(lsn, out);
-            out.push(match piece {
-                Piece::Preamble(data) => OutputMessage { lsn, xid, is_preamble: true, data },
-                Piece::Change(data) => OutputMessage { lsn, xid, is_preamble: false, data },
-            });
+            match piece {
+                Piece::Preamble(data) => out.push(OutputMessage { lsn, xid, is_preamble: true, data }),
+                Piece::Change(data) => out.push(OutputMessage { lsn, xid, is_preamble: false, data }),
+                Piece::Warning(message) => _ = self.warnings.insert(message),
+            }
         }
         Ok(())
     }
@@ -134,8 +159,8 @@ impl Decoder {
     fn begin(&mut self, lsn: Lsn, out: &mut Vec<OutputMessage>) {
         if let Some(transaction) = self.transaction.filter(|_| !self.has_begun) {
             self.has_begun = true;
-            let data = self.plugin.begin(&transaction);
-            out.push(OutputMessage { lsn, xid: transaction.xid, is_preamble: false, data });
+            let message = self.plugin.begin(&transaction);
+            out.extend(message.map(|data| OutputMessage { lsn, xid: transaction.xid, is_preamble: false, data }));
         }
     }
 
@@ -146,7 +171,7 @@ impl Decoder {
             return Ok(());
         }
         if !subscriptions::list(&table.catalog).is_empty() {
-            return Err(Error::unsupported("cannot filter changes by their origin while a subscription exists"));
+            return Err(Error::unsupported("cannot determine the origin of changes while a subscription exists"));
         }
         self.checked = Some(table.catalog.clone());
         Ok(())

@@ -9,7 +9,7 @@ pub(super) struct Behavior {
     pub(super) is_binary: bool,
     /// True if a transaction without other messages gets none for its start and its commit.
     pub(super) skips_empty_transactions: bool,
-    /// True if the changes that subscriptions have applied must be left out.
+    /// True if the changes that subscriptions have applied must be left out or marked.
     pub(super) is_local_only: bool,
 }
 
@@ -26,18 +26,21 @@ pub(super) enum Piece {
     /// A definition that the next change needs.
     Preamble(Vec<u8>),
     Change(Vec<u8>),
+    /// The reason why a change is left out. The client gets it as a notice.
+    Warning(String),
 }
 
-/// Encodes the events of a slot.
+/// Encodes the events of a slot. Any event may be without a message.
 pub(super) trait Plugin: Send {
     fn behavior(&self) -> Behavior;
 
-    fn begin(&self, transaction: &SlotTransaction) -> Vec<u8>;
+    fn begin(&mut self, transaction: &SlotTransaction) -> Option<Vec<u8>>;
 
-    fn commit(&self, transaction: &SlotTransaction) -> Vec<u8>;
+    fn commit(&mut self, transaction: &SlotTransaction) -> Option<Vec<u8>>;
 
     fn row(
         &mut self,
+        lsn: Lsn,
         table: &ChangedTable,
         leaf: Option<usize>,
         change: LeafChange<'_>,
@@ -46,6 +49,7 @@ pub(super) trait Plugin: Send {
 
     fn truncate(
         &mut self,
+        lsn: Lsn,
         tables: &[ChangedTable],
         partition: Option<usize>,
         cascades: bool,
@@ -53,5 +57,5 @@ pub(super) trait Plugin: Send {
         out: &mut Vec<Piece>,
     ) -> Result<()>;
 
-    fn message(&self, lsn: Lsn, message: &LogicalMessage) -> Option<Vec<u8>>;
+    fn message(&mut self, lsn: Lsn, message: &LogicalMessage) -> Result<Option<Vec<u8>>>;
 }

@@ -6,13 +6,19 @@ use crate::names::{self, SearchPath};
 use crate::object_names::{self, ObjectNames};
 use crate::schema::Definitions;
 use crate::system::Reader;
+use crate::system::members::TableEntry;
 use crate::user_types;
 use atoll_model::{Column, ColumnId, RelationId, ReplicaIdentity, Result, Table, Value};
 use atoll_ports::site::RowChange;
 use atoll_ports::slots::ChangedTable;
+use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Type};
 use std::collections::HashMap;
 use std::sync::Arc;
+
+/// The types whose values the text formats print without quotes.
+pub(super) const NUMBERS: [TypeId; 7] =
+    [TypeId::INT2, TypeId::INT4, TypeId::INT8, TypeId::OID, TypeId::FLOAT4, TypeId::FLOAT8, TypeId::NUMERIC];
 
 /// Calls `visit` with a change and its leaf. As in PostgreSQL, a row that changes its leaf is deleted and inserted.
 pub(super) fn by_leaf<'a>(
@@ -32,6 +38,22 @@ pub(super) fn by_leaf<'a>(
             }
         },
     }
+}
+
+/// Returns true for the tables that the plugins without publications describe.
+pub(super) fn is_publishable(changed: &ChangedTable) -> bool {
+    changed.catalog.publishing().obstacle(&changed.table).is_none()
+}
+
+/// Returns the publishable relations that a TRUNCATE has emptied, each followed by its partitions.
+pub(super) fn truncated(tables: &[ChangedTable], partition: Option<usize>) -> Vec<(&ChangedTable, Option<usize>)> {
+    let mut relations = Vec::new();
+    for changed in tables.iter().filter(|changed| is_publishable(changed)) {
+        let mut top = TableEntry::of(&changed.catalog, &changed.table);
+        top.partition = partition.map(|position| &changed.table.fragments[position]);
+        relations.extend(top.with_partitions().into_iter().map(|entry| (changed, entry.position())));
+    }
+    relations
 }
 
 /// Returns the schema and the name of a table, or of its partition at a position.
@@ -118,6 +140,18 @@ impl Layout {
             is_full: relations.iter().any(|relation| publishing.identity(table, *relation) == ReplicaIdentity::Full),
             names: ObjectNames::for_columns(&table.columns, definitions, identity),
         })
+    }
+
+    /// Describes all visible columns of a leaf.
+    pub(super) fn whole(
+        definitions: &Arc<Definitions>,
+        identity: &Identity,
+        table: &Table,
+        leaf: Option<usize>,
+    ) -> Result<Self> {
+        let visible = table.columns.iter().filter(|column| !column.hidden);
+        let columns: Vec<ColumnId> = visible.map(|column| column.id).collect();
+        Layout::new(definitions, identity, table, &columns, &[leaf])
     }
 
     pub(super) fn value(&self, field: &Field, row: &[Value]) -> Result<Datum> {

@@ -4,18 +4,13 @@ use super::plugin::{Behavior, LeafChange, Piece, Plugin};
 use super::relations::{self, Layout, LeafCache};
 use crate::access::Identity;
 use crate::schema::Definitions;
-use crate::system::members::TableEntry;
-use atoll_model::{ColumnId, Result, Value};
+use atoll_model::{Result, Value};
 use atoll_ports::replication::PluginOption;
 use atoll_ports::slots::{ChangedTable, LogicalMessage, Lsn, SlotTransaction};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::{Datum, Settings, TimestampTz, Type};
 use std::sync::Arc;
-
-/// The types whose values are printed without quotes.
-const NUMBERS: [TypeId; 7] =
-    [TypeId::INT2, TypeId::INT4, TypeId::INT8, TypeId::OID, TypeId::FLOAT4, TypeId::FLOAT8, TypeId::NUMERIC];
 
 pub(super) struct TestDecoding {
     behavior: Behavior,
@@ -84,12 +79,10 @@ impl Leaf {
         changed: &ChangedTable,
         leaf: Option<usize>,
     ) -> Result<Option<Arc<Leaf>>> {
-        if !is_described(changed) {
+        if !relations::is_publishable(changed) {
             return Ok(None);
         }
-        let visible = changed.table.columns.iter().filter(|column| !column.hidden);
-        let columns: Vec<ColumnId> = visible.map(|column| column.id).collect();
-        let layout = Layout::new(definitions, identity, &changed.table, &columns, &[leaf])?;
+        let layout = Layout::whole(definitions, identity, &changed.table, leaf)?;
         let reader = relations::reader(definitions, identity);
         let labels = layout.fields.iter().map(|field| {
             format!(" {}[{}]:", quote_identifier(&field.column.name), reader.plain_type(field.ty.reference()))
@@ -97,10 +90,6 @@ impl Leaf {
         let labels = labels.collect();
         Ok(Some(Arc::new(Leaf { name: quoted_name(changed, leaf), layout, labels })))
     }
-}
-
-fn is_described(changed: &ChangedTable) -> bool {
-    changed.catalog.publishing().obstacle(&changed.table).is_none()
 }
 
 fn quoted_name(changed: &ChangedTable, relation: Option<usize>) -> String {
@@ -113,7 +102,7 @@ fn literal(value: &Datum, ty: &Type, settings: &Settings) -> Result<String> {
     Ok(match value {
         Datum::Null => "null".to_owned(),
         Datum::Bool(value) if is(TypeId::BOOL) => value.to_string(),
-        _ if NUMBERS.into_iter().any(is) => value.try_to_text(settings)?,
+        _ if relations::NUMBERS.into_iter().any(is) => value.try_to_text(settings)?,
         _ if is(TypeId::BIT) || is(TypeId::VARBIT) => format!("B'{}'", value.try_to_text(settings)?),
         _ => format!("'{}'", value.try_to_text(settings)?.replace('\'', "''")),
     })
@@ -124,21 +113,22 @@ impl Plugin for TestDecoding {
         self.behavior
     }
 
-    fn begin(&self, transaction: &SlotTransaction) -> Vec<u8> {
-        self.with_xid("BEGIN", transaction).into_bytes()
+    fn begin(&mut self, transaction: &SlotTransaction) -> Option<Vec<u8>> {
+        Some(self.with_xid("BEGIN", transaction).into_bytes())
     }
 
-    fn commit(&self, transaction: &SlotTransaction) -> Vec<u8> {
+    fn commit(&mut self, transaction: &SlotTransaction) -> Option<Vec<u8>> {
         let line = self.with_xid("COMMIT", transaction);
         if !self.includes_timestamp {
-            return line.into_bytes();
+            return Some(line.into_bytes());
         }
         let time = Datum::TimestampTz(TimestampTz::from_unix_micros(transaction.committed_at));
-        format!("{line} (at {})", time.to_text(&self.settings)).into_bytes()
+        Some(format!("{line} (at {})", time.to_text(&self.settings)).into_bytes())
     }
 
     fn row(
         &mut self,
+        _: Lsn,
         table: &ChangedTable,
         leaf: Option<usize>,
         change: LeafChange<'_>,
@@ -164,20 +154,15 @@ impl Plugin for TestDecoding {
 
     fn truncate(
         &mut self,
+        _: Lsn,
         tables: &[ChangedTable],
         partition: Option<usize>,
         cascades: bool,
         restarts_identity: bool,
         out: &mut Vec<Piece>,
     ) -> Result<()> {
-        let mut names = Vec::new();
-        for changed in tables.iter().filter(|changed| is_described(changed)) {
-            let mut truncated = TableEntry::of(&changed.catalog, &changed.table);
-            truncated.partition = partition.map(|position| &changed.table.fragments[position]);
-            for entry in truncated.with_partitions() {
-                names.push(quoted_name(changed, entry.position()));
-            }
-        }
+        let emptied = relations::truncated(tables, partition).into_iter();
+        let names: Vec<String> = emptied.map(|(changed, relation)| quoted_name(changed, relation)).collect();
         let flags = match (restarts_identity, cascades) {
             (true, true) => "restart_seqs cascade",
             (true, false) => "restart_seqs",
@@ -190,10 +175,10 @@ impl Plugin for TestDecoding {
         Ok(())
     }
 
-    fn message(&self, _: Lsn, message: &LogicalMessage) -> Option<Vec<u8>> {
+    fn message(&mut self, _: Lsn, message: &LogicalMessage) -> Result<Option<Vec<u8>>> {
         let LogicalMessage { is_transactional, prefix, content, .. } = message;
         let flag = u8::from(*is_transactional);
         let start = format!("message: transactional: {flag} prefix: {prefix}, sz: {} content:", content.len());
-        Some([start.as_bytes(), content.as_slice()].concat())
+        Ok(Some([start.as_bytes(), content.as_slice()].concat()))
     }
 }

@@ -38,6 +38,7 @@ const OWN_DEFAULTS: &[(&str, &str)] = &[
     ("krb_server_keyfile", ""),
     ("log_file_mode", "0600"),
     ("log_timezone", "UTC"),
+    ("output_plugin_libraries", "pgoutput, test_decoding, wal2json"),
     ("ssl_cert_file", ""),
     ("ssl_key_file", ""),
     ("ssl_library", "rustls"),

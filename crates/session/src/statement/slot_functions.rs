@@ -8,6 +8,7 @@ use crate::privileges;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::replication::OutputMessage;
+use atoll_ports::session::Notice;
 use atoll_ports::slots::{LogicalMessage, Lsn, Slot, SlotEvent};
 use atoll_query::access::{SlotAccess, SlotRead};
 use atoll_query::decoding::{Decoder, PluginKind};
@@ -41,7 +42,7 @@ impl SessionView {
     async fn decode(&self, slot: &dyn Slot, read: &SlotRead) -> Result<Vec<OutputMessage>> {
         let plugin = &slot.definition().plugin;
         let catalog = self.txn.latest_catalog();
-        let decoder = Decoder::new(PluginKind::named(plugin)?, &read.options, &catalog, self.settings.identity())?;
+        let mut decoder = Decoder::new(PluginKind::named(plugin)?, &read.options, &catalog, self.settings.identity())?;
         if decoder.is_binary() && !read.accepts_binary {
             let message = format!("logical decoding output plugin \"{plugin}\" produces binary output");
             return Err(Error::unsupported(message)
@@ -49,7 +50,10 @@ impl SessionView {
         }
         let end = self.current_lsn().await?;
         let until = read.until.map_or(end, |until| until.min(end));
-        let (messages, position) = collect(slot, decoder, until, read.limit.unwrap_or(usize::MAX)).await?;
+        let (messages, position) = collect(slot, &mut decoder, until, read.limit.unwrap_or(usize::MAX)).await?;
+        for warning in decoder.take_warnings() {
+            self.session.notice(&self.settings, Notice::new("WARNING", "01000", warning));
+        }
         if read.consumes {
             self.session.slots.record_consumption(&*self.txn);
             self.session.cursors.lock().forbid_rewind();
@@ -60,7 +64,12 @@ impl SessionView {
 }
 
 /// Decodes whole transactions that commit before `until`, up to `limit` messages. Also returns the position reached.
-async fn collect(slot: &dyn Slot, mut decoder: Decoder, until: Lsn, limit: usize) -> Result<(Vec<OutputMessage>, Lsn)> {
+async fn collect(
+    slot: &dyn Slot,
+    decoder: &mut Decoder,
+    until: Lsn,
+    limit: usize,
+) -> Result<(Vec<OutputMessage>, Lsn)> {
     let mut position = slot.confirmed();
     let mut events = slot.read(position).await?;
     let mut messages = Vec::new();

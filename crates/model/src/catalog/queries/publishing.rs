@@ -206,6 +206,12 @@ impl<'a> Publishing<'a> {
         key_columns(table, &self.identity_index(table, relation)?)
     }
 
+    /// Returns the columns of a relation's primary key, unless it has none or that is deferrable.
+    pub fn primary_key_columns(self, table: &Table, relation: Option<usize>) -> Option<Vec<ColumnId>> {
+        let mut names = table.index_names().filter(|name| table.applies_to(name, relation) && is_primary(table, name));
+        names.find_map(|name| key_columns(table, name))
+    }
+
     /// Checks that subscribers could apply an update or a deletion of a leaf's rows.
     ///
     /// # Errors

@@ -78,16 +78,17 @@ impl Plugin for PgOutput {
         Behavior { is_binary: true, skips_empty_transactions: true, is_local_only: self.options.is_local_only }
     }
 
-    fn begin(&self, transaction: &SlotTransaction) -> Vec<u8> {
-        messages::begin(transaction)
+    fn begin(&mut self, transaction: &SlotTransaction) -> Option<Vec<u8>> {
+        Some(messages::begin(transaction))
     }
 
-    fn commit(&self, transaction: &SlotTransaction) -> Vec<u8> {
-        messages::commit(transaction)
+    fn commit(&mut self, transaction: &SlotTransaction) -> Option<Vec<u8>> {
+        Some(messages::commit(transaction))
     }
 
     fn row(
         &mut self,
+        _: Lsn,
         table: &ChangedTable,
         leaf: Option<usize>,
         change: LeafChange<'_>,
@@ -108,6 +109,7 @@ impl Plugin for PgOutput {
 
     fn truncate(
         &mut self,
+        _: Lsn,
         tables: &[ChangedTable],
         partition: Option<usize>,
         cascades: bool,
@@ -137,7 +139,7 @@ impl Plugin for PgOutput {
         Ok(())
     }
 
-    fn message(&self, lsn: Lsn, message: &LogicalMessage) -> Option<Vec<u8>> {
-        self.options.sends_messages.then(|| messages::message(lsn, message))
+    fn message(&mut self, lsn: Lsn, message: &LogicalMessage) -> Result<Option<Vec<u8>>> {
+        Ok(self.options.sends_messages.then(|| messages::message(lsn, message)))
     }
 }

@@ -106,7 +106,7 @@ impl Reader {
     /// Waits for an event, and decodes it together with those that are ready.
     async fn next_batch(&mut self) -> Result<OutputBatch> {
         let end = self.state.lock().sent;
-        let mut batch = OutputBatch { messages: Vec::new(), end };
+        let mut batch = OutputBatch { messages: Vec::new(), warnings: Vec::new(), end };
         let mut bytes = 0;
         let mut sample = None;
         let mut has_caught_up = false;
@@ -126,6 +126,7 @@ impl Reader {
             let Some(ready) = slots::next_event(&mut self.events).now_or_never() else { break };
             event = ready?;
         }
+        batch.warnings.extend(self.decoder.take_warnings());
         let mut samples = self.samples.lock();
         if samples.len() >= MAX_SAMPLES {
             samples.pop_back();

@@ -32,6 +32,7 @@ impl Client {
     pub fn start_replication(&mut self, command: &str) -> Result<ReplicationStream<'_>, Error> {
         frontend::query(command, &mut self.output)?;
         self.flush()?;
+        self.notices.clear();
         // The parser of the other messages does not know this one.
         loop {
             match backend::Header::parse(&self.input)? {

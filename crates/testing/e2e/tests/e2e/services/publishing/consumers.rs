@@ -139,7 +139,7 @@ fn replication_needs_its_role_attribute_and_the_database_of_the_slot() {
     assert_eq!(rows(&mut reader, "SHOW wal_level"), ["logical"]);
     let create = "CREATE_REPLICATION_SLOT s LOGICAL test_decoding";
     assert_eq!(expect_sql_error(&mut reader, &format!("{create} USE_SNAPSHOT")).0, "25001");
-    assert_eq!(expect_sql_error(&mut reader, "CREATE_REPLICATION_SLOT s LOGICAL wal2json").0, "58P01");
+    assert_eq!(expect_sql_error(&mut reader, "CREATE_REPLICATION_SLOT s LOGICAL decoderbufs").0, "58P01");
     run(&mut reader, create);
     run(&mut reader, "CREATE_REPLICATION_SLOT brief TEMPORARY LOGICAL pgoutput (SNAPSHOT 'nothing')");
     assert_eq!(expect_sql_error(&mut admin, "SELECT pg_logical_slot_peek_changes('s', NULL, NULL)").0, "55000");

@@ -4,4 +4,5 @@ mod consumers;
 mod definitions;
 mod plugins;
 mod positions;
+mod wal2json;
 mod writers;
