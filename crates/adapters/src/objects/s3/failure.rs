@@ -47,9 +47,11 @@ impl S3Failure {
     /// True if the same request may succeed later.
     pub(super) fn is_transient(&self) -> bool {
         let S3Failure::Response { status, .. } = self else { return true };
-        status.is_server_error()
+        (status.is_server_error() && *status != StatusCode::NOT_IMPLEMENTED)
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(status)
             || ["InternalError", "RequestTimeout", "ServiceUnavailable", "SlowDown"].iter().any(|c| self.has_code(c))
+            // The upload was damaged in transit.
+            || self.has_code("BadDigest")
     }
 
     pub(super) fn has_status(&self, expected: StatusCode) -> bool {

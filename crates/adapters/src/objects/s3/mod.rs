@@ -7,6 +7,7 @@
 mod failure;
 mod options;
 mod prefix;
+mod requests;
 mod transport;
 
 pub use prefix::{Contents, open};
@@ -17,17 +18,16 @@ use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use bytes::{Bytes, BytesMut};
 use failure::S3Failure;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use hyper::{Method, Request};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer};
-use object_store::client::{HttpRequestBody, HttpService as _};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore as _};
 use object_store::multipart::MultipartStore as _;
 use object_store::path::Path;
-use object_store::{GetOptions, MultipartId, ObjectStore as _, PutOptions, RetryConfig};
+use object_store::{GetOptions, MultipartId, ObjectStore as _, RetryConfig};
 use options::{Credentials, Options};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::timeout;
 use transport::Transport;
@@ -38,7 +38,6 @@ const MAX_PARTS: usize = 10_000;
 
 /// The maximum number of retries after a transient failure.
 const MAX_RETRIES: usize = 4;
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A request is not retried after this time, because its signature expires after 15 minutes.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -58,6 +57,8 @@ struct S3 {
     /// The client used for listing. Its endpoint is the bucket itself.
     bucket: AmazonS3,
     transport: Transport,
+    /// True once the store has accepted an upload only without its checksum.
+    rejects_checksums: Arc<AtomicBool>,
 }
 
 impl fmt::Debug for S3 {
@@ -96,19 +97,18 @@ impl S3 {
         let objects = builder.clone().with_endpoint(&options.objects_url).build().map_err(|e| invalid(&e))?;
         let builder = builder.with_endpoint(&options.bucket_url).with_credentials(objects.credentials().clone());
         let bucket = builder.build().map_err(|e| invalid(&e))?;
-        Ok(S3 { site: site.name.as_str().into(), options: Arc::new(options), objects, bucket, transport })
+        Ok(S3 {
+            site: site.name.as_str().into(),
+            options: Arc::new(options),
+            objects,
+            bucket,
+            transport,
+            rejects_checksums: Arc::default(),
+        })
     }
 
     fn error(&self, error: &object_store::Error) -> Error {
         S3Failure::from_error(error).into_error(&self.site)
-    }
-
-    async fn put(&self, path: &Path, bytes: Bytes) -> std::result::Result<(), S3Failure> {
-        self.objects
-            .put_opts(path, bytes.into(), PutOptions::default())
-            .await
-            .map(drop)
-            .map_err(|e| S3Failure::from_error(&e))
     }
 
     /// Uploads `first` and the remaining parts, and completes the upload.
@@ -120,21 +120,11 @@ impl S3 {
                 let message = format!("object is larger than {MAX_PARTS} parts of {PART_BYTES} bytes");
                 return Err(Error::new(ErrorKind::ProgramLimit, message));
             }
-            let id = self.objects.put_part(path, upload, uploaded.len(), part.into()).await;
-            uploaded.push(id.map_err(|e| self.error(&e))?);
+            let id = self.put_part(path, upload, uploaded.len() + 1, part).await;
+            uploaded.push(id.map_err(|failure| failure.into_error(&self.site))?);
             part = parts.next_part().await?;
         }
         self.objects.complete_multipart(path, upload, uploaded).await.map(drop).map_err(|e| self.error(&e))
-    }
-
-    /// Sends one `DeleteObject` request. The library only has `DeleteObjects`, which some stores do not implement, and
-    /// which names objects by [`Path`].
-    async fn delete_once(&self, name: &str) -> std::result::Result<(), S3Failure> {
-        let credential = self.objects.credentials().get_credential().await.map_err(|e| S3Failure::from_error(&e))?;
-        let request = Request::builder().method(Method::DELETE).uri(self.options.object_url(name));
-        let mut request = request.body(HttpRequestBody::empty()).map_err(|e| S3Failure::from_error(&e))?;
-        AwsAuthorizer::new(&credential, "s3", &self.options.region).authorize(&mut request, None);
-        self.transport.call(request).await.map(drop).map_err(|e| S3Failure::from_error(&e))
     }
 
     async fn list_page(&self, prefix: &str, page: PaginatedListOptions) -> object_store::Result<PaginatedListResult> {
@@ -148,7 +138,7 @@ impl S3 {
             Err(failure) if failure.has_code("AccessDenied") => {
                 self.put(&Path::from(PROBE_OBJECT), Bytes::new()).await?;
                 // The credentials are valid. Leaving the empty object behind is harmless.
-                let _ = self.delete_once(PROBE_OBJECT).await;
+                let _ = self.delete(PROBE_OBJECT).await;
                 Ok(())
             }
             result => result.map(drop),
@@ -196,15 +186,9 @@ impl ObjectStore for S3 {
     }
 
     async fn remove(&self, name: &str) -> Result<()> {
-        let mut retries = 0;
-        loop {
-            match self.delete_once(name).await {
-                Err(failure) if failure.is_transient() && retries < MAX_RETRIES => {}
-                Err(failure) if !failure.has_code("NoSuchKey") => return Err(failure.into_error(&self.site)),
-                _ => return Ok(()),
-            }
-            tokio::time::sleep(FIRST_BACKOFF * (1_u32 << retries)).await;
-            retries += 1;
+        match self.delete(name).await {
+            Err(failure) if !failure.has_code("NoSuchKey") => Err(failure.into_error(&self.site)),
+            _ => Ok(()),
         }
     }
 

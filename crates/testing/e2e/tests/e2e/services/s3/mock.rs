@@ -3,6 +3,9 @@
 //! Invariant: the mock makes no outgoing connections. It checks access keys and tokens but not signatures, which the
 //! SeaweedFS tests cover.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest as _, Md5};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -26,6 +29,18 @@ pub enum Fault {
     Trickle,
     /// A download returns the whole object and ignores the requested range.
     IgnoreRange,
+    /// An upload is damaged in transit.
+    DamagedUpload,
+}
+
+/// How the store treats the header `Content-MD5` of an upload.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Checksums {
+    #[default]
+    Optional,
+    /// As in a bucket with Object Lock.
+    Required,
+    Unsupported,
 }
 
 #[derive(Default)]
@@ -36,6 +51,9 @@ pub struct MockState {
     /// The parts of the multipart upload in progress.
     pub parts: Vec<Vec<u8>>,
     pub fault: Option<Fault>,
+    pub checksums: Checksums,
+    /// The number of uploads that were rejected because of their checksums.
+    pub rejected_uploads: usize,
     /// True if listings omit all objects.
     pub hides_objects: bool,
     /// If set, a request for a segment of the change log gets no response, and is counted here.
@@ -202,6 +220,12 @@ impl MockState {
         if self.fault.take_if(|fault| matches!(*fault, Fault::Unavailable(affected) if affected == method)).is_some() {
             return error(503, "SlowDown");
         }
+        if method == "PUT"
+            && let Some(rejection) = self.check_upload(request)
+        {
+            self.rejected_uploads += 1;
+            return rejection;
+        }
         let path = request.path.strip_prefix("/films").unwrap_or(&request.path);
         let key = path.strip_prefix('/').unwrap_or(path);
         match (method, request.query.contains_key("uploadId")) {
@@ -216,6 +240,23 @@ impl MockState {
             _ => return error(405, "MethodNotAllowed"),
         }
         ok("")
+    }
+
+    fn check_upload(&mut self, request: &Request) -> Option<Response> {
+        if request.headers.keys().any(|name| name.starts_with("x-amz-checksum-")) {
+            return Some(error(400, "InvalidArgument"));
+        }
+        let is_damaged = self.fault.take_if(|fault| *fault == Fault::DamagedUpload).is_some();
+        match (request.header("content-md5"), self.checksums) {
+            ("", Checksums::Required) => Some(error(400, "InvalidRequest")),
+            ("", _) => None,
+            (_, Checksums::Unsupported) => Some(error(501, "NotImplemented")),
+            _ if !request.header("authorization").contains("content-md5") => Some(error(403, "AccessDenied")),
+            (checksum, _) => {
+                let is_intact = !is_damaged && checksum == STANDARD.encode(Md5::digest(&request.body));
+                (!is_intact).then(|| error(400, "BadDigest"))
+            }
+        }
     }
 
     fn metadata(&mut self, request: &Request) -> Response {

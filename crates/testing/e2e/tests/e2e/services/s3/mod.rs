@@ -7,7 +7,7 @@ mod repositories;
 use atoll_e2e::http::{HttpResponse, request};
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
-use mock::{Fault, MockS3};
+use mock::{Checksums, Fault, MockS3};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -67,6 +67,35 @@ fn uploads_have_equal_parts_and_a_content_length() -> TestResult {
 }
 
 #[test]
+fn bucket_with_object_lock_accepts_blobs_and_backups() -> TestResult {
+    let (mock, atoll) = start("/films", CREDENTIALS)?;
+    mock.state().checksums = Checksums::Required;
+    for length in [0, 1000, 9 << 20] {
+        round_trip(&atoll, length)?;
+    }
+    let location = format!("'http://{}/films' OPTIONS ({CREDENTIALS})", mock.address);
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t AS SELECT 7 AS id");
+    run(&mut client, &format!("BACKUP TO {location}"));
+    run(&mut client, &format!("RESTORE TABLE t AS u FROM {location}"));
+    assert_eq!(rows(&mut client, "TABLE u"), ["7"]);
+    assert_eq!(mock.state().rejected_uploads, 0);
+    Ok(())
+}
+
+#[test]
+fn store_that_rejects_checksums_gets_no_more() -> TestResult {
+    let (mock, atoll) = start("/films", CREDENTIALS)?;
+    mock.state().checksums = Checksums::Unsupported;
+    round_trip(&atoll, 1000)?;
+    let rejected = mock.state().rejected_uploads;
+    assert!(rejected > 0);
+    round_trip(&atoll, 9 << 20)?;
+    assert_eq!(mock.state().rejected_uploads, rejected);
+    Ok(())
+}
+
+#[test]
 fn backup_to_bucket_needs_valid_credentials_and_never_shows_them() -> TestResult {
     let (mock, atoll) = start("/films", CREDENTIALS)?;
     let mut client = connect(&atoll);
@@ -107,6 +136,7 @@ fn transient_failures_are_retried() -> TestResult {
         (Fault::Unavailable("PUT"), 1000),
         (Fault::Unavailable("GET"), 2000),
         (Fault::Disconnect, 3000),
+        (Fault::DamagedUpload, 4000),
     ] {
         mock.state().fault = Some(fault);
         round_trip(&atoll, length)?;
@@ -117,7 +147,7 @@ fn transient_failures_are_retried() -> TestResult {
     let id = upload(&atoll, b"twice")?;
     assert_eq!(upload(&atoll, b"twice")?, id);
     assert_eq!(mock.state().fault, None);
-    assert_eq!(mock.state().objects.len(), 5);
+    assert_eq!(mock.state().objects.len(), 6);
     Ok(())
 }
 
