@@ -25,6 +25,7 @@ pub mod memory;
 mod output;
 pub mod packed;
 pub mod persistent_map;
+pub mod quote;
 mod rounding;
 mod size;
 pub mod term_search;

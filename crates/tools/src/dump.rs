@@ -10,7 +10,14 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 /// The settings with which the script is both generated and run.
-const SETTINGS: &str = "SET search_path = public;\nSET check_function_bodies = off;\n";
+const SETTINGS: &str = "SET client_encoding = 'UTF8';
+SET standard_conforming_strings = on;
+SET datestyle = ISO;
+SET intervalstyle = postgres;
+SET extra_float_digits = 3;
+SET search_path = public;
+SET check_function_bodies = off;
+";
 const NO_CONNECTION: u8 = 2;
 
 /// Arguments of `atoll dump`.
@@ -45,7 +52,7 @@ async fn script(client: &mut Client) -> Result<String, ClientError> {
     let result = client.query("SELECT statement FROM atoll.definitions ORDER BY position").await?;
     let mut script = SETTINGS.to_owned();
     for statement in result.rows.iter().filter_map(|row| row.get(0)) {
-        // The body of an endpoint can end with a comment.
+        // Release 0.5 does not quote the body of an endpoint, which can end with a comment.
         let has_comment = statement.lines().next_back().is_some_and(|line| line.contains("--"));
         script.extend(["\n", &statement, if has_comment { "\n;\n" } else { ";\n" }]);
     }

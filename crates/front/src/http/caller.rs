@@ -128,7 +128,7 @@ pub(super) fn missing_parameter(name: &str) -> Error {
 
 /// Quotes an SQL identifier.
 pub(super) fn quote_identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
+    atoll_model::quote::identifier(name)
 }
 
 /// Builds a 405 response that lists the `allowed` methods.

@@ -1,6 +1,7 @@
 //! The `atoll.*` views of sites, tables, fragments, replicas and their activity.
 
 use super::class::table_size;
+use super::show_create::endpoint_ddl;
 use super::table::{Declaration, b, o, optional_float, optional_text, t, table};
 use crate::rows::number;
 use crate::system::definitions as def;
@@ -146,7 +147,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                         }),
                         definition.status.map_or(Value::Null, |status| Value::Int8(status.into())),
                         t(s.catalog.security().owner_of(endpoint.id)),
-                        t(definition.to_string()),
+                        t(endpoint_ddl(definition)),
                         Value::Array(parameters.into_iter().map(t).collect()),
                         number(requests.calls),
                         number(requests.failed),

@@ -2,7 +2,7 @@
 
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, ColumnId, Fragment, FragmentBounds, Fragmentation, NamedObject, RangeBound, RelationId,
-    Replication, SqlType, Table, Value, predefined_role_oid,
+    Replication, SqlType, Table, Value, predefined_role_oid, quote,
 };
 use atoll_sql::syntax::quote_identifier;
 
@@ -120,7 +120,7 @@ pub fn bounds(catalog: &Catalog, table: &Table, fragment: &Fragment, hide_values
             let text = crate::user_types::column_text(catalog, key, v);
             // NaN and the infinities need quotes.
             let is_decimal = matches!(ty.base(), SqlType::Numeric(_)) && text.ends_with(|c: char| c.is_ascii_digit());
-            if v.as_i64().is_some() || is_decimal { text } else { format!("'{}'", text.replace('\'', "''")) }
+            if v.as_i64().is_some() || is_decimal { text } else { quote::string(&text) }
         }
     };
     let range = |bounds: &[RangeBound]| {

@@ -6,7 +6,7 @@ use super::{Reader, texts};
 use crate::names::split_identifiers;
 use atoll_model::{
     Catalog, ObjectId, ParallelSafety, ParameterMode, RelationId, RelationName, Routine, RoutineBody, RoutineKind,
-    RoutineParameter, RoutineVolatility, SchemaId,
+    RoutineParameter, RoutineVolatility, SchemaId, quote,
 };
 use atoll_sql::catalog::reference::{self, UncallableFunction};
 use atoll_sql::catalog::{self, Function, FunctionKind, TypeId, Volatility};
@@ -164,14 +164,8 @@ pub(crate) fn definition(reader: &Reader<'_>, routine: &Routine) -> String {
     ]
     .concat();
     let settings: Vec<String> = routine.settings.iter().map(setting).collect();
-    let body = standard_body(reader, routine).unwrap_or_else(|| {
-        let text = source(routine);
-        let mut tag = format!("${}", routine.kind.noun());
-        while text.contains(&tag) {
-            tag.push('x');
-        }
-        format!("AS {tag}${text}{tag}$")
-    });
+    let body = standard_body(reader, routine)
+        .unwrap_or_else(|| format!("AS {}", quote::dollar_string(source(routine), routine.kind.noun())));
     let schema = super::lookup::schema_name(reader.catalog, routine.name.schema().0).unwrap_or_default();
     format!(
         "CREATE OR REPLACE {} {}({})\n{} LANGUAGE {}\n{}{}{body}\n",

@@ -120,6 +120,7 @@ impl Splitter {
             Mode::Quote { escapes: true } if c == '\\' && next.is_some_and(|c| c != '\n') => {
                 return 2;
             }
+            Mode::Quote { .. } if c == '\'' && next == Some('\'') => return 2,
             Mode::Quote { .. } if c == '\'' => self.mode = Mode::Plain,
             Mode::Ident if c == '"' => self.mode = Mode::Plain,
             Mode::Dollar(tag) if tag.chars().zip(remaining).all(|(a, b)| a == *b) => {
@@ -233,6 +234,7 @@ mod tests {
         );
         assert_eq!(split("DO $x$ a; $y$ b; $x$; SELECT $1;"), ["1:DO $x$ a; $y$ b; $x$;", "1:SELECT $1;"]);
         assert_eq!(split("CREATE RULE r AS (a; b);"), ["1:CREATE RULE r AS (a; b);"]);
+        assert_eq!(split("SELECT E'a''\\'; b';"), ["1:SELECT E'a''\\'; b';"]);
         assert_eq!(split("SELECT 'it''s; one';"), ["1:SELECT 'it''s; one';"]);
     }
 

@@ -90,13 +90,12 @@ pub(super) struct Layout {
 
 /// Quotes an identifier.
 pub(super) fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
+    atoll_model::quote::identifier(name)
 }
 
 /// Quotes a string literal.
 pub(super) fn literal(text: &str) -> String {
-    let text = text.replace('\'', "''");
-    if text.contains('\\') { format!("E'{}'", text.replace('\\', "\\\\")) } else { format!("'{text}'") }
+    atoll_model::quote::portable_string(text)
 }
 
 fn format_equalities(names: &[String], positions: &[usize], first: usize) -> String {

@@ -2,13 +2,15 @@
 //!
 //! Invariant: the roles must exist already, and the owner of an object becomes the grantor of all privileges on it.
 
-use super::objects;
 use crate::catalogs::declare::list;
 use crate::catalogs::dependencies::is_local;
 use crate::catalogs::table::Context;
 use crate::system::members::TableEntry;
 use crate::system::print::{clause, commas};
-use atoll_model::{AccessEntry, BOOTSTRAP_ROLE, DefaultKind, ObjectId, RelationId, RelationName, Securable};
+use crate::system::signatures;
+use atoll_model::{
+    AccessEntry, BOOTSTRAP_ROLE, DefaultKind, ObjectId, RelationId, RelationName, RoutineKind, Securable,
+};
 use atoll_sql::syntax::{build, quote_identifier};
 
 /// Returns the statements for event triggers, or else those for all other objects.
@@ -18,13 +20,7 @@ pub(super) fn statements(cx: &Context<'_>, of_event_triggers: bool) -> Vec<Strin
     let mut objects = list(catalog.schemas().keys().copied().map(ObjectId::Schema));
     objects.extend(catalog.collations().keys().copied().map(ObjectId::Collation));
     objects.extend(catalog.types().keys().copied().map(ObjectId::Type));
-    objects.extend(
-        catalog
-            .routines()
-            .values()
-            .filter(|own| own.kind != atoll_model::RoutineKind::Cast)
-            .map(|own| ObjectId::Routine(own.id)),
-    );
+    objects.extend(catalog.routines().keys().copied().map(ObjectId::Routine));
     objects.extend(relations.chain(catalog.endpoints().keys()).copied().map(ObjectId::Relation));
     objects.extend(catalog.consumers().keys().copied().map(ObjectId::Consumer));
     objects.extend(catalog.publications().keys().copied().map(ObjectId::Publication));
@@ -47,19 +43,32 @@ pub(super) fn statements(cx: &Context<'_>, of_event_triggers: bool) -> Vec<Strin
     all
 }
 
+/// Returns the statement that gives an object its owner, unless that is the bootstrap role.
+pub(super) fn owner(cx: &Context<'_>, object: &ObjectId) -> Option<String> {
+    let owner = cx.catalog.security().owner_of(ownership(cx, object)?.0);
+    let (kind, name) = describe(cx, object).filter(|_| owner != BOOTSTRAP_ROLE)?;
+    Some(format!("ALTER {kind} {name} OWNER TO {}", quote_identifier(owner)))
+}
+
+/// Returns the keys under which an object's owner and its privileges are stored. A cast has neither.
+fn ownership(cx: &Context<'_>, object: &ObjectId) -> Option<(RelationId, Securable)> {
+    Some(match object {
+        ObjectId::Routine(id) if cx.catalog.routines().get(id)?.kind == RoutineKind::Cast => return None,
+        ObjectId::Schema(id) => (RelationId(id.0), Securable::Schema(*id)),
+        ObjectId::Consumer(id) => (cx.catalog.consumers().get(id)?.queue_table, Securable::Relation(*id)),
+        _ => (object.root()?, Securable::Relation(object.root()?)),
+    })
+}
+
 fn owner_and_grants(cx: &Context<'_>, object: &ObjectId) -> Option<Vec<String>> {
     let catalog = cx.catalog;
     let (kind, name) = describe(cx, object)?;
-    let (id, securable) = match object {
-        ObjectId::Schema(id) => (RelationId(id.0), Securable::Schema(*id)),
-        ObjectId::Consumer(id) => (catalog.consumers().get(id)?.queue_table, Securable::Relation(*id)),
-        _ => (object.root()?, Securable::Relation(object.root()?)),
-    };
+    let (id, securable) = ownership(cx, object)?;
+    // These objects get their owners when they are created.
+    let has_owner =
+        matches!(object, ObjectId::Type(_) | ObjectId::Routine(_) | ObjectId::Relation(_) | ObjectId::Consumer(_));
+    let mut all = list(owner(cx, object).filter(|_| !has_owner));
     let owner = quote_identifier(catalog.security().owner_of(id));
-    let mut all = vec![];
-    if owner != BOOTSTRAP_ROLE && catalog.sequences().get(&id).is_none_or(|sequence| sequence.owned_by.is_none()) {
-        all.push(format!("ALTER {kind} {name} OWNER TO {owner}"));
-    }
     let target = if kind.ends_with("VIEW") { name } else { format!("{kind} {name}") };
     if let Some(entries) = catalog.access().stored_acl(securable) {
         all.push(format!("REVOKE ALL ON {target} FROM PUBLIC, {owner}"));
@@ -149,7 +158,9 @@ fn describe(cx: &Context<'_>, object: &ObjectId) -> Option<(&'static str, String
             if !routine.kind.is_callable() {
                 return named(&routine.name).map(|_| crate::catalogs::operators::kind_and_name(cx, routine));
             }
-            ("ROUTINE", named(&routine.name).map(|_| objects::signature(cx, routine))?)
+            // After ROUTINE, a list of types could also stand for the inputs and outputs of a procedure.
+            let kind = if routine.kind == RoutineKind::Procedure { "PROCEDURE" } else { "FUNCTION" };
+            (kind, format!("{}({})", named(&routine.name)?, signatures::arguments(cx.reader, routine, false)))
         }
         ObjectId::Collation(id) => ("COLLATION", named(&catalog.collations().get(id)?.name)?),
         ObjectId::Extension(id) => ("EXTENSION", quote_identifier(&catalog.extensions().get(id)?.name).into()),

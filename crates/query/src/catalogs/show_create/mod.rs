@@ -1,8 +1,12 @@
 //! `atoll.definitions`: the statements that recreate the current database without its rows. SHOW CREATE and
 //! `atoll dump` read it.
 //!
-//! Invariant: the statements run in their order with the reader's search path, unless definitions refer to each other
-//! in a cycle. They reveal no credentials.
+//! Invariants:
+//! - The statements run in their order with the reader's search path, unless definitions refer to each other in a
+//!   cycle. They reveal no credentials.
+//! - No name, body or option can add a statement, or make one refer to another object.
+//!   Test: `hostile_definitions_survive_a_dump`.
+//! - An object that has code gets its owner before any of it runs, so it never has the privileges of the restoring role.
 
 mod access;
 mod auxiliaries;
@@ -10,14 +14,16 @@ mod objects;
 mod placement;
 mod publications;
 mod relations;
+mod services;
 
 pub(super) use placement::topology;
 pub(super) use relations::{materialized_view_ddl, topic_ddl};
+pub(super) use services::{consumer_ddl, endpoint_ddl};
 
 use super::declare::{declare, list};
 use super::dependencies::is_identity_sequence;
 use super::table::{Context, Declaration};
-use atoll_model::{ConsumerDefinition, DatabaseId, Fragmentation, ObjectId, PUBLIC_SCHEMA, RelationId};
+use atoll_model::{DatabaseId, Fragmentation, ObjectId, PUBLIC_SCHEMA, RelationId};
 use atoll_sql::syntax::quote_identifier;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,30 +35,45 @@ pub(super) fn tables() -> Vec<Declaration> {
 
 /// Returns the statements, each after the relation that it defines.
 fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
-    let catalog = cx.catalog;
     let order = creation_order(cx);
     let mut script = list(prerequisites(cx).into_iter().map(|statement| (None, statement)));
     for id in &order {
-        script.extend(
-            catalog.types().get(id).into_iter().flat_map(|ty| objects::user_type(cx, ty)).map(|own| (None, own)),
-        );
-        script.extend(catalog.routines().get(id).map(|routine| (None, objects::routine(cx, routine))));
-        script.extend(relations::create(cx, *id).into_iter().map(|statement| (Some(*id), statement)));
+        script.extend(create(cx, *id));
     }
-    for id in order {
-        script.extend(relations::complete(cx, id).into_iter().map(|statement| (Some(id), statement)));
+    for id in &order {
+        script.extend(relations::complete(cx, *id).into_iter().map(|statement| (Some(*id), statement)));
     }
     let mut rest = publications::statements(cx);
     rest.extend(auxiliaries::statistics(cx));
     if cx.reader.path.database() == DatabaseId::DEFAULT {
-        rest.extend(catalog.consumers().values().map(|consumer| consumer_ddl(&consumer.definition)));
-        rest.extend(catalog.endpoints().values().map(|endpoint| endpoint.definition.to_string()));
+        rest.extend(services::statements(cx));
     }
     rest.extend(access::statements(cx, false));
-    rest.extend(auxiliaries::event_triggers(cx));
-    rest.extend(access::statements(cx, true));
     script.extend(rest.into_iter().map(|statement| (None, statement)));
+    // The query of a materialized view needs the privileges of its owner.
+    script.extend(order.iter().filter_map(|id| Some((Some(*id), relations::refresh(cx, *id)?))));
+    let last = auxiliaries::event_triggers(cx).into_iter().chain(access::statements(cx, true));
+    script.extend(last.map(|statement| (None, statement)));
     script
+}
+
+/// Returns the statements that create a type, a routine or a relation, and give it its owner.
+fn create(cx: &Context<'_>, id: RelationId) -> Vec<(Option<RelationId>, String)> {
+    let (object, relation, statements) = if let Some(ty) = cx.catalog.types().get(&id) {
+        (ObjectId::Type(id), None, objects::user_type(cx, ty))
+    } else if let Some(routine) = cx.catalog.routines().get(&id) {
+        (ObjectId::Routine(id), None, vec![objects::routine(cx, routine)])
+    } else {
+        (ObjectId::Relation(id), Some(id), relations::create(cx, id))
+    };
+    let mut all = list(statements.into_iter().map(|statement| (relation, statement)));
+    // The sequence of a serial or identity column has no statement, and gets the owner of its table.
+    if !all.is_empty()
+        && let Some(owner) = access::owner(cx, &object)
+    {
+        all.insert(1, (None, owner));
+    }
+    all
 }
 
 /// Returns the statements for sites, schemas, extensions, collations and the objects of text search.
@@ -135,17 +156,4 @@ fn requirements(cx: &Context<'_>) -> BTreeMap<RelationId, Vec<RelationId>> {
         }
     }
     needs
-}
-
-/// Returns the CREATE CONSUMER statement for a consumer.
-pub(super) fn consumer_ddl(definition: &ConsumerDefinition) -> String {
-    let name = quote_identifier(&definition.name);
-    let topic = quote_identifier(&definition.topic);
-    let body = &definition.body;
-    if definition.statements.len() > 1 {
-        let quote = if body.contains("$$") { "$consumer$" } else { "$$" };
-        format!("CREATE CONSUMER {name} ON {topic} AS {quote}{body}{quote}")
-    } else {
-        format!("CREATE CONSUMER {name} ON {topic} AS {}", body.trim())
-    }
 }

@@ -51,9 +51,9 @@ pub(super) fn collation(cx: &Context<'_>, collation: &Collation) -> String {
     )
 }
 
-/// Returns the name and the parameters that identify a routine.
-pub(super) fn signature(cx: &Context<'_>, routine: &Routine) -> String {
-    let star = when(routine.parameters.is_empty() && matches!(routine.body, RoutineBody::Aggregate(_)), "*");
+/// Returns the name and the parameters of an aggregate.
+fn signature(cx: &Context<'_>, routine: &Routine) -> String {
+    let star = when(routine.parameters.is_empty(), "*");
     format!("{}({star}{})", cx.reader.qualified(&routine.name), signatures::arguments(cx.reader, routine, false))
 }
 

@@ -143,5 +143,5 @@ pub(super) fn interval_option(name: &str, seconds: Option<u64>) -> Option<String
 }
 
 pub(super) fn option(name: &str, value: &str) -> String {
-    format!("{name} = '{}'", value.replace('\'', "''"))
+    format!("{name} = {}", build::string(value))
 }

@@ -17,6 +17,10 @@ use atoll_model::{
 };
 use atoll_sql::syntax::quote_identifier;
 
+/// In a column definition, these names hide the user-defined types that have them.
+const SHORTHAND_TYPES: [&str; 8] =
+    ["smallserial", "serial", "bigserial", "serial2", "serial4", "serial8", "counter", "text_set"];
+
 /// Returns the statements that create a relation, with its partitions and indexes.
 pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     let catalog = cx.reader.catalog;
@@ -44,7 +48,9 @@ pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     let Some(table) = catalog.tables().get(&id) else { return vec![] };
     let mut all = match (catalog.topics().get(&id), catalog.materialized().get(&id)) {
         (Some(topic), _) => vec![topic_ddl(cx, table, topic)],
-        (_, Some(view)) => vec![materialized_view_ddl(cx, table, view)],
+        (_, Some(view)) => {
+            [vec![materialized_view_head(cx, table, view) + " WITH NO DATA"], placement::fragments(cx, table)].concat()
+        }
         _ => [vec![create_table(cx, table)], placement::fragments(cx, table)].concat(),
     };
     let indexes = TableEntry::of(catalog, table).with_partitions().into_iter().flat_map(TableEntry::indexes);
@@ -179,13 +185,21 @@ fn column_clauses(cx: &Context<'_>, table: &Table, class: &Class<'_>, column: &A
         _ => clause(" DEFAULT ", column.default_expression(cx, class), ""),
     };
     let merge = table.leaderless().and_then(|options| options.merged.iter().find(|(id, _)| *id == column.id()));
-    let declared = || cx.reader.format_type(type_ref(column.ty.oid()), Some(column.ty.own_modifier()));
     format!(
         "{}{}{}{value}",
-        merge.map(|(_, merge)| merge.name().to_owned()).or_else(declared).unwrap_or_default(),
+        merge.map(|(_, merge)| merge.name().to_owned()).or_else(|| column_type(cx, column)).unwrap_or_default(),
         clause(" COLLATE ", column.collation.as_ref().and_then(|collation| cx.reader.collation(collation)), ""),
         when(column.is_required(), " NOT NULL"),
     )
+}
+
+fn column_type(cx: &Context<'_>, column: &Attribute<'_>) -> Option<String> {
+    let ty = type_ref(column.ty.oid());
+    let name = cx.reader.format_type(ty, Some(column.ty.own_modifier()))?;
+    if SHORTHAND_TYPES.contains(&name.as_str()) {
+        return Some(cx.reader.qualified(&cx.reader.defined_type(ty)?).to_string());
+    }
+    Some(name)
 }
 
 /// Returns the options that differ from those of a new ascending sequence, each after a space.
@@ -256,14 +270,24 @@ pub(in crate::catalogs) fn topic_ddl(cx: &Context<'_>, table: &Table, topic: &To
 
 /// Returns CREATE MATERIALIZED VIEW and the statements for the view's declared fragments.
 pub(in crate::catalogs) fn materialized_view_ddl(cx: &Context<'_>, table: &Table, view: &MaterializedView) -> String {
-    let name = cx.reader.relation(&table.name);
-    let columns = commas(cx.catalog.objects().columns_of(table.id).into_iter().map(|(_, name)| quote_identifier(name)));
-    let clauses = placement(cx.catalog, table, list(interval_option("refresh", view.refresh)));
-    let head = format!("CREATE MATERIALIZED VIEW {name} ({columns}){clauses} AS {}", view.query);
+    let head = materialized_view_head(cx, table, view);
     let fragments = placement::fragments(cx, table);
     if view.as_of.is_some() && fragments.is_empty() {
         return head;
     }
-    let refresh = list(view.as_of.map(|_| format!("REFRESH MATERIALIZED VIEW {name}")));
-    [vec![head + " WITH NO DATA"], fragments, refresh].concat().join(";\n")
+    [vec![head + " WITH NO DATA"], fragments, list(refresh(cx, table.id))].concat().join(";\n")
+}
+
+fn materialized_view_head(cx: &Context<'_>, table: &Table, view: &MaterializedView) -> String {
+    let name = cx.reader.relation(&table.name);
+    let columns = commas(cx.catalog.objects().columns_of(table.id).into_iter().map(|(_, name)| quote_identifier(name)));
+    let clauses = placement(cx.catalog, table, list(interval_option("refresh", view.refresh)));
+    format!("CREATE MATERIALIZED VIEW {name} ({columns}){clauses} AS {}", view.query)
+}
+
+/// Returns the statement that fills a relation, if it is a populated materialized view.
+pub(super) fn refresh(cx: &Context<'_>, id: RelationId) -> Option<String> {
+    let is_populated = cx.catalog.materialized().get(&id)?.as_of.is_some();
+    let name = cx.reader.relation(cx.catalog.relation_name(id)?);
+    is_populated.then(|| format!("REFRESH MATERIALIZED VIEW {name}"))
 }

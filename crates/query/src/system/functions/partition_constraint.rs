@@ -9,7 +9,7 @@ use crate::system::members::TableEntry;
 use crate::system::reader::type_ref;
 use crate::system::{bounds, texts};
 use crate::{datums, user_types};
-use atoll_model::{Column, FragmentBounds, ObjectId, RangeBound, Result, Table, Value, compare_bounds};
+use atoll_model::{Column, FragmentBounds, ObjectId, RangeBound, Result, Table, Value, compare_bounds, quote};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::{Datum, Type};
@@ -196,7 +196,7 @@ impl<'a> Level<'a> {
             "integer" if is_unsigned => text,
             "numeric" if is_decimal => text,
             name if is_decimal => format!("{text}::{name}"),
-            name => format!("'{}'::{name}", text.replace('\'', "''")),
+            name => format!("{}::{name}", quote::string(&text)),
         })
     }
 }

@@ -167,13 +167,13 @@ pub(in crate::ddl) fn find(
     let mut all =
         schemas.flat_map(|schema| binder.catalog.routines().named(&RelationName::new(schema, &signature.name.name)));
     let inputs = |routine: &Routine| routine.inputs().map(|input| input.ty).collect::<Vec<_>>();
+    let not_unique = || Error::new(ErrorKind::AmbiguousFunction, format!("{noun} name \"{name}\" is not unique"));
 
     let Some(parameters) = &signature.parameters else {
         let missing = Error::new(ErrorKind::UndefinedFunction, format!("could not find a {noun} named \"{name}\""));
         let first = all.find(|routine| has_kind(routine)).ok_or(missing)?;
         if all.any(|other| has_kind(other) && inputs(other) != inputs(first)) {
-            return Err(Error::new(ErrorKind::AmbiguousFunction, format!("{noun} name \"{name}\" is not unique"))
-                .hint(format!("Specify the argument list to select the {noun} unambiguously.")));
+            return Err(not_unique().hint(format!("Specify the argument list to select the {noun} unambiguously.")));
         }
         return Ok(first.clone());
     };
@@ -184,10 +184,17 @@ pub(in crate::ddl) fn find(
     // Without any modes, the list of a procedure may include its output parameters.
     let lists_all = |routine: &Routine| {
         routine.kind == RoutineKind::Procedure
+            && has_kind(routine)
             && parameters.iter().all(|parameter| parameter.mode.is_none())
             && routine.parameters.iter().map(|parameter| &parameter.ty).eq(&references)
     };
-    match all.find(|routine| inputs(routine) == references || lists_all(routine)) {
+    let mut matching = all.filter(|routine| inputs(routine) == references || lists_all(routine));
+    let first = matching.next();
+    // A routine hides those with the same inputs later in the search path.
+    if first.is_some_and(|first| matching.any(|other| inputs(other) != inputs(first))) {
+        return Err(not_unique());
+    }
+    match first {
         Some(routine) if has_kind(routine) => Ok(routine.clone()),
         Some(_) => Err(Error::new(ErrorKind::WrongObjectType, format!("{name} is not {article} {noun}"))),
         None => Err(Error::new(ErrorKind::UndefinedFunction, format!("{noun} {name} does not exist"))),

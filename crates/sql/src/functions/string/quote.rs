@@ -5,9 +5,9 @@
 use super::build::text_array;
 use super::cast::to_text;
 use crate::functions::registry::{Registry, scalar_functions};
-use crate::syntax::{quote_identifier, quote_literal};
+use crate::syntax::quote_identifier;
 use crate::types::{Datum, Settings};
-use atoll_model::{Error, Result, check_value_size};
+use atoll_model::{Error, Result, check_value_size, quote};
 use std::borrow::Cow;
 
 pub(super) fn register(registry: &mut Registry) {
@@ -22,7 +22,7 @@ pub(super) fn register(registry: &mut Registry) {
 
 /// Quotes an identifier as `quote_all_identifiers` requires.
 pub(super) fn quote_always(name: &str) -> Cow<'_, str> {
-    Cow::Owned(format!("\"{}\"", name.replace('"', "\"\"")))
+    Cow::Owned(quote::identifier(name))
 }
 
 fn checked(text: String) -> Result<String> {
@@ -31,7 +31,7 @@ fn checked(text: String) -> Result<String> {
 }
 
 fn literal(value: &Datum, settings: &Settings) -> Result<String> {
-    if value.is_null() { Ok("NULL".to_owned()) } else { checked(quote_literal(&to_text(value, settings))) }
+    if value.is_null() { Ok("NULL".to_owned()) } else { checked(quote::portable_string(&to_text(value, settings))) }
 }
 
 /// Splits a qualified name into identifiers. Unless `strict` is set, any text may follow the last one.

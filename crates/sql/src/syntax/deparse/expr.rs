@@ -10,6 +10,7 @@ use crate::syntax::tree::{
     Expr, ExprKind, IsTest, JsonShape, LikeKind, Literal, PathStep, QualifiedName, QuantifiedSource, Query,
     SessionValue, TypeName,
 };
+use atoll_model::quote;
 use std::fmt::{self, Display, Formatter};
 
 impl Display for Expr {
@@ -240,7 +241,7 @@ impl Display for Literal {
             Literal::Bool(value) => write!(f, "{value}"),
             Literal::Integer(value) => write!(f, "{value}"),
             Literal::Number(text) => f.write_str(text),
-            Literal::String(text) => write!(f, "'{}'", text.replace('\'', "''")),
+            Literal::String(text) => f.write_str(&quote::string(text)),
             Literal::Bits(text) => match text.strip_prefix('x') {
                 Some(digits) => write!(f, "X'{digits}'"),
                 None => write!(f, "B'{}'", text.get(1..).unwrap_or_default()),

@@ -14,10 +14,12 @@ mod special;
 mod statement;
 mod types;
 
+pub use atoll_model::quote::portable_string as quote_literal;
 pub use layout::{format_domain_check, format_expression, format_query};
 
 use super::tree::{Identifier, Name, QualifiedName};
 use super::{Keyword, KeywordCategory};
+use atoll_model::quote;
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
 
@@ -26,13 +28,7 @@ pub fn quote_identifier(name: &str) -> Cow<'_, str> {
     let is_plain = name.starts_with(|first: char| first.is_ascii_lowercase() || first == '_')
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_')
         && Keyword::lookup(name).is_none_or(|keyword| keyword.category() == KeywordCategory::Unreserved);
-    if is_plain { Cow::Borrowed(name) } else { Cow::Owned(format!("\"{}\"", name.replace('"', "\"\""))) }
-}
-
-/// Converts `text` to a string constant, as `quote_literal` does.
-pub fn quote_literal(text: &str) -> String {
-    let quoted = text.replace('\'', "''");
-    if text.contains('\\') { format!("E'{}'", quoted.replace('\\', "\\\\")) } else { format!("'{quoted}'") }
+    if is_plain { Cow::Borrowed(name) } else { Cow::Owned(quote::identifier(name)) }
 }
 
 /// Displays a name, in quotes if necessary.

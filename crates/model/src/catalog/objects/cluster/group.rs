@@ -104,8 +104,7 @@ impl GroupOptions {
     /// Formats site names as the value of the `members` option.
     pub fn format_members<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
         let is_plain = |name: &str| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
-        let quote =
-            |name: &str| if is_plain(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
+        let quote = |name: &str| if is_plain(name) { name.to_owned() } else { crate::quote::identifier(name) };
         names.into_iter().map(quote).collect::<Vec<_>>().join(", ")
     }
 }

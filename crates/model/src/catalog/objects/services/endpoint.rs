@@ -164,27 +164,6 @@ pub(crate) fn path_segments(path: &str) -> impl Iterator<Item = PathSegment<'_>>
     })
 }
 
-impl fmt::Display for EndpointDefinition {
-    /// Formats the definition as a CREATE ENDPOINT statement.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CREATE ENDPOINT {} '{}'", self.method, self.path.replace('\'', "''"))?;
-        if let Some(status) = self.status {
-            write!(f, " STATUS {status}")?;
-        }
-        match self.returns {
-            Returns::Rows => {}
-            Returns::Row => f.write_str(" RETURNS ROW")?,
-            Returns::Blob => f.write_str(" RETURNS BLOB")?,
-        }
-        if self.statements.len() > 1 {
-            let quote = if self.body.contains("$$") { "$endpoint$" } else { "$$" };
-            write!(f, " AS {quote}{}{quote}", self.body)
-        } else {
-            write!(f, " AS {}", self.body.trim())
-        }
-    }
-}
-
 impl EndpointDefinition {
     /// The name of the parameter that receives the entire request body.
     pub const BODY: &str = "request_body";

@@ -8,6 +8,7 @@ use crate::syntax::tree::{
     ClusterOperation, ConsumerAction, CreateConsumer, CreateEndpoint, DataLossScope, EndpointName, FragmentName,
     ImportFilter, ImportForeignSchema, Phrase,
 };
+use atoll_model::quote;
 use std::fmt::{self, Display, Formatter};
 
 const NO_WAIT: &str = " WITH (wait = false)";
@@ -121,10 +122,7 @@ impl Display for CreateConsumer {
 }
 
 fn write_body(f: &mut Formatter<'_>, body: &str) -> fmt::Result {
-    // The tag has more underscores than follow any dollar sign in the body.
-    let lengths = body.split('$').skip(1).map(|rest| rest.bytes().take_while(|byte| *byte == b'_').count() + 1);
-    let tag = "_".repeat(lengths.max().unwrap_or(0));
-    write!(f, " AS ${tag}${body}${tag}$")
+    write!(f, " AS {}", quote::dollar_string(body, ""))
 }
 
 impl Display for ConsumerAction {
