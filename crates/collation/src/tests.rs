@@ -29,6 +29,9 @@ fn keys_are_as_recorded() -> Result<()> {
         ),
         ("und-u-kn", "v10", "55100c01060106"),
         ("und-u-ks-level2", "Éa", "332b01458805"),
+        ("und-u-ks-level1", "Éa-1", "332b050e14"),
+        ("und-u-ks-level1-kc", "Éa-1", "332b050e1401f3"),
+        ("und-u-ks-level2-ka-shifted", "Éa-1", "332b1401458806"),
         ("und-u-ks-identic", "Éa", "332b0145880501dc06010176d4ba2e0b"),
     ] {
         let digits: Vec<String> = sort_key(locale, text)?.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -42,6 +45,8 @@ fn keys_of_single_characters_have_the_recorded_checksums() -> Result<()> {
     for (locale, recorded) in [
         ("und", 0xd4ac_f476_a0d5_d4f9),
         ("en-US-u-ka-shifted-kv-symbol", 0xffad_911f_d87e_2b70),
+        ("und-u-ks-level1", 0xe71f_f0a2_f434_05f1),
+        ("und-u-ks-level2", 0x37a7_2cc6_cea5_e701),
         ("zh", 0xe272_1495_68a5_596a),
     ] {
         let mut checksum = 0_u64;

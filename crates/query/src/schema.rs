@@ -12,6 +12,7 @@ mod tables;
 mod visibility;
 
 pub use crate::system::definitions::is_embedded;
+pub use computed::has_other_sort_keys;
 pub(crate) use computed::is_searchable;
 pub(crate) use indexes::has_stored_order;
 pub use rules::applicable_policies;
@@ -325,6 +326,7 @@ impl<'a> CatalogSchema<'a> {
             let schema = CatalogSchema::stored(&plain, catalog.schemas().database_of(table.name.schema()));
             let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
             translated.computed = ComputedBinder { context, catalog, table, row: Arc::new(translated.clone()) }.bind();
+            indexes::hide_other_sort_keys(table, &mut translated);
         }
         Arc::new(translated)
     }

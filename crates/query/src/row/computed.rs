@@ -9,7 +9,7 @@ use super::index_keys::{columns_of, read_columns, sort_key};
 use super::plan::RowPlan;
 use crate::datums;
 use crate::partition_keys::PartitionKeys;
-use crate::schema::DEFINITION_SETTINGS;
+use crate::schema::{DEFINITION_SETTINGS, has_other_sort_keys};
 use atoll_model::datetime::XmlInput;
 use atoll_model::{Error, ErrorKind, HiddenValue, Index, KeySource, Result, Row, Table, Value, packed, text};
 use atoll_ports::cluster::RowRules;
@@ -209,6 +209,9 @@ impl<'a> Computer<'a> {
             let is_same = |old: &Value, new: &Value| is_kept(old, new) || (has_unread && old.is_same_as(new));
             if old.is_some_and(|old| inputs().all(|at| is_same(&old[at], &row[at]))) {
                 continue;
+            }
+            if has_other_sort_keys(index, &self.bound.computed) {
+                return Err(index.other_sort_keys_error(self.table));
             }
             self.load(evaluator, &read, row)?;
             let keys = member_keys(evaluator, bound).await?;

@@ -3,7 +3,9 @@
 //! Invariant: bounds refer to a hidden column by its position in the stored row, plus the number of visible columns.
 
 use crate::system::definitions::is_embedded;
-use atoll_model::{Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, Table};
+use atoll_model::{
+    Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, SORT_KEY_VERSION, Table,
+};
 use atoll_sql::algebra::{self, ColumnDefault, Computed, ComputedIndex, ComputedKey, KeySearch};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
 use atoll_sql::functions::index_terms::TermKind;
@@ -115,6 +117,19 @@ impl ComputedBinder<'_> {
     fn number(&self, index: &Index, content: HiddenValue) -> Option<usize> {
         Some(self.row.columns.len() + self.table.position(index.hidden_column(content)?)?)
     }
+}
+
+/// Returns true if the hidden columns of an index were computed from ICU sort keys of another version.
+pub fn has_other_sort_keys(index: &Index, computed: &Computed) -> bool {
+    let mut is_sort_key = |expr: &algebra::Expr| {
+        matches!(&expr.kind, algebra::ExprKind::Call(call)
+            if matches!(call.function.implementation, "collation_key" | "field_collation_key"))
+    };
+    index.sort_key_version != SORT_KEY_VERSION
+        && computed.index(&index.name).is_some_and(|bound| {
+            let keys = bound.keys.iter().map(|key| key.collation_key.as_ref().unwrap_or(&key.expr));
+            keys.chain(&bound.predicate).any(|expr| expr.any(&mut is_sort_key))
+        })
 }
 
 /// Returns the terms of a key in an index that has terms.

@@ -2,12 +2,12 @@
 //!
 //! Invariant: a key serves only what every site of the table compares as SQL does.
 
-use super::computed::is_searchable;
+use super::computed::{has_other_sort_keys, is_searchable};
 use super::tables::{is_exact_composite, needs_embedded_index};
 use crate::datums;
 use crate::system::definitions::is_embedded;
 use atoll_model::{Catalog, CollatedOrder, Column, ColumnId, Fragmentation, HiddenValue, Index, SqlType, Table};
-use atoll_sql::algebra::{self, CollatedKey, FragmentKey, Graph, IndexKey, IndexKind};
+use atoll_sql::algebra::{self, CollatedKey, FragmentKey, Graph, IndexKey, IndexKind, KeySearch};
 
 /// Sets the indexes and the fragment key of a table's translation, which must have all its columns.
 pub(super) fn add_indexes(catalog: &Catalog, table: &Table, translated: &mut algebra::Table) {
@@ -25,6 +25,21 @@ pub(super) fn add_indexes(catalog: &Catalog, table: &Table, translated: &mut alg
         translated.indexes.extend(describer.collated(index, order, &mut translated.computed.collated_keys));
     }
     translated.fragment_key = describer.fragment_key();
+}
+
+/// Keeps queries from using the indexes that have sort keys of another version.
+pub(super) fn hide_other_sort_keys(table: &Table, translated: &mut algebra::Table) {
+    for index in &table.indexes {
+        if !has_other_sort_keys(index, &translated.computed) {
+            continue;
+        }
+        let name = index.name.as_str();
+        translated.indexes.retain(|own| own.kind == IndexKind::Rows || own.name != name);
+        for computed in translated.computed.indexes.iter_mut().filter(|own| own.name == name) {
+            computed.member = None;
+            computed.keys.iter_mut().for_each(|key| key.search = KeySearch::None);
+        }
+    }
 }
 
 /// Returns true if every site orders the values of a column as SQL does.

@@ -30,6 +30,7 @@ pub(super) async fn run(cx: &StatementContext, reindex: &Reindex) -> Result<Exec
         index_progress::set_index(&progress, &cx.catalog(), &table, &name);
         match table.indexes.iter().find(|index| index.name == name) {
             Some(index) if index.invalid => recreate(cx, &table, index, &progress).await?,
+            Some(_) if has_other_sort_keys(cx, &table, &name) => renew(cx, id, &name, &progress).await?,
             Some(index) => computed::build(cx, &table, index, &progress).await?,
             None => {}
         }
@@ -139,6 +140,18 @@ pub(super) async fn create(
     cx.txn.apply(command.clone()).await?;
     computed::backfill(cx, &before, &command, progress).await?;
     order_new_indexes(cx, &before, &[]).await.map(|()| IndexId(table.next_index))
+}
+
+pub(super) fn has_other_sort_keys(cx: &StatementContext, table: &Table, name: &str) -> bool {
+    cx.with_binder(|binder| ddl::has_other_sort_keys(binder, table, name))
+}
+
+/// Builds an index again in new hidden columns, with the current version of sort keys.
+pub(super) async fn renew(cx: &StatementContext, id: RelationId, name: &str, progress: &Progress) -> Result<()> {
+    alter(cx, id, TableChange::RenewIndex(name.to_owned())).await?;
+    let table = current_table(&cx.catalog(), id)?;
+    let index = table.indexes.last().ok_or_else(|| Error::internal("the renewed index is missing"))?;
+    computed::build(cx, &table, index, progress).await
 }
 
 /// Drops an index and creates it again.

@@ -43,7 +43,9 @@ pub(crate) use steps::{BoundDdl, CatalogPreview, CopyRole, DdlStep};
 pub(crate) use table_parts::column::columns_from_query;
 pub(crate) use table_parts::index::{check_index_tablespace, reindex_targets};
 pub(crate) use table_parts::index_constraint::constraint_names;
-pub(crate) use table_parts::index_upgrade::{Upgrade, missing_order, new_graph, outdated_indexes, upgrade};
+pub(crate) use table_parts::index_upgrade::{
+    Upgrade, has_other_sort_keys, missing_order, new_graph, outdated_indexes, upgrade,
+};
 pub(crate) use table_parts::sequence::check_within_limits;
 
 use atoll_model::Result;

@@ -246,6 +246,7 @@ impl ConstraintChecker<'_> {
         }
         let fragments = self.parent_fragments(table, reference, lookup, definitions).await?;
         let key = &table.foreign_keys[reference.foreign_key_index];
+        key.check_sort_keys(table, parent)?;
         let values = reference.parent_key(lookup);
         if !self.deferred.is_parent_pending(table, key, parent, &lookup.values, &fragments).await?
             && self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?.is_some()

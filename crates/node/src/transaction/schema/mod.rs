@@ -233,7 +233,7 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
             ObjectCommand::BeginRebuild { .. }
                 | ObjectCommand::FinishRebuild { .. }
                 | ObjectCommand::Rename { object: ObjectId::Constraint(..) | ObjectId::Index(..), .. }
-        ) | CatalogCommand::AlterTable { change: TableChange::ReplaceIndex { .. }, .. }
+        ) | CatalogCommand::AlterTable { change: TableChange::ReplaceIndex { .. } | TableChange::RenewIndex(_), .. }
     )
 }
 

@@ -128,6 +128,7 @@ impl<'a> Cascades<'a> {
         let (changes, lost): (Vec<&ParentChange>, Vec<LostValues>) =
             changes.iter().filter_map(|change| Some((change, reference.lost_values(change)?))).unzip();
         let Some(first) = changes.first() else { return Ok(()) };
+        reference.key.check_sort_keys(reference.child, reference.parent)?;
         let is_update = first.new.is_some();
         let action = if is_update { reference.key.on_update } else { reference.key.on_delete };
         let deletes = action == ReferentialAction::Cascade && !is_update;

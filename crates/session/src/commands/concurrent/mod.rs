@@ -160,6 +160,9 @@ async fn reindex_all(cx: &StatementContext, statement: &Reindex) -> Result<()> {
             let target = Target { table: id, index: index.id };
             if index.invalid {
                 target.complete(cx, &progress).await?;
+            } else if reindex::has_other_sort_keys(cx, &table, &name) {
+                warn(cx, "on an index with sort keys of another version");
+                renew(cx, id, &name, &progress).await?;
             } else if !index.hidden.is_empty() {
                 target.update_rows(cx, &progress).await?;
             }
@@ -172,6 +175,15 @@ async fn reindex_all(cx: &StatementContext, statement: &Reindex) -> Result<()> {
         }
     }
     Ok(())
+}
+
+async fn renew(cx: &StatementContext, table: RelationId, name: &str, progress: &Progress) -> Result<()> {
+    let rebuild = |cx: StatementContext| async move {
+        cx.txn.wait_for_writers(table).await?;
+        locks::lock_relations(&cx, &[table]).await?;
+        reindex::renew(&cx, table, name, progress).await
+    };
+    phase::exclusive(cx, rebuild).await
 }
 
 async fn rebuild_global(cx: &StatementContext, table: RelationId, name: &str) -> Result<()> {

@@ -17,6 +17,8 @@ use atoll_sql::bind::{Context, RowUsage, row_expression};
 use atoll_sql::syntax::tree::{Expr, ExprKind};
 use atoll_sql::syntax::{build, parse_expression, parse_type};
 
+const OTHER_SORT_KEYS: &str = "other sort keys";
+
 /// What REINDEX changes about an index.
 pub(crate) enum Upgrade {
     /// The index gets this collated order.
@@ -53,6 +55,14 @@ pub(crate) fn missing_order(binder: &Binder<'_>, table: &Table, name: &str) -> O
     (!table.collated_orders().any(|(_, stored)| *stored == order)).then_some(order)
 }
 
+/// Returns true if the valid index with this name has hidden columns with ICU sort keys of another version.
+pub(crate) fn has_other_sort_keys(binder: &Binder<'_>, table: &Table, name: &str) -> bool {
+    let index = table.valid_indexes().find(|index| index.name == name && index.sort_key_version != SORT_KEY_VERSION);
+    let Some(index) = index else { return false };
+    let Ok(Some(bound)) = binder.definitions.relation(&table.name) else { return false };
+    schema::has_other_sort_keys(index, &bound.computed)
+}
+
 /// Returns the indexes of all databases that are only recorded, or that REINDEX would upgrade.
 pub(crate) fn outdated_indexes(binder: &Binder<'_>) -> Vec<OutdatedIndex> {
     let catalog = binder.catalog;
@@ -66,6 +76,15 @@ pub(crate) fn outdated_indexes(binder: &Binder<'_>) -> Vec<OutdatedIndex> {
             if index.is_some_and(|index| index.invalid) {
                 continue;
             }
+            if has_other_sort_keys(binder, table, name) {
+                found.push(OutdatedIndex {
+                    table: table.id,
+                    name: name.clone(),
+                    reason: OTHER_SORT_KEYS,
+                    is_upgradable: true,
+                });
+                continue;
+            }
             let upgrade = upgrade(binder, table, name);
             let reason = match &upgrade {
                 _ if index.is_some_and(is_only_recorded) => "only recorded",
@@ -73,7 +92,7 @@ pub(crate) fn outdated_indexes(binder: &Binder<'_>) -> Vec<OutdatedIndex> {
                 Some(Upgrade::Order(order)) => match table.indexes.iter().find(|own| own.is_order_of(order.owner)) {
                     None => "byte order",
                     Some(stored) if stored.invalid => "unfinished order",
-                    Some(_) => "other sort keys",
+                    Some(_) => OTHER_SORT_KEYS,
                 },
                 None => continue,
             };

@@ -93,6 +93,7 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             indexes::set_collated_order(&mut table, order, *concurrently)?
         }
         TableChange::ReplaceIndex { old, new } => indexes::replace_index(&mut catalog.names, &mut table, *old, *new)?,
+        TableChange::RenewIndex(index) => indexes::renew_index(&mut table, index)?,
         TableChange::AddRowVersion(initial) => add_row_version(&mut table, *initial)?,
         TableChange::DetachFragment(fragment) => {
             return remove::remove_fragment(catalog, &name.sibling(fragment), vec![]);

@@ -117,6 +117,12 @@ pub(super) fn replace_index(names: &mut RelationNames, table: &mut Table, old: I
     Ok(())
 }
 
+/// Replaces an index with an empty one. Updating it in place could find an old key equal to another row's new key.
+pub(super) fn renew_index(table: &mut Table, name: &str) -> Result<()> {
+    let old = table.take_index(name).ok_or_else(dropped_index_error)?;
+    lay_out(table, name, old.declared().into_owned(), old.constraint)
+}
+
 fn dropped_index_error() -> Error {
     Error::new(ErrorKind::UndefinedObject, "the index was dropped or rebuilt by another statement")
 }

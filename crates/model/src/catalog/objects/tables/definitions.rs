@@ -443,6 +443,8 @@ pub enum TableChange {
         /// The index that is renamed.
         new: crate::IndexId,
     },
+    /// Gives the index with this name a new ID and new hidden columns, which the caller must fill.
+    RenewIndex(String),
 }
 
 /// The properties of a table that only DDL and the system catalogs use.

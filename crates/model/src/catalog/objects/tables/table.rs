@@ -1,10 +1,11 @@
 //! Table definitions: columns, keys, constraints, and the three independent settings of fragmentation, allocation and
 //! replication.
 
+use super::sort_keys;
 use crate::{
     Check, CollatedOrder, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments,
     GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance,
-    RelationId, RelationName, RepartitionState, Replication, SqlType, StoredComparison, Value,
+    RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -184,13 +185,28 @@ pub struct Index {
     /// Set if this is not a declared index, but the second B-tree of one or of the primary key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collated: Option<Box<CollatedOrder>>,
+    /// The [`SORT_KEY_VERSION`] with which the hidden columns are computed. It matters only if they use a collation.
+    #[serde(default = "sort_keys::first_version", skip_serializing_if = "sort_keys::is_first_version")]
+    pub sort_key_version: u32,
 }
 
 impl Index {
     /// Creates a non-unique index.
     pub fn new(id: IndexId, name: impl Into<String>, columns: Vec<ColumnId>) -> Self {
         let (unique, constraint, definition, hidden, invalid, covering, collated) = Default::default();
-        Index { id, name: name.into(), columns, unique, constraint, definition, hidden, invalid, covering, collated }
+        Index {
+            id,
+            name: name.into(),
+            columns,
+            unique,
+            constraint,
+            definition,
+            hidden,
+            invalid,
+            covering,
+            collated,
+            sort_key_version: SORT_KEY_VERSION,
+        }
     }
 }
 

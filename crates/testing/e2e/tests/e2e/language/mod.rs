@@ -12,6 +12,7 @@ mod object_names;
 mod routines;
 mod settings;
 mod slt;
+mod sort_key_versions;
 mod stale_state;
 mod statement_times;
 mod templates;
