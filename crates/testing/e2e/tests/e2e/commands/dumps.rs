@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 const EVERY_OBJECT: &str = include_str!("../../../../../../tests/clients/every_object.sql");
 
 /// Runs a program that must succeed, and returns its output.
-fn output(command: &mut Command, input: &str) -> String {
+pub(super) fn output(command: &mut Command, input: &str) -> String {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program starts");
     child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("the program reads its input");
     let output = child.wait_with_output().expect("the program ends");
@@ -16,11 +16,11 @@ fn output(command: &mut Command, input: &str) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-fn program(name: &str) -> Command {
+pub(super) fn program(name: &str) -> Command {
     Command::new(postgres_programs().expect("PostgreSQL is installed").join(name))
 }
 
-fn restore(server: &dyn Server, script: &str) {
+pub(super) fn restore(server: &dyn Server, script: &str) {
     output(program("psql").args(["-Xq", "-v", "ON_ERROR_STOP=1"]).arg(server.url()), script);
 }
 
@@ -31,7 +31,7 @@ fn pg_dump(server: &dyn Server, options: &[&str]) -> String {
     dump.lines().filter(is_significant).flat_map(|line| [line, "\n"]).collect()
 }
 
-fn atoll_dump(server: &Atoll) -> String {
+pub(super) fn atoll_dump(server: &Atoll) -> String {
     output(atoll_command().expect("the binary exists").arg("dump").arg(server.url()), "")
 }
 

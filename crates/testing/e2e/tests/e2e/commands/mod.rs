@@ -6,6 +6,7 @@ mod command_line;
 mod demo;
 mod dumps;
 mod file_encodings;
+mod hostile_dumps;
 mod load;
 mod manual;
 mod migrate;
