@@ -25,6 +25,8 @@
 //! * When the connection to a site is lost, every call on its branches fails with `SiteUnavailable`, not just the
 //!   first. A statement makes several calls concurrently, and any of their errors may reach the client.
 //! * Dropping a branch rolls it back without blocking.
+//! * Another task may roll a branch back at any time, as a failover does. Its writes and its commit then fail with
+//!   `SerializationFailure`, so that the client retries.
 //! * A prepared branch and its locks survive crashes of either side until [`Site::finish`].
 //! * An unreachable site fails immediately with `SiteUnavailable`, and resumes working automatically when it is
 //!   reachable again.

@@ -79,7 +79,7 @@ impl<L, R: Default> State<L, R> {
     /// Returns an error if the branch has ended or failed.
     pub(super) fn check(&self) -> Result<()> {
         if self.is_ended {
-            return Err(ended());
+            return Err(Error::transaction_ended());
         }
         // All scans of a statement share the branch, and any of them may be the one whose error reaches the client.
         // Each must therefore report the original error.
@@ -113,7 +113,7 @@ impl<L, R: Default> State<L, R> {
     /// the new server transaction would otherwise stay open.
     fn enter_phase(&mut self, phase: Phase, connection: Arc<L>) -> Result<Arc<L>> {
         if self.is_ended {
-            return Err(ended());
+            return Err(Error::transaction_ended());
         }
         self.phase = phase;
         Ok(self.connection.insert(connection).clone())
@@ -322,11 +322,6 @@ pub(super) fn check_writable(options: &BranchOptions, table: &Table) -> Result<(
     }
     let message = format!("cannot write to \"{}\" in a read-only transaction", table.name);
     Err(Error::new(ErrorKind::ReadOnlyTransaction, message))
-}
-
-/// Returns the error for a call on a branch that has ended.
-pub(super) fn ended() -> Error {
-    Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
 /// Returns the error for a commit that was sent but got no response.

@@ -83,8 +83,8 @@ mod conforms {
             concurrent_scans, abandoned_scans,
             scans_and_later_writes;
         transactions: writes_are_invisible_before_commit, one_snapshot_for_a_statement, one_snapshot_for_a_transaction,
-            own_writes, dropping_rolls_back, rollback_during_a_call, read_only, lost_updates, write_skew, serializable_locks_reads, deadlocks,
-            savepoints, failed_calls, statistics;
+            own_writes, dropping_rolls_back, rollback_during_a_call, calls_after_a_rollback, read_only, lost_updates,
+            write_skew, serializable_locks_reads, deadlocks, savepoints, failed_calls, statistics;
         exact: values_keep_their_text, numeric_keys_ignore_the_scale;
         writes: uniqueness, changed_in_place, exchanged_values, many_rows, deletes_apply_before_inserts, delete_and_reinsert,
             guarded_insert;

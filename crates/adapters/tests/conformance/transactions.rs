@@ -150,6 +150,23 @@ pub async fn rollback_during_a_call(fixture: &Fixture) -> TestResult {
     Ok(())
 }
 
+/// Checks that the owner of a branch can retry its transaction after a failover has rolled the branch back.
+pub async fn calls_after_a_rollback(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(0).await?;
+    for commits in [false, true] {
+        let branch = fixture.begin(Isolation::ReadCommitted).await?;
+        branch.apply(&replica, vec![insert(1, "1@x", 1)]).await?;
+        branch.rollback();
+        let result = if commits {
+            branch.commit().await.map(drop)
+        } else {
+            branch.apply(&replica, vec![insert(2, "2@x", 1)]).await
+        };
+        assert_eq!(error_kind_of(result), Some(ErrorKind::SerializationFailure), "commits: {commits}");
+    }
+    Ok(())
+}
+
 pub async fn read_only(fixture: &Fixture) -> TestResult {
     let replica = fixture.accounts(1).await?;
     for isolation in LEVELS {

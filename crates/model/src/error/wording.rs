@@ -13,13 +13,18 @@ const CONCURRENT_UPDATE: &str = "could not serialize access due to concurrent up
 const LEADER_CHANGE_END: &str = "\" that ran the transaction failed or is no longer the leader";
 const MEMORY_SHORTAGE: &str = "out of memory";
 const UNKNOWN_DEFINITION: &str = "the node was started anew";
+const TRANSACTION_ENDED: &str = "the transaction has ended";
 const SITE_START: &str = "site \"";
 const GROUP_START: &str = "replica group \"";
 const MEMBER_START: &str = "member \"";
 
 impl<'de> Deserialize<'de> for Error {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let error = Error(Box::deserialize(from)?);
+        let mut error = Error(Box::deserialize(from)?);
+        // Release 0.5.0 gives this error an SQLSTATE after which no client retries.
+        if error.kind() == ErrorKind::NoActiveTransaction && error.message().ends_with(TRANSACTION_ENDED) {
+            error.0.kind = ErrorKind::SerializationFailure;
+        }
         let cause = remote_cause(&error);
         Ok(error.because(cause))
     }
@@ -59,6 +64,14 @@ impl Error {
     pub fn leader_change(group: &str) -> Error {
         let message = format!("the member of replica group \"{group}{LEADER_CHANGE_END}");
         Error::new(ErrorKind::SerializationFailure, message).because(Cause::LeaderChange)
+    }
+
+    /// Creates the error for a call on a transaction or a branch that has ended (40001).
+    ///
+    /// A failover rolls a branch back while a statement may still use it, and any call can be the first to notice.
+    /// Nothing repeats a commit, so a client that gets this error has merely lost its transaction.
+    pub fn transaction_ended() -> Error {
+        Error::new(ErrorKind::SerializationFailure, TRANSACTION_ENDED)
     }
 
     /// Creates the error for [`Cause::MemoryShortage`] (53200).
@@ -146,6 +159,17 @@ mod tests {
         for error in [Error::concurrent_update(), Error::leader_change("g: h"), Error::memory_shortage()] {
             assert_eq!(received_cause(&error.clone().context("a").context("b").detail("c"))?, error.cause());
         }
+        Ok(())
+    }
+
+    #[test]
+    fn transaction_that_has_ended_on_an_earlier_release_can_be_retried() -> TestResult {
+        let received = |message: &'static str| {
+            let sent = serde_json::to_string(&Error::new(ErrorKind::NoActiveTransaction, message))?;
+            serde_json::from_str::<Error>(&sent).map(|error| error.kind())
+        };
+        assert_eq!(received("the transaction has ended")?, ErrorKind::SerializationFailure);
+        assert_eq!(received("SAVEPOINT can only be used in transaction blocks")?, ErrorKind::NoActiveTransaction);
         Ok(())
     }
 

@@ -271,7 +271,7 @@ impl Branches<'_> {
         };
         let mut state = self.branch_set.state.lock();
         if state.finished {
-            return Err(transaction_ended_error());
+            return Err(Error::transaction_ended());
         }
         // Another task may have opened a branch first. In that case this one is dropped, which rolls it back.
         if let Some((_, first)) = state.branches.iter().find(|(p, _)| *p == participant) {
@@ -334,7 +334,7 @@ impl Branches<'_> {
     pub(super) fn existing_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
         let mut state = self.branch_set.state.lock();
         if state.finished {
-            return Err(transaction_ended_error());
+            return Err(Error::transaction_ended());
         }
         // Every read, lock and write passes here.
         state.early_floor = None;
@@ -465,10 +465,6 @@ impl Branches<'_> {
         self.branch_set.state.lock().failed_site = Some(site);
         damage::retry_error(&error)
     }
-}
-
-pub(super) fn transaction_ended_error() -> Error {
-    Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
 /// Adds the names of the site and its node to a connection error, which only has the node's address.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: writes, row locks and constraint checks run under the deadlock detector.
 
-use super::branches::{BranchList, transaction_ended_error};
+use super::branches::BranchList;
 use super::conflicts::ConflictLookup;
 use super::lock_set;
 use super::outcomes::OutcomeGuard;
@@ -719,7 +719,7 @@ impl Txn {
 
     /// Commits a transaction that has passed its deferred checks.
     async fn commit_checked(&self) -> Result<Timestamp> {
-        let (mut branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;
+        let (mut branches, ddl) = self.finish().ok_or_else(Error::transaction_ended)?;
         let private =
             PrivateCommit::split_off(&self.catalog_view(), self.options.isolation, &mut branches, ddl.as_ref());
         let has_writes =
@@ -735,7 +735,7 @@ impl Txn {
             self.committer().commit_branches(branches, ddl).await
         } else {
             // The task delivers the notifications even if the client stops waiting for the commit.
-            let txn = self.this.upgrade().ok_or_else(transaction_ended_error)?;
+            let txn = self.this.upgrade().ok_or_else(Error::transaction_ended)?;
             let task = task::spawn_unboxed(async move {
                 let cluster = txn.node.role.term.as_deref().map(|term| (term, txn.node.coordinator.me()));
                 txn.node.notifications.commit(txn.committer().commit_branches(branches, ddl), commands, cluster).await

@@ -9,7 +9,7 @@
 //!   waited for them.
 
 use super::Txn;
-use super::branches::{BranchList, transaction_ended_error};
+use super::branches::BranchList;
 use super::outcomes::OutcomeGuard;
 use super::pending_catalog::CatalogOverlay;
 use crate::concurrency::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
@@ -91,8 +91,8 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
         omissions: Some(omissions),
         decision: None,
     };
-    let txn = txn.this.upgrade().ok_or_else(transaction_ended_error)?;
-    let (branches, _) = txn.finish().ok_or_else(transaction_ended_error)?;
+    let txn = txn.this.upgrade().ok_or_else(Error::transaction_ended)?;
+    let (branches, _) = txn.finish().ok_or_else(Error::transaction_ended)?;
     run_detached(Box::pin(async move {
         let _holder = holder;
         let outcome = OutcomeGuard::new(&txn);

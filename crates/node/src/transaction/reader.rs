@@ -3,7 +3,7 @@
 //! Invariant: a statement reads the same replica of a fragment throughout.
 
 use super::Txn;
-use super::branches::{Branches, transaction_ended_error};
+use super::branches::Branches;
 use super::catalog::{CatalogView, UsedIndexes};
 use super::leaderless::{LeaderlessAccess, LeaderlessState};
 use super::local_replicas::reading_branch;
@@ -247,7 +247,7 @@ impl Reader<'_> {
             check_serves(&self.catalog)?;
             return read(&*reading_branch(self.snapshots.snapshot_state, open.site.id(), branch));
         }
-        let this = self.txn.upgrade().ok_or_else(transaction_ended_error)?;
+        let this = self.txn.upgrade().ok_or_else(Error::transaction_ended)?;
         let site = open.site.id();
         let opened = async move {
             let branch = this.snapshots().branch_for_read(site).await?;

@@ -4,7 +4,6 @@
 //! the same checks.
 
 use super::Txn;
-use super::branches::transaction_ended_error;
 use super::catalog::UsedIndexes;
 use super::reader::{Reader, ScanGuard};
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
@@ -121,7 +120,7 @@ impl SharedViews for PlanViews {
                 biased;
                 batch = batches.try_next() => batch,
                 Some((site, error)) = monitor.guards.next() => {
-                    let txn = monitor.txn.upgrade().ok_or_else(transaction_ended_error)?;
+                    let txn = monitor.txn.upgrade().ok_or_else(Error::transaction_ended)?;
                     return txn.branches().detect_site_failure(site, Err(error));
                 }
             };

@@ -188,7 +188,7 @@ impl MetadataBranch {
     fn end(&self) -> Result<BranchState> {
         let mut branch_state = self.state.lock();
         if branch_state.ended {
-            return Err(Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"));
+            return Err(Error::transaction_ended());
         }
         Ok(std::mem::replace(&mut *branch_state, BranchState { ended: true, ..BranchState::default() }))
     }

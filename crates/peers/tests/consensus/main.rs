@@ -33,7 +33,7 @@ async fn single_node_persists_values() -> TestResult {
     assert_eq!(values.get(b"a/1")?, Some(b"1".to_vec()));
     assert_eq!(get(&metadata, "a/1").await?, None, "not committed yet");
     branch.commit().await?;
-    assert_eq!(branch.commit().await.map_err(|e| e.kind()), Err(ErrorKind::NoActiveTransaction));
+    assert_eq!(branch.commit().await.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
     put(&metadata, "b", "3").await?;
 
     drop((branch, metadata));

@@ -291,7 +291,7 @@ impl LockOwner {
     ///
     /// # Errors
     /// `LockTimeout` or `Deadlock`, after which earlier locks are still held. `CoordinatorChanged`, after which they
-    /// are not. `NoActiveTransaction` once sealed.
+    /// are not. `SerializationFailure` once sealed.
     pub(crate) async fn lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
         if self.uses_range(space, 1) && self.lock_in_range(space, key, mode)? {
             return Ok(true);
@@ -475,7 +475,7 @@ impl LockOwner {
     /// Checks that this owner may acquire more locks.
     fn check_can_lock(&self) -> Result<()> {
         if self.sealed.load(Ordering::Relaxed) {
-            return Err(finished_error());
+            return Err(Error::transaction_ended());
         }
         let newest = self.table.epoch();
         if is_superseded(self.holder.epoch, newest) {
@@ -568,11 +568,6 @@ pub(crate) fn coordinator_changed(requested: u64, newest: u64) -> Error {
         format!("epoch {requested} has ended: another node coordinates transactions in epoch {newest}"),
     )
     .hint("Reconnect and retry the transaction.")
-}
-
-/// Builds the error for a call on a finished transaction.
-pub(crate) fn finished_error() -> Error {
-    Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
 /// Cleans up a wait on any outcome: grant, timeout, deadlock or cancellation of the waiting task.

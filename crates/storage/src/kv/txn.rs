@@ -14,7 +14,7 @@ mod background;
 mod replication;
 mod versions;
 
-use super::locks::{LockMode, LockOwner, LockWait, finished_error};
+use super::locks::{LockMode, LockOwner, LockWait};
 use super::prepared::{Staged, check_name};
 use super::reads::ReadSet;
 use super::request::{Durability, Request, Task};
@@ -317,7 +317,7 @@ impl Txn {
         }
         let state = self.state.lock();
         if state.finished {
-            return Err(finished_error());
+            return Err(Error::transaction_ended());
         }
         let limit = state.max_bytes.saturating_sub(self.locks.bytes());
         Ok(Writer { state, shared: &self.shared, space, limit })
@@ -434,7 +434,7 @@ impl Txn {
         let (writes, reads, durability, uses_reserve) = {
             let mut state = self.state.lock();
             if state.finished {
-                return Err(finished_error());
+                return Err(Error::transaction_ended());
             }
             if state.writes.is_empty() && (!is_prepare || self.locks.is_empty() && state.reads.is_none()) {
                 let timestamp = state.snapshot_stamp;

@@ -40,9 +40,9 @@ async fn prepared_writes_locks_and_sizes_persist_until_finished() -> TestResult 
     txn.prepare("t").await?;
     assert_eq!(
         error_kind(txn.lock(0, b"late", LockMode::Shared, LockWait::Never).await),
-        Some(ErrorKind::NoActiveTransaction)
+        Some(ErrorKind::SerializationFailure)
     );
-    assert_eq!(error_kind(txn.put(&space, b"late", b"")), Some(ErrorKind::NoActiveTransaction));
+    assert_eq!(error_kind(txn.put(&space, b"late", b"")), Some(ErrorKind::SerializationFailure));
     // Preparing ended the transaction handle, so this rollback has no effect.
     txn.rollback();
     drop(txn);

@@ -13,7 +13,6 @@
 use super::connection::{Flavor, Lease, PacketLimit, Pool, ServerRun};
 use super::error::number;
 use super::values::Params;
-use crate::site::branch::ended;
 use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result};
@@ -303,7 +302,7 @@ impl SiteConnection {
             if let Some(error) = self.poison_error.lock().clone() {
                 return Err(error);
             }
-            let Some(lease) = lease.as_mut() else { return Err(ended()) };
+            let Some(lease) = lease.as_mut() else { return Err(Error::transaction_ended()) };
             // If the connection had been lost, `poison_error` would already be set. The disconnect therefore means that
             // a statement was abandoned, possibly because the site is not responding.
             if lease.conn.is_disconnected() {
@@ -372,7 +371,7 @@ impl SiteConnection {
         if !self.is_open.load(Ordering::Relaxed) {
             return;
         }
-        self.poison_error.lock().get_or_insert_with(ended);
+        self.poison_error.lock().get_or_insert_with(Error::transaction_ended);
         let is_busy = self.in_flight.load(Ordering::Relaxed) > 0;
         if is_busy && self.kind == TransactionKind::ReadOnly {
             // The transaction holds no locks, so let the running statement finish. Dropping `self` ends the

@@ -14,7 +14,6 @@
 
 use super::pool::{Connection, Lease, Pool};
 use super::values::{Encoded, Parameter, param_type};
-use crate::site::branch::ended;
 use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
@@ -333,8 +332,8 @@ impl SiteConnection {
     /// Waits for a response, and marks the connection as abandoned if the wait is cancelled.
     ///
     /// # Errors
-    /// `SiteUnavailable` if the site stops responding, `NoActiveTransaction` if the transaction was rolled back, or the
-    /// error of `BEGIN`.
+    /// `SiteUnavailable` if the site stops responding, `SerializationFailure` if the transaction was rolled back, or
+    /// the error of `BEGIN`.
     pub(super) async fn await_response<T>(&self, response: impl Future<Output = T>) -> Result<T> {
         let mut guard = InFlightGuard { conn: self, completed: false };
         self.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -345,7 +344,7 @@ impl SiteConnection {
         let within_transaction = poll_fn(|context| {
             let is_rolled_back = self.is_rolled_back.read();
             if *is_rolled_back {
-                return Poll::Ready(Err(ended()));
+                return Poll::Ready(Err(Error::transaction_ended()));
             }
             if let Some(Poll::Ready(outcome)) =
                 pending_begin.as_mut().map(|pending_begin| pending_begin.poll_unpin(context))

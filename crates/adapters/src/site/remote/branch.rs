@@ -216,7 +216,7 @@ impl RemoteBranch {
     /// Ends the transaction with a request and closes the stream. The outer error means that no response arrived.
     async fn end<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<Result<T>> {
         let response = self.stream.call(request).await;
-        self.stream.close(ended());
+        self.stream.close(Error::transaction_ended());
         Ok(response?.outcome)
     }
 
@@ -233,10 +233,6 @@ impl Drop for RemoteBranch {
     fn drop(&mut self) {
         self.rollback();
     }
-}
-
-fn ended() -> Error {
-    Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
 #[dyn_async]
@@ -400,7 +396,11 @@ impl Branch for RemoteBranch {
     }
 
     fn rollback(&self) {
-        if self.has_locks() { self.stream.close_with_locks(ended()) } else { self.stream.close(ended()) }
+        if self.has_locks() {
+            self.stream.close_with_locks(Error::transaction_ended())
+        } else {
+            self.stream.close(Error::transaction_ended())
+        }
     }
 
     /// Returns `None`, because node metadata is stored on the coordinator.
@@ -595,7 +595,7 @@ impl Shipping for RemoteBranch {
             response.map_err(|error| if self.stream.is_refused() { error } else { error.indeterminate() })?;
         let committed: Option<CommitTime> = self.record_response(response)?;
         if committed.is_some() {
-            self.stream.close(ended());
+            self.stream.close(Error::transaction_ended());
         }
         Ok(committed)
     }

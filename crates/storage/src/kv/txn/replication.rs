@@ -8,7 +8,6 @@
 use super::Txn;
 use crate::kv::bulk;
 use crate::kv::export::{CopiedRange, Export};
-use crate::kv::locks::finished_error;
 use crate::kv::piece::{self, Item};
 use crate::kv::prepared::Staged;
 use crate::kv::request::Task;
@@ -16,7 +15,7 @@ use crate::kv::sorted::{NewEntry, SortedMap};
 use crate::kv::space::Space;
 use crate::kv::versioning::ImportedWrite;
 use crate::kv::writes::{KeyState, WriteSet};
-use atoll_model::{CommitTime, Result};
+use atoll_model::{CommitTime, Error, Result};
 use fjall::Slice;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +44,7 @@ impl Txn {
         self.shared.execute_standalone(Task::Stage(staged.clone()), self.options.epoch).await?;
         let mut state = self.state.lock();
         if state.finished {
-            return Err(finished_error());
+            return Err(Error::transaction_ended());
         }
         (state.staged, state.reads) = (Some(staged), None);
         Ok(())
@@ -92,7 +91,7 @@ impl Txn {
     pub fn import_at(&self, space: &Arc<Space>, piece: &[u8], time: Option<CommitTime>) -> Result<()> {
         let mut state = self.state.lock();
         if state.finished {
-            return Err(finished_error());
+            return Err(Error::transaction_ended());
         }
         state.max_bytes = usize::MAX;
         // A load spills, so only large changes to committed keys must wait until the node has the memory.
@@ -147,7 +146,7 @@ impl Txn {
         // The guard delays a concurrent rollback, which would otherwise miss some locks.
         let state = self.state.lock();
         if state.finished {
-            return Err(finished_error());
+            return Err(Error::transaction_ended());
         }
         let mut runs = BTreeMap::<u64, SortedMap>::new();
         piece::read(piece, |item| {

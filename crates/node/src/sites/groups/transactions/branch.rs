@@ -267,7 +267,7 @@ impl GroupBranch {
     /// Ends the branch and returns its recorded work.
     fn end(&self) -> Result<(BranchGuard, Record)> {
         let BranchRecord { guard, work, unfinished_writes, .. } = std::mem::take(&mut *self.record.lock());
-        let guard = guard.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
+        let guard = guard.ok_or_else(Error::transaction_ended)?;
         self.handle.check(Ok(()))?;
         if unfinished_writes > 0 {
             return Err(Error::new(

@@ -9,7 +9,7 @@ use atoll_e2e::members::Host;
 use atoll_e2e::prerequisite::MOUNTS;
 use atoll_e2e::require;
 use atoll_e2e::server::Server as _;
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run, verify_findings};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
 use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::{Inserter, Registers, Worker, Workload};
 use std::io;
@@ -129,6 +129,32 @@ fn run_eventually(cluster: &Cluster, node: usize, sql: &str) -> io::Result<()> {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     Err(io::Error::other(format!("{sql}: {last_error}\n{}", cluster.logs())))
+}
+
+/// The subquery finds that the host hangs, and moves the branch to the next one, while the outer scan is unfinished.
+#[test]
+fn scan_whose_branch_has_left_a_hung_host_can_be_retried() -> TestResult {
+    const QUERY: &str = "SELECT count(*) FROM many m WHERE CASE WHEN m.id = 1 \
+        THEN EXISTS (SELECT FROM t2 WHERE id = m.id LIMIT length(pg_advisory_xact_lock(1)::text) + m.id) ELSE true END";
+    let cluster = Cluster::start_unreplicated(3);
+    create_groups(&cluster);
+    await_leaders(&cluster, [1, 2, 3])?;
+    let gate = &mut connect(cluster.node(3));
+    run(gate, "CREATE TABLE many (id int PRIMARY KEY) TABLESPACE g2");
+    run(gate, "INSERT INTO many SELECT generate_series(1, 100000)");
+    run(gate, "SELECT pg_advisory_lock(1)");
+    let mut reader = connect(cluster.node(3));
+    run(&mut reader, "SET atoll.local_reads = off");
+    run(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY");
+    let reading = std::thread::spawn(move || expect_sql_error(&mut reader, QUERY));
+    await_query_result(gate, "SELECT count(*) FROM pg_locks WHERE NOT granted", &["1"]);
+    cluster.signal(2, "-STOP")?;
+    run(gate, "SELECT pg_advisory_unlock(1)");
+    let result = reading.join();
+    cluster.signal(2, "-CONT")?;
+    let (sqlstate, message) = result.expect("the scan should fail");
+    assert_eq!(sqlstate, "40001", "{message}");
+    Ok(())
 }
 
 #[test]
