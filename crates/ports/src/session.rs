@@ -21,8 +21,9 @@ use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, Error, RelationId, Result, Site, SqlType, Value, Zone};
 use std::any::Any;
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// The listeners' interface to the SQL engine.
@@ -68,7 +69,7 @@ pub trait Database: Send + Sync {
     }
 
     /// Records a completed endpoint request, for `atoll.endpoints`.
-    fn record_endpoint_request(&self, endpoint: RelationId, elapsed: std::time::Duration, failed: bool) {
+    fn record_endpoint_request(&self, endpoint: RelationId, elapsed: Duration, failed: bool) {
         let _ = (endpoint, elapsed, failed);
     }
 
@@ -284,7 +285,7 @@ pub trait Session: Send {
     fn status(&self) -> TransactionStatus;
 
     /// Returns how long the client may be idle in the current [status](Session::status), if that is limited.
-    fn idle_timeout(&self) -> Option<std::time::Duration> {
+    fn idle_timeout(&self) -> Option<Duration> {
         None
     }
 
@@ -625,10 +626,15 @@ pub enum CopyFormat {
     Parquet,
 }
 
-/// Cancels a session's running statement from another task.
+/// The time from which the deadlines of statements are counted.
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Cancels a session's running statement from another task, and keeps its deadline.
 #[derive(Debug, Default)]
 pub struct Canceller {
     requested: AtomicBool,
+    /// In microseconds since `ORIGIN`, or zero without a timeout.
+    deadline: AtomicU64,
     notify: Notify,
 }
 
@@ -639,9 +645,22 @@ impl Canceller {
         self.notify.notify_waiters();
     }
 
-    /// Clears any earlier request. Called when a statement starts.
+    /// Clears any earlier request and timeout. Called when a statement starts.
     pub fn reset(&self) {
         self.requested.store(false, Ordering::Release);
+        self.set_timeout(Duration::ZERO);
+    }
+
+    /// Starts the timeout of a statement. Zero disables it.
+    pub fn set_timeout(&self, timeout: Duration) {
+        let deadline = if timeout.is_zero() { 0 } else { (ORIGIN.elapsed() + timeout).as_micros() as u64 };
+        self.deadline.store(deadline, Ordering::Relaxed);
+    }
+
+    /// Returns true if the timeout has expired by `now`. Its expiry wakes no task.
+    pub fn has_timed_out(&self, now: Instant) -> bool {
+        let deadline = self.deadline.load(Ordering::Relaxed);
+        deadline != 0 && now >= *ORIGIN + Duration::from_micros(deadline)
     }
 
     /// Returns true if cancellation has been requested.

@@ -12,6 +12,7 @@ pub mod datums;
 pub mod decoding;
 mod explain;
 mod extensions;
+pub mod interrupt;
 mod job_state;
 mod lower;
 mod metrics;

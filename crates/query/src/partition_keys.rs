@@ -3,11 +3,11 @@
 //! Invariant: these expressions call only immutable built-in functions, so they need no session and never wait.
 
 use crate::datums;
+use crate::interrupt::{DetachedEnvironment, Interrupt};
 use atoll_model::{Result, Row, RowPlacement, Table, Value};
 use atoll_sql::algebra::{self, Expr};
 use atoll_sql::eval::evaluate_rows;
-use atoll_sql::functions::Environment;
-use atoll_sql::types::{Datum, Settings, TimestampTz, Type};
+use atoll_sql::types::{Datum, Settings, Type};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
@@ -39,28 +39,36 @@ impl PartitionKeys {
     }
 
     /// Returns the partition for the values of the [inputs](PartitionKeys::inputs).
-    pub fn partition<'v>(&self, table: &Table, values: impl Iterator<Item = &'v Datum>) -> Result<Option<usize>> {
+    pub fn partition<'v>(
+        &self,
+        table: &Table,
+        values: impl Iterator<Item = &'v Datum>,
+        interrupt: &Interrupt,
+    ) -> Result<Option<usize>> {
         let mut row = vec![Value::Null; table.columns.len()];
         for ((_, position, _), value) in self.inputs.iter().zip(values) {
             row[*position] = datums::to_stored(value, &table.columns[*position].ty)?;
         }
-        self.fill(table, &mut row)?;
+        self.fill(table, &mut row, interrupt)?;
         let key: Vec<_> = table.fragmentation_positions().into_iter().map(|position| &row[position]).collect();
         Ok(if table.has_subpartitions() { table.place_key(&key) } else { table.fragments.containing_fragment(&key) })
     }
 
     /// Computes the hidden columns. An expression may fail if it is the key of a partition that does not get the row.
-    pub fn fill(&self, table: &Table, row: &mut [Value]) -> Result<()> {
+    pub fn fill(&self, table: &Table, row: &mut [Value], interrupt: &Interrupt) -> Result<()> {
         let mut failures = vec![];
         for (position, expr) in &self.expressions {
             let column = &table.columns[*position];
-            let value = self.evaluate(table, expr, row).and_then(|value| datums::to_stored(&value, &column.ty));
+            let value =
+                self.evaluate(table, expr, row, interrupt).and_then(|value| datums::to_stored(&value, &column.ty));
             row[*position] = value.unwrap_or_else(|error| {
                 failures.push((column.id, error));
                 Value::Null
             });
         }
         for (column, error) in failures {
+            // An interrupt counts even if the key is not needed.
+            interrupt.check()?;
             let RowPlacement::Fragment(leaf) = table.place(row) else { return Err(error) };
             let mut keys = table.fragments.ancestors(leaf).map(|own| table.partition_key(table.fragments.parent(own)));
             if keys.any(|key| key.columns().contains(&column)) {
@@ -71,51 +79,19 @@ impl PartitionKeys {
     }
 
     /// Returns a copy of a row with its hidden columns.
-    pub fn completed(&self, table: &Table, row: &[Value]) -> Result<Row> {
+    pub fn completed(&self, table: &Table, row: &[Value], interrupt: &Interrupt) -> Result<Row> {
         let mut row = row.to_vec();
-        self.fill(table, &mut row)?;
+        self.fill(table, &mut row, interrupt)?;
         Ok(row)
     }
 
-    fn evaluate(&self, table: &Table, expr: &Expr, row: &[Value]) -> Result<Datum> {
+    fn evaluate(&self, table: &Table, expr: &Expr, row: &[Value], interrupt: &Interrupt) -> Result<Datum> {
         let mut columns = vec![];
         for (index, position, ty) in &self.inputs {
             columns.resize(*index, vec![Datum::Null]);
             columns.push(vec![datums::from_column(row[*position].clone(), &table.columns[*position], ty)?]);
         }
-        Ok(evaluate_rows(expr, columns, 1, &Immutable)?.pop().unwrap_or_default())
-    }
-}
-
-/// The environment of functions whose results depend only on their arguments.
-struct Immutable;
-
-impl Environment for Immutable {
-    fn settings(&self) -> &Settings {
-        &SETTINGS
-    }
-
-    fn statement_time(&self) -> TimestampTz {
-        SETTINGS.now
-    }
-
-    fn clock_time(&self) -> TimestampTz {
-        SETTINGS.now
-    }
-
-    fn random(&self) -> u64 {
-        unreachable!("an immutable function uses no random numbers")
-    }
-
-    fn set_seed(&self, _seed: u64) {
-        unreachable!("an immutable function uses no random numbers")
-    }
-
-    fn secure_random(&self, _bytes: &mut [u8]) {
-        unreachable!("an immutable function uses no random numbers")
-    }
-
-    fn check_interrupt(&self) -> Result<()> {
-        Ok(())
+        let environment = DetachedEnvironment::immutable(&SETTINGS, interrupt);
+        Ok(evaluate_rows(expr, columns, 1, &environment)?.pop().unwrap_or_default())
     }
 }

@@ -7,7 +7,7 @@ use crate::memory::MemorySizes;
 use atoll_model::memory::{BUDGET, Reservation};
 use atoll_ports::supervisor;
 use atoll_ports::ticks;
-use atoll_query::read::resident_bytes;
+use atoll_query::interrupt::resident_bytes;
 use atoll_storage::Store;
 use metrics::{Unit, describe_gauge, gauge};
 use std::sync::Weak;

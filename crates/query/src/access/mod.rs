@@ -23,6 +23,7 @@ pub use slots::{SlotAccess, SlotRead};
 pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
 
+use crate::interrupt::Interrupt;
 use atoll_model::{Catalog, Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::Addresses;
@@ -126,6 +127,8 @@ pub struct FiredEvent {
 pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Returns the addresses of the connection, if the session has a wire protocol client.
     fn addresses(&self) -> Option<Addresses>;
+    /// Returns the interrupt of the running statement.
+    fn interrupt(&self) -> &Interrupt;
     /// Implements `pg_backend_pid()`.
     fn process_id(&self) -> i32;
     /// Implements `txid_current()`.

@@ -9,6 +9,7 @@ mod test_decoding;
 mod wal2json;
 
 use crate::access::Identity;
+use crate::interrupt::Interrupt;
 use crate::subscriptions;
 use atoll_model::{Catalog, Error, ErrorKind, Result};
 use atoll_ports::replication::{OutputMessage, PluginOption};
@@ -70,9 +71,15 @@ impl Decoder {
     ///
     /// # Errors
     /// 22023, 42601, 42602 or 0A000 for the options, and 42704 for a publication that does not exist.
-    pub fn new(kind: PluginKind, options: &[PluginOption], catalog: &Catalog, identity: &Identity) -> Result<Self> {
+    pub fn new(
+        kind: PluginKind,
+        options: &[PluginOption],
+        catalog: &Catalog,
+        identity: &Identity,
+        interrupt: Interrupt,
+    ) -> Result<Self> {
         let plugin: Box<dyn Plugin> = match kind {
-            PluginKind::PgOutput => Box::new(PgOutput::new(options, catalog, identity)?),
+            PluginKind::PgOutput => Box::new(PgOutput::new(options, catalog, identity, interrupt)?),
             PluginKind::TestDecoding => Box::new(TestDecoding::new(options, identity)?),
             PluginKind::Wal2Json => wal2json::start(options, identity)?,
         };

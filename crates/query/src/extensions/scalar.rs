@@ -4,7 +4,7 @@
 
 use super::registry::SCALARS;
 use super::{sizes, values};
-use crate::read::run_blocking;
+use crate::interrupt::run_blocking;
 use atoll_model::{Error, Result};
 use atoll_sql::functions::Call;
 use atoll_sql::types::Datum;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a decoded function has the name, signature and results of the encoded one.
 
-use super::interrupt::Interrupt;
+use crate::interrupt::Interrupt;
 use atoll_model::Result;
 use datafusion::logical_expr::ScalarUDF;
 

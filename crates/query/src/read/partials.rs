@@ -4,9 +4,10 @@
 //! qualify, because an external database can be written without going through Atoll.
 
 use super::per_fragment_aggregate::PerFragmentAggregate;
-use super::{Engine, Estimates, Interrupt, map_error};
+use super::{Engine, Estimates, map_error};
 use crate::access::Identity;
 use crate::cache::Cache;
+use crate::interrupt::Interrupt;
 use atoll_model::{Result, SiteId, Table};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion, Transaction};
 use atoll_ports::site::Isolation;

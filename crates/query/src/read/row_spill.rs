@@ -4,7 +4,7 @@
 
 use super::error::map_error;
 use super::operators::spill::{SpillFile, blocking};
-use super::time_slice::run_blocking;
+use crate::interrupt::run_blocking;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
 use atoll_ports::counters::Subject;

@@ -4,7 +4,8 @@
 
 use super::operators::batches;
 use super::operators::spill::{self, Page, SpillFile};
-use super::{Interrupt, guards, map_error};
+use super::{guards, map_error};
+use crate::interrupt::Interrupt;
 use atoll_model::Result;
 use atoll_model::memory::Reservation;
 use atoll_ports::counters::Subject;

@@ -480,7 +480,7 @@ impl Backend for TransactionBackend<'_> {
     fn insert(&mut self, table: &algebra::Table, values: Vec<Datum>) -> Result<RowId> {
         effort::add_steps(effort::ROW_CHANGE);
         let row = self.plan.table(table)?.to_row(&values)?;
-        self.plan.table(table)?.check_bounds(&row)?;
+        self.plan.table(table)?.check_bounds(&row, &self.cx.interrupt)?;
         self.usage.add(&row)?;
         let inserted = &mut self.changes_of(table)?.inserted;
         inserted.push(row);
@@ -497,7 +497,7 @@ impl Backend for TransactionBackend<'_> {
             datums::to_stored(&values[*at], &stored.column(*at).ty).map(|value| (stored.visible[*at], value))
         });
         let assigned = assigned.collect::<Result<Vec<_>>>()?;
-        stored.check_updated(&values)?;
+        stored.check_updated(&values, &self.cx.interrupt)?;
         self.change(table, id, Some(assigned))?;
         self.conflicts.as_mut().map_or(Ok(()), |conflicts| conflicts.record_new_version(table, id, &values))
     }

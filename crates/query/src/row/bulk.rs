@@ -225,7 +225,7 @@ impl BulkInsert {
             }
         }
         computed::fill_generated(&self.plan, &self.cx, &self.table.table, rows).await?;
-        self.constraints.check(&mut evaluator, &self.table, rows).await
+        self.constraints.check(&mut evaluator, &self.table, rows, &self.cx.interrupt).await
     }
 
     async fn fill_identities(&self, rows: &mut [Row], position: usize, sequence: u32) -> Result<()> {

@@ -64,7 +64,7 @@ fn fill_keys<'r>(
         return Ok(());
     }
     let keys = PartitionKeys::new(table, &Computer::new(plan, cx, table)?.bound);
-    rows.try_for_each(|row| cx.interrupt.check().and_then(|()| keys.fill(table, row)))
+    rows.try_for_each(|row| keys.fill(table, row, &cx.interrupt))
 }
 
 /// Computes the visible generated columns.

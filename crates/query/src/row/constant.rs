@@ -2,10 +2,10 @@
 //!
 //! Invariant: evaluating a constant has no effects and does not wait.
 
-use super::environment::StatementEnvironment;
 use super::rounding;
 use crate::access::{Identity, SessionAccess};
 use crate::datums;
+use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::schema::{CatalogSchema, Definitions};
 use crate::system::functions::{self, CallContext};
 use crate::user_types::ColumnType;
@@ -13,6 +13,7 @@ use atoll_model::{Error, Result, SqlType, Value, clock};
 use atoll_sql::algebra::Expr;
 use atoll_sql::bind::Context;
 use atoll_sql::eval::{self, Constants};
+use atoll_sql::functions::Environment;
 use atoll_sql::syntax::tree;
 use atoll_sql::types::{Settings, TimestampTz};
 use futures::FutureExt;
@@ -28,8 +29,9 @@ pub fn evaluate_constant(
     definitions: &Definitions,
     identity: &Identity,
     session: Option<&dyn SessionAccess>,
+    interrupt: &Interrupt,
 ) -> Result<Value> {
-    evaluate_for_column(expr, &ColumnType::plain(ty)?, definitions, identity, session)
+    evaluate_for_column(expr, &ColumnType::plain(ty)?, definitions, identity, session, interrupt)
 }
 
 /// Like [`evaluate_constant`], for a column that may have a declared type.
@@ -39,11 +41,12 @@ pub fn evaluate_for_column(
     definitions: &Definitions,
     identity: &Identity,
     session: Option<&dyn SessionAccess>,
+    interrupt: &Interrupt,
 ) -> Result<Value> {
     let now = TimestampTz::from_unix_micros(session.map_or_else(clock::now, |session| session.transaction_start()));
     let environment =
-        StatementEnvironment::detached(Settings { now, ..Settings::with_zone(&identity.zone) }, clock::now());
-    let settings = &environment.settings;
+        DetachedEnvironment::new(Settings { now, ..Settings::with_zone(&identity.zone) }, clock::now(), interrupt);
+    let settings = environment.settings();
     let ty = &column.stored;
     let context = Context { schema: &CatalogSchema::new(definitions, identity), settings, text: "" };
     let plan = context.value(expr, &column.ty).map_err(Error::without_position)?;

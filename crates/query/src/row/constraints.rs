@@ -3,6 +3,7 @@
 //! Invariant: a value is converted only if an expression reads it, or for an error message.
 
 use super::stored_table::StoredTable;
+use crate::interrupt::Interrupt;
 use atoll_model::{Result, Row};
 use atoll_sql::algebra::{self, ColumnId, Expr, Modify};
 use atoll_sql::eval::Evaluator;
@@ -60,13 +61,14 @@ impl Constraints {
         evaluator: &mut Evaluator<'a>,
         table: &StoredTable,
         rows: &[Row],
+        interrupt: &Interrupt,
     ) -> Result<()> {
         let settings = evaluator.environment().settings();
         for row in rows {
             if let Some(index) = self.not_null.iter().find(|index| row[table.visible[**index]].is_null()) {
                 return Err(self.table.not_null_violation(*index, &table.to_datums(row.clone())?, settings));
             }
-            table.check_bounds(row)?;
+            table.check_bounds(row, interrupt)?;
             self.read.load(evaluator, table, row)?;
             for (name, check) in &self.checks {
                 if evaluator.evaluate(check).await? == Datum::Bool(false) {

@@ -2,10 +2,10 @@
 //!
 //! Invariant: a wrong answer costs only time, because that node declines a statement that needs more.
 
-use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::point_plan::{Operation, Update};
 use crate::datums;
+use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::system::functions;
 use atoll_model::{ColumnId, ForeignKey, SiteId, Table};
 use atoll_ports::cluster::Cluster;
@@ -85,10 +85,10 @@ impl RowPlan {
 
     /// Returns the only site of the row of a plan that [changes one fragment](RowPlan::changes_one_fragment), in a
     /// transaction that began at `now`.
-    pub fn site_of_changed_row(&self, parameters: &[Datum], now: i64) -> Option<SiteId> {
+    pub fn site_of_changed_row(&self, parameters: &[Datum], now: i64, interrupt: &Interrupt) -> Option<SiteId> {
         let point = self.point.as_ref()?;
         let stored = &point.table;
-        let environment = StatementEnvironment::detached(self.settings_at(now), now);
+        let environment = DetachedEnvironment::new(self.settings_at(now), now, interrupt);
         let mut key = Vec::with_capacity(stored.key.len());
         for (offset, position) in stored.key.iter().enumerate() {
             let expr: &Expr = match &point.operation {

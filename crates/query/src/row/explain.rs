@@ -29,7 +29,13 @@ pub fn explain<'a>(
     parameters: &'a [Datum],
     options: &'a ExplainOptions,
 ) -> BoxFuture<'a, Result<Vec<String>>> {
-    explain_in_format(plan, cx, parameters, options).boxed()
+    async move {
+        let interrupt = cx.interrupt.clone();
+        let lines = explain_in_format(plan, cx, parameters, options).await?;
+        // The planner discards the errors of its estimates.
+        interrupt.check().map(|()| lines)
+    }
+    .boxed()
 }
 
 async fn explain_in_format(

@@ -2,6 +2,7 @@
 //!
 //! Invariant: as in PostgreSQL, a row that an update moves is deleted from one partition and inserted into the other.
 
+use crate::interrupt::Interrupt;
 use crate::partition_keys::PartitionKeys;
 use atoll_model::{Error, ErrorKind, Fragment, Result, Table, Trigger};
 use atoll_sql::algebra;
@@ -21,18 +22,18 @@ impl Router {
     }
 
     /// Returns the position of the fragment for the old row of a change, or else for the new one.
-    pub fn position(&self, row: RowEvent<'_>) -> Result<Option<usize>> {
-        row.old.or(row.new).map_or(Ok(None), |values| self.place(values))
+    pub fn position(&self, row: RowEvent<'_>, interrupt: &Interrupt) -> Result<Option<usize>> {
+        row.old.or(row.new).map_or(Ok(None), |values| self.place(values, interrupt))
     }
 
-    fn place(&self, row: &[Datum]) -> Result<Option<usize>> {
-        self.keys.partition(&self.table, self.keys.inputs().map(|index| &row[index]))
+    fn place(&self, row: &[Datum], interrupt: &Interrupt) -> Result<Option<usize>> {
+        self.keys.partition(&self.table, self.keys.inputs().map(|index| &row[index]), interrupt)
     }
 
     /// Returns true for an update that moves its row to another partition.
-    pub fn moves(&self, row: RowEvent<'_>) -> Result<bool> {
+    pub fn moves(&self, row: RowEvent<'_>, interrupt: &Interrupt) -> Result<bool> {
         let Some((old, new)) = row.old.zip(row.new) else { return Ok(false) };
-        Ok(self.place(old)? != self.place(new)?)
+        Ok(self.place(old, interrupt)? != self.place(new, interrupt)?)
     }
 
     /// Returns true if a row trigger applies to the rows of a fragment.
@@ -41,9 +42,9 @@ impl Router {
     }
 
     /// Returns the partition for which a trigger fires, unless the trigger belongs to the table.
-    pub fn relation(&self, trigger: &Trigger, row: RowEvent<'_>) -> Result<Option<&Fragment>> {
+    pub fn relation(&self, trigger: &Trigger, row: RowEvent<'_>, interrupt: &Interrupt) -> Result<Option<&Fragment>> {
         let Some(own) = trigger.fragment() else { return Ok(None) };
-        let position = self.position(row)?.or_else(|| self.table.fragments.position_of(own));
+        let position = self.position(row, interrupt)?.or_else(|| self.table.fragments.position_of(own));
         Ok(position.map(|position| &self.table.fragments[position]))
     }
 }

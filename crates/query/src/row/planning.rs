@@ -152,6 +152,10 @@ impl RowPlan {
         let physical = self.run_planner(cx, parameters, request, &statistics);
         let program =
             Program::new(Arc::new(physical.algebra), physical.estimate, request.target, physical.uses_batches);
+        // An interrupt leaves the estimates incomplete, and later runs must not inherit them.
+        if cx.interrupt.check().is_err() {
+            return program;
+        }
         let mut current = self.programs.current.write();
         current.take_if(|generation| !is_current(generation, cx));
         let generation = current

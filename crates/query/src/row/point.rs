@@ -13,6 +13,7 @@ use super::plan::RowPlan;
 use super::point_plan::{IndexLookup, LockingLookup, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::stored_table::StoredTable;
+use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
 use atoll_model::{Cause, ColumnId, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
@@ -33,6 +34,8 @@ pub struct PointContext<'a> {
     pub txn: &'a dyn Transaction,
     /// The cluster.
     pub cluster: &'a dyn Cluster,
+    /// The cancel request and the timeout.
+    pub interrupt: &'a Interrupt,
     /// The start of the transaction, in microseconds since the Unix epoch.
     pub transaction_start: i64,
     /// The start of the statement, in the same unit.
@@ -44,6 +47,7 @@ impl<'a> PointContext<'a> {
         PointContext {
             txn: &*cx.txn,
             cluster: &*cx.cluster,
+            interrupt: &cx.interrupt,
             transaction_start: cx.session.transaction_start(),
             statement_start: cx.started_at,
         }
@@ -357,7 +361,7 @@ impl Run<'_> {
             changes::normalize(table, &mut row);
             rows.push(row);
         }
-        constraints.check(&mut evaluator, stored, &rows).await?;
+        constraints.check(&mut evaluator, stored, &rows, self.cx.interrupt).await?;
         changes::assign_hidden_keys(table, &mut rows, self.cx.cluster, self.cx.txn);
         let changes = rows.into_iter().map(RowChange::Insert).collect();
         self.cx.txn.write(table, changes).await.map(|()| values.len() as u64)
@@ -389,7 +393,7 @@ impl Run<'_> {
             new[*position] = datums::to_stored(&evaluator.evaluate(value).await?, &table.columns[*position].ty)?;
         }
         changes::normalize(table, &mut new);
-        update.constraints.check(&mut evaluator, stored, std::slice::from_ref(&new)).await?;
+        update.constraints.check(&mut evaluator, stored, std::slice::from_ref(&new), self.cx.interrupt).await?;
         self.cx.txn.write(table, vec![RowChange::Update { old, new }]).await.map(|()| true)
     }
 
@@ -484,7 +488,8 @@ impl Run<'_> {
         })
     }
 
-    fn environment(&self) -> StatementEnvironment {
-        StatementEnvironment::detached(self.plan.settings_at(self.cx.transaction_start), self.cx.statement_start)
+    fn environment(&self) -> DetachedEnvironment<'_> {
+        let settings = self.plan.settings_at(self.cx.transaction_start);
+        DetachedEnvironment::new(settings, self.cx.statement_start, self.cx.interrupt)
     }
 }

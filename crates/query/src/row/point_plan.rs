@@ -1,7 +1,7 @@
 //! Derives a point plan from the algebra of a statement.
 //!
-//! Invariant: a point plan has only expressions that finish quickly, because it cannot be interrupted while it
-//! computes, and shares its thread with other connections.
+//! Invariant: a point plan has only expressions that finish quickly, because it shares its thread with other
+//! connections.
 
 use super::constraints::{Constraints, ReadColumns};
 use super::index_keys::read_columns;

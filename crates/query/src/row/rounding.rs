@@ -156,6 +156,7 @@ fn round(value: &mut Expr) -> Result<()> {
 mod tests {
     use super::*;
     use crate::access::Identity;
+    use crate::interrupt::Interrupt;
     use crate::row::{BindOptions, RowPlan, evaluate_constant};
     use crate::schema::Definitions;
     use atoll_model::{CatalogCommand, ErrorKind, NewColumn, NewTable, Value, text};
@@ -201,7 +202,7 @@ mod tests {
         let store = |expr: &str, ty: &SqlType| {
             let expr = syntax::parse_expression(expr)?;
             let definitions = definitions(NUMERIC)?;
-            evaluate_constant(&expr, ty, &definitions, &Identity::of("atoll"), None)
+            evaluate_constant(&expr, ty, &definitions, &Identity::of("atoll"), None, &Interrupt::new(Arc::default()))
         };
         let array = SqlType::Array(Box::new(NUMERIC));
         assert_eq!(store("2 / 3::float8", &NUMERIC)?, text::parse(&NUMERIC, "0.6666666667")?);

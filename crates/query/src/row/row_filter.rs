@@ -1,9 +1,9 @@
 //! The row filter of a published table.
 
-use super::environment::StatementEnvironment;
+use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::schema::{self, CatalogSchema, DEFINITION_SETTINGS, Definitions};
 use crate::{datums, user_types};
-use atoll_model::{Column, ColumnId, Result, Table, Value, clock};
+use atoll_model::{Column, ColumnId, Result, Table, Value};
 use atoll_sql::algebra::Expr;
 use atoll_sql::bind::{Context, RowUsage, row_expression};
 use atoll_sql::eval;
@@ -15,7 +15,6 @@ pub(crate) struct RowFilter {
     condition: Expr,
     /// An entry for each visible column, which is present if the condition reads that column.
     inputs: Vec<Option<(Column, Type)>>,
-    environment: StatementEnvironment,
 }
 
 impl RowFilter {
@@ -31,12 +30,11 @@ impl RowFilter {
             let ty = read.contains(&column.id).then(|| user_types::column_type(catalog, column)).transpose()?;
             inputs.push(ty.map(|ty| (column.clone(), ty)));
         }
-        let environment = StatementEnvironment::detached(DEFINITION_SETTINGS.clone(), clock::now());
-        Ok(RowFilter { condition, inputs, environment })
+        Ok(RowFilter { condition, inputs })
     }
 
     /// Returns true if the condition holds for a row of `table`, which can be an earlier version of the filter's table.
-    pub(crate) fn accepts(&self, table: &Table, row: &[Value]) -> Result<bool> {
+    pub(crate) fn accepts(&self, table: &Table, row: &[Value], interrupt: &Interrupt) -> Result<bool> {
         let mut columns = Vec::with_capacity(self.inputs.len());
         for input in &self.inputs {
             let value = match input {
@@ -48,6 +46,7 @@ impl RowFilter {
             };
             columns.push(vec![value]);
         }
-        Ok(eval::evaluate_rows(&self.condition, columns, 1, &self.environment)? == [Datum::Bool(true)])
+        let environment = DetachedEnvironment::immutable(&DEFINITION_SETTINGS, interrupt);
+        Ok(eval::evaluate_rows(&self.condition, columns, 1, &environment)? == [Datum::Bool(true)])
     }
 }

@@ -3,6 +3,7 @@
 use super::partition_router::Router;
 use super::plan::{BindOptions, RowPlan};
 use crate::access::Identity;
+use crate::interrupt::Interrupt;
 use crate::schema::{CatalogSchema, DEFINITION_SETTINGS, Definitions};
 use atoll_model::{
     Catalog, ColumnId, Error, ErrorKind, RelationId, Result, Table, Trigger, TriggerEvent, TriggerTiming,
@@ -207,13 +208,13 @@ impl TableRules {
     }
 
     /// Returns the partition of a change's row, if triggers depend on it.
-    pub(super) fn position(&self, row: RowEvent<'_>) -> Result<Option<usize>> {
-        self.router.as_ref().map_or(Ok(None), |router| router.position(row))
+    pub(super) fn position(&self, row: RowEvent<'_>, interrupt: &Interrupt) -> Result<Option<usize>> {
+        self.router.as_ref().map_or(Ok(None), |router| router.position(row, interrupt))
     }
 
     /// Returns true if the triggers of partitions see an update as a delete and an insert.
-    pub(super) fn moves(&self, row: RowEvent<'_>) -> Result<bool> {
-        self.router.as_ref().map_or(Ok(false), |router| router.moves(row))
+    pub(super) fn moves(&self, row: RowEvent<'_>, interrupt: &Interrupt) -> Result<bool> {
+        self.router.as_ref().map_or(Ok(false), |router| router.moves(row, interrupt))
     }
 
     /// Returns true for a row trigger within `scope` that applies to the partition at `position`.

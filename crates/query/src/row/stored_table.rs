@@ -5,6 +5,7 @@
 
 use super::{collated_keys, index_keys};
 use crate::datums;
+use crate::interrupt::Interrupt;
 use crate::object_names::{self, ObjectNames};
 use crate::partition_keys::PartitionKeys;
 use atoll_model::{
@@ -191,11 +192,12 @@ impl StoredTable {
     }
 
     /// Checks that a row that is written to a fragment by its name belongs there.
-    pub(super) fn check_bounds(&self, row: &Row) -> Result<()> {
+    pub(super) fn check_bounds(&self, row: &Row, interrupt: &Interrupt) -> Result<()> {
         if self.fragments.len() == self.table.fragments.len() {
             return Ok(());
         }
-        let completed = self.partition_keys.as_ref().map(|keys| keys.completed(&self.table, row)).transpose()?;
+        let completed =
+            self.partition_keys.as_ref().map(|keys| keys.completed(&self.table, row, interrupt)).transpose()?;
         let placement = self.table.place(completed.as_ref().unwrap_or(row));
         if matches!(placement, RowPlacement::Fragment(at) if self.fragments.contains(&at)) {
             return Ok(());
@@ -206,12 +208,12 @@ impl StoredTable {
     }
 
     /// Like [`StoredTable::check_bounds`], for the new values of an updated row.
-    pub(super) fn check_updated(&self, values: &[Datum]) -> Result<()> {
+    pub(super) fn check_updated(&self, values: &[Datum], interrupt: &Interrupt) -> Result<()> {
         if self.fragments.len() == self.table.fragments.len() {
             return Ok(());
         }
         let read = |value: &Datum| if value.is_unread() { Datum::Null } else { value.clone() };
-        self.check_bounds(&self.to_row(&values.iter().map(read).collect::<Vec<_>>())?)
+        self.check_bounds(&self.to_row(&values.iter().map(read).collect::<Vec<_>>())?, interrupt)
     }
 
     /// Converts all visible columns of a stored row.

@@ -91,7 +91,7 @@ impl Analyzer<'_> {
             return Ok(tables.map(|table| table.id).filter(|id| self.may_analyze(*id)).collect());
         }
         let definitions = self.shared.definitions(catalog);
-        let binder = ddl::Binder::new(&definitions, self.identity, "");
+        let binder = ddl::Binder::new(&definitions, self.identity, "", &self.session.interrupt);
         let mut tables = vec![];
         for (name, columns) in &arguments.tables {
             let schema = name.qualifiers.last().map_or("pg_catalog", |schema| schema.as_str());

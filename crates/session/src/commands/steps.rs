@@ -49,7 +49,11 @@ pub(super) fn bind_once(
     bind: &dyn Fn(&Binder<'_>) -> Result<BoundDdl>,
 ) -> Result<BoundDdl> {
     let definitions = cx.definitions();
-    bind(&Binder { session: Some(&*cx.view), exact_types: true, ..Binder::new(&definitions, cx.identity(), text) })
+    bind(&Binder {
+        session: Some(&*cx.view),
+        exact_types: true,
+        ..Binder::new(&definitions, cx.identity(), text, &cx.view.session.interrupt)
+    })
 }
 
 /// Authorizes and executes the steps of a statement. Each step sees the catalog that the previous ones produced.

@@ -4,6 +4,7 @@
 
 use atoll_model::{Catalog, Error, ErrorKind, RelationName, Result, SqlType, Value, clock};
 use atoll_query::access::{Identity, SessionAccess};
+use atoll_query::interrupt::Interrupt;
 use atoll_query::row;
 use atoll_query::schema::{CatalogSchema, Definitions, Source};
 use atoll_query::user_types::ColumnType;
@@ -25,14 +26,29 @@ pub(crate) struct Binder<'a> {
     pub(crate) text: &'a str,
     /// The session, for constants such as `now()` and `current_setting(…)`.
     pub(crate) session: Option<&'a dyn SessionAccess>,
+    /// Stops the evaluation of constants.
+    pub(crate) interrupt: &'a Interrupt,
     /// True if new columns get exact types, which a table adopted from MySQL cannot have.
     pub(crate) exact_types: bool,
 }
 
 impl<'a> Binder<'a> {
     /// Creates a binder without a session.
-    pub(crate) fn new(definitions: &'a Arc<Definitions>, identity: &'a Identity, text: &'a str) -> Self {
-        Binder { catalog: definitions.catalog(), definitions, identity, text, session: None, exact_types: false }
+    pub(crate) fn new(
+        definitions: &'a Arc<Definitions>,
+        identity: &'a Identity,
+        text: &'a str,
+        interrupt: &'a Interrupt,
+    ) -> Self {
+        Binder {
+            catalog: definitions.catalog(),
+            definitions,
+            identity,
+            text,
+            session: None,
+            interrupt,
+            exact_types: false,
+        }
     }
 
     /// Binds a query or a change with the session's settings.
@@ -59,7 +75,7 @@ impl<'a> Binder<'a> {
 
     /// Like [`Binder::constant`], for a column that may have a declared type.
     pub(crate) fn column_constant(&self, expr: &Expr, ty: &ColumnType) -> Result<Value> {
-        let value = row::evaluate_for_column(expr, ty, self.definitions, self.identity, self.session);
+        let value = row::evaluate_for_column(expr, ty, self.definitions, self.identity, self.session, self.interrupt);
         value.map_err(|error| match error.kind() {
             ErrorKind::UndefinedColumn => {
                 Error::new(ErrorKind::InvalidTableDefinition, "cannot use column reference in constant expression")

@@ -3,13 +3,14 @@
 use super::*;
 use atoll_model::{BOOTSTRAP_ROLE, Catalog, ErrorKind, FragmentBounds, RelationName, Value};
 use atoll_query::access::Identity;
+use atoll_query::interrupt::Interrupt;
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::parse;
 use std::sync::Arc;
 
 pub(super) fn with_binder<T>(catalog: &Catalog, sql: &str, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
     let definitions = Arc::new(Definitions::new(Arc::new(catalog.clone())));
-    bind(&Binder::new(&definitions, &Identity::of(BOOTSTRAP_ROLE), sql))
+    bind(&Binder::new(&definitions, &Identity::of(BOOTSTRAP_ROLE), sql, &Interrupt::new(Arc::default())))
 }
 
 fn run(catalog: &mut Catalog, sql: &str) -> Result<Vec<DdlStep>> {

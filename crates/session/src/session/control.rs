@@ -235,6 +235,7 @@ async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation)
             routines: &Routines,
             process_id: block.state.process_id,
             lock_timeout: block.options().lock_timeout,
+            interrupt: block.state.interrupt.clone(),
         },
     };
     if cluster::resolves_tables(&cx, operation) {

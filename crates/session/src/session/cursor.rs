@@ -11,13 +11,11 @@ use crate::statement::{SessionState, StatementContext};
 use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Result, Row, Value, Zone, clock};
 use atoll_ports::session::{Execution, ResultColumn};
-use atoll_query::read::Interrupt;
 use atoll_query::row::{self, LockingCursor, RowPlan, RunContext};
 use atoll_sql::syntax::tree::{DeclareCursor, FetchDirection};
 use atoll_sql::types::Datum;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Maximum number of declared cursors in one session.
 const MAX_CURSORS: usize = 256;
@@ -75,7 +73,7 @@ impl Cursors {
             return Err(Error::new(ErrorKind::ProgramLimit, message));
         }
         // Each FETCH has its own timeout.
-        let interrupt = Interrupt::new(cx.view.session.canceller.clone(), Duration::ZERO);
+        let interrupt = cx.view.session.interrupt.clone();
         let run = RunContext { interrupt, ..cx.run_context() };
         let (locking, stream) = if plan.locks_rows && !plan.writes() && !hold {
             let (locking, stream) = LockingCursor::open(plan, run, parameters);

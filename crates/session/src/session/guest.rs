@@ -60,7 +60,7 @@ impl CallHost {
         let started_at = tokio::time::Instant::now();
         let deadline = Arc::new(Mutex::new(None::<Instant>));
         let mut state = SessionState::new(shared, call.process_id, vec![]);
-        state.poll_deadline = Some(deadline.clone());
+        state.interrupt = state.interrupt.clone().with_poll_deadline(deadline.clone());
         let Some(cx) = self.context(state, txn, call) else { return (None, SequenceDraws::new()) };
         let Some(runnable) = prepare(&cx, call) else { return (None, SequenceDraws::new()) };
         let mut running = Box::pin(execute(&cx, &runnable, call));

@@ -60,7 +60,7 @@ use prepare::Preparer;
 use run::Runner;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// One client's session.
 pub(crate) struct SqlSession {
@@ -134,6 +134,7 @@ impl SqlSession {
 
     /// Begins a statement that the caller runs itself. [`Session::sync`] ends its transaction.
     pub(crate) async fn begin_statement(&mut self) -> Result<StatementContext> {
+        self.state.canceller.set_timeout(Duration::ZERO);
         let txn = self.block.transaction()?;
         txn.begin_statement().await?;
         Ok(self.block.context(txn, self.cursors.rows()))
@@ -324,6 +325,7 @@ impl Session for SqlSession {
         let started_at = Instant::now();
         let SqlSession { state, block, cursors, superuser_cache, .. } = &mut *self;
         let timeout = block.settings().statement_timeout();
+        state.canceller.set_timeout(timeout);
         let now = clock::now();
         block.received_at.get_or_insert(now);
         block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start(), now);
@@ -384,6 +386,7 @@ impl Session for SqlSession {
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
+        self.state.canceller.set_timeout(Duration::ZERO);
         self.block.is_implicit = false;
         self.block.expects_sync = false;
         self.block.received_at = None;
@@ -439,7 +442,7 @@ impl Session for SqlSession {
         self.block.current.status()
     }
 
-    fn idle_timeout(&self) -> Option<std::time::Duration> {
+    fn idle_timeout(&self) -> Option<Duration> {
         self.block.settings().idle_timeout(self.status() != TransactionStatus::Idle)
     }
 

@@ -89,7 +89,12 @@ impl<'a> Preparer<'a> {
     pub(super) fn prepare_named(&self, prepare: &Prepare, portal: Portal<'_>) -> Result<()> {
         let Prepare { name, parameter_types, statement } = prepare;
         let definitions = self.block.shared().definitions(&self.catalog);
-        let binder = ddl::Binder::new(&definitions, self.block.identity(), &portal.bound.syntax.text);
+        let binder = ddl::Binder::new(
+            &definitions,
+            self.block.identity(),
+            &portal.bound.syntax.text,
+            &self.block.state.interrupt,
+        );
         let declared = parameter_types.iter().map(|ty| ddl::parameter_type(&binder, ty).map(Some));
         let declared = declared.collect::<Result<Vec<_>>>()?;
         let syntax = Syntax { statement: Statement::Dml(statement.clone()), text: portal.bound.syntax.text.clone() };

@@ -287,6 +287,7 @@ impl Runner<'_> {
             let point = PointContext {
                 txn: &**txn,
                 cluster: &*self.block.shared().cluster,
+                interrupt: &self.block.state.interrupt,
                 transaction_start: self.block.transaction_start(),
                 statement_start: self.block.statement_start(),
             };

@@ -130,7 +130,8 @@ fn set_session_user(block: &mut TransactionBlock, user: Option<&str>, local: boo
 /// Converts an interval to the hour offset that the `TimeZone` setting expects.
 fn interval_to_hours(block: &TransactionBlock, interval: &Expr) -> Result<String> {
     let definitions = block.shared().definitions(&block.catalog());
-    let value = row::evaluate_constant(interval, &SqlType::Text, &definitions, block.identity(), None)?;
+    let value =
+        row::evaluate_constant(interval, &SqlType::Text, &definitions, block.identity(), None, &block.state.interrupt)?;
     let text = text::to_text(&SqlType::Text, &value);
     let offset = text::parse_interval(&text)?;
     if offset.months != 0 || offset.days != 0 {

@@ -92,7 +92,7 @@ pub(super) fn choose(
     let group = forecast.group.or_else(|| {
         let now = block.transaction_start();
         let plan = plain?;
-        plan.site_of_changed_row(&plan.parameters(portal.values, portal.types, now).ok()?, now)
+        plan.site_of_changed_row(&plan.parameters(portal.values, portal.types, now).ok()?, now, &block.state.interrupt)
     })?;
     let has_better_path = || {
         bound.dml_plan().is_some_and(|plan| {

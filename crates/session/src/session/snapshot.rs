@@ -28,7 +28,8 @@ pub(super) async fn apply_system_time(block: &mut TransactionBlock, modes: &[Tra
         let TransactionMode::SystemTime(time) = mode else { continue };
         check_unused(block, "AS OF SYSTEM TIME")?;
         let definitions = block.shared().definitions(&block.catalog());
-        let value = row::evaluate_constant(time, &SqlType::Text, &definitions, block.identity(), None)?;
+        let value =
+            row::evaluate_constant(time, &SqlType::Text, &definitions, block.identity(), None, &block.state.interrupt)?;
         let text = (!matches!(value, Value::Null)).then(|| text::to_text(&SqlType::Text, &value));
         let now = TimestampTz::from_unix_micros(clock::now());
         let settings = Settings { now, ..Settings::with_zone(&block.identity().zone) };

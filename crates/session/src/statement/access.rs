@@ -24,6 +24,7 @@ use atoll_query::access::{
     AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
     ShortAddresses, SlotAccess, StatementTotals, Totals, TriggerCall,
 };
+use atoll_query::interrupt::Interrupt;
 use atoll_query::names::SearchPath;
 use atoll_query::system::auxiliaries;
 use atoll_sql::algebra::RoutineCall;
@@ -49,6 +50,10 @@ impl SearchObjects for SessionView {
 }
 
 impl SessionAccess for SessionView {
+    fn interrupt(&self) -> &Interrupt {
+        &self.session.interrupt
+    }
+
     fn process_id(&self) -> i32 {
         self.session.process_id
     }
@@ -272,7 +277,7 @@ impl SessionAccess for SessionView {
 
     fn outdated_indexes(&self) -> Vec<OutdatedIndex> {
         let definitions = self.shared().definitions(&self.txn.catalog());
-        ddl::outdated_indexes(&Binder::new(&definitions, self.settings.identity(), ""))
+        ddl::outdated_indexes(&Binder::new(&definitions, self.settings.identity(), "", &self.session.interrupt))
     }
 
     fn cached_results(&self) -> Vec<Row> {

@@ -39,7 +39,6 @@ use atoll_model::{Catalog, RelationId, Result};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{BatchStream, Execution, Notice};
 use atoll_query::access::Identity;
-use atoll_query::read::Interrupt;
 use atoll_query::row::{self, BindOptions, RowPlan, RunContext};
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::Dml;
@@ -80,7 +79,7 @@ impl StatementContext {
 
     /// Runs `resolve` with a binder, to resolve names as DDL does.
     pub(crate) fn with_binder<T>(&self, resolve: impl FnOnce(&Binder<'_>) -> T) -> T {
-        resolve(&Binder::new(&self.definitions(), self.identity(), ""))
+        resolve(&Binder::new(&self.definitions(), self.identity(), "", &self.view.session.interrupt))
     }
 
     /// Returns the catalogs against which privileges are checked.
@@ -114,7 +113,7 @@ impl StatementContext {
         if is_job && owner != &*self.identity().current_user { self.restricted_to(owner) } else { self.clone() }
     }
 
-    /// Returns the context for the executors. The statement's timeout starts now.
+    /// Returns the context for the executors.
     pub(crate) fn run_context(&self) -> RunContext {
         let settings = self.settings();
         RunContext {
@@ -123,8 +122,7 @@ impl StatementContext {
             cluster: self.shared.cluster.clone(),
             session: self.view.clone(),
             owner_session: None,
-            interrupt: Interrupt::new(self.view.session.canceller.clone(), settings.statement_timeout())
-                .with_poll_deadline(self.view.session.poll_deadline.clone()),
+            interrupt: self.view.session.interrupt.clone().with_timeout(settings.statement_timeout()),
             started_at: self.view.statement_start,
             execution_start: self.view.execution_start,
             allows_batches: settings.allows_batches(),

@@ -42,7 +42,9 @@ impl SessionView {
     async fn decode(&self, slot: &dyn Slot, read: &SlotRead) -> Result<Vec<OutputMessage>> {
         let plugin = &slot.definition().plugin;
         let catalog = self.txn.latest_catalog();
-        let mut decoder = Decoder::new(PluginKind::named(plugin)?, &read.options, &catalog, self.settings.identity())?;
+        let kind = PluginKind::named(plugin)?;
+        let interrupt = self.session.interrupt.clone();
+        let mut decoder = Decoder::new(kind, &read.options, &catalog, self.settings.identity(), interrupt)?;
         if decoder.is_binary() && !read.accepts_binary {
             let message = format!("logical decoding output plugin \"{plugin}\" produces binary output");
             return Err(Error::unsupported(message)

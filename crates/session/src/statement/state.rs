@@ -27,10 +27,10 @@ use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::session::{Canceller, Notice};
 use atoll_ports::site::BranchOptions;
 use atoll_query::access::{RandomGenerator, ShortAddresses};
+use atoll_query::interrupt::Interrupt;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::time::Instant;
 
 /// The maximum number of allocations that a shipped call reports. Further ones leave a gap if it is declined.
 const MAX_DRAWS: usize = 1 << 16;
@@ -43,6 +43,8 @@ pub(crate) struct SessionState {
     /// Present for a wire protocol client.
     pub(crate) addresses: Mutex<Option<Addresses>>,
     pub(crate) canceller: Arc<Canceller>,
+    /// Stops the computations of whichever statement is running.
+    pub(crate) interrupt: Interrupt,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) commands: Arc<RunningCommands>,
     pub(crate) new_graphs: NewGraphs,
@@ -67,8 +69,6 @@ pub(crate) struct SessionState {
     pub(crate) sequences: Mutex<SequenceValues>,
     /// The values that a shipped call has drawn. If it is declined, the session's own attempt reuses them.
     pub(crate) draws: RareMutex<SequenceDraws>,
-    /// Present in a shipped call: the time by which it must yield.
-    pub(crate) poll_deadline: Option<Arc<Mutex<Option<Instant>>>>,
     pub(crate) random: Arc<RandomGenerator>,
     pub(crate) short_addresses: std::sync::OnceLock<Box<ShortAddresses>>,
 }
@@ -79,11 +79,13 @@ impl SessionState {
         if !notices.is_empty() {
             *unsent.lock() = notices;
         }
+        let canceller = Arc::new(Canceller::default());
         SessionState {
             shared: shared.clone(),
             process_id,
             addresses: Mutex::default(),
-            canceller: Arc::default(),
+            interrupt: Interrupt::new(canceller.clone()),
+            canceller,
             mailbox: Arc::default(),
             commands: Arc::default(),
             new_graphs: NewGraphs::default(),
@@ -104,7 +106,6 @@ impl SessionState {
             notices: unsent,
             sequences: Mutex::default(),
             draws: RareMutex::default(),
-            poll_deadline: None,
             random: Arc::default(),
             short_addresses: std::sync::OnceLock::new(),
         }
@@ -163,7 +164,7 @@ impl SessionState {
 
     /// Allocates consecutive values of a sequence, and returns the first.
     pub(super) async fn draw_values(&self, sequence: RelationId, count: u32) -> Result<i64> {
-        let is_shipped = self.poll_deadline.is_some();
+        let is_shipped = self.interrupt.is_shipped();
         if !is_shipped && self.draws.is_used_and(|draws| !draws.is_empty()) {
             let mut draws = self.draws.lock();
             match draws.pop_front() {

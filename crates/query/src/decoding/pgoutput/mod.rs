@@ -12,6 +12,7 @@ mod routes;
 use super::plugin::{Behavior, LeafChange, Piece, Plugin};
 use super::relations::LeafCache;
 use crate::access::Identity;
+use crate::interrupt::Interrupt;
 use atoll_model::{Catalog, Error, ErrorKind, PublishedAction, Result};
 use atoll_ports::replication::PluginOption;
 use atoll_ports::slots::{ChangedTable, LogicalMessage, Lsn, SlotTransaction};
@@ -29,6 +30,8 @@ pub(super) struct PgOutput {
     options: Options,
     identity: Identity,
     settings: Settings,
+    /// Stops a slow row filter.
+    interrupt: Interrupt,
     /// `None` for a leaf that none of the publications has.
     routes: LeafCache<Option<Arc<Route>>>,
     /// The definitions that the client has, by OID.
@@ -36,7 +39,12 @@ pub(super) struct PgOutput {
 }
 
 impl PgOutput {
-    pub(super) fn new(options: &[PluginOption], catalog: &Catalog, identity: &Identity) -> Result<Self> {
+    pub(super) fn new(
+        options: &[PluginOption],
+        catalog: &Catalog,
+        identity: &Identity,
+        interrupt: Interrupt,
+    ) -> Result<Self> {
         let options = Options::parse(options)?;
         for name in &options.publications {
             if catalog.publications().named(identity.database, name).is_none() {
@@ -47,6 +55,7 @@ impl PgOutput {
             options,
             identity: identity.clone(),
             settings: Settings::with_zone(&identity.zone),
+            interrupt,
             routes: LeafCache::new(),
             sent: HashMap::new(),
         })
@@ -95,7 +104,7 @@ impl Plugin for PgOutput {
         out: &mut Vec<Piece>,
     ) -> Result<()> {
         let Some(route) = self.route(table, leaf)? else { return Ok(()) };
-        let Some(change) = route.filter(&table.table, change)? else { return Ok(()) };
+        let Some(change) = route.filter(&table.table, change, &self.interrupt)? else { return Ok(()) };
         self.define(&route.definitions, out);
         let encoder = RowEncoder {
             relation: route.relation(),

@@ -7,6 +7,7 @@ use super::messages::Definition;
 use crate::access::Identity;
 use crate::decoding::plugin::LeafChange;
 use crate::decoding::relations::{self, Layout};
+use crate::interrupt::Interrupt;
 use crate::row::RowFilter;
 use crate::schema::Definitions;
 use atoll_model::{ColumnId, Error, Publication, PublicationMember, PublishedAction, Result, Table, Value};
@@ -86,13 +87,18 @@ impl Route {
     }
 
     /// Returns what is sent for a change. An update of a row that enters or leaves the filter inserts or deletes it.
-    pub(super) fn filter<'a>(&self, table: &Table, change: LeafChange<'a>) -> Result<Option<LeafChange<'a>>> {
+    pub(super) fn filter<'a>(
+        &self,
+        table: &Table,
+        change: LeafChange<'a>,
+        interrupt: &Interrupt,
+    ) -> Result<Option<LeafChange<'a>>> {
         Ok(match change {
-            LeafChange::Insert(new) => self.sends(PublishedAction::Insert, table, new)?.then_some(change),
-            LeafChange::Delete(old) => self.sends(PublishedAction::Delete, table, old)?.then_some(change),
+            LeafChange::Insert(new) => self.sends(PublishedAction::Insert, table, new, interrupt)?.then_some(change),
+            LeafChange::Delete(old) => self.sends(PublishedAction::Delete, table, old, interrupt)?.then_some(change),
             LeafChange::Update { old, new } => {
-                let was_sent = self.sends(PublishedAction::Update, table, old)?;
-                match (was_sent, self.sends(PublishedAction::Update, table, new)?) {
+                let was_sent = self.sends(PublishedAction::Update, table, old, interrupt)?;
+                match (was_sent, self.sends(PublishedAction::Update, table, new, interrupt)?) {
                     (true, true) => Some(change),
                     (true, false) => Some(LeafChange::Delete(old)),
                     (false, true) => Some(LeafChange::Insert(new)),
@@ -102,13 +108,13 @@ impl Route {
         })
     }
 
-    fn sends(&self, action: PublishedAction, table: &Table, row: &[Value]) -> Result<bool> {
+    fn sends(&self, action: PublishedAction, table: &Table, row: &[Value], interrupt: &Interrupt) -> Result<bool> {
         let filters = self.filters.iter().filter(|filter| filter.actions.contains(&action));
         if filters.clone().next().is_none() || filters.clone().any(|filter| filter.condition.is_none()) {
             return Ok(self.actions.contains(&action));
         }
         for condition in filters.filter_map(|filter| filter.condition.as_ref()) {
-            if condition.accepts(table, row)? {
+            if condition.accepts(table, row, interrupt)? {
                 return Ok(true);
             }
         }

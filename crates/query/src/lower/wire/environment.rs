@@ -2,8 +2,8 @@
 //!
 //! Invariant: the functions that read further state of the session are never encoded.
 
+use crate::interrupt::Interrupt;
 use crate::lower::function::SharedEnvironment;
-use crate::read::Interrupt;
 use atoll_model::datetime::XmlInput;
 use atoll_model::{Result, clock};
 use atoll_sql::functions::Environment;
@@ -25,8 +25,7 @@ pub(crate) struct WireEnvironment {
 
 impl WireEnvironment {
     /// Returns `None` if `xmloption` is `document`, which the encoding cannot express.
-    pub fn new(environment: &dyn Environment) -> Option<Self> {
-        let settings = environment.settings();
+    pub fn new(settings: &Settings, statement_time: TimestampTz) -> Option<Self> {
         (settings.xml_input != XmlInput::Document).then(|| WireEnvironment {
             zone: settings.zone.name().to_owned(),
             date_style: settings.date_style.to_string(),
@@ -35,7 +34,7 @@ impl WireEnvironment {
             escape_bytea: settings.escape_bytea,
             stored_form: settings.stored_form,
             transaction_time: settings.now.micros(),
-            statement_time: environment.statement_time().micros(),
+            statement_time: statement_time.micros(),
         })
     }
 

@@ -20,7 +20,8 @@ pub(crate) use values::{read_item, read_value, write_item, write_value};
 use super::codec::{Codec, Digits, DisplayScale, Form, Output};
 use super::function::{RowFunction, SharedEnvironment};
 use super::primitive::Primitive;
-use crate::read::{FunctionCodec, Interrupt};
+use crate::interrupt::Interrupt;
+use crate::read::FunctionCodec;
 use atoll_model::{Error, ErrorKind, Result, SqlType};
 use atoll_sql::types::Type;
 use datafusion::logical_expr::ScalarUDF;
@@ -41,7 +42,10 @@ enum WireFunction {
 impl FunctionCodec for LoweredFunctions {
     fn encode(&self, function: &ScalarUDF) -> Option<Vec<u8>> {
         let encoded = match function.inner().downcast_ref::<RowFunction>() {
-            Some(row) => WireFunction::Row(WireRowFunction::new(row)?.into(), WireEnvironment::new(&*row.environment)?),
+            Some(row) => {
+                let environment = WireEnvironment::new(row.environment.settings(), row.environment.statement_time())?;
+                WireFunction::Row(WireRowFunction::new(row)?.into(), environment)
+            }
             None => WireFunction::Primitive(function.inner().downcast_ref::<Primitive>()?.clone()),
         };
         postcard::to_extend(&encoded, Vec::<u8>::new()).ok()

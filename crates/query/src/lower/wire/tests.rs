@@ -13,7 +13,6 @@ use atoll_sql::types::{
     DateStyle, Datum, Domain, EnumValue, IntervalStyle, Settings, TimeZone, TimestampTz, UserKind, UserType,
 };
 use std::sync::Arc;
-use std::time::Duration;
 
 struct EmptySchema;
 
@@ -68,7 +67,7 @@ fn is_sent(expr: Expr) -> Result<bool> {
         ..Settings::default()
     };
     let canceller = Arc::new(Canceller::default());
-    let interrupt = Interrupt::new(canceller.clone(), Duration::ZERO);
+    let interrupt = Interrupt::new(canceller.clone());
     let statement_time = TimestampTz::from_unix_micros(1 << 51);
     let environment = Arc::new(TaskEnvironment { settings, statement_time, interrupt: interrupt.clone() });
     let function = RowFunction::new("test".to_owned(), expr.clone(), vec![], Output::Key, environment.clone());

@@ -6,7 +6,7 @@
 //! Invariant: a shipped query stops at its first check after at most [`MAX_POLL_TIME`] without yielding.
 
 use super::plan::Arguments;
-use crate::read::check_time_slice;
+use crate::interrupt::check_time_slice;
 use atoll_model::{Error, Result, clock, effort};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};

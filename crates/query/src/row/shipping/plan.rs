@@ -8,7 +8,6 @@ use crate::lower::wire::{
 };
 use crate::node_address::address;
 use crate::read::plan_format;
-use crate::row::environment::StatementEnvironment;
 use crate::row::history::History;
 use crate::row::plan::RowPlan;
 use crate::row::program::Program;
@@ -21,6 +20,7 @@ use atoll_ports::shipping::ShippedTable;
 use atoll_ports::site::{LockMode, LockWait, Replica};
 use atoll_sql::algebra::{self, Action, ColumnId, IndexKind, Modify, Relation, RowLock};
 use atoll_sql::types::Settings;
+use atoll_sql::types::TimestampTz;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -104,7 +104,7 @@ impl Shipment {
             fragments.push(fragment);
         }
         let environment =
-            WireEnvironment::new(&StatementEnvironment::detached(plan.settings.clone(), atoll_model::clock::now()))?;
+            WireEnvironment::new(&plan.settings, TimestampTz::from_unix_micros(atoll_model::clock::now()))?;
         let mut encoded = Vec::new();
         write_item(&(plan_format(), Header { environment, fragments, target }), &mut encoded)?;
         encoded.append(&mut body);

@@ -77,7 +77,7 @@ struct QueuedRow {
 impl EventQueue {
     /// Queues the row triggers for a change, and adds the row to the transition tables.
     pub async fn add_row(&self, cx: &RunContext, rules: &Arc<TableRules>, row: RowEvent<'_>) -> Result<()> {
-        if !rules.moves(row)? {
+        if !rules.moves(row, &cx.interrupt)? {
             return self.add_for(cx, rules, row, Scope::All).await;
         }
         self.add_for(cx, rules, RowEvent { new: None, ..row }, Scope::Partitions).await?;
@@ -86,7 +86,7 @@ impl EventQueue {
     }
 
     async fn add_for(&self, cx: &RunContext, rules: &Arc<TableRules>, row: RowEvent<'_>, scope: Scope) -> Result<()> {
-        let position = rules.position(row)?;
+        let position = rules.position(row, &cx.interrupt)?;
         let event = event_of(row);
         let mut keeps_old = false;
         let mut keeps_new = false;

@@ -41,7 +41,7 @@ impl TableRules {
     pub async fn fire_before_row(&self, cx: &RunContext, row: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
         let Some(current) = self.fire_early(cx, row, Scope::All).await? else { return Ok(None) };
         let row = RowEvent { new: row.new.and(Some(current.as_slice())), ..row };
-        if !self.moves(row)? {
+        if !self.moves(row, &cx.interrupt)? {
             return Ok(Some(current));
         }
         if self.fire_early(cx, RowEvent { new: None, ..row }, Scope::Partitions).await?.is_none() {
@@ -56,14 +56,14 @@ impl TableRules {
     async fn fire_early(&self, cx: &RunContext, row: RowEvent<'_>, scope: Scope) -> Result<Option<Vec<Datum>>> {
         let event = event_of(row);
         let mut current = row.new.or(row.old).unwrap_or_default().to_vec();
-        let mut position = self.position(row)?;
+        let mut position = self.position(row, &cx.interrupt)?;
         for trigger in &self.triggers {
             let definition = &trigger.definition;
             let is_due = definition.timing != TriggerTiming::After && self.covers(definition, scope, position);
             let row = RowEvent { new: row.new.and(Some(current.as_slice())), ..row };
             if is_due && trigger.applies(cx, event, row).await? {
                 let Some(returned) = self.call(cx, trigger, event, row, None).await? else { return Ok(None) };
-                let next = self.position(RowEvent { new: Some(returned.as_slice()), ..row })?;
+                let next = self.position(RowEvent { new: Some(returned.as_slice()), ..row }, &cx.interrupt)?;
                 if let Some(fragment) = definition.fragment().filter(|_| next != position) {
                     return Err(left_partition(fragment));
                 }
@@ -127,7 +127,7 @@ impl TableRules {
         let masked_new = row.new.filter(|_| has_unread).map(without_unread);
         let old = masked_old.as_deref().or(row.old);
         let new = masked_new.as_deref().or(row.new);
-        let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row))?;
+        let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row, &cx.interrupt))?;
         let _depth = DepthGuard::enter(&cx.nesting.trigger_depth);
         let call = TriggerCall { function, trigger, event, table, row_type, partition, old, new, transition_tables };
         let returned = cx.session.call_trigger(call).await?;

@@ -146,7 +146,8 @@ fn partition_oid(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         ));
     }
     let Some(bound) = cx.relations.table(&table.name) else { return Ok(Datum::Null) };
-    let position = PartitionKeys::new(table, &bound).partition(table, call.arguments.iter().skip(1))?;
+    let values = call.arguments.iter().skip(1);
+    let position = PartitionKeys::new(table, &bound).partition(table, values, cx.session.interrupt())?;
     Ok(position.map(|position| Datum::Oid(table.fragments[position].oid())).into())
 }
 

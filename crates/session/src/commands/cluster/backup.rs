@@ -11,6 +11,7 @@ use atoll_backup::{Progress, Verified, backups_to_verify, verify_backups};
 use atoll_model::{Error, Repository, Result, Row, SqlType, Value, text};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
 use atoll_ports::task;
+use atoll_query::interrupt::Interrupt;
 use atoll_query::rows::number;
 use atoll_sql::syntax::tree::{BackupAction, BackupLocation, Name};
 use std::sync::Arc;
@@ -56,7 +57,9 @@ pub(super) async fn run(
     }
     let shared = cx.shared.clone();
     let identity = cx.identity.clone();
-    let ddl = cx.ddl.clone();
+    // The job must not stop with a later statement of the session.
+    let mut ddl = cx.ddl.clone();
+    ddl.interrupt = Interrupt::new(Arc::default());
     task::spawn(async move {
         let cx = ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None, ddl };
         let mut notices = vec![];

@@ -10,7 +10,9 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::session::Notice;
 use atoll_ports::site::BranchOptions;
 use atoll_query::access::Identity;
+use atoll_query::interrupt::Interrupt;
 use atoll_query::names::SearchPath;
+use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::QualifiedName;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,13 +37,16 @@ pub(crate) struct DdlOptions {
     pub(crate) routines: &'static dyn RoutineRunner,
     pub(crate) process_id: i32,
     pub(crate) lock_timeout: Duration,
+    pub(crate) interrupt: Interrupt,
 }
 
 impl ClusterContext<'_> {
     /// Runs DDL in a transaction of its own, and returns its notices.
     pub(super) async fn run_ddl(&self, bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync) -> Result<Vec<Notice>> {
-        let DdlOptions { settings, routines, process_id, lock_timeout } = self.ddl.clone();
-        let session = Arc::new(SessionState::new(self.shared, process_id, vec![]));
+        let DdlOptions { settings, routines, process_id, lock_timeout, interrupt } = self.ddl.clone();
+        let mut session = SessionState::new(self.shared, process_id, vec![]);
+        session.interrupt = interrupt;
+        let session = Arc::new(session);
         let now = clock::now();
         let cx = StatementContext::new(SessionView {
             txn: session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() }),
@@ -65,7 +70,11 @@ impl ClusterContext<'_> {
 
     pub(super) fn relation_name(&self, name: &QualifiedName) -> Result<RelationName> {
         let definitions = self.shared.definitions(&self.shared.cluster.catalog());
-        user_relation_name(&Binder::new(&definitions, self.identity, ""), name)
+        user_relation_name(&self.binder(&definitions), name)
+    }
+
+    pub(super) fn binder<'b>(&'b self, definitions: &'b Arc<Definitions>) -> Binder<'b> {
+        Binder::new(definitions, self.identity, "", &self.ddl.interrupt)
     }
 
     /// Resolves a table in the search path, or else by the name that the `atoll.*` views show for it.

@@ -25,7 +25,7 @@ pub(super) async fn change(
     let notice = |message: String| Notice::new("NOTICE", "00000", message);
     let conversion = {
         let definitions = cx.shared.definitions(catalog);
-        let binder = Binder::new(&definitions, cx.identity, "");
+        let binder = cx.binder(&definitions);
         if change.if_exists && binder.find_relation(&change.table)?.is_none() {
             notices.push(notice(format!("relation \"{}\" does not exist, skipping", change.table.name)));
             return Ok(Execution::Done { tag, rows: None });
@@ -37,7 +37,7 @@ pub(super) async fn change(
         notices.extend(Box::pin(cx.run_ddl(|binder| bind_conversion(binder, change))).await?);
         catalog = cx.shared.cluster.catalog();
     }
-    let (table, request, wait) = bind(&Binder::new(&cx.shared.definitions(&catalog), cx.identity, ""), change)?;
+    let (table, request, wait) = bind(&cx.binder(&cx.shared.definitions(&catalog)), change)?;
     if let Some(NewFragmentation::Derived { parent, .. }) = &request.fragmentation
         && let Some(parent) =
             catalog.table(parent).filter(|parent| parent.id != table.id && catalog.placement().can_spread(parent))
@@ -91,7 +91,7 @@ fn bind_conversion(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDd
 
 pub(super) async fn cancel(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &QualifiedName) -> Result<()> {
     let definitions = cx.shared.definitions(catalog);
-    let table = layout::owned_table(&Binder::new(&definitions, cx.identity, ""), ObjectKind::Table, table)?;
+    let table = layout::owned_table(&cx.binder(&definitions), ObjectKind::Table, table)?;
     let head = catalog.placement().changing_tables(table.id).first().unwrap_or(&table).name.clone();
     let command = CatalogCommand::Layout { table: head.clone(), step: LayoutStep::Cancel };
     privileges::check_steps(&[DdlStep::Apply(command)], catalog, cx.identity)?;

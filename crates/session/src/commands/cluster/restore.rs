@@ -14,6 +14,7 @@ use atoll_model::{
 };
 use atoll_ports::session::{Execution, Notice, ObjectStoreRef, ResultColumn};
 use atoll_query::access::Identity;
+use atoll_query::interrupt::Interrupt;
 use atoll_query::schema::Definitions;
 use atoll_query::{object_names, references, rows};
 use atoll_sql::syntax::tree::{self, QualifiedName};
@@ -38,7 +39,7 @@ pub(super) async fn run(
     let (options, sites) = options(cx, statement)?;
     let cluster = &cx.shared.cluster;
     let mut source = Box::pin(RestoreSource::open(store, &**cluster, options, progress)).await?;
-    source.catalog = without_temporary_objects(source.catalog)?;
+    source.catalog = without_temporary_objects(source.catalog, &cx.ddl.interrupt)?;
     let scope = match &statement.table {
         Some(table) => table_scope(cx, &source.catalog, table, statement.new_name.as_ref())?,
         None => RestoreScope::Cluster,
@@ -174,11 +175,11 @@ fn superuser_in(database: DatabaseId) -> Identity {
 }
 
 /// Drops the temporary schemas of a backup and what depends on them, as the end of their sessions would.
-fn without_temporary_objects(mut catalog: Catalog) -> Result<Catalog> {
+fn without_temporary_objects(mut catalog: Catalog, interrupt: &Interrupt) -> Result<Catalog> {
     for schema in catalog.schemas().clone().values().filter(|schema| schema.temporary.is_some()) {
         let definitions = definitions_of(&catalog);
         let identity = superuser_in(schema.database);
-        let binder = Binder::new(&definitions, &identity, "");
+        let binder = Binder::new(&definitions, &identity, "", interrupt);
         let bound = ddl::drop_silently(&binder, &[ObjectId::Schema(schema.id)], "RESTORE")?;
         for command in bound.steps.iter().filter_map(DdlStep::command) {
             catalog = catalog.apply(command)?;
@@ -206,11 +207,11 @@ fn table_scope(
     let identity = superuser_in(source.databases().named(database).ok_or_else(missing)?.id);
     let user = atoll_sql::syntax::quote_identifier(&cx.identity.current_user).to_string();
     let identity = Identity { search_path: cx.identity.search_path.replace("\"$user\"", &user).into(), ..identity };
-    let found = Binder::new(&definitions_of(source), &identity, "").find_relation(name)?;
+    let found = Binder::new(&definitions_of(source), &identity, "", &cx.ddl.interrupt).find_relation(name)?;
     let table = found.and_then(|found| source.table(found)).ok_or_else(missing)?;
     let same_name = ddl::table_name(source, &table.name);
     let definitions = cx.shared.definitions(&target);
-    let new_name = Binder::new(&definitions, cx.identity, "").new_name(new_name.unwrap_or(&same_name))?;
+    let new_name = cx.binder(&definitions).new_name(new_name.unwrap_or(&same_name))?;
     Ok(RestoreScope::Table(table.id, new_name))
 }
 

@@ -5,7 +5,6 @@
 //! colocation group and the root's fragments instead.
 
 use super::context::ClusterContext;
-use crate::ddl::Binder;
 use atoll_model::{
     Catalog, Error, ErrorKind, Fragmentation, RelationName, RepartitionOp, Result, SqlType, Table, Value,
 };
@@ -81,7 +80,7 @@ pub(super) async fn split_hot(cx: &ClusterContext<'_>, table: Option<&QualifiedN
 fn key_values(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &Table, exprs: &[Expr]) -> Result<Vec<Value>> {
     let definitions = cx.shared.definitions(catalog);
     let positions = table.fragmentation_positions();
-    let binder = Binder::new(&definitions, cx.identity, "");
+    let binder = cx.binder(&definitions);
     let value = |(index, expr): (usize, &Expr)| match positions.get(index) {
         Some(position) => {
             let column = &table.columns[*position];

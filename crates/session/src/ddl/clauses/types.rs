@@ -215,6 +215,7 @@ pub(crate) fn serial_base_type(name: &TypeName) -> Option<SqlType> {
 mod tests {
     use super::*;
     use atoll_query::access::Identity;
+    use atoll_query::interrupt::Interrupt;
     use atoll_query::schema::Definitions;
     use atoll_sql::syntax::parse_type;
     use std::sync::Arc;
@@ -222,7 +223,8 @@ mod tests {
     fn stored(name: &str, exact_types: bool) -> Result<SqlType> {
         let definitions = Arc::new(Definitions::new(Arc::new(Catalog::initial())));
         let identity = Identity::of("atoll");
-        let binder = Binder { exact_types, ..Binder::new(&definitions, &identity, name) };
+        let interrupt = Interrupt::new(Arc::default());
+        let binder = Binder { exact_types, ..Binder::new(&definitions, &identity, name, &interrupt) };
         Ok(column_type(&binder, &parse_type(name)?)?.stored)
     }
 

@@ -14,10 +14,11 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value, clock};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::interrupt::interruptible;
 use atoll_ports::replication::{OutputStream, PluginOption};
-use atoll_ports::session::{Execution, ReplicationReply, ResultColumn};
+use atoll_ports::session::{Canceller, Execution, ReplicationReply, ResultColumn};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::slots::Lsn;
 use atoll_query::decoding::{Decoder, PluginKind};
+use atoll_query::interrupt::Interrupt;
 use command::{Command, SnapshotAction};
 use sender::SlotSender;
 use std::pin::pin;
@@ -155,9 +156,12 @@ async fn start(block: &mut TransactionBlock, name: &str, from: Lsn, options: &[P
     let state = block.state.clone();
     let identity = block.identity().clone();
     let slot = state.slots.hold(name, identity.database).await?;
+    // The stream also ends without a cancel request, when its client leaves or stops answering.
+    let canceller = Arc::new(Canceller::default());
+    let interrupt = Interrupt::new(canceller.clone());
     let opened = async {
         let plugin = PluginKind::named(&slot.definition().plugin)?;
-        let decoder = Decoder::new(plugin, options, &state.committed_catalog(), &identity)?;
+        let decoder = Decoder::new(plugin, options, &state.committed_catalog(), &identity, interrupt)?;
         let start = slot.align(from).await?;
         slot.read(start).await.map(|events| (decoder, start, events))
     };
@@ -165,7 +169,7 @@ async fn start(block: &mut TransactionBlock, name: &str, from: Lsn, options: &[P
         Ok(opened) => opened,
         Err(error) => return slots::release(&*slot).await.and(Err(error)),
     };
-    let sender = SlotSender::new(slot, start);
+    let sender = SlotSender::new(slot, start, canceller);
     block.activity.set_sender(&sender.state);
     let batches = sender.batches(decoder, events);
     Ok(OutputStream { start, batches, sender: Arc::new(sender), timeout: block.settings().sender_timeout() })

@@ -6,6 +6,7 @@ use crate::statement::slots;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, clock};
 use atoll_ports::replication::{Feedback, OutputBatch, Sender, SenderState};
+use atoll_ports::session::Canceller;
 use atoll_ports::slots::{Lsn, Slot, SlotEvent, SlotEvents};
 use atoll_query::decoding::Decoder;
 use futures::stream::{self, BoxStream};
@@ -33,12 +34,26 @@ pub(super) struct SlotSender {
     pub(super) state: Arc<Mutex<SenderState>>,
     samples: Arc<Samples>,
     has_feedback: Notify,
+    /// Stops the decoder, whose task cannot be aborted while it evaluates a row filter.
+    canceller: Arc<Canceller>,
+}
+
+impl Drop for SlotSender {
+    fn drop(&mut self) {
+        self.canceller.cancel();
+    }
 }
 
 impl SlotSender {
-    pub(super) fn new(slot: Arc<dyn Slot>, start: Lsn) -> Self {
+    pub(super) fn new(slot: Arc<dyn Slot>, start: Lsn, canceller: Arc<Canceller>) -> Self {
         let state = SenderState { has_caught_up: false, sent: start, feedback: None, lags: [None; 3] };
-        SlotSender { slot, state: Arc::new(Mutex::new(state)), samples: Arc::default(), has_feedback: Notify::new() }
+        SlotSender {
+            slot,
+            state: Arc::new(Mutex::new(state)),
+            samples: Arc::default(),
+            has_feedback: Notify::new(),
+            canceller,
+        }
     }
 
     pub(super) fn batches(&self, decoder: Decoder, events: SlotEvents) -> BoxStream<'static, Result<OutputBatch>> {

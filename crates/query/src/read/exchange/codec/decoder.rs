@@ -5,9 +5,10 @@
 use super::builtins::{AGGREGATES, FRAME_UNITS, JOIN_TYPES, KERNELS, OPERATORS, WINDOW_FUNCTIONS};
 use super::constants::Constants;
 use super::message::{Bound, Directions, FieldIndex, MAX_DEPTH, MAX_OPERATORS, Message, Operator, Qualifier, Term};
+use crate::interrupt::Interrupt;
+use crate::read::FunctionCodec;
 use crate::read::sites::ReplicaProvider;
 use crate::read::transport::input::StageInput;
-use crate::read::{FunctionCodec, Interrupt};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::exchange::{ReplicaView, ViewRegistry};
 use datafusion::common::metadata::FieldMetadata;

@@ -2,8 +2,9 @@
 
 use super::message::MAX_DEPTH;
 use super::{can_encode, decode, encode};
+use crate::interrupt::Interrupt;
 use crate::read::transport::input::StageInput;
-use crate::read::{FunctionCodec, Interrupt, MIN, SUM, checked_arithmetic, numeric};
+use crate::read::{FunctionCodec, MIN, SUM, checked_arithmetic, numeric};
 use atoll_model::{Error, Result, SqlType};
 use atoll_ports::exchange::{ReplicaView, ViewRegistry, ViewToken};
 use datafusion::arrow::datatypes::{DataType, Schema};
@@ -48,7 +49,7 @@ fn named(exprs: Vec<Expr>) -> Vec<Expr> {
 
 fn assert_round_trip(plan: &LogicalPlan) -> TestResult {
     let bytes = encode(plan, &|_| None, &EmptyNode)?;
-    let interrupt = Interrupt::new(Default::default(), std::time::Duration::ZERO);
+    let interrupt = Interrupt::new(Default::default());
     assert_eq!(decode(&bytes, &EmptyNode, &EmptyNode, &interrupt)?, *plan);
     assert!(decode(&bytes[..bytes.len() - 1], &EmptyNode, &EmptyNode, &interrupt).is_err());
     Ok(())

@@ -3,11 +3,12 @@
 //! Invariant: every task is registered before the first one starts, so a consumer never waits for a plan to arrive.
 
 use super::task::{LocalTasks, TaskPlan};
+use crate::interrupt::Interrupt;
+use crate::read::Workspace;
 use crate::read::describe::Naming;
 use crate::read::transport::input::Inputs;
 use crate::read::transport::registry::TaskRegistry;
 use crate::read::transport::wire::{self, Request, Route, TaskProfile};
-use crate::read::{Interrupt, Workspace};
 use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;

@@ -3,13 +3,14 @@
 //! Invariant: plans and rows are processed on the runtime for statements, and only until the peer closes its stream.
 
 use super::task::{LocalTasks, TaskPlan, join_error};
+use crate::interrupt::Interrupt;
+use crate::read::Workspace;
 use crate::read::describe::Naming;
 use crate::read::exchange::codec;
 use crate::read::function_codec::FunctionCodec;
 use crate::read::plan_work::PlanWork;
 use crate::read::transport::registry::TaskRegistry;
 use crate::read::transport::wire::{self, Request};
-use crate::read::{Interrupt, Workspace};
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
 use atoll_ports::exchange::ExchangeLinks;
@@ -20,7 +21,6 @@ use atoll_ports::work::{self, Chain};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use std::sync::Arc;
-use std::time::Duration;
 
 #[derive(Clone)]
 struct ExchangeHandler {
@@ -93,7 +93,7 @@ impl RpcHandler for ExchangeHandler {
     async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
         let canceller = Arc::new(Canceller::default());
         let peer = stream.outgoing.clone();
-        let serving = self.clone().serve(from, opening, stream, Interrupt::new(canceller.clone(), Duration::ZERO));
+        let serving = self.clone().serve(from, opening, stream, Interrupt::new(canceller.clone()));
         let statements = TaskScope::on(self.registry.links.statements.clone());
         // The peer is also watched here, because functions that do not yield can occupy all threads for statements.
         let outcome = tokio::select! {

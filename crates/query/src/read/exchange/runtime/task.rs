@@ -2,6 +2,7 @@
 //!
 //! Invariant: an outbox ends without an error only if every partition of the plan has returned all its rows.
 
+use crate::interrupt::Interrupt;
 use crate::read::describe::{self, Names, Naming};
 use crate::read::estimates::OperatorEstimates;
 use crate::read::exchange::codec;
@@ -10,7 +11,7 @@ use crate::read::transport::input::{Inputs, StageInput};
 use crate::read::transport::outbox::Outbox;
 use crate::read::transport::registry::{Registration, TaskRegistry};
 use crate::read::transport::wire::{self, Route, TaskId, TaskProfile};
-use crate::read::{Interrupt, Workspace, map_error, profile};
+use crate::read::{Workspace, map_error, profile};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::counters::Subject;
 use atoll_ports::task::{TaskError, TaskScope, TaskSet};

@@ -1,9 +1,15 @@
-//! Tests that expensive queries do not block other sessions.
+//! Tests that expensive queries do not block other sessions, and that they can be stopped.
 
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, run};
 use std::thread;
 use std::time::Duration;
+
+/// Returns a condition that takes minutes if `n` is 1, and no time if it is 0.
+fn slow_condition(n: &str) -> String {
+    format!("repeat('a', 3000000 * {n}) LIKE '%' || repeat('a', 30000) || 'b'")
+}
 
 #[test]
 fn writes_finish_while_an_expensive_query_occupies_the_only_worker() {
@@ -32,5 +38,40 @@ fn writes_finish_while_an_expensive_query_occupies_the_only_worker() {
         }
         cancel().expect("the request should be sent");
         assert_eq!(running.join().expect("the query should fail"), "57014", "{query}");
+    }
+}
+
+#[test]
+fn the_timeout_stops_expressions_outside_of_queries() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    let slow = slow_condition("1");
+    let slow_number = format!("({slow})::int");
+    let slow_key = slow_condition("n");
+    for statement in [
+        format!("CREATE TABLE parts (n int) PARTITION BY LIST (({slow_key}))"),
+        "CREATE TABLE part PARTITION OF parts FOR VALUES IN (false)".to_owned(),
+        "CREATE TABLE other_part PARTITION OF parts FOR VALUES IN (true)".to_owned(),
+        "CREATE TABLE ranges (n int) PARTITION BY RANGE (n); CREATE TABLE t (n int PRIMARY KEY)".to_owned(),
+        format!("CREATE PUBLICATION filtered FOR TABLE t WHERE ({slow_key})"),
+        "SELECT pg_create_logical_replication_slot('slot', 'pgoutput')".to_owned(),
+        "INSERT INTO t VALUES (1)".to_owned(),
+        "SET statement_timeout = '300ms'".to_owned(),
+    ] {
+        run(&mut client, &statement);
+    }
+    client.set_timeout(Duration::from_secs(20)).expect("the socket should be open");
+    let options = "'proto_version', '1', 'publication_names', 'filtered'";
+    for statement in [
+        format!("CREATE TABLE d (b bool DEFAULT ({slow}))"),
+        format!("ALTER TABLE t ADD b bool DEFAULT ({slow})"),
+        format!("CREATE TABLE r PARTITION OF ranges FOR VALUES FROM ({slow_number}) TO (9)"),
+        "INSERT INTO parts VALUES (1)".to_owned(),
+        "INSERT INTO part VALUES (1)".to_owned(),
+        format!("SELECT count(*) FROM pg_logical_slot_peek_binary_changes('slot', NULL, NULL, {options})"),
+        format!("BEGIN; DECLARE c CURSOR FOR SELECT {slow_key} FROM t; FETCH c"),
+    ] {
+        assert_eq!(expect_sql_error(&mut client, &statement).0, "57014", "{statement}");
+        run(&mut client, "ROLLBACK");
     }
 }
