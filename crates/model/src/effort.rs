@@ -22,6 +22,7 @@ const BYTES_PER_STEP: u64 = 32;
 
 thread_local! {
     static STEPS: Cell<u64> = const { Cell::new(0) };
+    static UNCHECKED_STEPS: Cell<u64> = const { Cell::new(0) };
     static ROWS_READ: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -35,6 +36,18 @@ pub fn steps() -> u64 {
 #[inline]
 pub fn add_steps(steps: u64) {
     STEPS.set(STEPS.get().wrapping_add(steps));
+}
+
+/// Counts the steps of an operation that cannot check for an interrupt. The evaluator then checks sooner.
+pub fn add_unchecked_steps(steps: u64) {
+    add_steps(steps);
+    UNCHECKED_STEPS.set(UNCHECKED_STEPS.get().saturating_add(steps));
+}
+
+/// Returns the sum of [`add_unchecked_steps`] since the last call.
+#[inline]
+pub fn take_unchecked_steps() -> u64 {
+    UNCHECKED_STEPS.replace(0)
 }
 
 /// Counts the steps for reading or producing this many bytes.

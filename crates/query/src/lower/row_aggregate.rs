@@ -190,6 +190,7 @@ impl Definition {
         self.environment.check_interrupt().map_err(external)?;
         let batch = Batch { codecs: &self.arguments, arrays, rows: arrays[0].len(), environment: &*self.environment };
         let added = batch.for_each_row(|row, values| {
+            self.environment.check_if_overdue()?;
             let is_skipped = !self.accepts_nulls && values.iter().any(Datum::is_null);
             if is_skipped { Ok(()) } else { add(row, &self.invocation(values)) }
         });

@@ -166,6 +166,7 @@ impl SetFunction {
             let start = elements.len();
             for result in self.results(arguments)? {
                 let element = result?.pop().unwrap_or_default();
+                self.environment.check_if_overdue()?;
                 bytes += element.memory_size();
                 self.check_size(bytes)?;
                 elements.push(element);

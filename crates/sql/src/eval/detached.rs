@@ -37,6 +37,7 @@ pub fn evaluate_rows(
         if row % ROWS_PER_INTERRUPT_CHECK == 0 {
             environment.check_interrupt()?;
         }
+        environment.check_if_overdue()?;
         for (column, values) in (0..).zip(&mut columns) {
             let value = std::mem::take(&mut values[row]);
             match &mut program {

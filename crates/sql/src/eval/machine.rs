@@ -182,7 +182,7 @@ impl<'a> Machine<'a> {
     #[inline]
     pub fn count_step(&mut self) {
         effort::add_steps(1);
-        self.steps += 1;
+        self.steps += 1 + effort::take_unchecked_steps() as usize;
     }
 
     /// Returns true if no further work may be done before a call of [`Machine::step`].

@@ -2,7 +2,7 @@
 
 use crate::catalog::TypeId;
 use crate::types::{Datum, FromDatum, Settings, TimestampTz, Type};
-use atoll_model::Result;
+use atoll_model::{Result, effort};
 
 /// The state outside a statement that built-in functions can use.
 pub trait Environment: Sync {
@@ -31,6 +31,13 @@ pub trait Environment: Sync {
     /// # Errors
     /// 57014 if the statement was cancelled or has timed out.
     fn check_interrupt(&self) -> Result<()>;
+    /// Checks for an interrupt if the thread has just worked on huge numbers. A loop over values calls this for each.
+    ///
+    /// # Errors
+    /// As for [`Environment::check_interrupt`].
+    fn check_if_overdue(&self) -> Result<()> {
+        if effort::take_unchecked_steps() >= effort::INTERRUPT_CHECK { self.check_interrupt() } else { Ok(()) }
+    }
 }
 
 /// The user-defined configurations and dictionaries of text search.

@@ -83,9 +83,15 @@ pub(super) fn power_of_ten(exponent: i32) -> BigInt {
 
 /// Counts the steps for multiplying or dividing two integers, which grow faster than their lengths.
 pub(super) fn count_product(a: &BigInt, b: &BigInt) {
+    effort::add_steps(1);
+    count_bit_pairs(a.bits(), b.bits());
+}
+
+/// Counts the steps of an operation that combines each bit of one integer with each bit of another.
+pub(super) fn count_bit_pairs(a: u64, b: u64) {
     // A step takes about as long as 64 products of two 64-bit words.
     const BIT_PAIRS_PER_STEP: u64 = 64 * 64 * 64;
-    effort::add_steps(1 + a.bits().saturating_mul(b.bits()) / BIT_PAIRS_PER_STEP);
+    effort::add_unchecked_steps(a.saturating_mul(b) / BIT_PAIRS_PER_STEP);
 }
 
 /// The number `mantissa / 10^scale`.

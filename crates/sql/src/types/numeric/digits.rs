@@ -3,7 +3,7 @@
 //! Invariant: groups are the base-10000 digits that PostgreSQL stores, aligned at the decimal point. They determine the
 //! binary format and the scale of inexact results.
 
-use super::decimal::{Decimal, POWERS_OF_TEN};
+use super::decimal::{Decimal, POWERS_OF_TEN, count_bit_pairs};
 use std::cmp::Ordering;
 
 /// The number of significant digits that an inexact result should have.
@@ -119,6 +119,7 @@ pub(super) fn quotient_scale(dividend: Head, divisor: Head) -> i32 {
 
 impl Decimal {
     pub(super) fn with_digits<T>(&self, read: impl FnOnce(Digits<'_>) -> T) -> T {
+        count_bit_pairs(self.mantissa.bits(), self.mantissa.bits());
         read(Digits { text: &self.mantissa.magnitude().to_string(), scale: self.scale })
     }
 }

@@ -4,15 +4,31 @@
 //! is one of them. A magnitude therefore keeps the form in which it was made, and converts at most once, on demand.
 //! Reading, measuring, comparing and printing an input then need no conversion.
 //!
-//! Invariant: a magnitude is not zero, and has at least one of its forms.
+//! A conversion cannot be interrupted, and neither can code that prints or hashes all elements of an array. So when a
+//! thread holds many long integers, the operation that makes another one converts an earlier one. The evaluator checks
+//! for interrupts between such operations.
+//!
+//! Invariants:
+//! - A magnitude is not zero, and has at least one of its forms.
+//! - At most [`MAX_UNPRINTED`] of the long magnitudes that a thread has made lack their digits.
 
-use super::decimal::power_of_ten;
+use super::decimal::{count_bit_pairs, power_of_ten};
 use super::digits::Digits;
 use num_bigint::BigUint;
+use std::cell::RefCell;
 use std::hash::{Hash, Hasher};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
 
 const HAS_FORM: &str = "a magnitude has an integer or valid digits";
+/// The length up to which a conversion takes about as long for each digit as printing any other value.
+const MAX_SHORT_BITS: u64 = 4096;
+/// Enough for the variables and the intermediate results of a loop, which are seldom printed.
+const MAX_UNPRINTED: usize = 8;
+
+thread_local! {
+    /// The long magnitudes that may lack their digits, oldest first.
+    static UNPRINTED: RefCell<Vec<Weak<Magnitude>>> = const { RefCell::new(Vec::new()) };
+}
 
 pub(super) struct Magnitude {
     integer: OnceLock<BigUint>,
@@ -36,8 +52,21 @@ impl Printed {
 }
 
 impl Magnitude {
-    pub(super) fn from_integer(integer: BigUint) -> Magnitude {
-        Magnitude { integer: integer.into(), printed: OnceLock::new() }
+    pub(super) fn from_integer(integer: BigUint) -> Arc<Magnitude> {
+        let is_long = integer.bits() > MAX_SHORT_BITS;
+        let magnitude = Arc::new(Magnitude { integer: integer.into(), printed: OnceLock::new() });
+        if is_long {
+            UNPRINTED.with_borrow_mut(|unprinted| {
+                unprinted.retain(|own| own.upgrade().is_some_and(|own| own.printed.get().is_none()));
+                if unprinted.len() == MAX_UNPRINTED
+                    && let Some(oldest) = unprinted.remove(0).upgrade()
+                {
+                    oldest.printed();
+                }
+                unprinted.push(Arc::downgrade(&magnitude));
+            });
+        }
+        magnitude
     }
 
     /// Returns `digits * 10^zeros`. The first digit must not be zero.
@@ -52,12 +81,18 @@ impl Magnitude {
     pub(super) fn integer(&self) -> &BigUint {
         self.integer.get_or_init(|| {
             let Printed { significant, trailing_zeros } = self.printed.get().expect(HAS_FORM);
-            significant.parse::<BigUint>().expect(HAS_FORM) * power_of_ten(*trailing_zeros).magnitude()
+            let integer = significant.parse::<BigUint>().expect(HAS_FORM) * power_of_ten(*trailing_zeros).magnitude();
+            count_bit_pairs(integer.bits(), integer.bits());
+            integer
         })
     }
 
     fn printed(&self) -> &Printed {
-        self.printed.get_or_init(|| Printed::new(&self.integer.get().expect(HAS_FORM).to_string(), 0))
+        self.printed.get_or_init(|| {
+            let integer = self.integer.get().expect(HAS_FORM);
+            count_bit_pairs(integer.bits(), integer.bits());
+            Printed::new(&integer.to_string(), 0)
+        })
     }
 
     /// Returns the digits of `self / 10^scale`.
@@ -87,5 +122,20 @@ impl Eq for Magnitude {}
 impl Hash for Magnitude {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.printed().hash(state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_integers_are_converted_only_when_many_exist() {
+        let long = |n: u32| Magnitude::from_integer((BigUint::from(1_u32) << MAX_SHORT_BITS) + n);
+        let first = long(0);
+        (1..100).for_each(|n| drop(long(n)));
+        assert!(first.printed.get().is_none());
+        let kept: Vec<_> = (1..100).map(long).collect();
+        assert_eq!(kept.iter().filter(|own| own.printed.get().is_none()).count(), MAX_UNPRINTED);
     }
 }

@@ -309,7 +309,7 @@ impl Numeric {
         let inline = mantissa.to_i128().and_then(|small| Numeric::inline(small, scale));
         inline.unwrap_or_else(|| {
             let (sign, integer) = mantissa.into_parts();
-            let magnitude = Arc::new(Magnitude::from_integer(integer));
+            let magnitude = Magnitude::from_integer(integer);
             Numeric(Repr::Heap { negative: sign == Sign::Minus, magnitude, scale: scale as u16 })
         })
     }

@@ -75,3 +75,22 @@ fn the_timeout_stops_expressions_outside_of_queries() {
         run(&mut client, "ROLLBACK");
     }
 }
+
+#[test]
+fn the_timeout_stops_the_printing_of_many_huge_numbers() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "SET statement_timeout = '1s'");
+    client.set_timeout(Duration::from_secs(12)).expect("the socket should be open");
+    // In a debug build, computing the numbers takes a part of the timeout, and printing them takes half a minute.
+    let source = "FROM (SELECT 1e130000 + 1 AS n OFFSET 0) s, generate_series(1, 600) g";
+    for query in [
+        format!("SELECT cardinality(ARRAY(SELECT n + g {source}))"),
+        format!("SELECT count(DISTINCT n + g) {source}"),
+        format!("CREATE TABLE t AS SELECT n + g {source}"),
+    ] {
+        if let Err(error) = client.query(&query) {
+            assert_eq!(error.sqlstate(), Some("57014"), "{query}: {error}");
+        }
+    }
+}
