@@ -105,6 +105,11 @@ impl Distribution {
         }
     }
 
+    pub(super) fn memory_size(&self) -> usize {
+        let values = self.common.iter().map(|(value, _)| value).chain(&self.bounds).chain(&self.landmarks);
+        size_of::<Self>() + values.map(Datum::memory_size).sum::<usize>()
+    }
+
     /// Returns the share of the rows that have a value.
     pub fn equal(&self, value: &Datum) -> f64 {
         let found = self.common.binary_search_by(|(own, _)| order(own, value));

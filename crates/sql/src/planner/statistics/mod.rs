@@ -3,7 +3,9 @@
 //! Everything else is derived from the sample when a statement first needs it, and kept with the sample. A column and
 //! an expression, such as the key of an index, therefore have the same kind of [`Distribution`].
 
+mod budget;
 mod distribution;
+mod results;
 mod sample;
 mod scale;
 mod term_counts;

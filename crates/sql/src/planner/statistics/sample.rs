@@ -3,17 +3,19 @@
 //! Expressions read the table's column `n` as `ColumnId(n)`. They have no parameters, and call only built-in functions
 //! that are not volatile.
 //!
-//! Invariant: the errors of an evaluation are discarded, because they could quote a sampled row.
+//! Invariants:
+//! - The errors of an evaluation are discarded, because they could quote a sampled row.
+//! - An evaluation has a budget, and the size of its results is limited. It covers fewer rows to stay within both.
 
+use super::budget::BudgetedEnvironment;
 use super::distribution::Distribution;
+use super::results::{Measured, Results};
 use super::term_counts::TermCounts;
 use crate::algebra::{ColumnId, Expr};
 use crate::eval::evaluate_rows;
 use crate::functions::Environment;
 use crate::functions::index_terms::TermKind;
 use crate::types::{Datum, Type};
-use parking_lot::Mutex;
-use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
@@ -27,8 +29,10 @@ const FIRST_ROWS: usize = 64;
 const ENOUGH_MATCHES: usize = 8;
 /// The number of rows of another sample with which each row is paired.
 const PARTNERS: usize = 16;
-/// The number of results of one kind that a sample keeps.
-const MAX_KEPT_RESULTS: usize = 32;
+/// The size of the results at which an evaluation ends.
+const MAX_RESULT_BYTES: usize = 1 << 20;
+/// The number of rows that are evaluated together. Their results are lost if they exhaust the budget.
+const CHUNK_ROWS: usize = 64;
 
 /// Randomly chosen rows in random order, so that the first ones are a sample too.
 pub trait SampledRows: Send + Sync {
@@ -58,6 +62,12 @@ pub(in crate::planner) struct Matches {
     pub passed: usize,
 }
 
+impl Measured for Matches {
+    fn bytes(&self) -> usize {
+        size_of::<Self>()
+    }
+}
+
 /// A sample of a table, with what statements have derived from it.
 pub struct TableSample {
     rows: Box<dyn SampledRows>,
@@ -85,10 +95,10 @@ impl TableSample {
             table_rows,
             columns,
             key_ranks: OnceLock::new(),
-            values: Results(Mutex::default()),
-            distributions: Results(Mutex::default()),
-            term_counts: Results(Mutex::default()),
-            pairs: Results(Mutex::default()),
+            values: Results::new(),
+            distributions: Results::new(),
+            term_counts: Results::new(),
+            pairs: Results::new(),
         }
     }
 
@@ -114,10 +124,11 @@ impl TableSample {
 
     /// Returns the distribution of the column with this index.
     pub fn column_distribution(&self, index: usize, ty: &Type) -> Option<Arc<Distribution>> {
-        self.distributions.get_or_compute(&Expr::column(ColumnId(index as u32), ty.clone()), &|| {
+        let summarize = || {
             let values = self.rows.column(index, ty, self.rows.count())?;
             Some(self.summarize(&values, self.summary(index)?.distinct))
-        })
+        };
+        self.distributions.get_or_compute(&Expr::column(ColumnId(index as u32), ty.clone()), &summarize, &|| true)
     }
 
     pub(in crate::planner) fn distribution(
@@ -128,10 +139,11 @@ impl TableSample {
         if let Some(column) = expr.as_column() {
             return self.column_distribution(column.index(), &expr.ty);
         }
-        self.distributions.get_or_compute(expr, &|| {
+        let summarize = || {
             let values = self.evaluate(expr, 0..MAX_EVALUATED_ROWS, &|_| false, environment)?;
             Some(self.summarize(&values, None))
-        })
+        };
+        self.distributions.get_or_compute(expr, &summarize, &|| is_running(environment))
     }
 
     pub(in crate::planner) fn term_counts(
@@ -141,7 +153,7 @@ impl TableSample {
         environment: &dyn Environment,
     ) -> Option<Arc<TermCounts>> {
         let count = || TermCounts::new(&self.values(key, environment)?, kind, self.table_rows);
-        self.term_counts.get_or_compute(key, &count)
+        self.term_counts.get_or_compute(key, &count, &|| is_running(environment))
     }
 
     fn summarize(&self, values: &[Datum], distinct: Option<f64>) -> Distribution {
@@ -187,30 +199,32 @@ impl TableSample {
             });
             condition.mark_waiting();
             let mut matches = Matches { tested: 0, passed: 0 };
+            let budgeted = BudgetedEnvironment::new(environment);
             for round in 0..PARTNERS {
                 let partner = |row: usize| right.get(scattered(round * left.len() + row).checked_rem(right.len())?);
                 let partners = (0..left.len()).map(|row| partner(row).cloned()).collect::<Option<Vec<_>>>()?;
-                let results = evaluate_rows(&condition, vec![left.to_vec(), partners], left.len(), environment).ok()?;
+                let results = evaluate_within_limits(&condition, &[left.as_slice(), partners.as_slice()], &budgeted)?;
                 matches.tested += results.len();
                 matches.passed += results.iter().filter(|result| **result == Datum::Bool(true)).count();
-                if matches.passed >= ENOUGH_MATCHES {
+                if matches.passed >= ENOUGH_MATCHES || budgeted.is_exhausted() {
                     break;
                 }
             }
             (matches.tested > 0).then_some(matches)
         };
-        self.pairs.get_or_compute(&(condition.clone(), oid), &test).map(|matches| *matches)
+        self.pairs.get_or_compute(&(condition.clone(), oid), &test, &|| is_running(environment)).map(|matches| *matches)
     }
 
     /// Returns the values of a column or an expression in the first rows.
     fn values(&self, expr: &Expr, environment: &dyn Environment) -> Option<Arc<Vec<Datum>>> {
-        self.values.get_or_compute(expr, &|| match expr.as_column() {
+        let compute = || match expr.as_column() {
             Some(column) => {
                 let rows = (MAX_EVALUATED_BYTES / self.summary(column.index())?.width).ceil() as usize;
                 self.rows.column(column.index(), &expr.ty, rows.min(MAX_EVALUATED_ROWS))
             }
             None => self.evaluate(expr, 0..MAX_EVALUATED_ROWS, &|_| false, environment),
-        })
+        };
+        self.values.get_or_compute(expr, &compute, &|| is_running(environment))
     }
 
     /// Evaluates an expression for those of the rows whose values are available.
@@ -234,9 +248,36 @@ impl TableSample {
         let inputs = inputs.into_iter().collect::<Option<Vec<_>>>()?;
         let end = inputs.iter().map(|values| values.len()).min()?.min(rows.end);
         let rows = rows.start.min(end)..end;
-        let columns = inputs.iter().map(|values| values[rows.clone()].to_vec()).collect();
-        evaluate_rows(&expr, columns, rows.len(), environment).ok()
+        let columns: Vec<&[Datum]> = inputs.iter().map(|values| &values[rows.clone()]).collect();
+        let results = evaluate_within_limits(&expr, &columns, &BudgetedEnvironment::new(environment))?;
+        (rows.is_empty() || !results.is_empty()).then_some(results)
     }
+}
+
+/// Evaluates an expression for as many of the first rows of `columns` as the limits allow.
+fn evaluate_within_limits(
+    expr: &Expr,
+    columns: &[&[Datum]],
+    environment: &BudgetedEnvironment<'_>,
+) -> Option<Vec<Datum>> {
+    let rows = columns.first()?.len();
+    let mut results = Vec::new();
+    let mut bytes = 0;
+    for start in (0..rows).step_by(CHUNK_ROWS) {
+        let end = rows.min(start + CHUNK_ROWS);
+        let chunk = columns.iter().map(|values| values[start..end].to_vec()).collect();
+        let Ok(values) = evaluate_rows(expr, chunk, end - start, environment) else {
+            return environment.is_exhausted().then_some(results);
+        };
+        for value in values {
+            bytes += value.memory_size();
+            if bytes > MAX_RESULT_BYTES {
+                return Some(results);
+            }
+            results.push(value);
+        }
+    }
+    Some(results)
 }
 
 /// Returns a number that bears no relation to the order of a sample, which may be the same for both tables of a pair.
@@ -246,22 +287,9 @@ fn scattered(number: usize) -> usize {
     hasher.finish() as usize
 }
 
-/// The latest results of one kind, each for an expression.
-struct Results<T, K = Expr>(Mutex<VecDeque<(K, Arc<T>)>>);
-
-impl<T, K: Clone + PartialEq> Results<T, K> {
-    fn get_or_compute(&self, expr: &K, compute: &dyn Fn() -> Option<T>) -> Option<Arc<T>> {
-        let known = self.0.lock().iter().find(|(own, _)| own == expr).map(|(_, result)| result.clone());
-        if known.is_some() {
-            return known;
-        }
-        // Other statements must not wait for the lock meanwhile.
-        let result = Arc::new(compute()?);
-        let mut results = self.0.lock();
-        results.push_front((expr.clone(), result.clone()));
-        results.truncate(MAX_KEPT_RESULTS);
-        Some(result)
-    }
+/// Returns false if the statement is stopping. What it has derived may then be incomplete.
+fn is_running(environment: &dyn Environment) -> bool {
+    environment.check_interrupt().is_ok()
 }
 
 /// Rows with their places in the order of the primary key.

@@ -66,6 +66,10 @@ impl TermCounts {
         Some(TermCounts { counts, rows, rare_share })
     }
 
+    pub(super) fn memory_size(&self) -> usize {
+        size_of_val(self.counts.as_slice()) + self.counts.iter().map(|(term, _)| term.len()).sum::<usize>()
+    }
+
     /// Returns the share of the rows that have the required terms, unless none are required.
     pub(in crate::planner) fn share(&self, terms: &Terms) -> Option<f64> {
         let share = match terms {

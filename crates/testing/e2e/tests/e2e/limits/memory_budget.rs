@@ -212,3 +212,16 @@ fn all_memory_of_a_statement_counts() {
     }
     assert_peak_below(cluster.node(1), SMALL_BUDGET_MIB * 5 / 4);
 }
+
+#[test]
+fn the_planner_keeps_no_large_values_of_its_estimates() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, s text)");
+    run(&mut client, "INSERT INTO t SELECT g, left(md5(g::text), 8) FROM generate_series(1, 2000) g");
+    run(&mut client, "ANALYZE t");
+    for n in 0..12 {
+        run(&mut client, &format!("EXPLAIN SELECT * FROM t x JOIN t y ON repeat(x.s, 7000 + {n}) LIKE y.s"));
+    }
+    assert_peak_below(&atoll, 400);
+}
