@@ -3,12 +3,13 @@
 
 use super::batch::Parts;
 use super::context::RunContext;
+use super::describe::ExplainedCommand;
 use super::plan::RowPlan;
 use super::program::Program;
 use super::query;
 use super::recursions;
 use crate::read::{ExplainOptions, Report, Step};
-use atoll_model::Result;
+use atoll_model::{Error, Result};
 use atoll_ports::work::Chain;
 use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
 use atoll_sql::planner::Executors;
@@ -22,16 +23,18 @@ use std::time::Instant;
 /// The depth beyond which lines are not indented further, so that the text stays linear in the size of the plan.
 const MAX_INDENT: usize = 64;
 
-/// Explains a statement. The internal format shows it as it runs if it is large.
+/// Explains a statement. The internal format shows it as it runs if it is large. With ANALYZE, a `command` runs in
+/// place of the statement.
 pub fn explain<'a>(
     plan: &'a Arc<RowPlan>,
     cx: RunContext,
     parameters: &'a [Datum],
     options: &'a ExplainOptions,
+    command: Option<ExplainedCommand<'a>>,
 ) -> BoxFuture<'a, Result<Vec<String>>> {
     async move {
         let interrupt = cx.interrupt.clone();
-        let lines = explain_in_format(plan, cx, parameters, options).await?;
+        let lines = explain_in_format(plan, cx, parameters, options, command).await?;
         // The planner discards the errors of its estimates.
         interrupt.check().map(|()| lines)
     }
@@ -43,12 +46,18 @@ async fn explain_in_format(
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
+    command: Option<ExplainedCommand<'_>>,
 ) -> Result<Vec<String>> {
     if !options.internal {
-        return super::describe::explain(plan, cx, parameters, options).boxed().await;
+        return super::describe::explain(plan, cx, parameters, options, command).boxed().await;
     }
     if !options.analyze {
         return internal_report(plan, cx, parameters, options).boxed().await?.lines().boxed().await;
+    }
+    if command.is_some() {
+        return Err(Error::unsupported(
+            "EXPLAIN options ANALYZE and INTERNAL cannot be used together for this statement",
+        ));
     }
     let chain = Chain::default();
     let mut report = chain.count(internal_report(plan, cx, parameters, options).boxed()).await?;

@@ -96,6 +96,7 @@ pub use crate::metrics::{record_relayed, record_shipped};
 pub use bulk::BulkInsert;
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use context::{LocalReads, RunContext};
+pub use describe::ExplainedCommand;
 pub use explain::explain;
 pub use index_build::IndexBuild;
 pub use literals::LiteralSettings;

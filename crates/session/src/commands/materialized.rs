@@ -32,15 +32,41 @@ pub(crate) async fn create_table_as(
     plan: &Arc<RowPlan>,
     parameters: &[Datum],
 ) -> Result<Execution> {
+    create_table_in(cx, &cx.run_context(), create, text, plan, parameters).await
+}
+
+/// Like [`create_table_as`], but runs the query in the context `run`.
+pub(super) async fn create_table_in(
+    cx: &StatementContext,
+    run: &RunContext,
+    create: &CreateTable,
+    text: &str,
+    plan: &Arc<RowPlan>,
+    parameters: &[Datum],
+) -> Result<Execution> {
     let mut cx = cx.clone();
     let mut create = create.clone();
     let clauses = super::temporary::prepare_table(&mut cx, &mut create).await?;
-    let execution = Box::pin(create_and_populate(&cx, &create, text, plan, parameters)).await?;
+    let execution = Box::pin(create_and_populate(&cx, run, &create, text, plan, parameters)).await?;
     clauses.apply(&cx).await.map(|()| execution)
+}
+
+/// Returns true if IF NOT EXISTS skips the creation of a relation, and tells the client. Fails if it exists otherwise.
+pub(super) fn skips_existing(cx: &StatementContext, name: &RelationName, if_not_exists: bool) -> Result<bool> {
+    if !cx.catalog().names().contains_key(name) {
+        return Ok(false);
+    }
+    let message = format!("relation \"{name}\" already exists");
+    if !if_not_exists {
+        return Err(Error::new(ErrorKind::DuplicateTable, message));
+    }
+    cx.notice(Notice::new("NOTICE", "42P07", message + ", skipping"));
+    Ok(true)
 }
 
 async fn create_and_populate(
     cx: &StatementContext,
+    run: &RunContext,
     create: &CreateTable,
     text: &str,
     plan: &Arc<RowPlan>,
@@ -51,12 +77,7 @@ async fn create_and_populate(
     let name = cx.with_binder(|binder| binder.new_relation_name(&create.name, create.if_not_exists))?;
     let is_view = create.kind == ObjectKind::MaterializedView;
     let tag = if is_view { "CREATE MATERIALIZED VIEW" } else { "CREATE TABLE AS" };
-    if cx.catalog().names().contains_key(&name) {
-        let message = format!("relation \"{name}\" already exists");
-        if !create.if_not_exists {
-            return Err(Error::new(ErrorKind::DuplicateTable, message));
-        }
-        cx.notice(Notice::new("NOTICE", "42P07", message + ", skipping"));
+    if skips_existing(cx, &name, create.if_not_exists)? {
         return Ok(Execution::Done { tag, rows: None });
     }
     if plan.writes() {
@@ -69,7 +90,7 @@ async fn create_and_populate(
     // An invalid statement must fail before its query runs. The catalog can change in the meantime.
     let provisional = steps::bind_once(cx, text, &define)?;
     privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
-    let rows = if query.with_data { cx.rows(plan, parameters).await? } else { vec![] };
+    let rows = if query.with_data { row::query_rows(plan, run, parameters).await? } else { vec![] };
     let mut bound = steps::bind_with(cx, text, &define).await?;
     super::large_load::choose_layout(&mut bound, &rows, &cx.catalog());
     // With IF NOT EXISTS, the table may be one that another transaction has just created.

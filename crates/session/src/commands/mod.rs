@@ -13,6 +13,7 @@ mod copy_listing;
 mod data_steps;
 mod deferred;
 mod event_triggers;
+pub(crate) mod explain;
 mod index_progress;
 pub(crate) mod large_load;
 mod large_objects;

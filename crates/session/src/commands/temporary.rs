@@ -84,6 +84,19 @@ pub(super) async fn prepare_table(cx: &mut StatementContext, create: &mut Create
     Ok(clauses)
 }
 
+/// Resolves the name of a new table, without creating the session's temporary schema. Returns `None` if it needs that.
+pub(super) fn name_of_new_table(cx: &StatementContext, create: &CreateTable) -> Result<Option<RelationName>> {
+    let mut name = create.name.clone();
+    if is_temporary(cx, &name, create.persistence) {
+        if own_schema(cx).is_none() {
+            return Ok(None);
+        }
+        name.qualifiers.pop();
+        name.qualifiers.push(PG_TEMP.into());
+    }
+    cx.with_binder(|binder| binder.new_relation_name(&name, create.if_not_exists)).map(Some)
+}
+
 /// Makes a view temporary if it reads a temporary relation.
 fn inherit_persistence(cx: &StatementContext, create: &mut CreateView) {
     let reads_temporary = |binder: &ddl::Binder<'_>| {

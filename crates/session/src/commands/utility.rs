@@ -3,11 +3,11 @@
 //! Invariant: the caller has checked the privileges of the statement's plan. Each command checks any others.
 
 use super::event_triggers::{self, Command};
+use super::explain;
 use crate::ddl;
 use crate::statement::StatementContext;
-use atoll_model::{Error, Result, SqlType, Value, effort};
-use atoll_ports::session::{Execution, ResultColumn};
-use atoll_query::read::ExplainOptions;
+use atoll_model::{Error, Result, effort};
+use atoll_ports::session::Execution;
 use atoll_query::row::{self, RowPlan};
 use atoll_sql::syntax::tree::{CopyRelation, Dml, Statement, TableSource};
 use atoll_sql::types::Datum;
@@ -20,14 +20,11 @@ pub(crate) fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
         Statement::Dml(dml) => return Ok(Some(Cow::Borrowed(dml))),
         Statement::Copy(copy) if let CopyRelation::Query(dml) = &copy.relation => return Ok(Some(Cow::Borrowed(dml))),
         Statement::Explain { statement, .. } => {
-            let command = match &**statement {
-                Statement::Dml(_) => return dml_of(statement),
-                Statement::Execute(_) => "EXECUTE in this context",
-                Statement::DeclareCursor(_) => "DECLARE",
-                Statement::RefreshMaterializedView { .. } => "REFRESH",
-                _ => "CREATE",
+            return match &**statement {
+                Statement::Dml(_) | Statement::DeclareCursor(_) | Statement::CreateTable(_) => dml_of(statement),
+                Statement::Execute(_) => Err(Error::unsupported("EXPLAIN EXECUTE is not supported in this context")),
+                _ => Ok(None),
             };
-            return Err(Error::unsupported(format!("EXPLAIN {command} is not supported")));
         }
         Statement::DeclareCursor(declare) => Box::new(declare.query.clone()),
         Statement::CreateTable(create) if let Some(query) = &create.query => match &query.source {
@@ -52,9 +49,10 @@ pub(crate) async fn run(
     if !event_triggers::exist(cx) {
         return run_alone(cx, statement, text, plan, parameters).await;
     }
-    let command = Box::pin(Command::start(cx, statement)).await?;
+    let executed = explain::executed(statement);
+    let command = Box::pin(Command::start(cx, executed)).await?;
     let execution = Box::pin(run_alone(cx, statement, text, plan, parameters)).await.map_err(Error::after_effects)?;
-    Box::pin(command.end(cx, statement)).await.map(|()| execution)
+    Box::pin(command.end(cx, executed)).await.map(|()| execution)
 }
 
 /// Runs a statement without its event triggers.
@@ -67,11 +65,8 @@ async fn run_alone(
 ) -> Result<Execution> {
     let done = |tag| Ok(Execution::Done { tag, rows: None });
     match (statement, plan) {
-        (Statement::Explain { options, .. }, Some(plan)) => {
-            let options = ExplainOptions::parse(options, cx.settings().explains_internally())?;
-            let lines = row::explain(plan, cx.run_context(), &parameters, &options).await?;
-            let rows = lines.into_iter().map(|line| vec![Value::Text(line)]).collect();
-            Ok(Execution::Rows { columns: explain_columns(&options).into(), rows, tag: "EXPLAIN" })
+        (Statement::Explain { options, statement }, _) => {
+            Box::pin(explain::run(cx, options, statement, text, plan, &parameters)).await
         }
         (Statement::CreateTable(create), Some(plan)) => {
             super::materialized::create_table_as(cx, create, text, plan, &parameters).await
@@ -96,9 +91,4 @@ async fn run_alone(
             super::run_ddl(cx, statement, text).await
         }
     }
-}
-
-/// Returns the result column of EXPLAIN. The internal format keeps the type that it had in earlier releases.
-pub(crate) fn explain_columns(options: &ExplainOptions) -> Vec<ResultColumn> {
-    vec![ResultColumn::new("QUERY PLAN", if options.json && !options.internal { SqlType::Json } else { SqlType::Text })]
 }

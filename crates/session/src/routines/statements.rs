@@ -167,10 +167,7 @@ fn run_prepared<'a>(
             .zip(&prepared.parameters)
             .map(|(value, ty)| Typed { value, ty: ty.clone() })
             .collect();
-        let statement = match outer.statement {
-            Statement::Execute(_) => prepared.statement.clone(),
-            other => execute::substitute(other.clone(), &prepared.statement)?,
-        };
+        let statement = execute::substitute(outer.statement.clone(), &prepared.statement)?;
         let slot = PlanSlot::default();
         let source = Source {
             statement: &statement,

@@ -10,7 +10,7 @@ use super::bound::{Bound, Portal, Syntax, foreign_statement};
 use super::cursor::Cursors;
 use super::show;
 use super::template::Templated;
-use crate::commands::{cluster, utility};
+use crate::commands::{cluster, explain, utility};
 use crate::shared::{CachedPattern, MAX_STATEMENT_BYTES, PlanKey};
 use crate::statement::execute;
 use crate::statement::named::PreparedSource;
@@ -133,7 +133,8 @@ impl<'a> Preparer<'a> {
         let bound = Portal::new(&target, &[])?.bound;
         let Bound { syntax, plan, .. } = bound;
         let plan = plan.as_ref().ok_or_else(foreign_statement)?;
-        let is_explained = matches!(statement, Statement::Explain { .. });
+        let is_explained =
+            matches!(statement, Statement::Explain { statement, .. } if matches!(**statement, Statement::Execute(_)));
         let statement = execute::substitute(statement.clone(), &syntax.statement)?;
         let syntax = Arc::new(Syntax { statement, text: syntax.text.clone() });
         let sql = outer.prepared.sql.clone();
@@ -252,7 +253,11 @@ impl<'a> Preparer<'a> {
             BindOptions { text: &syntax.text, declared_types, built_ins_only, literals, ..BindOptions::default() };
         let definitions = || self.block.shared().definitions(&self.catalog);
         let identity = self.block.identity();
-        let plan = match (&syntax.statement, utility::dml_of(&syntax.statement)?) {
+        let planned = match &syntax.statement {
+            Statement::Explain { statement, .. } if matches!(**statement, Statement::CreateTable(_)) => &**statement,
+            statement => statement,
+        };
+        let plan = match (planned, utility::dml_of(planned)?) {
             (Statement::DeclareCursor(_), Some(dml)) => {
                 RowPlan::bind(&dml, &definitions(), identity, BindOptions { row_ids: RowIds::Locked, ..options })?
             }
@@ -287,7 +292,7 @@ impl<'a> Preparer<'a> {
             Statement::Explain { options, .. } => {
                 // An invalid option is reported when the statement runs.
                 let options = ExplainOptions::parse(options, self.block.settings().explains_internally());
-                Some(utility::explain_columns(&options.unwrap_or_default()))
+                Some(explain::columns(&options.unwrap_or_default()))
             }
             Statement::Call(_) => {
                 let procedure = bound.plan.as_ref()?.algebra.procedure.as_ref()?;

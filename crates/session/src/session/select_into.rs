@@ -6,8 +6,11 @@ use atoll_sql::syntax::tree::{
     CreateTable, Dml, ObjectKind, Query, QueryBody, SelectInto, Statement, TableQuery, TableSource,
 };
 
-/// Converts SELECT INTO to CREATE TABLE AS, and returns other statements unchanged.
+/// Converts SELECT INTO to CREATE TABLE AS, also within EXPLAIN. Returns other statements unchanged.
 pub(super) fn desugar(statement: Statement) -> Statement {
+    if let Statement::Explain { options, statement } = statement {
+        return Statement::Explain { options, statement: Box::new(desugar(*statement)) };
+    }
     let Statement::Dml(Dml::Query(mut query)) = statement else { return statement };
     let Some(SelectInto { table, persistence }) = take_into(&mut query) else {
         return Statement::Dml(Dml::Query(query));

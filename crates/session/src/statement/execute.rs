@@ -9,7 +9,7 @@ use atoll_sql::syntax::tree::{Dml, Execute, Statement, TableQuery, TableSource};
 pub(crate) fn find(statement: &Statement) -> Option<&Execute> {
     match statement {
         Statement::Execute(execute) => Some(execute),
-        Statement::Explain { statement, .. } if matches!(**statement, Statement::Execute(_)) => find(statement),
+        Statement::Explain { statement, .. } => find(statement),
         Statement::CreateTable(create) => match &create.query {
             Some(TableQuery { source: TableSource::Execute(execute), .. }) => Some(execute),
             _ => None,
@@ -28,10 +28,11 @@ pub(crate) fn check_arguments(execute: &Execute, expected: usize) -> Result<()> 
     Ok(())
 }
 
-/// Returns EXPLAIN or CREATE TABLE with the `prepared` statement in place of its EXECUTE.
+/// Returns `outer` with the `prepared` statement in place of its EXECUTE.
 pub(crate) fn substitute(mut outer: Statement, prepared: &Statement) -> Result<Statement> {
     match (&mut outer, prepared) {
-        (Statement::Explain { statement, .. }, _) => **statement = prepared.clone(),
+        (Statement::Execute(_), _) => return Ok(prepared.clone()),
+        (Statement::Explain { statement, .. }, _) => **statement = substitute(Statement::clone(statement), prepared)?,
         (Statement::CreateTable(create), Statement::Dml(Dml::Query(query))) => {
             create.query.iter_mut().for_each(|own| own.source = TableSource::Query(query.clone()));
         }

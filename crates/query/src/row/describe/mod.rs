@@ -28,6 +28,7 @@ use atoll_ports::work::{self, Chain};
 use atoll_sql::algebra::Relation;
 use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
+use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use operators::{DescribedPart, Describer, State};
 use scans::Statement;
@@ -35,12 +36,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// Runs a command whose query is explained. The command must run that query in the given context.
+pub type ExplainedCommand<'a> = Box<dyn FnOnce(RunContext) -> BoxFuture<'a, Result<()>> + Send + 'a>;
+
 /// Returns the rows of an EXPLAIN.
 pub(super) async fn explain(
     plan: &Arc<RowPlan>,
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
+    command: Option<ExplainedCommand<'_>>,
 ) -> Result<Vec<String>> {
     let started_at = Instant::now();
     if plan.choices == Choices::Several {
@@ -55,7 +60,7 @@ pub(super) async fn explain(
     let cx = past.unwrap_or(cx);
 
     let (mut record, outcome) = if options.analyze {
-        let outcome = work::within(chain.as_ref(), run(plan, cx.clone(), parameters.to_vec()).boxed()).await?;
+        let outcome = work::within(chain.as_ref(), run(plan, cx.clone(), parameters.to_vec(), command).boxed()).await?;
         (observer.take_record(), Some(outcome))
     } else {
         (predict(plan, &cx, parameters).boxed().await?, None)
@@ -87,8 +92,17 @@ fn count_sources(plan: &RowPlan) -> usize {
 }
 
 /// Runs a statement to its end, and returns how long that took and the number of changed or returned rows.
-async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<(Duration, u64)> {
+async fn run(
+    plan: &Arc<RowPlan>,
+    cx: RunContext,
+    parameters: Vec<Datum>,
+    command: Option<ExplainedCommand<'_>>,
+) -> Result<(Duration, u64)> {
     let started_at = Instant::now();
+    if let Some(command) = command {
+        command(cx).await?;
+        return Ok((started_at.elapsed(), 0));
+    }
     // A point plan has no operators to measure. The evaluator makes the same lookup, but a change in more requests.
     let execution = if plan.is_point() && !plan.writes() {
         super::run_query(plan, cx, parameters).boxed().await?
