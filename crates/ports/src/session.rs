@@ -198,8 +198,22 @@ pub trait Session: Send {
     /// Any error in the statement.
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>>;
 
-    /// Registers or, for `None`, removes the client's name for a prepared statement, for display in system views.
-    fn set_statement_name(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
+    /// Gives a statement of the client protocol an unused name, which SQL statements can refer to. `None` stands for an
+    /// empty query string.
+    fn name_statement(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
+
+    /// Removes the statement with this name, if there is one. It may have been created by PREPARE.
+    fn close_statement(&mut self, _name: &str) {}
+
+    /// Returns a statement that PREPARE has created.
+    fn sql_statement(&self, _name: &str) -> Option<Arc<Prepared>> {
+        None
+    }
+
+    /// Returns the name that the last DEALLOCATE has removed, once.
+    fn take_deallocated(&mut self) -> Option<String> {
+        None
+    }
 
     /// Declares that [`Session::sync`] will follow the next [`Session::execute`], and that the caller will not fail the
     /// statement once it has a result. A statement that is alone in its transaction may then commit at once.

@@ -32,7 +32,7 @@ pub(super) struct Connection {
     pub(super) access: DatabaseAccess,
     pub(super) workers: Workers,
     pub(super) limits: Arc<Limits>,
-    /// Prepared statements by name. The unnamed statement has the empty name.
+    /// The statements that Parse has created. The unnamed one has the empty name. The session has those of PREPARE.
     pub(super) statements: Named<Statement>,
     /// Portals by name. The unnamed portal has the empty name.
     pub(super) portals: Named<Portal>,
@@ -275,28 +275,23 @@ impl Connection {
         Ok(())
     }
 
-    /// Executes a statement. DEALLOCATE of a protocol-level prepared statement is handled here instead of by the
-    /// engine. For `expects_sync`, see [`atoll_ports::session::Session::expect_sync`].
+    /// Executes a statement. For `expects_sync`, see [`atoll_ports::session::Session::expect_sync`].
     pub(super) async fn execute(
         &mut self,
         prepared: &Arc<Prepared>,
         params: Vec<atoll_model::Value>,
         expects_sync: bool,
     ) -> Result<Execution, Stop> {
-        if let Some(name) = deallocate_target(&prepared.sql)
-            && !name.is_empty()
-            && self.session.status() != TransactionStatus::Failed
-            && self.statements.remove(name.as_str()).is_some()
-        {
-            self.session.set_statement_name(&name, None);
-            return Ok(Execution::Done { tag: "DEALLOCATE", rows: None });
-        }
         if expects_sync {
             self.session.expect_sync();
         }
         let execution = self.channel.drive(&self.canceller, self.session.execute(prepared, params)).await??;
         if let Execution::Done { tag: "DEALLOCATE ALL" | "DISCARD ALL", .. } = execution {
             self.statements.clear();
+        } else if let Execution::Done { tag: "DEALLOCATE", .. } = execution
+            && let Some(name) = self.session.take_deallocated()
+        {
+            self.statements.remove(&name);
         }
         self.write_notices();
         Ok(execution)
@@ -402,45 +397,8 @@ fn shift_error_position(stop: Stop, offset: u32) -> Stop {
     }
 }
 
-/// Returns the name in `DEALLOCATE [PREPARE] name`. Returns `None` for `ALL`, which the engine handles.
-fn deallocate_target(sql: &str) -> Option<String> {
-    let keyword = sql.get(..10).filter(|w| w.eq_ignore_ascii_case("deallocate"))?;
-    let mut rest = sql[keyword.len()..].trim().trim_end_matches(';').trim_end();
-    if let Some(word) = rest.get(..8)
-        && word.eq_ignore_ascii_case("prepare ")
-    {
-        rest = rest[8..].trim_start();
-    }
-    if rest.eq_ignore_ascii_case("all") {
-        return None;
-    }
-    match rest.strip_prefix('"').and_then(|r| r.strip_suffix('"')) {
-        Some(quoted) => Some(quoted.replace("\"\"", "\"")),
-        None => Some(rest.to_ascii_lowercase()),
-    }
-}
-
 /// Builds the error for exceeding the limit on prepared statements or portals.
 pub(super) fn too_many_objects_error(objects: &str, limit: usize) -> Error {
     Error::new(ErrorKind::ProgramLimit, format!("too many {objects} (limit is {limit})"))
         .hint("Close those that are no longer needed.")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::deallocate_target;
-
-    #[test]
-    fn parses_deallocate_statement_name() {
-        for (sql, expected) in [
-            ("DEALLOCATE a", Some("a")),
-            ("deallocate prepare \"_pg3_0\" ;", Some("_pg3_0")),
-            ("DEALLOCATE Abc", Some("abc")),
-            ("DEALLOCATE ALL", None),
-            ("SELECT 1", None),
-            ("", None),
-        ] {
-            assert_eq!(deallocate_target(sql).as_deref(), expected, "{sql}");
-        }
-    }
 }

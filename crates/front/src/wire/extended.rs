@@ -28,7 +28,7 @@ impl Connection {
                 match target {
                     Target::Statement => {
                         self.statements.remove(name);
-                        self.session.set_statement_name(name, None);
+                        self.session.close_statement(name);
                     }
                     Target::Portal => drop(self.portals.remove(name)),
                 }
@@ -41,11 +41,17 @@ impl Connection {
         }
     }
 
+    /// Looks up a statement that Parse or PREPARE has created.
+    fn statement(&self, name: &str) -> Option<Statement> {
+        let from_sql = || Some(Statement::Prepared(self.session.sql_statement(name)?, Vec::new().into()));
+        self.statements.get(name).cloned().or_else(from_sql)
+    }
+
     async fn parse(&mut self, name: &str, sql: &str, types: &[u32]) -> Result<(), Stop> {
         self.channel.finalize_complete();
         if name.is_empty() {
             self.statements.remove("");
-        } else if self.statements.contains(name) {
+        } else if self.statement(name).is_some() {
             let message = format!("prepared statement \"{name}\" already exists");
             return Err(Error::new(ErrorKind::DuplicatePrepared, message).into());
         }
@@ -68,10 +74,9 @@ impl Connection {
                 return Err(Error::new(ErrorKind::Syntax, message).into());
             }
         };
-        if let Statement::Prepared(prepared, _) = &statement
-            && !name.is_empty()
-        {
-            self.session.set_statement_name(name, Some(prepared));
+        if !name.is_empty() {
+            let prepared = if let Statement::Prepared(prepared, _) = &statement { Some(prepared) } else { None };
+            self.session.name_statement(name, prepared);
         }
         self.statements.insert(name, statement);
         backend::bodyless_message(&mut self.channel.out, backend::PARSE_COMPLETE);
@@ -80,7 +85,7 @@ impl Connection {
 
     fn bind(&mut self, bind: Bind<'_>) -> Result<(), Stop> {
         self.channel.finalize_complete();
-        let statement = self.statements.get(bind.statement).ok_or_else(|| no_statement(bind.statement))?.clone();
+        let statement = self.statement(bind.statement).ok_or_else(|| no_statement(bind.statement))?;
         let types = statement.param_types();
         if bind.values.len() != types.len() {
             return Err(protocol_violation(format!(
@@ -145,11 +150,12 @@ impl Connection {
     fn describe(&mut self, target: Target, name: &str) -> Result<(), Stop> {
         self.channel.finalize_complete();
         let text = Formats::All(Format::Text);
+        let named;
         let (statement, formats) = match target {
             Target::Statement => {
-                let statement = self.statements.get(name).ok_or_else(|| no_statement(name))?;
-                backend::parameter_description(&mut self.channel.out, &statement.param_oids());
-                (statement, &text)
+                named = self.statement(name).ok_or_else(|| no_statement(name))?;
+                backend::parameter_description(&mut self.channel.out, &named.param_oids());
+                (&named, &text)
             }
             Target::Portal => {
                 let Some(portal) = self.portals.get(name) else {

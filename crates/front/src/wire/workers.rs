@@ -151,10 +151,24 @@ impl OffloadingSession {
         self.offload(move |session| Box::pin(async move { session.prepare(statement, &param_types).await })).await
     }
 
-    pub(super) fn set_statement_name(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
+    pub(super) fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
         if let Some(session) = &mut self.session {
-            session.set_statement_name(name, prepared);
+            session.name_statement(name, prepared);
         }
+    }
+
+    pub(super) fn close_statement(&mut self, name: &str) {
+        if let Some(session) = &mut self.session {
+            session.close_statement(name);
+        }
+    }
+
+    pub(super) fn sql_statement(&self, name: &str) -> Option<Arc<Prepared>> {
+        self.session.as_ref()?.sql_statement(name)
+    }
+
+    pub(super) fn take_deallocated(&mut self) -> Option<String> {
+        self.session.as_mut()?.take_deallocated()
     }
 
     pub(super) fn expect_sync(&mut self) {

@@ -157,7 +157,7 @@ fn run_prepared<'a>(
     Box::pin(async move {
         frame.cx.txn.require_own_node()?;
         let prepared = frame.cx.view.session.statements.lock().source(&execute.name)?;
-        execute::check_arguments(execute, prepared.parameters.len())?;
+        execute::check(execute, &prepared.statement, prepared.parameters.len())?;
         let plan = bind_arguments(frame, outer, execute, &prepared.parameters)?;
         let variables: Vec<Datum> =
             plan.algebra.variables.iter().map(|own| value_of(own, outer.values).clone()).collect();

@@ -9,7 +9,9 @@ use atoll_model::{Catalog, Error, Result, SiteId, SqlType, Value};
 use atoll_ports::session::Prepared;
 use atoll_query::access::Identity;
 use atoll_query::row::{LiteralSettings, RowPlan};
+use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::Statement;
+use atoll_sql::types::Type;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -131,6 +133,14 @@ impl<'a> Portal<'a> {
         };
         let bound = prepared.plan.downcast_ref().ok_or_else(foreign_statement)?;
         Ok(Portal { prepared, bound, values, types: &prepared.param_types })
+    }
+}
+
+/// Returns the types of the arguments that EXECUTE passes to a statement. An [`Instance`] takes none.
+pub(super) fn parameter_types(prepared: &Prepared) -> Vec<Type> {
+    match prepared.plan.downcast_ref::<Bound>().and_then(|bound| bound.plan.as_ref()) {
+        Some(plan) => plan.algebra.parameters.clone(),
+        None => vec![TypeId::TEXT.into(); prepared.param_types.len()],
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn run(
         Statement::Prepare(prepare) => {
             Preparer::new(block, cursors).prepare_named(prepare, portal).map(|()| "PREPARE")?
         }
-        Statement::Deallocate(Some(name)) => block.state.statements.lock().remove(name).map(|()| "DEALLOCATE")?,
+        Statement::Deallocate(Some(name)) => block.state.statements.lock().deallocate(name).map(|()| "DEALLOCATE")?,
         Statement::Deallocate(None) => {
             block.state.statements.lock().clear();
             "DEALLOCATE ALL"

@@ -289,8 +289,21 @@ impl Session for SqlSession {
         }
     }
 
-    fn set_statement_name(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
-        self.state.statements.lock().set_protocol_name(name, prepared);
+    fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
+        let parameters = prepared.map(|prepared| bound::parameter_types(prepared)).unwrap_or_default();
+        self.state.statements.lock().insert_parsed(name, prepared.cloned(), parameters);
+    }
+
+    fn close_statement(&mut self, name: &str) {
+        self.state.statements.lock().remove(name);
+    }
+
+    fn sql_statement(&self, name: &str) -> Option<Arc<Prepared>> {
+        self.state.statements.lock().sql_statement(name)
+    }
+
+    fn take_deallocated(&mut self) -> Option<String> {
+        self.state.statements.lock().deallocated.take()
     }
 
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {

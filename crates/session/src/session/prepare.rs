@@ -6,7 +6,7 @@
 //! - The literals of a prepared statement keep their values, whatever the settings and the time are later.
 
 use super::block::TransactionBlock;
-use super::bound::{Bound, Portal, Syntax, foreign_statement};
+use super::bound::{Bound, Portal, Syntax, foreign_statement, parameter_types};
 use super::cursor::Cursors;
 use super::show;
 use super::template::Templated;
@@ -87,7 +87,7 @@ impl<'a> Preparer<'a> {
 
     /// Executes PREPARE.
     pub(super) fn prepare_named(&self, prepare: &Prepare, portal: Portal<'_>) -> Result<()> {
-        let Prepare { name, parameter_types, statement } = prepare;
+        let Prepare { name, parameter_types: type_names, statement } = prepare;
         let definitions = self.block.shared().definitions(&self.catalog);
         let binder = ddl::Binder::new(
             &definitions,
@@ -95,15 +95,14 @@ impl<'a> Preparer<'a> {
             &portal.bound.syntax.text,
             &self.block.state.interrupt,
         );
-        let declared = parameter_types.iter().map(|ty| ddl::parameter_type(&binder, ty).map(Some));
+        let declared = type_names.iter().map(|ty| ddl::parameter_type(&binder, ty).map(Some));
         let declared = declared.collect::<Result<Vec<_>>>()?;
         let syntax = Syntax { statement: Statement::Dml(statement.clone()), text: portal.bound.syntax.text.clone() };
         let prepared = self.bind(statement.to_string().into(), Arc::new(syntax), &declared)?;
-        let plan = Portal::new(&prepared, &[])?.bound.plan.as_ref().ok_or_else(foreign_statement)?;
         let source = PreparedSource {
             statement: Statement::Dml(statement.clone()),
             text: portal.bound.syntax.text.to_string(),
-            parameters: plan.algebra.parameters.clone(),
+            parameters: parameter_types(&prepared),
         };
         self.block.state.statements.lock().insert(name, prepared, source, portal.prepared.sql.clone())
     }
@@ -116,11 +115,11 @@ impl<'a> Preparer<'a> {
         declared_types: &[Option<ParameterType>],
     ) -> Result<(Arc<Prepared>, Arc<RowPlan>)> {
         let target = self.block.state.statements.lock().get(&execute.name)?;
-        let types = &Portal::new(&target, &[])?.bound.plan.as_ref().ok_or_else(foreign_statement)?.algebra.parameters;
-        execute::check_arguments(execute, types.len())?;
+        let types = parameter_types(&target);
+        execute::check(execute, &Portal::new(&target, &[])?.bound.syntax.statement, types.len())?;
         let options = BindOptions { text, declared_types, ..BindOptions::default() };
         let definitions = self.block.shared().definitions(&self.catalog);
-        let plan = RowPlan::arguments(&execute.arguments, types, &definitions, self.block.identity(), options)?;
+        let plan = RowPlan::arguments(&execute.arguments, &types, &definitions, self.block.identity(), options)?;
         Ok((target, Arc::new(plan)))
     }
 
@@ -132,7 +131,7 @@ impl<'a> Preparer<'a> {
         }
         let bound = Portal::new(&target, &[])?.bound;
         let Bound { syntax, plan, .. } = bound;
-        let plan = plan.as_ref().ok_or_else(foreign_statement)?;
+        let declared = plan.as_ref().map_or(&[][..], |plan| &plan.declared_types[..]);
         let is_explained =
             matches!(statement, Statement::Explain { statement, .. } if matches!(**statement, Statement::Execute(_)));
         let statement = execute::substitute(statement.clone(), &syntax.statement)?;
@@ -140,7 +139,7 @@ impl<'a> Preparer<'a> {
         let sql = outer.prepared.sql.clone();
         // EXPLAIN shows the physical plan that EXECUTE would take from the cache.
         let Some(plan) = self.current_plan(bound).filter(|_| is_explained) else {
-            let bound = self.bind_with_literals(sql, syntax, &plan.declared_types, bound.literals());
+            let bound = self.bind_with_literals(sql, syntax, declared, bound.literals());
             return bound.map_err(Error::without_position);
         };
         let param_types = plan.parameter_types.clone();

@@ -81,20 +81,34 @@ impl Runner<'_> {
             portal.types.iter().cloned().map(atoll_ports::session::ParameterType::Stored).map(Some).collect();
         let (target, arguments) =
             Preparer::new(self.block, self.cursors).bind_arguments(execute, &portal.bound.syntax.text, &declared)?;
-        let target = Preparer::new(self.block, self.cursors).embed(target, portal)?;
+        let statement = Preparer::new(self.block, self.cursors).embed(target.clone(), portal)?;
+        let values =
+            if execute.arguments.is_empty() { vec![] } else { self.text_arguments(&arguments, portal).await? };
+        let text_types = vec![SqlType::Text; values.len()];
+        // A statement without parameters may be an instance of a template, which has values of its own.
+        let own = Portal::new(&target, &values)?;
+        let types = if values.is_empty() { own.types } else { text_types.as_slice() };
+        let portal = Portal { values: own.values, types, ..Portal::new(&statement, &[])? };
+        if portal.bound.plan.is_none()
+            && let Some(execution) = Box::pin(control::run(self.block, self.cursors, portal)).await?
+        {
+            return Ok(execution);
+        }
+        self.run_with_retries(portal, is_first).await
+    }
+
+    /// Computes the arguments of EXECUTE as text, which can carry every value of every type.
+    async fn text_arguments(&mut self, arguments: &Arc<RowPlan>, portal: Portal<'_>) -> Result<Vec<Value>> {
         let txn = self.block.transaction()?;
         let cx = self.context(&txn);
-        let parameters = self.parameters(portal, &arguments)?;
-        cx.authorize(&arguments)?;
-        let rows = cx.rows(&arguments, &parameters).await?;
-        // The arguments are passed as text, which can carry every value of every type.
+        let parameters = self.parameters(portal, arguments)?;
+        cx.authorize(arguments)?;
+        let rows = cx.rows(arguments, &parameters).await?;
         let settings = types::Settings::with_zone(&Zone::UTC);
         let as_text = |value: &Datum| {
             if value.is_null() { Ok(Value::Null) } else { value.try_to_text(&settings).map(Value::Text) }
         };
-        let values = rows.iter().flatten().map(as_text).collect::<Result<Vec<_>>>()?;
-        let types = vec![SqlType::Text; values.len()];
-        self.run_with_retries(Portal { types: &types, ..Portal::new(&target, &values)? }, is_first).await
+        rows.iter().flatten().map(as_text).collect()
     }
 
     /// Runs a statement in the transaction. If it `is_first` there, a rollback loses no earlier work.

@@ -18,8 +18,12 @@ pub(crate) fn find(statement: &Statement) -> Option<&Execute> {
     }
 }
 
-/// Checks that EXECUTE has an argument for each parameter of its statement.
-pub(crate) fn check_arguments(execute: &Execute, expected: usize) -> Result<()> {
+/// Checks that EXECUTE can run a `prepared` statement, and has an argument for each of its parameters.
+pub(crate) fn check(execute: &Execute, prepared: &Statement, expected: usize) -> Result<()> {
+    // The client protocol can prepare any statement, even one that executes itself.
+    if find(prepared).is_some() {
+        return Err(Error::unsupported("EXECUTE of a statement that contains EXECUTE is not supported"));
+    }
     let given = execute.arguments.len();
     if expected != given {
         let message = format!("wrong number of parameters for prepared statement: expected {expected}, got {given}");

@@ -71,6 +71,7 @@ impl Database for FakeDatabase {
             canceller: Arc::default(),
             pending: 0,
             fail_commit: false,
+            deallocated: None,
             changed: Vec::new(),
             notices: Vec::new(),
         }))
@@ -100,6 +101,7 @@ struct FakeSession {
     canceller: Arc<Canceller>,
     pending: u64,
     fail_commit: bool,
+    deallocated: Option<String>,
     changed: Vec<(String, String)>,
     notices: Vec<Notice>,
 }
@@ -316,6 +318,10 @@ impl Session for FakeSession {
                 self.changed.push(("application_name".to_string(), s[4..].to_string()));
                 done("SET", None)
             }
+            s if s.starts_with("DEALLOCATE ") => {
+                self.deallocated = s.strip_prefix("DEALLOCATE ").map(str::to_owned);
+                done("DEALLOCATE", None)
+            }
             "BEGIN" | "START TRANSACTION" => {
                 self.status = TransactionStatus::InTransaction;
                 done("BEGIN", None)
@@ -354,6 +360,10 @@ impl Session for FakeSession {
             }
             other => Err(Error::new(ErrorKind::Syntax, format!("the fake database does not support \"{other}\""))),
         }
+    }
+
+    fn take_deallocated(&mut self) -> Option<String> {
+        self.deallocated.take()
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {

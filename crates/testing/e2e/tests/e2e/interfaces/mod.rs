@@ -13,5 +13,6 @@ mod messages;
 mod notifications;
 mod parameters;
 mod parquet_limits;
+mod prepared_names;
 mod rest;
 mod row_addresses;
