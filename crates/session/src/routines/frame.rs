@@ -2,8 +2,10 @@
 //!
 //! Invariant: a setting that a routine changes applies from its next statement on, and then to its callers.
 
+use super::read_only::ReadOnlyGuard;
 use super::valid_plans::ValidPlans;
 use crate::settings::Settings;
+use crate::settings::modes::READ_ONLY;
 use crate::statement::{PendingSettings, SessionView, StatementContext};
 use atoll_model::{Error, ErrorKind, Result, Routine, effort};
 use atoll_query::row::{self, NestedOptions, NestedResult, RowPlan, RunContext};
@@ -136,7 +138,14 @@ impl<'a> Frame<'a> {
             let owner = auth.catalog_for(routine.id).security().owner_of(routine.id);
             settings.act_as(owner, auth.current().roles().is_superuser(owner));
         }
-        routine.settings.iter().try_for_each(|(name, value)| settings.set(name, Some(value)))?;
+        let options = self.cx.txn.options();
+        for (name, value) in &routine.settings {
+            if settings.mode(&options, name).is_none() {
+                settings.set(name, Some(value))?;
+            } else if settings.check_mode_change(&options, name, Some(value))? {
+                settings.set_local(name, Some(value))?;
+            }
+        }
         if settings.lock_timeout() != self.cx.settings().lock_timeout() {
             self.cx.txn.require_own_node()?;
             self.may_postpone_inserts = false;
@@ -174,6 +183,8 @@ impl<'a> Frame<'a> {
         if plan.needs_own_node() {
             self.cx.txn.require_own_node()?;
         }
+        let is_restricted = self.cx.settings().has_become_read_only() && (plan.writes_or_locks() || plan.has_effects);
+        let _read_only = if is_restricted { Box::pin(ReadOnlyGuard::enter(&self.run)).await? } else { None };
         let options = NestedOptions { is_volatile: self.is_volatile, max_rows };
         row::run_nested(plan, &self.run, parameters, options).await
     }
@@ -195,7 +206,10 @@ impl<'a> Frame<'a> {
         self.may_postpone_inserts = may_postpone_inserts;
         let session = &view.session;
         let index = view.savepoints;
-        if !commit {
+        if commit {
+            // As in PostgreSQL, READ ONLY ends with the subtransaction in either case.
+            session.pending_settings.lock().restore_local(&pending_settings, READ_ONLY);
+        } else {
             session.nesting.trackers.rollback_to(&*self.cx.txn, savepoint);
             session.pending_settings.lock().restore(pending_settings);
             self.cx.txn.set_lock_timeout(lock_timeout);

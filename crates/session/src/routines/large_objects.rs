@@ -22,7 +22,7 @@ pub(super) async fn call(cx: &StatementContext, name: &str, arguments: &[Datum])
     cx.check_roles()?;
     let store = LargeObjectStore::new(cx);
     let only_reads = ["lo_open", "lo_close", "lo_get", "loread", "lo_lseek", "lo_tell"];
-    if cx.txn.options().read_only && !only_reads.contains(&name.trim_end_matches("64")) {
+    if cx.view.is_read_only() && !only_reads.contains(&name.trim_end_matches("64")) {
         return Err(Error::with_sqlstate("25006", format!("cannot execute {name}() in a read-only transaction")));
     }
     Ok(match (name, arguments) {

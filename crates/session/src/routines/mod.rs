@@ -9,6 +9,7 @@ mod convert;
 mod frame;
 mod large_objects;
 mod plpgsql;
+mod read_only;
 mod results;
 mod sql_function;
 mod statements;

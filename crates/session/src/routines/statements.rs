@@ -4,10 +4,11 @@
 
 use super::convert::Typed;
 use super::frame::Frame;
+use super::read_only::ReadOnlyGuard;
 use super::{Caller, invoke, run_block};
 use crate::commands::utility;
 use crate::ddl;
-use crate::settings::Settings;
+use crate::settings::{Settings, modes};
 use crate::statement::execute;
 use crate::statement::routines::{CachedPlan, PlanSlot};
 use atoll_model::{Error, ErrorKind, Result, Value, effort};
@@ -20,7 +21,7 @@ use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::Assignment;
 use atoll_sql::syntax::plpgsql::{Program, Scope, VariableConflict};
-use atoll_sql::syntax::tree::{Dml, Execute, Expr, ObjectKind, Statement};
+use atoll_sql::syntax::tree::{Dml, Execute, Expr, ObjectKind, Setting, Statement};
 use atoll_sql::types::{Collation, Datum, Field, RowType, Type};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -140,7 +141,7 @@ pub(super) async fn try_postpone(
     context: &(dyn Fn() -> Vec<String> + Sync),
 ) -> Result<bool> {
     let is_insert = matches!(source.statement, Statement::Dml(Dml::Insert(insert)) if insert.returning.is_empty());
-    if !is_insert || !frame.is_volatile || !frame.may_postpone_inserts {
+    if !is_insert || !frame.is_volatile || !frame.may_postpone_inserts || frame.cx.settings().has_become_read_only() {
         return Ok(false);
     }
     let (cached, parameters) = prepare(frame, source)?;
@@ -352,6 +353,13 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
             run_block(&cx, language.as_deref(), code, frame.control).await?;
             frame.follow_transaction().await?;
         }
+        S::Set { setting: Setting::Transaction(list), .. } => {
+            for mode in list {
+                let unsupported = || Error::unsupported("AS OF SYSTEM TIME cannot be set in a routine");
+                let (name, value) = modes::setting_of(mode).ok_or_else(unsupported)?;
+                cx.view.set_setting(name, Some(value), true)?;
+            }
+        }
         S::Set { local, setting } => {
             let (name, value) = ddl::routine::setting_value(setting, Some(&*cx.view))?;
             cx.view.set_setting(name, value.as_deref(), *local)?;
@@ -400,6 +408,8 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
 /// Runs DDL, or another statement that a client would run in the same way.
 async fn run_command(frame: &Frame<'_>, source: &Source<'_>) -> Result<Output> {
     frame.run.nesting.begin_utility(&frame.run).await?;
+    let is_restricted = frame.cx.settings().has_become_read_only();
+    let _read_only = if is_restricted { ReadOnlyGuard::enter(&frame.run).await? } else { None };
     let (cached, parameters) = utility::dml_of(source.statement)?.map(|_| prepare(frame, source)).transpose()?.unzip();
     let plan = cached.as_ref().map(|cached| &cached.plan);
     Ok(match utility::run(&frame.cx, source.statement, source.text, plan, parameters.unwrap_or_default()).await? {

@@ -111,8 +111,12 @@ impl TransactionBlock {
         if self.state.has_pending_settings() {
             self.save_settings();
             let mut pending = self.state.pending_settings.lock();
-            pending.apply_since(0, Arc::make_mut(&mut self.settings));
+            let settings = Arc::make_mut(&mut self.settings);
+            pending.apply_since(0, settings);
             pending.clear();
+            if settings.take_read_only() {
+                self.current.make_read_only();
+            }
         }
     }
 

@@ -21,6 +21,7 @@ impl TransactionControl for Control<'_> {
         Box::pin(async move {
             let mut session = self.0.lock().await;
             let (block, cursors) = &mut *session;
+            block.apply_pending_settings();
             let options = block.options();
             control::end_transaction(block, cursors, commit).await?;
             if chain {

@@ -4,11 +4,11 @@
 
 use super::block::TransactionBlock;
 use crate::settings::modes::{self, NominalModes};
-use crate::settings::{self, Settings, switch};
+use crate::settings::{self, Settings};
 use atoll_model::{Error, ErrorKind, Result, SqlType, text};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::row;
-use atoll_sql::syntax::tree::{Expr, IsolationLevel, Phrase, Setting, TransactionMode};
+use atoll_sql::syntax::tree::{Expr, IsolationLevel, Setting, TransactionMode};
 
 /// Executes SET.
 pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) -> Result<()> {
@@ -23,15 +23,9 @@ pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) 
         Setting::Transaction(_) if !block.is_open_or_warn("SET TRANSACTION") => Ok(()),
         Setting::Transaction(modes) => apply_modes(block, modes).and_then(|options| block.set_options(options)),
         Setting::SessionCharacteristics(modes) => modes.iter().try_for_each(|mode| {
-            let (name, value) = match *mode {
-                TransactionMode::Isolation(level) => ("default_transaction_isolation", level.keywords()),
-                TransactionMode::ReadOnly(is_on) => ("default_transaction_read_only", switch(is_on)),
-                TransactionMode::Deferrable(is_on) => ("default_transaction_deferrable", switch(is_on)),
-                TransactionMode::SystemTime(_) => {
-                    return Err(Error::unsupported("AS OF SYSTEM TIME cannot be a characteristic of a session"));
-                }
-            };
-            set_value(block, name, Some(value), local)
+            let unsupported = || Error::unsupported("AS OF SYSTEM TIME cannot be a characteristic of a session");
+            let (name, value) = modes::setting_of(mode).ok_or_else(unsupported)?;
+            set_value(block, &format!("default_{name}"), Some(value), local)
         }),
         Setting::FromCurrent(_) => Err(Error::unsupported("SET ... FROM CURRENT is not supported")),
         Setting::TransactionSnapshot(_) => Err(Error::internal("SET TRANSACTION SNAPSHOT changes no setting")),

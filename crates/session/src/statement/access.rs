@@ -8,6 +8,7 @@ use super::view::SessionView;
 use super::{StatementContext, current_row};
 use crate::ddl::{self, Binder};
 use crate::privileges::AuthorizationContext;
+use crate::settings::modes::READ_ONLY;
 use crate::{batch_plan, privileges, settings};
 use atoll_model::{
     Catalog, Consumer, Error, ErrorKind, FragmentId, Privileges, READ_ALL_STATS_ROLE, RelationId, Result, Row,
@@ -109,13 +110,17 @@ impl SessionAccess for SessionView {
         let value = qualified.as_deref().or(value);
         let mut validated = self.settings.as_ref().clone();
         self.session.pending_settings.lock().apply_since(self.settings_version, &mut validated);
+        let options = self.txn.options();
+        if let Some(mode) = validated.mode(&options, name) {
+            if !validated.check_mode_change(&options, name, value)? {
+                return Ok(mode.to_owned());
+            }
+            self.session.pending_settings.lock().push(READ_ONLY, Some("on".into()), true, &self.settings);
+            return Ok("on".into());
+        }
         validated.set(name, value)?;
         if let Some(warning) = value.and_then(|value| settings::warning(name, value)) {
             self.session.notice(&self.settings, Notice::new("WARNING", "01000", warning));
-        }
-        if self.settings.mode(&self.txn.options(), name).is_some_and(|mode| validated.get(name).ok() != Some(mode)) {
-            let message = format!("parameter \"{name}\" must be set before any query");
-            return Err(Error::new(ErrorKind::ActiveTransaction, message));
         }
         // The session clock is not stored with the settings.
         let value = if name.eq_ignore_ascii_case(settings::SESSION_CLOCK) {
@@ -496,7 +501,7 @@ impl SessionView {
 
     /// Checks that the transaction may change a sequence.
     fn check_writable(&self, sequence: &Sequence, function: &str) -> Result<()> {
-        if !self.txn.options().read_only || self.txn.catalog().schemas().is_temporary(sequence.name.schema()) {
+        if !self.is_read_only() || self.txn.catalog().schemas().is_temporary(sequence.name.schema()) {
             return Ok(());
         }
         Err(Error::new(

@@ -1,8 +1,10 @@
 //! The session state that functions such as `now()` and `current_setting(…)` can access.
 
 use super::SessionState;
+use super::pending::PendingSettings;
 use crate::privileges::AuthorizationContext;
 use crate::settings::Settings;
+use crate::settings::modes::READ_ONLY;
 use crate::shared::EngineShared;
 use atoll_model::{Result, Row};
 use atoll_ports::cluster::Transaction;
@@ -71,6 +73,15 @@ impl SessionView {
 
     pub(super) fn role(&self) -> &str {
         &self.settings.identity().current_user
+    }
+
+    /// Returns true if the transaction is read-only, or the statement has made it so.
+    pub(crate) fn is_read_only(&self) -> bool {
+        let has_change =
+            |pending: &PendingSettings| pending.value_since(self.settings_version, READ_ONLY, &self.settings).is_some();
+        self.txn.options().read_only
+            || self.settings.has_become_read_only()
+            || self.session.pending_settings.is_used_and(has_change)
     }
 
     pub(super) fn authorization_context(&self) -> AuthorizationContext {

@@ -105,6 +105,6 @@ pub(crate) fn setting_value<'s>(
         Setting::Default(name) => Ok((name.as_str(), None)),
         Setting::FromCurrent(name) => Ok((name.as_str(), session.and_then(|session| session.setting(name)))),
         Setting::TimeZoneInterval(_) => Err(Error::unsupported("SET TIME ZONE INTERVAL is not supported in a routine")),
-        _ => Err(Error::unsupported("SET TRANSACTION is not supported in a routine")),
+        _ => Err(Error::unsupported("this form of SET is not supported in a routine")),
     }
 }
