@@ -2,7 +2,7 @@
 
 use atoll_model::{
     Catalog, Conflict, Error, LeaderlessChange, LeaderlessOptions, Merge, NewColumn, Result, SqlType, Topology, Value,
-    name_in_option, text,
+    names_in_option, split_option, text,
 };
 
 /// Parses the options of a new table.
@@ -53,7 +53,7 @@ pub(crate) fn parse_change(name: &str, value: &str, catalog: &Catalog) -> Result
 }
 
 fn parse_topology(value: &str, catalog: &Catalog) -> Result<Topology> {
-    let edge = |edge: &str| match edge.split("->").map(name_in_option).collect::<Vec<_>>().as_slice() {
+    let edge = |edge: &str| match names_in_option(edge, "->").as_slice() {
         [from, to] if !from.is_empty() && !to.is_empty() && from != to => {
             Ok((catalog.placement().site_named(from)?, catalog.placement().site_named(to)?))
         }
@@ -64,7 +64,7 @@ fn parse_topology(value: &str, catalog: &Catalog) -> Result<Topology> {
         "mesh" => Topology::Mesh,
         "ring" => Topology::Ring,
         "star" => Topology::Star,
-        _ => Topology::Edges(value.split(',').map(edge).collect::<Result<_>>()?),
+        _ => Topology::Edges(split_option(value, ",").into_iter().map(edge).collect::<Result<_>>()?),
     })
 }
 

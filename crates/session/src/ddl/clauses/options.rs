@@ -4,7 +4,7 @@
 //! parameters cannot affect results, so they are only recorded.
 
 use atoll_model::text::{Interval, parse_interval};
-use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Result, name_in_option};
+use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Result, name_in_option, names_in_option};
 use atoll_sql::syntax::tree::{ForeignOption, OptionValue, StorageOption};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -199,7 +199,7 @@ pub(crate) fn parse_seconds(name: &str, value: &str) -> Result<Option<u64>> {
 
 /// Parses a comma-separated list of site names.
 fn sites(value: &str) -> Result<Vec<String>> {
-    let names: Vec<String> = value.split(',').map(name_in_option).collect();
+    let names: Vec<String> = names_in_option(value, ",");
     for (position, name) in names.iter().enumerate() {
         if name.is_empty() {
             return Err(invalid(format!("invalid value for option \"sites\": \"{value}\""))

@@ -6,7 +6,7 @@
 use crate::catalog::apply::placement::groups::GroupAllocator;
 use crate::{
     Allocation, Catalog, CatalogCommand, Error, ErrorKind, GroupOptions, Replication, Result, Site, SiteEngine, SiteId,
-    Sites, Table, Topology, name_in_option,
+    Sites, Table, Topology, names_in_option, split_option,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +28,8 @@ impl SiteMapping {
                 .hint("Name each site of the backup at most once, as in 'old1 = new1, old2 = new2'.")
         };
         let mut mapping = BTreeMap::new();
-        for pair in list.split(',') {
-            let names: Vec<String> = pair.split('=').map(name_in_option).collect();
+        for pair in split_option(list, ",") {
+            let names: Vec<String> = names_in_option(pair, "=");
             let [from, to] = <[String; 2]>::try_from(names).map_err(|_| invalid())?;
             if from.is_empty() || to.is_empty() || mapping.insert(from, to).is_some() {
                 return Err(invalid());

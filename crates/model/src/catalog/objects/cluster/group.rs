@@ -118,10 +118,35 @@ pub fn name_in_option(name: &str) -> String {
     }
 }
 
+/// Splits an option value at the separators outside double quotes. If a quote has no partner, none of them counts.
+pub fn split_option<'v>(value: &'v str, separator: &str) -> Vec<&'v str> {
+    let is_balanced = |text: &str| text.matches('"').count().is_multiple_of(2);
+    let has_quotes = is_balanced(value);
+    let mut parts = vec![];
+    let mut start = 0;
+    let mut scanned = 0;
+    let mut is_quoted = false;
+    for (position, _) in value.match_indices(separator) {
+        is_quoted ^= has_quotes && !is_balanced(&value[scanned..position]);
+        scanned = position;
+        if !is_quoted {
+            parts.push(&value[start..position]);
+            start = position + separator.len();
+        }
+    }
+    parts.push(&value[start..]);
+    parts
+}
+
+/// Returns the normalized names in an option value.
+pub fn names_in_option(value: &str, separator: &str) -> Vec<String> {
+    split_option(value, separator).into_iter().map(name_in_option).collect()
+}
+
 fn members(list: Option<&String>, is_default: bool) -> Result<Vec<String>> {
     let example = "Specify OPTIONS (members 'm1, m2, m3').";
     let list = list.ok_or_else(|| invalid("option \"members\" is required for engine quorum").hint(example))?;
-    let names: Vec<String> = list.split(',').map(name_in_option).collect();
+    let names: Vec<String> = names_in_option(list, ",");
     if names.iter().any(String::is_empty) {
         return Err(invalid_value("members", list).hint(example));
     }

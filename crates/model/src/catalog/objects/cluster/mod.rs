@@ -8,7 +8,7 @@ mod site;
 mod sites;
 
 pub use change_log::{ChangeLog, StreamScope, StreamedTables};
-pub use group::{GroupOptions, Quorum, name_in_option};
+pub use group::{GroupOptions, Quorum, name_in_option, names_in_option, split_option};
 pub use repository::{Repositories, Repository, RepositoryChange, normalize_prefix};
 pub use settings::{
     ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication, SnapshotSettings, SpreadThreshold,

@@ -5,7 +5,7 @@
 
 use crate::{
     Error, ErrorKind, Fragment, GroupOptions, LeaderlessOptions, NodeId, Result, Site, SiteEngine, SiteId, Table,
-    Topology, name_in_option,
+    Topology, names_in_option,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Sites {
     /// Returns the preferred leader of a group, or `None` for any other site.
     fn first_member(&self, group: &Site) -> Option<&Site> {
         let members = group.options.get(GroupOptions::MEMBERS).filter(|_| group.engine == SiteEngine::Quorum)?;
-        self.named(&name_in_option(members.split(',').next()?)).map(|member| &**member)
+        self.named(names_in_option(members, ",").first()?).map(|member| &**member)
     }
 
     /// Returns all replica groups.
