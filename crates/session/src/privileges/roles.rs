@@ -1,7 +1,7 @@
 //! Privilege checks for creating, altering and dropping roles, and for granting membership in them.
 //!
-//! Invariant: CREATEROLE never suffices to gain the privileges of a superuser, a cluster administrator or a
-//! predefined role.
+//! Invariant: CREATEROLE never suffices to gain REPLICATION, BYPASSRLS, or the privileges of a superuser, a cluster
+//! administrator or a predefined role.
 
 use super::insufficient_privilege;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, RoleChange};
@@ -105,7 +105,7 @@ pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Ca
 /// 15, where CREATEROLE can alter and grant members of superuser roles, and so escalate to superuser.
 fn superuser_required(action: &str, role: &str) -> Error {
     insufficient_privilege(format!("must be superuser to {action} role \"{role}\"")).detail(format!(
-        "The role is {0}, or a member of that role, of a predefined role or of a superuser role.",
+        "The role is, or is a member of, {}, a predefined role, or a role with SUPERUSER, REPLICATION or BYPASSRLS.",
         atoll_model::ADMIN_ROLE
     ))
 }

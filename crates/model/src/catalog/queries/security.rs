@@ -216,10 +216,13 @@ impl<'a> Security<'a> {
         }
     }
 
-    /// Returns true if CREATEROLE gives no control over `role`, because it may become an administrator, or
-    /// is a predefined role or a member of one.
+    /// Returns true if CREATEROLE gives no control over `role`, because it has privileges that only a superuser can
+    /// give, or belongs to a role that has them.
     pub fn is_protected_role(self, role: &str) -> bool {
-        self.may_become_administrator(role) || self.reachable_roles(role, |_, _| true).into_iter().any(is_predefined)
+        let is_privileged = |name: &str| {
+            is_predefined(name) || self.catalog.roles.get(name).is_some_and(|own| own.replication || own.bypass_rls)
+        };
+        self.may_become_administrator(role) || self.reachable_roles(role, |_, _| true).into_iter().any(is_privileged)
     }
 
     /// Returns the privileges that the predefined roles among `roles` have on a schema or relation without a grant.
