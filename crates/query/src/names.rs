@@ -22,7 +22,10 @@ pub fn is_system_schema(name: &str) -> bool {
 
 /// Returns the schema and the name by which statements refer to an object of the catalog.
 pub fn qualified<'a>(catalog: &'a Catalog, name: &'a RelationName) -> (&'a str, &'a str) {
-    name.system_name().map_or_else(|| (catalog.schemas().name_of(name.schema()), name.as_str()), |name| (ATOLL, name))
+    match name.system_name() {
+        Some(own) if !catalog.is_misnamed_part(name) => (ATOLL, own),
+        _ => (catalog.schemas().name_of(name.schema()), name.as_str()),
+    }
 }
 
 /// Splits a comma-separated list of identifiers. Returns `None` if it is malformed.
@@ -175,7 +178,8 @@ impl SearchPath {
     pub fn relation(&self, catalog: &Catalog, schema: Option<&str>, name: &str) -> Result<Option<RelationName>> {
         let exists = |name: &RelationName| catalog.names().contains_key(name);
         Ok(match schema {
-            Some(ATOLL) => Some(RelationName::public(&format!("{SYSTEM_SCHEMA}{name}"))).filter(exists),
+            Some(ATOLL) => Some(RelationName::public(&format!("{SYSTEM_SCHEMA}{name}")))
+                .filter(|name| exists(name) && !catalog.is_misnamed_part(name)),
             Some(schema) => self.schema(catalog, schema)?.map(|schema| RelationName::new(schema, name)).filter(exists),
             None => self.schemas.iter().map(|schema| RelationName::new(*schema, name)).find(exists),
         })

@@ -268,6 +268,14 @@ impl Catalog {
         table.or_else(|| Some(&self.views.get(&id)?.name)).or_else(|| Some(&self.sequences.get(&id)?.name))
     }
 
+    /// Returns true for a part of a user's table whose name has the [prefix of system tables](crate::SYSTEM_SCHEMA).
+    /// Release 0.5.0 allowed such names for indexes and partitions.
+    pub fn is_misnamed_part(&self, name: &RelationName) -> bool {
+        let has_prefix = |name: &RelationName| name.starts_with(crate::SYSTEM_SCHEMA);
+        let table = || self.relation_name(self.names.secured_relation(name)?);
+        has_prefix(name) && table().is_some_and(|table| !has_prefix(table))
+    }
+
     /// Returns a name with the qualifiers that distinguish it within the cluster: `t`, `schema.t` or
     /// `database.schema.t`.
     pub fn display_name(&self, name: &RelationName) -> String {

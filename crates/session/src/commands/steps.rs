@@ -8,7 +8,7 @@ use super::{
     reindex, unreplicated,
 };
 use crate::ddl::services::publication;
-use crate::ddl::{Binder, BoundDdl, DdlStep};
+use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, ObjectCommand, RelationName, Result};
@@ -77,6 +77,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 let before = cx.catalog();
                 let progress = index_progress::start_step(cx, command);
                 ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
+                ddl::check_part_names(&initial_catalog, &before, &cx.catalog())?;
                 if let Some(running) = cx.view.session.running_ddl.lock().last_mut() {
                     running.record(&before, &cx.catalog());
                 }

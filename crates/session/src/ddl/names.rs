@@ -59,6 +59,14 @@ impl Binder<'_> {
 
     /// Resolves the name of a relation. Returns `None` if the relation or its schema does not exist.
     pub(crate) fn find_relation(&self, name: &QualifiedName) -> Result<Option<RelationName>> {
+        // Its owner must be able to rename or drop a misnamed part.
+        if name.name.starts_with(SYSTEM_SCHEMA)
+            && let Some(found) =
+                self.path().relation(self.catalog, name.qualifiers.last().map(Name::as_str), &name.name)?
+            && self.catalog.is_misnamed_part(&found)
+        {
+            return Ok(Some(found));
+        }
         match self.qualifier(name)? {
             Some(schema) if is_system_schema(schema) => Err(schema_denied(schema)),
             schema => self.path().relation(self.catalog, schema, &name.name),
@@ -115,6 +123,22 @@ impl Binder<'_> {
         }
         Err(Error::new(ErrorKind::InsufficientPrivilege, format!("must be owner of {kind} {name}")))
     }
+}
+
+/// Checks that a command, which has turned `before` into `after`, has given no index or partition the name of a system
+/// table. One that had such a name when the statement began, in `initial`, may get it again.
+pub(crate) fn check_part_names(initial: &Catalog, before: &Catalog, after: &Catalog) -> Result<()> {
+    let mut added = after.names().added_since(before.names()).map(|(name, _)| name);
+    match added.find(|name| after.is_misnamed_part(name) && !initial.is_misnamed_part(name)) {
+        Some(name) => Err(reserved_name(name)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the error for a name that has the prefix of system tables.
+pub(super) fn reserved_name(name: &str) -> Error {
+    schema_denied("atoll")
+        .detail(format!("The name \"{name}\" has the prefix \"{SYSTEM_SCHEMA}\", which is reserved for system tables."))
 }
 
 /// Resolves the name of a topic, which can only be in [`SchemaId::PUBLIC`].

@@ -225,6 +225,10 @@ fn partitioning(
     target.check_object_ids(binder.catalog)?;
     let declare = |PartitionDefinition { name, bound, options, tablespace }: &PartitionDefinition| {
         binder.check_create(table.name.schema())?;
+        // The name enters the catalog only when the change completes, after this statement's checks.
+        if name.starts_with(SYSTEM_SCHEMA) {
+            return Err(names::reserved_name(name));
+        }
         let options = options::pairs(options);
         if options.iter().any(|(option, _)| option != "sites") {
             return Err(invalid("only the option \"sites\" is valid for a partition"));

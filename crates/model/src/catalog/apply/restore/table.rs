@@ -118,7 +118,8 @@ struct Importer<'a> {
 impl Importer<'_> {
     /// Returns the name of a part of the table, with the table's new name in place of the old one.
     fn part_name(&self, old: &str) -> String {
-        old.strip_prefix(self.old_name.as_str()).map_or_else(|| old.to_owned(), |rest| format!("{}{rest}", self.name))
+        let renamed = old.strip_prefix(self.old_name.as_str()).map(|rest| format!("{}{rest}", self.name));
+        renamed.filter(|name| !name.starts_with(crate::SYSTEM_SCHEMA)).unwrap_or_else(|| old.to_owned())
     }
 
     /// Registers a part of the table under an unused name, and returns that name.

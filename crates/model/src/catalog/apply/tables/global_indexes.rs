@@ -258,9 +258,15 @@ fn create_global_index(
     is_complete: bool,
 ) -> Result<()> {
     limits::check("tables", catalog.tables.len(), limits::MAX_RELATIONS)?;
-    let id = RelationId(catalog.fresh_id()?);
-    let name = RelationName::public(&format!("{SYSTEM_SCHEMA}{ENTRY_TABLE_PREFIX}{id}"));
-    let key_name = format!("{name}_key");
+    // A misnamed part of a table may have one of the names.
+    let (id, name, key_name) = loop {
+        let id = RelationId(catalog.fresh_id()?);
+        let name = RelationName::public(&format!("{SYSTEM_SCHEMA}{ENTRY_TABLE_PREFIX}{id}"));
+        let key_name = format!("{name}_key");
+        if !catalog.names.contains_key(&name) && !catalog.names.contains_key(&name.sibling(&key_name)) {
+            break (id, name, key_name);
+        }
+    };
     let mut entries = Table {
         key: shape.key,
         primary_key: Some(key_name.clone()),

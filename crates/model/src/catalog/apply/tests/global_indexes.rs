@@ -45,6 +45,20 @@ fn set_global(index: &str, value: bool) -> CatalogCommand {
 }
 
 #[test]
+fn entry_tables_avoid_the_names_of_misnamed_indexes() {
+    let first = &mut cluster(3);
+    first.run_at_node(create(users()));
+    let name = first.catalog.tables[&first.table("users").global_indexes[0].entries].name.clone();
+
+    let mut table = users();
+    table.uniques[0].name = Some(name.to_string());
+    let script = &mut cluster(3);
+    script.run_at_node(create(table));
+    assert!(script.catalog.is_misnamed_part(&name));
+    assert_eq!(script.global_indexes(), [format!("{name} (id, email) ready")]);
+}
+
+#[test]
 fn unique_constraints_without_the_shard_key_become_global() {
     let by_org = with_fragmentation(users(), NewFragmentation::Hash(vec!["org".into()]));
     let cases = [
