@@ -12,7 +12,7 @@ use atoll_model::{Catalog, Column, RelationName, Result, SqlType, Table, Value, 
 use atoll_ports::session::{ResultColumn, TypeCodec};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, NO_MODIFIER, Type};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -84,17 +84,17 @@ pub fn to_names(definitions: &Arc<Definitions>, table: &Table, column: &Column, 
     }
 }
 
-/// Maps each OID of a table, partition or index that only `before` has to the OID that has its name in `after`.
+/// Maps the OID of each relation in `before` to the one that its name has in `after`, if they differ.
 pub fn replaced_oids(before: &Catalog, after: &Catalog) -> BTreeMap<u32, u32> {
     let new = changed_relations(after, before);
-    let remaining: BTreeSet<u32> = new.values().copied().collect();
-    let removed = changed_relations(before, after).into_iter().filter(|(_, oid)| !remaining.contains(oid));
-    removed.filter_map(|(name, oid)| Some((oid, *new.get(&name)?))).collect()
+    let pairs = changed_relations(before, after).into_iter().filter_map(|(name, oid)| Some((oid, *new.get(&name)?)));
+    pairs.filter(|(old, new)| old != new).collect()
 }
 
-/// Returns the OIDs of the tables that differ in `other`, and those of their partitions and indexes.
+/// Returns the OIDs of the sequences and tables that differ in `other`, and those of their partitions and indexes.
 fn changed_relations(catalog: &Catalog, other: &Catalog) -> BTreeMap<RelationName, u32> {
-    let mut oids = BTreeMap::new();
+    let sequences = catalog.sequences().updated_since(other.sequences());
+    let mut oids: BTreeMap<_, _> = sequences.map(|(id, sequence)| (sequence.name.clone(), id.0)).collect();
     for (_, table) in catalog.tables().updated_since(other.tables()) {
         for entry in TableEntry::of(catalog, table).with_partitions() {
             oids.insert(entry.name(), entry.oid());

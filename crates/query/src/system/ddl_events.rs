@@ -1,6 +1,7 @@
 //! The rows that tell event triggers what a DDL statement has created, altered and dropped.
 //!
-//! Invariant: the rows come from the catalogs before and after the statement, so no statement needs to report them.
+//! Invariant: the rows come from the catalogs before and after each step of the statement, so no statement needs to
+//! report them. An object that exists only between two steps is not listed.
 
 use super::addresses::Address;
 use super::identities::{Identity, identify, with_parts};
@@ -9,6 +10,32 @@ use atoll_model::{Catalog, ObjectId, RelationId};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Array, Datum};
 use std::collections::BTreeSet;
+
+/// What the steps of a DDL statement have done so far.
+#[derive(Clone, Default)]
+pub struct DdlChanges {
+    changed: BTreeSet<RelationId>,
+    created: BTreeSet<ObjectId>,
+    dropped: BTreeSet<ObjectId>,
+}
+
+impl DdlChanges {
+    /// Records a step that has altered objects, but neither created nor dropped any.
+    pub fn add_altered(&mut self, ids: impl IntoIterator<Item = RelationId>) {
+        self.changed.extend(ids);
+    }
+
+    /// Records a step that has turned `before` into `after`. Differences in other objects than `ids` are ignored.
+    pub fn add(&mut self, before: &Catalog, after: &Catalog, ids: impl IntoIterator<Item = RelationId>) {
+        for id in ids {
+            let old = BTreeSet::from_iter(with_parts(before, id));
+            let new = BTreeSet::from_iter(with_parts(after, id));
+            self.dropped.extend(old.difference(&new).cloned());
+            self.created.extend(new.difference(&old).cloned());
+            self.changed.insert(id);
+        }
+    }
+}
 
 /// The effect of a DDL statement. Both readers have an empty search path.
 pub struct DdlEffect<'a> {
@@ -20,32 +47,26 @@ pub struct DdlEffect<'a> {
     pub after: Reader<'a>,
     /// The existing objects that the statement names, as they were identified before it.
     pub targets: &'a [ObjectId],
-    /// The objects that it has changed.
-    pub changed: &'a BTreeSet<RelationId>,
+    /// What its steps have done.
+    pub changes: &'a DdlChanges,
 }
 
 impl DdlEffect<'_> {
-    /// Returns the objects that `catalog` has and `other` lacks. A renamed part keeps its address.
-    fn only_in(&self, catalog: &Catalog, other: &Catalog) -> Vec<ObjectId> {
-        let mut found = vec![];
-        for id in self.changed {
-            let others = with_parts(other, *id);
-            let addresses: Vec<Address> = others.iter().filter_map(|object| Address::of(other, object)).collect();
-            let is_renamed = |object: &ObjectId| {
-                let has_id = matches!(object, ObjectId::Column(..) | ObjectId::Default(..));
-                !has_id && Address::of(catalog, object).is_some_and(|address| addresses.contains(&address))
-            };
-            let is_implied = |object: &ObjectId| others.is_empty() && matches!(object, ObjectId::Column(..));
-            let own = with_parts(catalog, *id).into_iter();
-            found.extend(own.filter(|object| !others.contains(object) && !is_renamed(object) && !is_implied(object)));
-        }
-        found
+    /// Returns those of `objects` that `catalog` has, each relation or type before its parts.
+    fn existing(&self, catalog: &Catalog, objects: &BTreeSet<ObjectId>) -> Vec<ObjectId> {
+        let all = self.changes.changed.iter().flat_map(|id| with_parts(catalog, *id));
+        all.filter(|object| objects.contains(object)).collect()
     }
 
     /// Returns the rows of `pg_event_trigger_dropped_objects`.
     pub fn dropped_objects(&self) -> Vec<Vec<Datum>> {
         let catalog = self.before.catalog;
-        let mut dropped = self.only_in(catalog, self.after.catalog);
+        let mut dropped = self.existing(catalog, &self.changes.dropped);
+        // A column that goes with its relation or type is not listed.
+        dropped.retain(|object| match object {
+            ObjectId::Column(id, _) => self.after.catalog.objects().has_relation(*id),
+            _ => true,
+        });
         let is_original = |object: &ObjectId| match object {
             _ if self.tag.starts_with("DROP") => self.targets.contains(object) || self.tag == "DROP OWNED",
             ObjectId::Index(..) => false,
@@ -85,7 +106,7 @@ impl DdlEffect<'_> {
         }
         let catalog = self.after.catalog;
         let is_create = self.tag.starts_with("CREATE");
-        let mut objects = self.only_in(catalog, self.before.catalog);
+        let mut objects = self.existing(catalog, &self.changes.created);
         objects.retain(|object| match object {
             ObjectId::Index(..) | ObjectId::Fragment(..) | ObjectId::Trigger(..) | ObjectId::Policy(..) => is_create,
             _ => object.parent().is_none(),
@@ -96,7 +117,7 @@ impl DdlEffect<'_> {
             if catalog.objects().contains(target) { Some(target.clone()) } else { at_address() }
         }));
         if objects.is_empty() {
-            objects.extend(self.changed.iter().filter_map(|id| with_parts(catalog, *id).into_iter().next()));
+            objects.extend(self.changes.changed.iter().filter_map(|id| with_parts(catalog, *id).into_iter().next()));
         }
         let row = |(position, object): (usize, &ObjectId)| {
             let identity = identify(&self.after, object)?;

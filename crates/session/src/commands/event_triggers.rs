@@ -58,8 +58,8 @@ impl Command {
         if let Statement::Grant(grant) | Statement::AlterDefaultPrivileges { grant, .. } = statement {
             return [vec![], vec![privilege_command(&self.tag, ddl::tags::granted_kind(grant))]];
         }
-        let running = self.session.running_ddl.lock().last().map(|own| (own.initial.clone(), own.changed.clone()));
-        let (initial, changed) = running.unwrap_or_default();
+        let running = self.session.running_ddl.lock().last().map(|own| (own.initial.clone(), own.changes.clone()));
+        let (initial, changes) = running.unwrap_or_default();
         let after = cx.definitions();
         let before = initial.map_or_else(|| after.clone(), |catalog| cx.shared.definitions(&catalog));
         let identity = Identity { search_path: "".into(), ..cx.identity().clone() };
@@ -68,7 +68,7 @@ impl Command {
             before: Reader::new(&*before, SearchPath::new(before.catalog(), &identity)),
             after: Reader::new(&*after, SearchPath::new(after.catalog(), &identity)),
             targets: &self.targets,
-            changed: &changed,
+            changes: &changes,
         };
         [effect.dropped_objects(), effect.commands()]
     }

@@ -1,4 +1,4 @@
-//! Updates stored `regclass` values when ATTACH, DETACH or a rewrite has given a partition or an index a new OID.
+//! Updates stored `regclass` values when a statement has given a partition, an index or a sequence a new OID.
 //!
 //! Invariant: each table is changed as its owner and without triggers. No error shows its rows to the caller.
 

@@ -6,9 +6,14 @@ use atoll_model::{BOOTSTRAP_ROLE, CatalogCommand, PublicationCommand, Result, Ta
 use atoll_ports::cluster::Transaction;
 use std::sync::Arc;
 
-/// Applies an authorized catalog command, and makes `owner` the owner of the objects that it creates.
-pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogCommand, owner: &str) -> Result<()> {
-    let needs_access = owner != BOOTSTRAP_ROLE || !txn.catalog().access().defaults.is_empty();
+/// Applies an authorized catalog command, and makes `owner` the owner of the objects that it creates. Without one, the
+/// caller sets their owners and privileges.
+pub(super) async fn apply_as_owner(
+    txn: &Arc<dyn Transaction>,
+    command: CatalogCommand,
+    owner: Option<&str>,
+) -> Result<()> {
+    let owner = owner.filter(|owner| *owner != BOOTSTRAP_ROLE || !txn.catalog().access().defaults.is_empty());
     let creates_objects = matches!(
         command,
         CatalogCommand::CreateTable(_)
@@ -26,5 +31,5 @@ pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogC
             | CatalogCommand::Type(_)
             | CatalogCommand::AlterTable { change: TableChange::AddColumn(_) | TableChange::AddIdentity { .. }, .. }
     );
-    txn.apply_as(command, (needs_access && creates_objects).then(|| owner.to_owned())).await
+    txn.apply_as(command, owner.filter(|_| creates_objects).map(str::to_owned)).await
 }

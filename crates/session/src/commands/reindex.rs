@@ -6,8 +6,8 @@ use super::{computed, copy, index_progress, locks};
 use crate::ddl::{self, Upgrade};
 use crate::statement::StatementContext;
 use atoll_model::{
-    Catalog, CatalogCommand, CollatedOrder, Error, ErrorKind, Index, IndexId, NewIndex, RelationId, RelationName,
-    Result, Table, TableChange,
+    Catalog, CatalogCommand, CollatedOrder, Error, ErrorKind, Index, IndexId, NewIndex, ObjectCommand, ObjectId,
+    RelationId, RelationName, Result, Table, TableChange,
 };
 use atoll_ports::progress::{IndexCommand, Progress};
 use atoll_ports::session::Execution;
@@ -156,8 +156,13 @@ pub(super) async fn renew(cx: &StatementContext, id: RelationId, name: &str, pro
 
 /// Drops an index and creates it again.
 async fn recreate(cx: &StatementContext, table: &Table, index: &Index, progress: &Progress) -> Result<()> {
+    let object = ObjectId::Index(table.id, index.name.clone());
+    let text = cx.catalog().objects().comment_on(&object).map(str::to_owned);
     cx.txn.apply(CatalogCommand::DropIndex { name: table.name.sibling(&index.name) }).await?;
     create(cx, table.id, table.new_index(index), progress).await?;
+    if text.is_some() {
+        cx.txn.apply(CatalogCommand::Object(ObjectCommand::Comment { object, text })).await?;
+    }
     match table.partition_member(&index.name) {
         Some(member) => alter(cx, table.id, TableChange::AddPartitionMember(member.clone())).await,
         None => Ok(()),

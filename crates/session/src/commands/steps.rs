@@ -71,15 +71,16 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     for (position, step) in steps.iter().enumerate() {
         match step {
             DdlStep::Check { .. } if enforced.contains(&position) => {}
-            DdlStep::Apply(command) | DdlStep::Cascade(command) => {
+            DdlStep::Apply(command) | DdlStep::Cascade(command) | DdlStep::Replace(command) => {
                 let truncation = Some(command).filter(|_| tag == "TRUNCATE TABLE");
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::Before).await?;
                 let before = cx.catalog();
                 let progress = index_progress::start_step(cx, command);
-                ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
+                let owner = (!matches!(step, DdlStep::Replace(_))).then_some(&*cx.identity().current_user);
+                ownership::apply_as_owner(&cx.txn, command.clone(), owner).await?;
                 ddl::check_part_names(&initial_catalog, &before, &cx.catalog())?;
                 if let Some(running) = cx.view.session.running_ddl.lock().last_mut() {
-                    running.record(&before, &cx.catalog());
+                    running.record(&before, &cx.catalog(), step.keeps_objects());
                 }
                 Box::pin(large_objects::follow_role(cx, command)).await?;
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
@@ -87,7 +88,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 cx.view.session.nesting.check_unused(&before, &cx.catalog(), tag)?;
                 deferred::check_no_pending_events(cx, &before, command, tag)?;
                 deferred::warn_of_immediate_keys(cx, &before, command);
-                warn_if_unpublished(cx, command);
+                if !step.keeps_objects() {
+                    warn_if_unpublished(cx, command);
+                }
                 data_steps::check_mergeable(cx, command)?;
                 Box::pin(computed::backfill(cx, &before, command, &progress)).await?;
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::After).await?;
@@ -113,7 +116,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
             }
         }
     }
-    if steps.iter().any(|step| matches!(step, DdlStep::Copy { .. })) {
+    if steps.iter().any(renews_oids) {
         Box::pin(object_ids::update_stored(cx, &initial_catalog)).await?;
     }
     Box::pin(reindex::order_new_indexes(cx, &initial_catalog, &rebuilt_tables(&steps))).await?;
@@ -121,6 +124,12 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
         cx.notice(Notice::new("WARNING", "01000", message));
     }
     Ok(())
+}
+
+/// Returns true for a step of a statement that can give an existing relation a new OID.
+fn renews_oids(step: &DdlStep) -> bool {
+    matches!(step, DdlStep::Copy { .. } | DdlStep::Restart { .. } | DdlStep::Replace(CatalogCommand::DropIndex { .. }))
+        || matches!(step.command(), Some(CatalogCommand::Truncate { restart_identity: true, .. }))
 }
 
 /// Warns if a command has created a table that the publication of its schema cannot include.

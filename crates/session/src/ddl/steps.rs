@@ -16,6 +16,9 @@ pub(crate) enum DdlStep {
     Apply(CatalogCommand),
     /// Changes the catalog without a privilege check, because the binder has authorized the change that implies it.
     Cascade(CatalogCommand),
+    /// Like [`DdlStep::Cascade`], for a command that removes or creates the definition of an object that continues to
+    /// exist for the user. Event triggers see no drop and no creation, and no default privileges apply.
+    Replace(CatalogCommand),
     /// Copies all rows of a table or fragment whose storage is about to be dropped.
     Copy {
         /// The table to lock against writes.
@@ -65,9 +68,18 @@ impl DdlStep {
     /// Returns the step's catalog command.
     pub(crate) fn command(&self) -> Option<&CatalogCommand> {
         match self {
-            DdlStep::Apply(command) | DdlStep::Cascade(command) => Some(command),
+            DdlStep::Apply(command) | DdlStep::Cascade(command) | DdlStep::Replace(command) => Some(command),
             _ => None,
         }
+    }
+
+    /// Returns true if all objects continue to exist for the user, even those whose [`atoll_model::ObjectId`] changes.
+    pub(crate) fn keeps_objects(&self) -> bool {
+        matches!(self, DdlStep::Replace(_))
+            || matches!(
+                self.command(),
+                Some(CatalogCommand::Object(ObjectCommand::Rename { .. }) | CatalogCommand::RestartSequence { .. })
+            )
     }
 }
 
@@ -118,6 +130,23 @@ impl BoundDdl {
     /// Appends a catalog command that needs no further privilege check.
     pub(crate) fn cascade(&mut self, command: CatalogCommand) {
         self.steps.push(DdlStep::Cascade(command));
+    }
+
+    /// Appends a [`DdlStep::Replace`].
+    pub(super) fn replace(&mut self, command: CatalogCommand) {
+        self.steps.push(DdlStep::Replace(command));
+    }
+
+    /// Turns the commands that `bind` appends into [replacements](DdlStep::Replace).
+    pub(super) fn replacing(&mut self, bind: impl FnOnce(&mut BoundDdl) -> Result<()>) -> Result<()> {
+        let first = self.steps.len();
+        bind(self)?;
+        for step in &mut self.steps[first..] {
+            if let Some(command) = step.command().cloned() {
+                *step = DdlStep::Replace(command);
+            }
+        }
+        Ok(())
     }
 
     /// Appends a change of an object whose owner has been checked.

@@ -44,7 +44,7 @@ pub use copy::CopiedIds;
 pub use large_objects::LargeObjectAccess;
 pub use placement::allocate_to_groups;
 pub use restore::SiteMapping;
-pub use tables::{check_can_rebuild, check_mergeable};
+pub use tables::{check_bounds, check_can_rebuild, check_mergeable};
 
 use crate::{Auxiliary, Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
 use placement::{groups, layout, losses, repartition, replica_moves, sites};

@@ -14,6 +14,7 @@ pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectComman
             comments::set_comment(catalog, object, text.clone().filter(|text| !text.is_empty()));
             Ok(())
         }
+        ObjectCommand::CommentByName { table, object, text } => comments::set_by_name(catalog, table, object, text),
         ObjectCommand::CopyComments { from, to } => comments::copy_comments(catalog, from, to),
         ObjectCommand::AlterSequence(new) => {
             let NewSequence { name, start, increment, min, max, cycle, traits } = new.clone();

@@ -138,6 +138,15 @@ pub enum ObjectCommand {
         /// The staging table.
         staging: RelationName,
     },
+    /// Sets a comment on a table that an earlier command of the statement may create, or on one of its parts.
+    CommentByName {
+        /// The table.
+        table: RelationName,
+        /// The table or its part. The table's ID replaces the one in it.
+        object: ObjectId,
+        /// The comment.
+        text: String,
+    },
 }
 
 /// The layout of a table after a rebuild.

@@ -93,7 +93,8 @@ fn alter_identity(
         .ok_or_else(|| Error::internal("identity column has no sequence"))?;
     let ColumnAction::AlterIdentity(changes) = action else {
         let objects = [ObjectId::Default(table.id, column.id), ObjectId::Relation(own.id)];
-        return cascade::drop_with_dependents(binder, &objects, false, bound);
+        // As in PostgreSQL, event triggers see a change of the column, not a drop of its sequence.
+        return bound.replacing(|bound| cascade::drop_with_dependents(binder, &objects, false, bound));
     };
     let mut options = vec![];
     for change in changes {

@@ -46,6 +46,7 @@ pub(super) fn add(
     }
     index_constraint::warn_of_immediate_primary_key(syntax, bound);
     let mut preview = CatalogPreview::new(binder, bound);
+    let mut index_comment = None;
     let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
         && let Some(existing) = &key.existing_index
     {
@@ -53,6 +54,8 @@ pub(super) fn add(
         let deferral = table_constraint::deferral(syntax.attributes);
         let definition = partition_member::definition_of(table, existing);
         let index = index_constraint::take_existing(table, fragment, existing, definition, name, deferral, bound)?;
+        let text = binder.catalog.objects().comment_on(&ObjectId::Index(table.id, existing.to_string()));
+        index_comment = index.name.clone().zip(text.map(str::to_owned));
         if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
             Some(index_constraint::primary_key(index))
         } else if deferral.is_never() && fragment.is_none() {
@@ -74,6 +77,13 @@ pub(super) fn add(
     // The caller has written a new CHECK constraint, so it is validated with the caller's privileges.
     let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
     add_resolved(&binder, table, fragment, resolved, validator, bound)?;
+    if let Some((name, text)) = index_comment {
+        bound.object(ObjectCommand::CommentByName {
+            table: table.name.clone(),
+            object: ObjectId::Index(table.id, name),
+            text,
+        });
+    }
     if syntax.attributes.no_inherit && matches!(syntax.kind, ConstraintKind::Check(_)) {
         let name = table.name.clone();
         let (binder, table) = preview.table_after(bound, &name)?;

@@ -5,6 +5,7 @@ pub(super) mod alter;
 mod alter_column;
 mod alter_constraint;
 mod alter_options;
+mod carry_over;
 mod column_type;
 pub(super) mod create;
 pub(super) mod import;

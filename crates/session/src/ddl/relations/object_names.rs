@@ -11,7 +11,8 @@ use crate::ddl::table_parts::table_constraint::TableConstraint;
 use crate::ddl::table_parts::{column, constraint};
 use crate::ddl::{Binder, BoundDdl, object};
 use atoll_model::{
-    Catalog, Column, ColumnId, Error, ObjectCommand, ObjectId, RelationId, RelationName, Result, Table, TableChange,
+    Catalog, CatalogCommand, Column, ColumnId, Error, ObjectCommand, ObjectId, RelationId, RelationName, Result, Table,
+    TableChange,
 };
 use atoll_sql::syntax::parse_type;
 use atoll_sql::syntax::tree::{Constraint, TableAction};
@@ -68,7 +69,10 @@ pub(super) fn convert(binder: &Binder<'_>, columns: Vec<TableColumn<'_>>, bound:
     let connected = connected(catalog, columns);
     for Conversion { table, keys, .. } in connected.values() {
         object::check_owner(binder, &ObjectId::Relation(table.id))?;
-        keys.iter().for_each(|name| bound.alter(table, TableChange::DropConstraint { name: (*name).to_owned() }));
+        for name in keys {
+            let change = TableChange::DropConstraint { name: (*name).to_owned() };
+            bound.replace(CatalogCommand::AlterTable { table: table.name.clone(), change });
+        }
     }
     for Conversion { table, columns, .. } in connected.values() {
         let (binder, table) = preview.table_after(bound, &table.name)?;

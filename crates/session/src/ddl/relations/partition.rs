@@ -1,8 +1,9 @@
 //! Binds ATTACH PARTITION and DETACH PARTITION. A fragment is not a table, so both copy its rows.
 //!
-//! Invariant: the rows, indexes, constraints and triggers of the partition survive. It must have no other dependents.
+//! Invariant: the rows, indexes, constraints and triggers of the partition survive, and no event trigger sees them
+//! dropped or created. It must have no other dependents.
 
-use super::{alter_constraint, partition_member, replica_identity};
+use super::{alter_constraint, carry_over, partition_member, replica_identity};
 use crate::ddl::admin::cascade;
 use crate::ddl::clauses::validation;
 use crate::ddl::names::{column_names, wrong_kind};
@@ -39,6 +40,8 @@ pub(super) fn attach(
     let bounds = fragment::bounds(binder, &table.level(parent), &partition.bound)?;
     check_can_attach(catalog, table, child)?;
     check_columns(table, child)?;
+    atoll_model::check_bounds(&table.level(parent), &name, &bounds)?;
+    carry_over::warn_of_losses(catalog, table, child, bound);
     let is_own = |member: &str| !is_inherited(catalog, table, parent, child, member);
     check_gains_no_privileges(binder, table, child, is_own)?;
     if column::visible(table).zip(column::visible(child)).any(|(first, second)| first.name != second.name) {
@@ -76,22 +79,30 @@ pub(super) fn attach(
         role: crate::ddl::CopyRole::Owner,
     });
     bound.steps.push(check_all_arrived(catalog, &name, &staging));
-    cascade::drop_with_dependents(&preview.after(bound)?, std::slice::from_ref(&object), false, bound)
+    // A partition cannot own a sequence. That of a serial column may have other users, so it stays.
+    for sequence in catalog.tags().owned_sequences(child.id) {
+        if !column::visible(child)
+            .any(|own| catalog.sequences().is_identity(own) && sequence.owned_by == Some((child.id, own.id)))
+        {
+            bound.object(ObjectCommand::DisownSequence(sequence.name.clone()));
+        }
+    }
+    let filled = preview.after(bound)?;
+    bound
+        .replacing(|bound| cascade::drop_with_dependents(&filled, std::slice::from_ref(&object), false, bound))
         .map_err(|error| with_dependents("attach", &name, error))?;
     bound.object(ObjectCommand::Rename {
         object: ObjectId::Fragment(table.id, staging.to_string()),
         name: name.to_string(),
     });
-    let text = catalog.objects().comment_on(&object).map(str::to_owned);
-    bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, name.to_string()), text });
     for own in child.fragments.partitions().filter(|_| is_partitioned) {
-        let text = catalog.objects().comment_on(&ObjectId::Fragment(child.id, own.name.clone())).map(str::to_owned);
         bound.object(ObjectCommand::Rename {
             object: ObjectId::Fragment(table.id, staged(own)),
             name: own.name.clone(),
         });
-        bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, own.name.clone()), text });
     }
+    carry_over::oid(&table.name, &name, child.id.0, bound);
+    carry_over::oids(&table.name, child.fragments.partitions().filter(|_| is_partitioned), bound);
     for position in (0..child.fragments.len()).filter(|_| is_partitioned).map(Some).chain([None]) {
         replica_identity::carry_over(catalog, child, position, bound);
     }
@@ -99,6 +110,8 @@ pub(super) fn attach(
         copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
     }
     copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)?;
+    let (after, attached) = preview.table_after(bound, &table.name)?;
+    carry_over::comments(catalog, after.catalog, child, attached, &name, bound);
     // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint. It comes last,
     // so that it takes no name of a declared constraint.
     for own in column::visible(child).filter(|own| own.not_null) {
@@ -216,6 +229,12 @@ fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<(
     if !catalog.row_security().policies_of(child.id).is_empty() {
         return Err(Error::unsupported("a fragment cannot have its own policies"));
     }
+    if let Some(own) =
+        catalog.auxiliaries().values().find(|own| own.statistics().is_some_and(|it| it.table == child.id))
+    {
+        return Err(Error::unsupported("a fragment cannot have its own statistics objects")
+            .hint(format!("Drop statistics object \"{}\" first.", own.name)));
+    }
     check_can_copy(catalog, table).and(check_can_copy(catalog, child))
 }
 
@@ -321,8 +340,10 @@ pub(super) fn detach(
         .extend(table.columns.iter().filter(|own| own.hidden && keys.contains(&&own.id)).map(partition_key::copy));
     let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names().contains_key(&name.sibling(key)));
     new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
-    cascade::drop_members(binder, object, bound).map_err(|error| with_dependents("detach", &name, error))?;
-    bound.apply(CatalogCommand::CreateTable(Box::new(new)));
+    bound
+        .replacing(|bound| cascade::drop_members(binder, object, bound))
+        .map_err(|error| with_dependents("detach", &name, error))?;
+    bound.replace(CatalogCommand::CreateTable(Box::new(new)));
     for own in &table.fragments[table.fragments.descendants(Some(position))] {
         let object = ObjectId::Fragment(table.id, own.name.clone());
         bound.object(ObjectCommand::Rename { object, name: staging_fragment(binder, table, own) });
@@ -336,13 +357,13 @@ pub(super) fn detach(
         staging: None,
         role: crate::ddl::CopyRole::Owner,
     });
-    bound.alter(table, TableChange::DetachFragment(name.to_string()));
+    let change = TableChange::DetachFragment(name.to_string());
+    bound.replace(CatalogCommand::AlterTable { table: table.name.clone(), change });
     check_unreferenced(preview.after(bound)?.catalog, table, &name, bound)?;
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
-    bound.cascade(CatalogCommand::SetOwner {
-        relation: name.clone(),
-        owner: catalog.security().owner_of(table.id).to_owned(),
-    });
+    carry_over::access(binder, table, &name, bound);
+    let below = table.fragments[table.fragments.descendants(Some(position))].iter();
+    carry_over::oids(&name, below.filter(|own| own.bounds.salted_key().is_none()), bound);
     for position in table.fragments.subtree(position) {
         replica_identity::carry_over(catalog, table, Some(position), bound);
     }
@@ -356,7 +377,10 @@ pub(super) fn detach(
         let is_below = table.constrained_fragments(member).is_some_and(|own| table.is_within(Some(own.start), &name));
         table.primary_key.as_deref() != Some(member) && (is_below || table.applies_to(member, Some(position)))
     };
-    copy_members(&preview.after(bound)?, table, applies, &name, None, bound)
+    copy_members(&preview.after(bound)?, table, applies, &name, None, bound)?;
+    let (after, detached) = preview.table_after(bound, &name)?;
+    carry_over::comments(catalog, after.catalog, table, detached, &name, bound);
+    Ok(())
 }
 
 /// Appends the steps that fail if a row has lost its parent with the detached partition.
@@ -411,6 +435,7 @@ pub(super) fn copy_members(
     bound: &mut BoundDdl,
 ) -> Result<()> {
     let mut preview = CatalogPreview::new(binder, bound);
+    let earlier_notices = bound.notices.len();
     let mut add = |name: &str, constraint: TableConstraint<'_>| {
         let (binder, table) = preview.table_after(bound, target)?;
         let is_valid = validation::is_valid(source, name);
@@ -439,6 +464,8 @@ pub(super) fn copy_members(
         let new = NewForeignKey { name: kept(&key.name), ..declaration(binder.catalog, source, key)? };
         add(&key.name, TableConstraint::ForeignKey(new))?;
     }
+    // The user has not declared these members anew, and has seen their notices before.
+    bound.notices.truncate(earlier_notices);
     Ok(())
 }
 

@@ -121,9 +121,10 @@ pub(super) fn attach_index(table: &Table, parent: &str, child: &str, bound: &mut
         );
     }
     if index.constraint {
-        bound.alter(table, TableChange::DropConstraint { name: child.to_owned() });
+        let change = TableChange::DropConstraint { name: child.to_owned() };
+        bound.replace(CatalogCommand::AlterTable { table: table.name.clone(), change });
     } else {
-        bound.apply(CatalogCommand::DropIndex { name: table.name.sibling(child) });
+        bound.replace(CatalogCommand::DropIndex { name: table.name.sibling(child) });
     }
     Ok(())
 }

@@ -127,7 +127,7 @@ pub(crate) fn take_existing(
             format!("ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index \"{index}\" to \"{name}\""),
         );
     }
-    bound.apply(CatalogCommand::DropIndex { name: table.name.sibling(index) });
+    bound.replace(CatalogCommand::DropIndex { name: table.name.sibling(index) });
     Ok(NewIndex::declare(Some(name), IndexDefinition { deferral, ..definition }, true))
 }
 

@@ -110,7 +110,9 @@ pub(super) fn rename_constraint(ty: &UserType, from: &str, to: &str) -> Result<B
         return Err(duplicate_constraint(&ty.name, to));
     }
     to.clone_into(&mut domain.checks[index].name);
-    Ok(BoundDdl::single(ALTER, redefine(ty, TypeKind::Domain(domain))))
+    let mut bound = BoundDdl::empty(ALTER);
+    bound.replace(redefine(ty, TypeKind::Domain(domain)));
+    Ok(bound)
 }
 
 pub(super) fn alter(binder: &Binder<'_>, ty: &UserType, action: &DomainAction) -> Result<BoundDdl> {

@@ -12,9 +12,9 @@ use crate::catalog::apply::{remove, rename, sequences};
 use crate::catalog::objects::names;
 use crate::catalog::objects::tables::table::ROW_VERSION_COLUMN;
 use crate::{
-    Catalog, Column, ColumnId, DeclaredType, Error, ErrorKind, Fragmentation, Generated, NewColumn, NewSequence,
-    ObjectId, OnReplicaDown, RelationId, RelationName, Result, SqlType, StoredComparison, Table, TableChange, TypeRef,
-    Value, choose_name,
+    Catalog, Column, ColumnId, DeclaredType, Error, ErrorKind, FragmentId, Fragmentation, Generated, NewColumn,
+    NewSequence, ObjectId, OnReplicaDown, RelationId, RelationName, Result, SqlType, StoredComparison, Table,
+    TableChange, TypeRef, Value, choose_name,
 };
 use std::sync::Arc;
 
@@ -99,6 +99,10 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             return remove::remove_fragment(catalog, &name.sibling(fragment), vec![]);
         }
         TableChange::AddPartitionMember(member) => table.partition_members.push(member.clone()),
+        TableChange::SetPartitionOid { fragment, oid } => {
+            let position = table.fragments.position_of(fragment).ok_or_else(|| names::no_relation(fragment))?;
+            table.fragments[position].original_id = Some(FragmentId(*oid));
+        }
         TableChange::DropConstraint { name } => return drop_constraint(catalog, table, name),
         TableChange::OwnSequence { column, sequence } => {
             sequences::sequence_mut(catalog, sequence)?.owned_by =

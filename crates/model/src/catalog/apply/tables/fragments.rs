@@ -365,7 +365,10 @@ fn table_definition_error(message: impl Into<String>) -> Error {
 }
 
 /// Checks that a new fragment's bounds are valid and do not overlap those of existing fragments.
-pub(crate) fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()> {
+///
+/// # Errors
+/// PostgreSQL's error for the same bounds.
+pub fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()> {
     let columns: Vec<_> = table.fragmentation_positions().into_iter().map(|p| &table.columns[p]).collect();
     let kind = match &table.fragmentation {
         Fragmentation::List(_) => "list",

@@ -14,5 +14,6 @@ pub(super) mod materialized;
 pub(super) mod partition_oids;
 pub(super) mod rebuild;
 
+pub use fragments::check_bounds;
 pub use leaderless::check_mergeable;
 pub use rebuild::check_can_rebuild;

@@ -1,12 +1,12 @@
 //! The OIDs of partitions. TRUNCATE, a rewrite and some moves give a fragment a new ID, because the ID names its
 //! storage.
 //!
-//! Invariant: while a column stores object IDs, a partition keeps its OID. Release 0.3.0 cannot read such a catalog, so
-//! it never discards an [original ID](crate::Fragment::original_id) that is needed.
+//! Invariant: a partition keeps its OID, as its [original ID](crate::Fragment::original_id).
 
 use crate::{Catalog, Column, Error, FragmentId, Fragmentation, Result, Table, Tables};
 use std::sync::Arc;
 
+/// Returns true if a column stores object IDs.
 pub(crate) fn are_needed(tables: &Tables) -> bool {
     tables.values().flat_map(|table| &table.columns).any(Column::holds_object_ids)
 }
@@ -57,9 +57,6 @@ pub(crate) fn preserve(next: &mut Catalog, previous: &Catalog) {
                 replaced.push((*id, position, FragmentId(owner.fragments[at].oid())));
             }
         }
-    }
-    if replaced.is_empty() || !are_needed(&next.tables) {
-        return;
     }
     for (id, position, original) in replaced {
         if let Some(table) = next.tables.get_mut(&id) {

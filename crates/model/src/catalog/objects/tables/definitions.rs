@@ -445,6 +445,13 @@ pub enum TableChange {
     },
     /// Gives the index with this name a new ID and new hidden columns, which the caller must fill.
     RenewIndex(String),
+    /// Gives a partition the OID of the table or partition that it has replaced.
+    SetPartitionOid {
+        /// The partition's name.
+        fragment: String,
+        /// The OID, which no other relation has any more.
+        oid: u32,
+    },
 }
 
 /// The properties of a table that only DDL and the system catalogs use.

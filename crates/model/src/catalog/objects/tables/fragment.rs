@@ -131,7 +131,7 @@ pub struct Fragment {
     /// operator accepts the loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    /// The ID under which stored `regclass` values know a partition, if it has since got new storage.
+    /// The OID of a partition, if it was attached as a table or has since got new storage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original_id: Option<FragmentId>,
 }

@@ -1,0 +1,125 @@
+//! Lets a relation keep its OIDs, comments and privileges when ATTACH or DETACH replaces its definition, and warns of
+//! what a partition cannot keep.
+//!
+//! Invariant: no role gains a privilege that it lacked before the statement.
+
+use crate::ddl::table_parts::column;
+use crate::ddl::{Binder, BoundDdl};
+use atoll_model::{
+    Catalog, CatalogCommand, Column, DefaultKind, Fragment, Grant, GrantObject, ObjectCommand, ObjectId, RelationName,
+    Securable, Table, TableChange,
+};
+
+/// Gives the partition `fragment` of `table` the OID that it had before the statement.
+pub(super) fn oid(table: &RelationName, fragment: &str, oid: u32, bound: &mut BoundDdl) {
+    let change = TableChange::SetPartitionOid { fragment: fragment.to_owned(), oid };
+    bound.cascade(CatalogCommand::AlterTable { table: table.clone(), change });
+}
+
+/// Like [`oid`], for partitions that have moved to `table` under their own names.
+pub(super) fn oids<'a>(table: &RelationName, moved: impl IntoIterator<Item = &'a Fragment>, bound: &mut BoundDdl) {
+    for fragment in moved {
+        oid(table, &fragment.name, fragment.oid(), bound);
+    }
+}
+
+/// Restores the comments that `source` and its parts have lost by moving to `target`. `name` is the attached or
+/// detached relation, and `after` is the catalog that has `target`.
+pub(super) fn comments(
+    before: &Catalog,
+    after: &Catalog,
+    source: &Table,
+    target: &Table,
+    name: &str,
+    bound: &mut BoundDdl,
+) {
+    let whole = ObjectId::Relation(source.id);
+    let parts = before.annotations().comments.iter().map(|(object, _)| object);
+    for object in parts.filter(|object| object.parent() == Some(source.id)).chain([&whole]) {
+        if !after.objects().contains(object)
+            && let Some(text) = before.objects().comment_on(object)
+            && let Some(object) = successor(before, after, object, target, name)
+        {
+            bound.object(ObjectCommand::CommentByName { table: target.name.clone(), object, text: text.to_owned() });
+        }
+    }
+}
+
+/// Returns the part of `target` that has taken the place of an object.
+fn successor(before: &Catalog, after: &Catalog, object: &ObjectId, target: &Table, name: &str) -> Option<ObjectId> {
+    let is_own = |member: &str| target.name.as_str() == name || target.partition_member(member).is_some();
+    let found = match object {
+        ObjectId::Relation(_) => ObjectId::Fragment(target.id, name.to_owned()),
+        ObjectId::Fragment(_, own) if own == name => ObjectId::Relation(target.id),
+        ObjectId::Fragment(_, own) => ObjectId::Fragment(target.id, own.clone()),
+        ObjectId::Index(_, own) if is_own(own) => ObjectId::Index(target.id, own.clone()),
+        ObjectId::Constraint(_, own) if is_own(own) => ObjectId::Constraint(target.id, own.clone()),
+        ObjectId::Trigger(id, own) => {
+            let old = before.triggers().of(*id).iter().find(|trigger| trigger.name == *own)?;
+            let relation = old.fragment().unwrap_or(name);
+            let new = after.triggers().of(target.id).iter().find(|trigger| {
+                trigger.declared_name() == old.declared_name()
+                    && trigger.fragment().unwrap_or(target.name.as_str()) == relation
+            })?;
+            ObjectId::Trigger(target.id, new.name.clone())
+        }
+        _ => return None,
+    };
+    after.objects().contains(&found).then_some(found)
+}
+
+/// Gives a partition that was detached from `table` that table's owner. In PostgreSQL it would have got the default
+/// privileges when it was created, so it gets those that their grantees also have on `table`.
+pub(super) fn access(binder: &Binder<'_>, table: &Table, name: &RelationName, bound: &mut BoundDdl) {
+    let catalog = binder.catalog;
+    let owner = catalog.security().owner_of(table.id);
+    bound.cascade(CatalogCommand::SetOwner { relation: name.clone(), owner: owner.to_owned() });
+    let defaults = catalog.access().defaults.iter().filter(|own| {
+        (own.role == owner || own.role == *binder.identity.current_user)
+            && own.kind == DefaultKind::Tables
+            && own.database == catalog.schemas().database_of(name.schema())
+            && own.schema.is_none_or(|schema| schema == name.schema())
+    });
+    for entry in defaults.flat_map(|own| &own.entries).filter(|entry| entry.grantee.as_ref() != Some(&entry.grantor)) {
+        let grantee = entry.grantee.as_deref().unwrap_or("public");
+        let privileges =
+            entry.privileges.intersection(catalog.security().privileges_of(grantee, Securable::Relation(table.id)));
+        if !privileges.is_empty() {
+            bound.cascade(CatalogCommand::Grant(Grant {
+                object: GrantObject::Named(name.clone()),
+                privileges,
+                grantees: vec![entry.grantee.clone()],
+                grantor: owner.to_owned(),
+                grantable: false,
+            }));
+        }
+    }
+}
+
+/// Warns of the defaults and privileges that `child` loses by becoming a partition of `table`.
+pub(super) fn warn_of_losses(catalog: &Catalog, table: &Table, child: &Table, bound: &mut BoundDdl) {
+    let is_same_default = |own: &Column, other: &Column| {
+        let mut sequences = catalog.tags().owned_sequences(table.id);
+        // A dump repeats the default of a serial column for each partition, and sets that of the table last.
+        let is_serial = sequences.any(|sequence| sequence.owned_by == Some((table.id, other.id)));
+        own.generated.is_none() && (own.default.is_none() || own.default == other.default || is_serial)
+    };
+    for own in column::visible(child) {
+        if column::find(table, &own.name).is_ok_and(|other| !is_same_default(own, other)) {
+            let message = format!(
+                "column \"{}\" of \"{}\" now has the default of table \"{}\"",
+                own.name, child.name, table.name
+            );
+            bound.warning("01000", message);
+        }
+    }
+    let security = catalog.security();
+    let loses_privileges = security.effective_acl(Securable::Relation(child.id)).iter().any(|entry| {
+        let grantee = entry.grantee.as_deref().unwrap_or("public");
+        !security.privileges_of(grantee, Securable::Relation(table.id)).contains(entry.privileges)
+    });
+    if loses_privileges {
+        let message = format!("\"{}\" now has the owner and the privileges of table \"{}\"", child.name, table.name);
+        bound.warning("01000", message);
+    }
+}
