@@ -6,7 +6,7 @@
 use crate::ddl::{self, DdlStep};
 use crate::statement::ddl_events::RunningDdl;
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{CatalogCommand, DdlEvent, ObjectCommand, ObjectId, RelationId, Result};
+use atoll_model::{Catalog, CatalogCommand, DatabaseId, DdlEvent, ObjectCommand, ObjectId, RelationId, Result};
 use atoll_query::access::{FiredEvent, Identity};
 use atoll_query::names::SearchPath;
 use atoll_query::system::Reader;
@@ -21,7 +21,12 @@ const NEW_TYPE: i32 = 4;
 
 /// Returns true if the current database has an event trigger.
 pub(super) fn exist(cx: &StatementContext) -> bool {
-    cx.catalog().auxiliaries().in_database(cx.identity().database).any(|own| own.event_trigger().is_some())
+    exist_in(&cx.catalog(), cx.identity().database)
+}
+
+/// Returns true if a database has an event trigger.
+pub(super) fn exist_in(catalog: &Catalog, database: DatabaseId) -> bool {
+    catalog.auxiliaries().in_database(database).any(|own| own.event_trigger().is_some())
 }
 
 /// A statement between its first and its last event. While it exists, the session records the statement's changes.
@@ -30,23 +35,42 @@ pub(super) struct Command {
     /// Empty for a statement that fires no triggers.
     tag: String,
     targets: Vec<ObjectId>,
+    /// The kind of the objects whose privileges the statement changes, if it does.
+    granted_kind: Option<&'static str>,
 }
 
 impl Command {
     /// Fires `ddl_command_start`.
     pub(super) async fn start(cx: &StatementContext, statement: &Statement) -> Result<Command> {
-        let tag = ddl::tags::of(statement).unwrap_or_default();
-        let session = cx.view.session.clone();
-        session.running_ddl.lock().push(RunningDdl { tag: tag.clone(), ..RunningDdl::default() });
-        let mut command = Command { session, tag, targets: vec![] };
-        fire(cx, &command.tag, DdlEvent::CommandStart, vec![]).await?;
+        let mut command = Command::start_as(cx, ddl::tags::of(statement).unwrap_or_default()).await?;
         command.targets = cx.with_binder(|binder| ddl::targets(binder, statement));
+        if let Statement::Grant(grant) | Statement::AlterDefaultPrivileges { grant, .. } = statement {
+            command.granted_kind = Some(ddl::tags::granted_kind(grant));
+        }
         Ok(command)
     }
 
+    /// Fires `ddl_command_start` for a statement with this tag.
+    pub(super) async fn start_as(cx: &StatementContext, tag: String) -> Result<Command> {
+        let session = cx.view.session.clone();
+        session.running_ddl.lock().push(RunningDdl { tag: tag.clone(), ..RunningDdl::default() });
+        let command = Command { session, tag, targets: vec![], granted_kind: None };
+        fire(cx, &command.tag, DdlEvent::CommandStart, vec![]).await?;
+        Ok(command)
+    }
+
+    /// Records that work outside the statement's transactions has changed a table from its state in `before`.
+    pub(super) fn record_table(&mut self, table: RelationId, before: &Arc<Catalog>, after: &Catalog) {
+        self.targets = Vec::from_iter(before.tables().contains_key(&table).then_some(ObjectId::Relation(table)));
+        if let Some(running) = self.session.running_ddl.lock().last_mut() {
+            running.initial = Some(before.clone());
+            running.changes.add(before, after, [table]);
+        }
+    }
+
     /// Fires `sql_drop` and `ddl_command_end`.
-    pub(super) async fn end(&self, cx: &StatementContext, statement: &Statement) -> Result<()> {
-        let [dropped, commands] = self.effects(cx, statement);
+    pub(super) async fn end(&self, cx: &StatementContext) -> Result<()> {
+        let [dropped, commands] = self.effects(cx);
         if !dropped.is_empty() {
             fire(cx, &self.tag, DdlEvent::Drop, dropped).await?;
         }
@@ -54,9 +78,9 @@ impl Command {
     }
 
     /// Returns the rows for the dropped objects, and those for the commands.
-    fn effects(&self, cx: &StatementContext, statement: &Statement) -> [Vec<Vec<Datum>>; 2] {
-        if let Statement::Grant(grant) | Statement::AlterDefaultPrivileges { grant, .. } = statement {
-            return [vec![], vec![privilege_command(&self.tag, ddl::tags::granted_kind(grant))]];
+    fn effects(&self, cx: &StatementContext) -> [Vec<Vec<Datum>>; 2] {
+        if let Some(kind) = self.granted_kind {
+            return [vec![], vec![privilege_command(&self.tag, kind)]];
         }
         let running = self.session.running_ddl.lock().last().map(|own| (own.initial.clone(), own.changes.clone()));
         let (initial, changes) = running.unwrap_or_default();

@@ -24,6 +24,7 @@ mod namespaces;
 mod object_ids;
 mod outcome;
 mod ownership;
+mod phase;
 mod reindex;
 pub(crate) mod row_versions;
 mod steps;

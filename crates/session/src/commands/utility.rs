@@ -52,7 +52,7 @@ pub(crate) async fn run(
     let executed = explain::executed(statement);
     let command = Box::pin(Command::start(cx, executed)).await?;
     let execution = Box::pin(run_alone(cx, statement, text, plan, parameters)).await.map_err(Error::after_effects)?;
-    Box::pin(command.end(cx, executed)).await.map(|()| execution)
+    Box::pin(command.end(cx)).await.map(|()| execution)
 }
 
 /// Runs a statement without its event triggers.

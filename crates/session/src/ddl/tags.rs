@@ -1,14 +1,15 @@
 //! The command tags of the statements that fire event triggers.
 //!
-//! Invariant: as in PostgreSQL, no trigger fires for an object that all databases share, or for an event trigger. Nor
-//! does one for Atoll's own kinds of objects.
+//! Invariant: as in PostgreSQL, no trigger fires for an object that all databases share, or for an event trigger.
 
 use atoll_model::DdlEvent;
 use atoll_sql::syntax::tree::{
-    AuxiliaryStatement, Grant, GrantTarget, ObjectKind, Phrase, PublicationAction, Statement,
+    AuxiliaryStatement, BackupAction, ChangeLayout, ChangefeedAction, ClusterOperation, Grant, GrantTarget, ObjectKind,
+    Phrase, PublicationAction, Statement,
 };
 
-/// The kinds of objects whose CREATE, ALTER and DROP fire event triggers in PostgreSQL, except subscriptions.
+/// The kinds of objects whose CREATE, ALTER and DROP fire event triggers: those of PostgreSQL except subscriptions,
+/// and then Atoll's own.
 #[rustfmt::skip]
 const KINDS: &[&str] = &[
     "ACCESS METHOD", "AGGREGATE", "CAST", "COLLATION", "CONVERSION", "DOMAIN", "EXTENSION", "FOREIGN DATA WRAPPER",
@@ -16,6 +17,7 @@ const KINDS: &[&str] = &[
     "OPERATOR FAMILY", "POLICY", "PROCEDURE", "PUBLICATION", "ROUTINE", "RULE", "SCHEMA", "SEQUENCE", "SERVER",
     "STATISTICS", "TABLE", "TEXT SEARCH CONFIGURATION", "TEXT SEARCH DICTIONARY", "TEXT SEARCH PARSER",
     "TEXT SEARCH TEMPLATE", "TRANSFORM", "TRIGGER", "TYPE", "USER MAPPING", "VIEW",
+    "CHANGEFEED", "CONSUMER", "ENDPOINT", "TOPIC",
 ];
 
 #[rustfmt::skip]
@@ -68,6 +70,10 @@ pub(crate) fn of(statement: &Statement) -> Option<String> {
         S::Publication(_, action) if matches!(**action, PublicationAction::Create { .. }) => ("CREATE", O::Publication),
         S::Publication(..) => ("ALTER", O::Publication),
         S::Auxiliary(own) => of_auxiliary(own),
+        S::CreateEndpoint(_) => ("CREATE", O::Endpoint),
+        S::CreateConsumer(_) => ("CREATE", O::Consumer),
+        S::AlterConsumer { .. } => ("ALTER", O::Consumer),
+        S::Changefeed(_, action) => return Some(of_changefeed(action).into()),
         S::AlterTable(alter) => ("ALTER", alter.kind),
         S::AlterSequence { .. } => ("ALTER", O::Sequence),
         S::AlterType { .. } => ("ALTER", O::Type),
@@ -90,6 +96,53 @@ pub(crate) fn of(statement: &Statement) -> Option<String> {
         _ => return None,
     };
     KINDS.contains(&kind.keywords()).then(|| format!("{verb} {}", kind.keywords()))
+}
+
+/// Returns the tag of a cluster operation that creates a table or chooses its layout. Repairs, cancellations and the
+/// administration of nodes fire no event triggers, so that no trigger can stand in the way of a recovery.
+pub(crate) fn of_operation(operation: &ClusterOperation) -> Option<&'static str> {
+    use ClusterOperation as Op;
+    match operation {
+        Op::ChangeLayout(change) => Some(of_layout_change(change)),
+        Op::MoveFragment { .. }
+        | Op::SplitFragment { .. }
+        | Op::SplitHotFragments(_)
+        | Op::MergeFragments { .. }
+        | Op::SaltKey { .. }
+        | Op::UnsaltKey { .. } => Some("ALTER TABLE"),
+        Op::Backup(BackupAction::Restore(restore), _) if restore.table.is_some() => Some("CREATE TABLE"),
+        Op::CancelLayoutChange(_)
+        | Op::CancelMove(_)
+        | Op::RebuildFragment { .. }
+        | Op::AcceptDataLoss(_)
+        | Op::ReopenSite { .. }
+        | Op::ResetFragmentStatistics
+        | Op::AddNode(_)
+        | Op::DrainNode { .. }
+        | Op::RemoveNode { .. }
+        | Op::Rebalance { .. }
+        | Op::SetSetting(..)
+        | Op::ResetSetting(_)
+        | Op::Verify(_)
+        | Op::Backup(..) => None,
+    }
+}
+
+/// Returns the tag of a layout change.
+pub(crate) fn of_layout_change(change: &ChangeLayout) -> &'static str {
+    match change.kind {
+        ObjectKind::Topic => "ALTER TOPIC",
+        ObjectKind::MaterializedView => "ALTER MATERIALIZED VIEW",
+        _ => "ALTER TABLE",
+    }
+}
+
+fn of_changefeed(action: &ChangefeedAction) -> &'static str {
+    match action {
+        ChangefeedAction::Create(_) => "CREATE CHANGEFEED",
+        ChangefeedAction::Drop { .. } => "DROP CHANGEFEED",
+        _ => "ALTER CHANGEFEED",
+    }
 }
 
 /// Returns the kind of the objects whose privileges a statement changes.

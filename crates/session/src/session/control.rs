@@ -14,6 +14,7 @@ use crate::routines::Routines;
 use crate::statement::cancellable;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
+use atoll_ports::site::BranchOptions;
 use atoll_query::access::AdvisoryCall;
 use atoll_sql::syntax::tree::{ClusterOperation, DiscardTarget, Setting, Statement, TransactionControl};
 use std::time::Duration;
@@ -242,7 +243,11 @@ async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation)
         crate::commands::temporary::share(&block.state, block.options().lock_timeout).await?;
     }
     let mut notices = vec![];
-    let result = cluster::run(&cx, operation, &mut notices).await;
+    let new_context = || {
+        let options = BranchOptions { lock_timeout: block.options().lock_timeout, ..BranchOptions::default() };
+        block.context(block.state.begin(options), vec![])
+    };
+    let result = cluster::run(&cx, operation, &new_context, &mut notices).await;
     for notice in notices {
         block.state.notice(block.settings(), notice);
     }

@@ -4,7 +4,7 @@
 
 use super::context::ClusterContext;
 use crate::ddl::relations::layout;
-use crate::ddl::{Binder, BoundDdl, CatalogPreview, DdlStep};
+use crate::ddl::{Binder, BoundDdl, CatalogPreview, DdlStep, tags};
 use crate::privileges;
 use atoll_model::{Catalog, CatalogCommand, LayoutRequest, LayoutStep, NewFragmentation, Result, Table};
 use atoll_ports::session::{Execution, Notice};
@@ -17,11 +17,7 @@ pub(super) async fn change(
     change: &ChangeLayout,
     notices: &mut Vec<Notice>,
 ) -> Result<Execution> {
-    let tag = match change.kind {
-        ObjectKind::Topic => "ALTER TOPIC",
-        ObjectKind::MaterializedView => "ALTER MATERIALIZED VIEW",
-        _ => "ALTER TABLE",
-    };
+    let tag = tags::of_layout_change(change);
     let notice = |message: String| Notice::new("NOTICE", "00000", message);
     let conversion = {
         let definitions = cx.shared.definitions(catalog);

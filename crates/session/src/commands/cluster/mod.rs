@@ -5,6 +5,7 @@
 
 mod backup;
 mod context;
+mod events;
 mod layout;
 mod restore;
 mod settings;
@@ -13,12 +14,14 @@ mod spread;
 mod verify;
 
 use crate::privileges;
+use crate::statement::StatementContext;
 use atoll_model::{Catalog, Error, ErrorKind, NodeId, RelationName, Result};
 use atoll_ports::cluster::{MoveRequest, RebalanceRequest};
 use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
 use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name};
 pub(crate) use context::{ClusterContext, DdlOptions};
+use events::OperationEvents;
 
 /// Returns the result columns of an operation.
 pub(crate) fn columns(operation: &ClusterOperation) -> Vec<ResultColumn> {
@@ -48,17 +51,18 @@ pub(crate) fn resolves_tables(cx: &ClusterContext<'_>, operation: &ClusterOperat
     !names_no_table && check_not_in_block(cx, operation, "").is_ok()
 }
 
-/// Runs an operation. The caller must make a streamed result cancellable.
+/// Runs an operation with its event triggers. For those, `new_context` returns a context of the client's session with
+/// a new transaction. The caller must make a streamed result cancellable.
 ///
 /// # Errors
 /// `InsufficientPrivilege`, `ActiveTransaction`, or the error of the operation.
 pub(crate) async fn run(
     cx: &ClusterContext<'_>,
     operation: &ClusterOperation,
+    new_context: &(dyn Fn() -> StatementContext + Sync),
     notices: &mut Vec<Notice>,
 ) -> Result<Execution> {
     use ClusterOperation as Op;
-    let cluster = &cx.shared.cluster;
     let catalog = cx.shared.cluster.catalog();
     let (command, action) = describe(operation);
     // A layout change requires the table's owner instead.
@@ -69,6 +73,24 @@ pub(crate) async fn run(
         privileges::check_administrator(&catalog, &cx.identity.current_user, action)?;
     }
     check_not_in_block(cx, operation, command)?;
+    let events = Box::pin(OperationEvents::start(cx, operation, new_context)).await?;
+    let execution = run_alone(cx, operation, command, notices).await?;
+    if let Some(events) = events {
+        Box::pin(events.end(cx, operation)).await?;
+    }
+    Ok(execution)
+}
+
+/// Runs an authorized operation, whose name is `command`, without its event triggers.
+async fn run_alone(
+    cx: &ClusterContext<'_>,
+    operation: &ClusterOperation,
+    command: &'static str,
+    notices: &mut Vec<Notice>,
+) -> Result<Execution> {
+    use ClusterOperation as Op;
+    let cluster = &cx.shared.cluster;
+    let catalog = cluster.catalog();
     let catalog = match spread::needed_table(cx, &catalog, operation)? {
         Some(table) => Box::pin(spread::run(cx, table, notices)).await.map(|()| cluster.catalog())?,
         None => catalog,

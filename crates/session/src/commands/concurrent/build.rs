@@ -3,9 +3,8 @@
 //!
 //! Invariant: no write makes a row pending. The index is therefore complete once a snapshot has no pending row.
 
-use super::phase;
 use crate::commands::computed::start_build;
-use crate::commands::index_progress;
+use crate::commands::{index_progress, phase};
 use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, FragmentId, Index, IndexId, RelationId, Result, Table, TableChange,

@@ -12,11 +12,10 @@
 //! Invariant: a transaction that locks the catalog or excludes a table's writers reads no rows.
 
 mod build;
-mod phase;
 
 use super::event_triggers::{self, Command};
 use super::outcome::{done, with_table_schema};
-use super::{data_steps, index_progress, locks, reindex, steps};
+use super::{data_steps, index_progress, locks, phase, reindex, steps};
 use crate::ddl::{self, Binder, BoundDdl, DdlStep, Upgrade};
 use crate::privileges;
 use crate::statement::StatementContext;
@@ -69,7 +68,7 @@ pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str
     let start = |cx: StatementContext| async move { Command::start(&cx, statement).await };
     let command = &phase::shared(cx, start).await?;
     let execution = Box::pin(run_alone(cx, statement, text)).await?;
-    let end = |cx: StatementContext| async move { command.end(&cx, statement).await };
+    let end = |cx: StatementContext| async move { command.end(&cx).await };
     phase::shared(cx, end).await.map(|()| execution)
 }
 

@@ -1,4 +1,5 @@
-//! Runs one transaction of a concurrent statement, and retries it until the session's `lock_timeout` has passed.
+//! Runs one of the transactions of a statement that has several, and retries it until the session's `lock_timeout`
+//! has passed.
 //!
 //! Invariant: each transaction is READ COMMITTED, and is durable before the next one starts.
 
