@@ -175,6 +175,7 @@ pub fn returns_fields(routine: &Routine, columns: Option<&RowType>) -> Result<bo
         return mismatch("Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.");
     };
     let is_result = |ty: &Type| match result.id {
+        TypeId::RECORD if ty.is_partition_of(result) => true,
         TypeId::RECORD => {
             ty.id == TypeId::RECORD && (ty.user.is_none() || result.user.is_none() || ty.row == result.row)
         }
@@ -208,5 +209,5 @@ pub fn result_row(plan: &atoll_sql::algebra::Plan) -> Option<Arc<RowType>> {
     let has_collations = columns.clone().any(|column| column.collation.is_some());
     let collations = columns.clone().filter(|_| has_collations).map(|column| column.collation.clone()).collect();
     let fields = columns.map(|column| atoll_sql::types::Field { name: column.name.clone(), ty: column.ty.clone() });
-    Some(Arc::new(RowType { fields: fields.collect(), collations }))
+    Some(Arc::new(RowType { fields: fields.collect(), collations, partition_of: None }))
 }

@@ -41,7 +41,7 @@ use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
-use tables::{INPUT_OID, empty_table, plain_column, stored_table};
+use tables::{INPUT_OID, column_order, empty_table, plain_column, stored_table};
 
 /// Maximum nesting depth of views.
 const MAX_VIEW_DEPTH: usize = 32;
@@ -128,13 +128,16 @@ impl Definitions {
         Some(if is_fragment { name.sibling(&table.name) } else { name.clone() })
     }
 
-    /// Returns any type, including the row type of a view or a system table.
+    /// Returns any type, including the row type of a view, a partition or a system table.
     ///
     /// # Errors
     /// Those of binding a view's query.
     pub fn type_of(&self, reference: atoll_model::TypeRef) -> Result<Type> {
         let relation = match self.catalog.views().get(&RelationId(reference.oid)) {
             Some(view) => self.relation(&view.name)?,
+            None if let Some((table, position)) = self.catalog.placement().fragment_by_oid(reference.oid) => {
+                self.relation(&table.name.sibling(&table.fragments[position].name))?
+            }
             None => catalogs::by_oid(reference.oid).map(|system| system.definition().clone()),
         };
         user_types::resolve(&self.catalog, reference).or_else(|error| {
@@ -309,12 +312,17 @@ impl<'a> CatalogSchema<'a> {
             };
             return Ok(Some(Translation { table: Arc::new(table), view_depth: 0 }));
         }
-        let Some(table) = catalog.table(name).or_else(|| Some(catalog.fragment(name)?.0)) else {
+        let fragment = catalog.fragment(name);
+        let Some(table) = catalog.table(name).or(fragment.map(|(table, _)| table)) else {
             return catalog.view(name).map(|view| self.view(view).map_err(Error::without_position)).transpose();
         };
         let (schema, name) = names::qualified(catalog, name);
-        let table = self.with_computed(table, stored_table(catalog, table, schema, name)?);
-        Ok(Some(Translation { table, view_depth: 0 }))
+        let mut translated = stored_table(catalog, table, schema, name)?;
+        if let Some((_, position)) = fragment.filter(|(_, position)| table.has_own_order(*position)) {
+            translated.column_order = column_order(table, position);
+            translated.row_type_oid = Some(table.fragments[position].oid());
+        }
+        Ok(Some(Translation { table: self.with_computed(table, translated), view_depth: 0 }))
     }
 
     /// Adds the generated columns and the indexes to the translation of a table.
@@ -434,8 +442,8 @@ impl Schema for CatalogSchema<'_> {
     }
 
     fn field_collation(&self, table: u32, index: usize) -> Option<Collation> {
-        let mut visible = self.catalog().tables().get(&RelationId(table))?.columns.iter().filter(|own| !own.hidden);
-        crate::collations::of_column(self.catalog(), visible.nth(index)?)
+        let entry = system::members::TableEntry::find(self.catalog(), table)?;
+        crate::collations::of_column(self.catalog(), entry.columns().get(index)?)
     }
 
     fn extension_schema(&self, extension: &str) -> Option<&str> {

@@ -1,6 +1,6 @@
 //! The arguments with which a session calls a trigger function.
 //!
-//! Invariant: a row has one value for each column of the trigger's table.
+//! Invariant: a row has one value for each field of [`TriggerCall::row_type`].
 
 use atoll_model::{Fragment, RelationId, Trigger, TriggerEvent};
 use atoll_sql::algebra::Table;
@@ -17,7 +17,7 @@ pub struct TriggerCall<'a> {
     pub event: TriggerEvent,
     /// The trigger's table or view.
     pub table: &'a Arc<Table>,
-    /// The type of its rows.
+    /// The type of its rows, or of those of a partition with its own order of columns.
     pub row_type: &'a Type,
     /// The partition for which the trigger fires, unless the trigger belongs to the whole table.
     pub partition: Option<&'a Fragment>,

@@ -65,7 +65,7 @@ impl<'a> Attribute<'a> {
     pub fn of(cx: &Context<'_>, class: &Class<'a>) -> Vec<Self> {
         let relations = cx.reader.relations;
         let mut all = match (class.table, &class.index) {
-            (Some(entry), _) => list(entry.table.columns.iter().filter(|c| !c.hidden).map(|c| Self::of_column(cx, c))),
+            (Some(entry), _) => list(entry.columns().into_iter().map(|column| Self::of_column(cx, column))),
             (_, Some(index)) => Attribute::of_index(cx, index),
             _ if class.kind == 'c' => {
                 let row = relations.resolve_type(TypeRef::new(class.oid)).and_then(|ty| ty.row);

@@ -27,7 +27,7 @@ fn index_table() -> Declaration {
         indisvalid: bool = index.unfinished().is_none(), indcheckxmin: bool = false,
         indisready: bool = index.unfinished().is_none_or(atoll_model::Index::is_ready), indislive: bool = true,
         indisreplident: bool = publications::is_declared_identity(cx.catalog, &index),
-        indkey: int2vector = [key_numbers(&index), def::attnums(index.owner.table, &index.definition.include)].concat(),
+        indkey: int2vector = [key_numbers(&index), index.owner.attnums(&index.definition.include)].concat(),
         indcollation: oidvector = of_keys(cx, &index, |_, column| column.collation_oid()),
         indclass: oidvector = of_keys(cx, &index, |key, column| {
             operator_classes::class_oid(&index.definition.method, key.operator_class.as_deref(), column.ty.id)
@@ -40,7 +40,7 @@ fn index_table() -> Declaration {
 
 /// Returns the `attnum` of each key, which is 0 for an expression.
 fn key_numbers(index: &IndexEntry<'_>) -> Vec<i16> {
-    let number = |key: &IndexKey| def::attnum(index.owner.table, *key.column()?);
+    let number = |key: &IndexKey| index.owner.attnum(*key.column()?);
     list(index.definition.keys.iter().map(|key| number(key).unwrap_or(0)))
 }
 
@@ -125,7 +125,7 @@ impl<'a> Constraint<'a> {
         let entry = self.entry.as_ref()?;
         match &entry.kind {
             ConstraintKind::Index(index) => Some(key_numbers(index)),
-            _ => nonempty(def::attnums(entry.owner.table, &columns(cx, entry))),
+            _ => nonempty(entry.owner.attnums(&columns(cx, entry))),
         }
     }
 

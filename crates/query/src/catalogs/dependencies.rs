@@ -11,12 +11,12 @@ use super::{constraints, large_objects, publications, rules, types};
 use crate::system::addresses::{self, Address, class, domain_checks};
 use crate::system::auxiliaries;
 use crate::system::definitions as def;
-use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry};
+use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry, TableEntry};
 use crate::system::publications::PublishedEntry;
 use crate::system::reader::{type_oid, type_ref};
 use atoll_model::{
     AuxiliaryDefinition, CollationRef, ColumnId, DictionaryTemplate, FIRST_USER_OID, ObjectId, RelationId,
-    RelationName, RoutineBody, RoutineKind, Table, TriggerFunction, TypeRef,
+    RelationName, RoutineBody, RoutineKind, TriggerFunction, TypeRef,
 };
 use atoll_sql::catalog;
 use atoll_sql::types::{Datum, UNACCENT};
@@ -126,9 +126,9 @@ impl Graph<'_> {
     }
 
     /// Adds edges to some columns of a table or partition, or to the whole of it if there are none.
-    fn on_columns(&mut self, from: Address, oid: u32, table: &Table, columns: &[ColumnId], kind: char) {
-        let numbers = if columns.is_empty() { vec![0] } else { def::attnums(table, columns) };
-        self.add(from, numbers.into_iter().map(|number| Address::column(oid, number)), kind);
+    fn on_columns(&mut self, from: Address, entry: TableEntry<'_>, columns: &[ColumnId], kind: char) {
+        let numbers = if columns.is_empty() { vec![0] } else { entry.attnums(columns) };
+        self.add(from, numbers.into_iter().map(|number| Address::column(entry.oid(), number)), kind);
     }
 
     fn relation(&mut self, class: &Class<'_>) {
@@ -137,7 +137,7 @@ impl Graph<'_> {
         if let Some(index) = &class.index {
             if !index.is_constraint {
                 let columns = list(index.definition.columns().copied());
-                self.on_columns(own, index.owner.oid(), index.owner.table, &columns, AUTOMATIC);
+                self.on_columns(own, index.owner, &columns, AUTOMATIC);
             }
             self.add(own, index.parent.map(|_| relation(index.owner.oid())), IN_PARTITION);
             return self.add(own, index.parent.map(relation), PARTITION);
@@ -183,14 +183,14 @@ impl Graph<'_> {
             }
             ConstraintKind::Foreign(key) => {
                 if let Some(index) = IndexEntry::referenced_by(catalog, key) {
-                    self.on_columns(own, key.parent.0, index.owner.table, &key.parent_columns, NORMAL);
+                    self.on_columns(own, index.owner, &key.parent_columns, NORMAL);
                     self.add(own, [relation(index.oid)], NORMAL);
                 }
                 key.columns.clone()
             }
             ConstraintKind::Check(_) => constraints::columns(&self.cx, constraint),
         };
-        self.on_columns(own, constraint.owner.oid(), constraint.owner.table, &columns, AUTOMATIC);
+        self.on_columns(own, constraint.owner, &columns, AUTOMATIC);
     }
 
     fn types(&mut self) {

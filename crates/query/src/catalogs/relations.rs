@@ -29,14 +29,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 fn key_numbers(entry: TableEntry<'_>) -> Vec<i16> {
-    list(
-        entry
-            .table
-            .partition_key(entry.position())
-            .columns()
-            .iter()
-            .map(|id| def::attnum(entry.table, *id).unwrap_or(0)),
-    )
+    list(entry.table.partition_key(entry.position()).columns().iter().map(|id| entry.attnum(*id).unwrap_or(0)))
 }
 
 fn key_columns<'a>(cx: &Context<'_>, entry: TableEntry<'a>) -> Vec<Attribute<'a>> {

@@ -6,7 +6,7 @@ use super::class::classes_of;
 use super::declare::{declare, list, nonempty};
 use super::table::{Context, Declaration};
 use crate::names::SearchPath;
-use crate::system::members::TriggerEntry;
+use crate::system::members::{TableEntry, TriggerEntry};
 use crate::system::{definitions as def, print, texts, with_context};
 use atoll_model::{
     Deferral, ObjectId, Policy, PolicyCommand, RelationId, Table, Trigger, TriggerEvent, TriggerFiring,
@@ -98,7 +98,10 @@ fn trigger_table() -> Declaration {
         tgconstrindid: oid = 0, tgconstraint: oid = trigger.constraint.map_or(0, |_| oid),
         tgdeferrable: bool = trigger.constraint.is_some_and(|deferral| !deferral.is_never()),
         tginitdeferred: bool = trigger.constraint == Some(Deferral::Deferred), tgnargs: int2 = trigger.arguments.len(),
-        tgattr: int2vector = list(trigger.columns.iter().filter_map(|id| def::column_number(cx.catalog, table, *id))),
+        tgattr: int2vector = match TableEntry::find(cx.catalog, relation) {
+            Some(entry) => entry.attnums(&trigger.columns),
+            None => list(trigger.columns.iter().filter_map(|id| def::column_number(cx.catalog, table, *id))),
+        },
         tgargs: bytea = Datum::from(list(trigger.arguments.iter().flat_map(|argument| argument.bytes().chain([0])))),
         tgqual: pg_node_tree = print::trigger_condition(cx.reader, table, trigger, false),
         tgoldtable: name = trigger.old_table.as_ref(), tgnewtable: name = trigger.new_table.as_ref(),

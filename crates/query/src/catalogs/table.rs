@@ -241,6 +241,7 @@ impl SystemTable {
             schema,
             name,
             columns,
+            column_order: Vec::new(),
             unique_keys,
             indexes,
             fragment_key: algebra::FragmentKey::default(),

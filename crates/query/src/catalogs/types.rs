@@ -135,8 +135,14 @@ pub(super) fn entries<'a>(cx: &Context<'a>) -> Vec<Entry<'a>> {
         }
     }
     for partition in cx.entries().filter(|entry| entry.partition.is_some()) {
-        let [own, _] = defined(partition.oid(), &partition.name(), 'c', TypeId::RECORD.info());
-        all.push(Entry { array: 0, object: Some(partition.table.id), ..own });
+        let types = defined(partition.oid(), &partition.name(), 'c', TypeId::RECORD.info());
+        let [own, array] = types.map(|ty| Entry { object: Some(partition.table.id), ..ty });
+        // The rows of other partitions have the type of their table.
+        if partition.has_own_order() {
+            all.extend([own, array]);
+        } else {
+            all.push(Entry { array: 0, ..own });
+        }
     }
     all.extend(system_row_types(cx));
     let tables = cx.tables().map(|table| (table.id, &table.name));

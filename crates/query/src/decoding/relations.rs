@@ -118,7 +118,8 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Describes some columns. Their replica identity covers that of each of `relations`.
+    /// Describes some columns. They have the order of the first of `relations`, and their replica identity covers that
+    /// of each.
     pub(super) fn new(
         definitions: &Arc<Definitions>,
         identity: &Identity,
@@ -131,7 +132,9 @@ impl Layout {
         let keys = relations.iter().filter_map(|relation| publishing.identity_columns(table, *relation));
         let key: Vec<ColumnId> = keys.flatten().collect();
         let mut fields = Vec::with_capacity(columns.len());
-        for (position, column) in table.columns.iter().enumerate().filter(|(_, own)| columns.contains(&own.id)) {
+        let listed = table.listed_positions(relations.first().copied().flatten());
+        for position in listed.into_iter().filter(|position| columns.contains(&table.columns[*position].id)) {
+            let column = &table.columns[position];
             let ty = user_types::column_type(catalog, column)?;
             fields.push(Field { column: column.clone(), ty, is_key: key.contains(&column.id), position });
         }

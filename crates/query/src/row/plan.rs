@@ -544,7 +544,10 @@ fn result_column(column: &algebra::OutputColumn, definitions: &Definitions) -> R
     // Like the binder, `pg_attribute` numbers the visible columns without gaps.
     let origin = column.origin.as_ref().and_then(|(table, index)| {
         table.without_version(&table.columns).get(*index)?;
-        Some(ColumnOrigin { relation: definitions.class_oid(table)?, number: i16::try_from(*index + 1).ok()? })
+        Some(ColumnOrigin {
+            relation: definitions.class_oid(table)?,
+            number: i16::try_from(table.listed_position(*index) + 1).ok()?,
+        })
     });
     ResultColumn { is_oid: result.is_oid || catalogs::is_object_id(column), origin, ..result }
 }

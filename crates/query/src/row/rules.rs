@@ -24,11 +24,19 @@ pub(super) struct TableRules {
     pub(super) row_type: Type,
     /// The enabled triggers.
     pub(super) triggers: Vec<BoundTrigger>,
-    /// Present if a partition has triggers of its own.
+    /// Present if a partition has triggers of its own, or an order of columns that triggers can see.
     pub(super) router: Option<Router>,
+    /// The partitions with their own order of columns, by position. Empty if the table has no triggers.
+    reordered: BTreeMap<usize, ReorderedPartition>,
     definitions: Arc<Definitions>,
     identity: Identity,
     insert_plan: OnceLock<Result<Arc<RowPlan>>>,
+}
+
+/// A partition whose rows a trigger function sees in another order of columns.
+pub(super) struct ReorderedPartition {
+    pub table: Arc<algebra::Table>,
+    pub row_type: Type,
 }
 
 pub(super) struct BoundTrigger {
@@ -136,21 +144,27 @@ impl TableRules {
             table,
             triggers: Vec::new(),
             router: None,
+            reordered: BTreeMap::new(),
             definitions: definitions.clone(),
             identity: identity.clone(),
             insert_plan: OnceLock::new(),
         };
+        if let Some(stored) = cache.catalog().tables().get(&relation) {
+            if cache.triggers(relation).any(|trigger| trigger.for_each_row) {
+                rules.reordered = reordered_partitions(definitions, stored)?;
+            }
+            if !rules.reordered.is_empty() || cache.triggers(relation).any(|trigger| trigger.partition.is_some()) {
+                rules.router = Some(Router::new(stored, &rules.table));
+            }
+        }
         for trigger in cache.triggers(relation) {
             rules.triggers.push(BoundTrigger {
                 definition: trigger.clone(),
                 events: cache.events(relation, trigger),
                 columns: rules.firing_columns(trigger),
-                condition: trigger.condition.as_ref().map(|text| rules.bind_condition(text)).transpose()?,
+                condition: trigger.condition.as_ref().map(|text| rules.bind_condition(trigger, text)).transpose()?,
                 built_in_plan: OnceLock::new(),
             });
-        }
-        if cache.triggers(relation).any(|trigger| trigger.partition.is_some()) {
-            rules.router = cache.catalog().tables().get(&relation).map(|table| Router::new(table, &rules.table));
         }
         Ok(rules)
     }
@@ -185,9 +199,11 @@ impl TableRules {
         columns
     }
 
-    fn bind_condition(&self, text: &str) -> Result<RowPlan> {
+    fn bind_condition(&self, trigger: &Trigger, text: &str) -> Result<RowPlan> {
         let condition = parse_expression(text)?;
-        self.bind(&|context| context.trigger_condition(&self.table, &condition))
+        let mut partitions = self.reordered.values().map(|partition| &partition.table);
+        let table = partitions.find(|own| trigger.fragment() == Some(own.name.as_str())).unwrap_or(&self.table);
+        self.bind(&|context| context.trigger_condition(table, &condition))
     }
 
     /// Binds a plan as a stored definition, which does not depend on the session's path or privileges.
@@ -212,6 +228,18 @@ impl TableRules {
         self.router.as_ref().map_or(Ok(None), |router| router.position(row, interrupt))
     }
 
+    /// Returns the partition of a change's row, if that has its own order of columns.
+    pub(super) fn reordered_partition(
+        &self,
+        row: RowEvent<'_>,
+        interrupt: &Interrupt,
+    ) -> Result<Option<&ReorderedPartition>> {
+        if self.reordered.is_empty() {
+            return Ok(None);
+        }
+        Ok(self.position(row, interrupt)?.and_then(|position| self.reordered.get(&position)))
+    }
+
     /// Returns true if the triggers of partitions see an update as a delete and an insert.
     pub(super) fn moves(&self, row: RowEvent<'_>, interrupt: &Interrupt) -> Result<bool> {
         self.router.as_ref().map_or(Ok(false), |router| router.moves(row, interrupt))
@@ -224,6 +252,15 @@ impl TableRules {
             && (scope == Scope::All || scope == own)
             && self.router.as_ref().is_none_or(|router| router.covers(trigger, position))
     }
+}
+
+fn reordered_partitions(definitions: &Definitions, stored: &Table) -> Result<BTreeMap<usize, ReorderedPartition>> {
+    let mut partitions = BTreeMap::new();
+    for position in stored.column_orders.iter().filter_map(|order| stored.fragments.position_of(&order.fragment)) {
+        let table = definitions.relation(&stored.name.sibling(&stored.fragments[position].name))?;
+        partitions.extend(table.map(|table| (position, ReorderedPartition { row_type: table.row_type(), table })));
+    }
+    Ok(partitions)
 }
 
 /// Returns an INSERT without a source, whose plan has the defaults and the constraints of a table.

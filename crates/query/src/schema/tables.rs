@@ -29,6 +29,7 @@ pub(super) fn empty_table(oid: u32, schema: &str, name: &str) -> algebra::Table 
     algebra::Table {
         oid,
         row_type_oid: None,
+        column_order: Vec::new(),
         schema: schema.into(),
         name: name.into(),
         columns: Vec::new(),
@@ -94,6 +95,12 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
     }
     translated.checks.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(translated)
+}
+
+/// Returns the [order](algebra::Table::column_order) of the partition at `position`.
+pub(super) fn column_order(table: &Table, position: usize) -> Vec<usize> {
+    let visible = table.listed_positions(None);
+    table.listed_positions(Some(position)).iter().filter_map(|own| visible.binary_search(own).ok()).collect()
 }
 
 /// Defines the system column `xmin` of a table, which need not store it yet.

@@ -6,8 +6,8 @@
 
 use super::definitions::has_declared_fragments;
 use atoll_model::{
-    Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, GLOBAL_PARAMETER, IndexDefinition, KeySource, ObjectId,
-    RelationId, RelationName, Table, TableProperties, Tag, Trigger, choose_name,
+    Catalog, Check, Column, ColumnId, Deferral, ForeignKey, Fragment, GLOBAL_PARAMETER, IndexDefinition, KeySource,
+    ObjectId, RelationId, RelationName, Table, TableProperties, Tag, Trigger, choose_name,
 };
 use std::borrow::Cow;
 
@@ -235,6 +235,30 @@ impl<'a> TableEntry<'a> {
             Some(ConstraintEntry { owner: self, oid, name, kind: kind?, parent })
         });
         entries.collect()
+    }
+
+    /// Returns the visible columns in the entry's own order.
+    pub fn columns(self) -> Vec<&'a Column> {
+        self.table.listed_columns(self.ordered_position())
+    }
+
+    /// Returns true for a partition with its own order of columns, and therefore its own row type.
+    pub fn has_own_order(self) -> bool {
+        self.ordered_position().is_some_and(|position| self.table.has_own_order(position))
+    }
+
+    /// Like [`TableEntry::position`], but spares the search if all partitions have the order of the table.
+    fn ordered_position(self) -> Option<usize> {
+        if self.table.column_orders.is_empty() { None } else { self.position() }
+    }
+
+    /// Returns the `pg_attribute.attnum` of a visible column.
+    pub fn attnum(self, id: ColumnId) -> Option<i16> {
+        i16::try_from(self.columns().iter().position(|column| column.id == id)? + 1).ok()
+    }
+
+    pub fn attnums(self, ids: &[ColumnId]) -> Vec<i16> {
+        ids.iter().filter_map(|id| self.attnum(*id)).collect()
     }
 
     pub fn column_name(self, id: ColumnId) -> &'a str {

@@ -3,7 +3,7 @@
 //! Invariant: objects are matched by ID, so the two readers can differ in their path or by a rename.
 
 use super::lookup;
-use super::members::IndexEntry;
+use super::members::{IndexEntry, TableEntry};
 use super::reader::{Reader, type_ref};
 use atoll_model::{CollationRef, ColumnId, FIRST_USER_OID, ObjectId, RelationId, RelationName, TypeKind, TypeRef};
 use atoll_sql::algebra::Table;
@@ -29,12 +29,13 @@ impl<'a> Naming<'a> {
         self.found.extend(extension_object(self.source, oid));
     }
 
-    /// Names a column of a table or view, or an attribute of a composite type.
+    /// Names a column of a table, partition or view, or an attribute of a composite type.
     fn attribute(&mut self, id: RelationId, index: usize) -> Option<Name> {
         let before = self.source.catalog;
         let after = self.target.catalog;
-        if let Some(table) = before.tables().get(&id) {
-            let column = table.columns.iter().filter(|column| !column.hidden).nth(index)?.id;
+        if let Some(entry) = TableEntry::find(before, id.0) {
+            let id = entry.table.id;
+            let column = entry.columns().get(index)?.id;
             self.found.push(ObjectId::Column(id, column));
             let table = after.tables().get(&id)?;
             return Some(Name::from(&table.columns[table.position(column)?].name));
@@ -80,7 +81,10 @@ fn extension_object(reader: &Reader<'_>, oid: u32) -> Option<ObjectId> {
 pub(crate) fn type_object(reader: &Reader<'_>, ty: TypeRef) -> Option<ObjectId> {
     match ty.object() {
         Some(id) if reader.catalog.types().contains_key(&id) => Some(ObjectId::Type(id)),
-        Some(id) => Some(ObjectId::Relation(id)),
+        Some(id) => Some(match reader.catalog.placement().fragment_by_oid(id.0) {
+            Some((table, position)) => ObjectId::Fragment(table.id, table.fragments[position].name.clone()),
+            None => ObjectId::Relation(id),
+        }),
         None => extension_object(reader, ty.oid),
     }
 }

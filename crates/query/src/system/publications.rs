@@ -1,7 +1,7 @@
 //! Publications and replica identities as PostgreSQL's catalogs list them.
 
 use super::members::{IndexEntry, TableEntry};
-use super::{Reader, definitions, texts};
+use super::{Reader, texts};
 use atoll_model::{Catalog, ObjectId, Publication, PublicationMember, ReplicaIdentity, Table};
 
 /// A table or partition under whose name a publication sends changes.
@@ -34,13 +34,13 @@ impl<'a> PublishedEntry<'a> {
 
     /// Returns the numbers in the column list, if there is one.
     pub fn column_numbers(&self) -> Option<Vec<i16>> {
-        Some(definitions::attnums(self.relation.table, self.member?.columns.as_ref()?))
+        Some(self.relation.attnums(self.member?.columns.as_ref()?))
     }
 
     /// Returns the names in the column list, or else those of all columns.
     pub fn column_names(&self) -> Vec<&'a str> {
         let listed = self.member.and_then(|member| member.columns.as_ref());
-        let columns = self.relation.table.columns.iter().filter(|column| !column.hidden);
+        let columns = self.relation.columns().into_iter();
         let columns = columns.filter(|column| listed.is_none_or(|listed| listed.contains(&column.id)));
         columns.map(|column| column.name.as_str()).collect()
     }

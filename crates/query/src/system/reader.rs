@@ -117,7 +117,10 @@ impl<'a> Reader<'a> {
         match self.catalog.types().get(&id).map(|defined| (&defined.name, &defined.kind)) {
             Some((name, TypeKind::Range { multirange, .. })) if ty.oid != id.0 => Some(name.sibling(multirange)),
             Some((name, _)) => Some(name.clone()),
-            None => self.catalog.relation_name(id).cloned(),
+            None => {
+                let partition = || TableEntry::find(self.catalog, id.0).map(TableEntry::name);
+                self.catalog.relation_name(id).cloned().or_else(partition)
+            }
         }
     }
 

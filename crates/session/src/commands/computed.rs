@@ -3,6 +3,7 @@
 //! Invariant: the expressions run with the privileges of the table's owner, as in PostgreSQL.
 
 use super::index_progress;
+use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table};
 use atoll_ports::progress::Progress;
@@ -45,13 +46,16 @@ pub(super) fn start_build<'a>(
     IndexBuild::new(cx.run_context(), &cx.definitions(), cx.identity(), table, index)
 }
 
-/// Returns the column list of COPY. An empty list stays empty, unless the table has generated columns.
+/// Returns the column list of COPY. An empty list stays empty, unless the table has generated columns or is a partition
+/// with its own order of columns.
 pub(super) fn copied_columns(cx: &StatementContext, table: &QualifiedName, listed: &[Name]) -> Result<Vec<Name>> {
     // Binding the statement reports an invalid name.
     let catalog = cx.catalog();
     let name = cx.with_binder(|binder| binder.find_relation(table)).ok().flatten();
-    let table = name.and_then(|name| catalog.table(&name).or_else(|| Some(catalog.fragment(&name)?.0)));
-    let visible = table.into_iter().flat_map(|table| &table.columns).filter(|column| !column.hidden);
+    let Some((table, position)) = name.and_then(|name| ddl::table_or_fragment(&catalog, &name).ok()) else {
+        return Ok(listed.to_vec());
+    };
+    let visible = table.listed_columns(position).into_iter();
     let (generated, others): (Vec<_>, Vec<_>) = visible.partition(|column| column.expression.is_some());
     if let Some(column) = generated.iter().find(|column| listed.iter().any(|name| *name == column.name)) {
         let message = format!("column \"{}\" is a generated column", column.name);
@@ -59,6 +63,7 @@ pub(super) fn copied_columns(cx: &StatementContext, table: &QualifiedName, liste
             Error::new(ErrorKind::InvalidColumnReference, message).detail("Generated columns cannot be used in COPY.")
         );
     }
-    let needs_list = listed.is_empty() && !generated.is_empty();
+    let needs_list =
+        listed.is_empty() && (!generated.is_empty() || position.is_some_and(|own| table.has_own_order(own)));
     Ok(if needs_list { others.iter().map(|column| Name::from(&column.name)).collect() } else { listed.to_vec() })
 }

@@ -42,6 +42,7 @@ pub(crate) use relations::import::{check_import, import_schema};
 pub(crate) use services::consumer::consumer_definition;
 pub(crate) use steps::{BoundDdl, CatalogPreview, CopyRole, DdlStep};
 pub(crate) use table_parts::column::columns_from_query;
+pub(crate) use table_parts::fragment::find as table_or_fragment;
 pub(crate) use table_parts::index::{check_index_tablespace, reindex_targets};
 pub(crate) use table_parts::index_constraint::constraint_names;
 pub(crate) use table_parts::index_upgrade::{

@@ -97,12 +97,17 @@ fn change_type<'a>(frame: &'a mut Frame<'_>, mut source: Typed, target: &'a Type
                 return Ok(source.value);
             }
         }
-        frame.revalidate();
-        let plan = conversion(frame, &source.ty, target)?;
-        frame.valid_plans.add_conversion(&source.ty, target, &plan);
-        let result = frame.run_plan(&plan, &[source.value], None).await?;
-        Ok(result.rows.into_iter().flatten().next().unwrap_or_default())
+        by_plan(frame, source, target).await
     })
+}
+
+/// Converts a value by a plan of the binder. Unlike [`to`], this matches the fields of a partition's row by name.
+pub(super) async fn by_plan(frame: &mut Frame<'_>, source: Typed, target: &Type) -> Result<Datum> {
+    frame.revalidate();
+    let plan = conversion(frame, &source.ty, target)?;
+    frame.valid_plans.add_conversion(&source.ty, target, &plan);
+    let result = frame.run_plan(&plan, &[source.value], None).await?;
+    Ok(result.rows.into_iter().flatten().next().unwrap_or_default())
 }
 
 fn conversion(frame: &Frame<'_>, source: &Type, target: &Type) -> Result<Arc<RowPlan>> {

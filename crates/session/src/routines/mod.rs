@@ -220,7 +220,7 @@ fn cached(
 ) -> Result<Arc<Compiled>> {
     let parameter_types = routine.parameters.iter().map(|parameter| parameter.ty.oid()).collect();
     let collation = routine.collation.as_ref().map(|collation| atoll_query::collations::oid(&collation.reference));
-    let trigger = trigger.map(|call| call.trigger.id);
+    let trigger = trigger.map(|call| (call.trigger.id, call.row_type.oid()));
     let key = RoutineKey { routine: definition.id, parameter_types, collation, trigger };
     let mut cache = cx.view.session.routine_cache.lock();
     if let Some(compiled) = cache.for_catalog(&cx.catalog()).routines.get(&key) {

@@ -96,6 +96,10 @@ pub(super) async fn run(
     for mut row in last.rows.into_iter().take(if routine.returns_set { usize::MAX } else { 1 }) {
         let value =
             if has_fields { Typed::row(&columns, row)? } else { Typed::new(row.pop(), columns.fields[0].ty.clone()) };
+        if value.ty.is_partition_of(&routine.result) {
+            results.push(convert::by_plan(&mut frame, value, &routine.result).await?);
+            continue;
+        }
         if !has_fields && value.ty.id == TypeId::RECORD && value.ty.row.is_some() {
             routines::returns_fields(routine, value.ty.row.as_deref())?;
         }

@@ -40,6 +40,7 @@ pub(super) fn returned_row(call: &TriggerCall<'_>, result: Option<&Datum>) -> Re
     let is_used = call.trigger.for_each_row && call.trigger.timing != TriggerTiming::After;
     let Some(Datum::Record(record)) = result.filter(|_| is_used) else { return Ok(None) };
     let message = "returned row structure does not match the structure of the triggering table";
-    convert::check_structure(record.row_type(), call.table.columns.iter().map(|column| &column.ty), message)?;
+    let fields = call.row_type.row.as_ref().map_or(&[][..], |row| row.fields.as_slice());
+    convert::check_structure(record.row_type(), fields.iter().map(|field| &field.ty), message)?;
     Ok(Some(record.values().to_vec()))
 }

@@ -48,7 +48,8 @@ pub(crate) struct RoutineKey {
     pub(crate) parameter_types: Vec<u32>,
     /// The object ID of the arguments' collation.
     pub(crate) collation: Option<u32>,
-    pub(crate) trigger: Option<RelationId>,
+    /// The trigger, and the object ID of its rows' type. That can differ between the partitions of a table.
+    pub(crate) trigger: Option<(RelationId, u32)>,
 }
 
 #[derive(Default)]

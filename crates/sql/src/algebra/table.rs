@@ -18,6 +18,9 @@ pub struct Table {
     pub name: Name,
     /// The columns that have not been dropped.
     pub columns: Vec<Column>,
+    /// For a partition that lists its columns in another order, their indexes in that order. Otherwise empty. The order
+    /// applies to `*`, to INSERT without a column list and to the row type, but not to the rows of a plan.
+    pub column_order: Vec<usize>,
     /// The primary key, unique constraints and unique indexes.
     pub unique_keys: Vec<UniqueKey>,
     /// The indexes that a scan can read, including the primary key.
@@ -48,13 +51,27 @@ impl Table {
         self.without_version(&self.columns).iter().position(|column| column.name == name)
     }
 
+    /// Returns the index of the column that statements see at a position.
+    pub fn listed_index(&self, position: usize) -> usize {
+        self.column_order.get(position).copied().unwrap_or(position)
+    }
+
+    /// The inverse of [`Table::listed_index`].
+    pub fn listed_position(&self, index: usize) -> usize {
+        self.column_order.iter().position(|own| *own == index).unwrap_or(index)
+    }
+
+    /// Returns a row of the table, or its columns, in the order in which statements see them.
+    pub fn listed<'a, T>(&'a self, row: &'a [T]) -> impl Iterator<Item = &'a T> {
+        (0..row.len()).map(move |position| &row[self.listed_index(position)])
+    }
+
     /// Returns the type of the table's rows.
     pub fn row_type(&self) -> Type {
-        let fields = self
-            .without_version(&self.columns)
-            .iter()
-            .map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
-        let row = Arc::new(RowType::new(fields.collect()));
+        let columns = self.listed(self.without_version(&self.columns));
+        let fields = columns.map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
+        let partition_of = (!self.column_order.is_empty()).then_some(self.oid);
+        let row = Arc::new(RowType { partition_of, ..RowType::new(fields.collect()) });
         let schema = self.schema.clone();
         let name = self.name.clone();
         match self.row_type_oid.unwrap_or(self.oid) {
@@ -89,8 +106,8 @@ impl Table {
             Datum::Unread(_) => "...".into(),
             value => value.to_text(settings),
         };
-        let row = self.without_version(row);
-        let detail = format!("Failing row contains ({}).", row.iter().map(text).collect::<Vec<_>>().join(", "));
+        let values = self.listed(self.without_version(row)).map(text);
+        let detail = format!("Failing row contains ({}).", values.collect::<Vec<_>>().join(", "));
         error.detail(detail).schema(self.schema.as_str()).table(self.name.as_str())
     }
 }

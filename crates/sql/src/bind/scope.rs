@@ -22,6 +22,7 @@ pub(crate) struct Item {
     pub name: Option<Name>,
     /// The table, if it has no alias and can therefore be qualified with its schema.
     pub table: Option<Arc<Table>>,
+    /// The columns of a table are in its [listed order](Table::listed).
     pub columns: Vec<(Name, ColumnId)>,
     /// The number of last columns that `*` omits.
     pub hidden_columns: usize,

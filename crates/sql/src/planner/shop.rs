@@ -56,6 +56,7 @@ fn table(name: &str, columns: &[(&str, TypeId)], rows: i32, sample: Vec<Vec<Datu
     let table = Table {
         oid: rows as u32,
         row_type_oid: None,
+        column_order: Vec::new(),
         schema: "public".into(),
         name: name.into(),
         columns: columns.iter().map(column).collect(),

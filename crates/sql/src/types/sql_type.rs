@@ -74,6 +74,12 @@ impl Type {
         self.oid() == other.oid()
     }
 
+    /// Returns true for the own row type of a partition of the table whose row type is `table`.
+    pub fn is_partition_of(&self, table: &Type) -> bool {
+        let is_row = self.id == TypeId::RECORD && self.user.is_some();
+        is_row && self.row.as_ref().is_some_and(|row| row.partition_of == Some(table.oid()))
+    }
+
     /// Returns the modifier that was written with the type. That of a domain's base type does not count.
     pub fn own_modifier(&self) -> i32 {
         if self.user.is_some() { NO_MODIFIER } else { self.modifier }
@@ -190,12 +196,14 @@ pub struct RowType {
     pub fields: Vec<Field>,
     /// The collation of each field, for the result of a routine's query. Empty if all fields have the default.
     pub collations: Vec<Option<Collation>>,
+    /// For the row type of a partition with its own order of columns, the OID of its table's row type.
+    pub partition_of: Option<u32>,
 }
 
 impl RowType {
     /// Creates a row type without collations.
     pub fn new(fields: Vec<Field>) -> Self {
-        RowType { fields, collations: Vec::new() }
+        RowType { fields, collations: Vec::new(), partition_of: None }
     }
 }
 

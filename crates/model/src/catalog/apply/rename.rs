@@ -159,6 +159,7 @@ fn rename_fragment(catalog: &mut Catalog, id: RelationId, from: &str, to: &str) 
     }
     replace(table.fragments.iter_mut().map(|fragment| &mut fragment.name), from, to);
     replace(table.partition_members.iter_mut().map(|member| &mut member.fragment), from, to);
+    replace(table.column_orders.iter_mut().map(|order| &mut order.fragment), from, to);
     let name = table.name.sibling(from);
     let triggers = catalog.triggers.get_mut(&id).into_iter().flatten().filter(|own| own.fragment() == Some(from));
     replace(triggers.filter_map(|own| Some(&mut Arc::make_mut(own).partition.as_mut()?.fragment)), from, to);

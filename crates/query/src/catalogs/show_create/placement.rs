@@ -67,15 +67,22 @@ pub(super) fn fragments(cx: &Context<'_>, table: &Table) -> Vec<String> {
     let statements = table.fragments.partitions().map(|fragment| {
         let position = table.fragment_position(fragment.id);
         let parent = position.and_then(|position| table.fragments.parent(position));
+        let order = column_order(table, position, parent);
         let parent = table.name.sibling(parent.map_or(table.name.as_str(), |parent| &table.fragments[parent].name));
         let name = cx.reader.relation(&table.name.sibling(&fragment.name));
         let parent = cx.reader.relation(&parent);
         let bounds = bounds::format_bounds(cx, table, fragment);
         let key = clauses(def::partition_key(table, position), &[]);
-        let sites = clause(" WITH (", sites(catalog, fragment.replicas.iter()), ")");
-        format!("CREATE TABLE {name} PARTITION OF {parent} {bounds}{key}{sites}{}", adoption(fragment))
+        let options = clause(" WITH (", sites(catalog, fragment.replicas.iter()).into_iter().chain(order), ")");
+        format!("CREATE TABLE {name} PARTITION OF {parent} {bounds}{key}{options}{}", adoption(fragment))
     });
     statements.collect()
+}
+
+/// Returns the option `column_order` of a partition, unless it has the order of its parent.
+fn column_order(table: &Table, position: Option<usize>, parent: Option<usize>) -> Option<String> {
+    let names = table.listed_columns(position).into_iter().map(|column| quote_identifier(&column.name));
+    (table.listed_positions(position) != table.listed_positions(parent)).then(|| option("column_order", &commas(names)))
 }
 
 /// Returns the clause that names an adopted table.

@@ -183,7 +183,10 @@ converted! {
 }
 
 structs! {
-    Table { columns, unique_keys, indexes, computed; oid, row_type_oid, schema, name, fragment_key, checks, view }
+    Table {
+        columns, unique_keys, indexes, computed;
+        oid, row_type_oid, schema, name, column_order, fragment_key, checks, view
+    }
     Index { id, kind, keys, member, is_unique, covered, tie_order; name }
     IndexKey { column, sort_column, is_computed, is_ordered, is_exact }
     Graph { distance, lists, column }

@@ -9,7 +9,7 @@ use crate::row::context::RunContext;
 use crate::row::environment::StatementEnvironment;
 use crate::row::partition_router::left_partition;
 use crate::row::plan::RowPlan;
-use crate::row::rules::{BoundTrigger, Scope, TableRules};
+use crate::row::rules::{BoundTrigger, ReorderedPartition, Scope, TableRules};
 use crate::row::trigger_columns::{accepts_unread, restore_unread, without_unread};
 use crate::schema;
 use atoll_model::{Error, ErrorKind, Result, TriggerEvent, TriggerFunction, TriggerTiming};
@@ -122,15 +122,24 @@ impl TableRules {
             }
         }
         let table = &self.table;
-        let row_type = &self.row_type;
+        let reordered = self.reordered_partition(row, &cx.interrupt)?;
+        let row_type = reordered.map_or(&self.row_type, |partition| &partition.row_type);
         let masked_old = row.old.filter(|_| has_unread).map(without_unread);
         let masked_new = row.new.filter(|_| has_unread).map(without_unread);
         let old = masked_old.as_deref().or(row.old);
         let new = masked_new.as_deref().or(row.new);
+        let listed = |values: Option<&[Datum]>| Some(reordered?.table.listed(values?).cloned().collect::<Vec<_>>());
+        let listed_old = listed(old);
+        let listed_new = listed(new);
+        let old = listed_old.as_deref().or(old);
+        let new = listed_new.as_deref().or(new);
         let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row, &cx.interrupt))?;
         let _depth = DepthGuard::enter(&cx.nesting.trigger_depth);
         let call = TriggerCall { function, trigger, event, table, row_type, partition, old, new, transition_tables };
-        let returned = cx.session.call_trigger(call).await?;
+        let mut returned = cx.session.call_trigger(call).await?;
+        if let (Some(values), Some(ReorderedPartition { table, .. })) = (&mut returned, reordered) {
+            *values = (0..values.len()).map(|index| values[table.listed_position(index)].clone()).collect();
+        }
         Ok(if has_unread { returned.map(|values| restore_unread(values, row)) } else { returned })
     }
 }

@@ -4,7 +4,6 @@
 
 use super::context::{Call, CallContext, Code};
 use super::objects;
-use crate::system::definitions::attnum;
 use crate::system::members::{IndexEntry, TableEntry};
 use crate::system::operator_classes::METHODS;
 use crate::system::publications;
@@ -47,7 +46,7 @@ fn position(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let definition = &index.definition;
     let number = call.argument::<i16>(1)?;
     let columns = definition.keys.iter().map(IndexKey::column).chain(definition.include.iter().map(Some));
-    let mut numbers = columns.map(|column| column.and_then(|id| attnum(index.owner.table, *id))).zip(1_i32..);
+    let mut numbers = columns.map(|column| column.and_then(|id| index.owner.attnum(*id))).zip(1_i32..);
     Ok(numbers.find(|(own, _)| *own == Some(number)).map(|(_, position)| position).into())
 }
 

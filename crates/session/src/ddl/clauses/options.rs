@@ -5,6 +5,7 @@
 
 use atoll_model::text::{Interval, parse_interval};
 use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Result, name_in_option, names_in_option};
+use atoll_query::names::split_identifiers;
 use atoll_sql::syntax::tree::{ForeignOption, OptionValue, StorageOption};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,8 @@ pub(crate) struct TableOptions {
     pub(crate) colocate_with: Option<String>,
     /// `colocate_on`
     pub(crate) colocate_on: Option<String>,
+    /// `column_order`, of a partition.
+    pub(crate) column_order: Option<Vec<String>>,
     /// `retention` in seconds. `Some(None)` means unlimited.
     pub(crate) retention: Option<Option<u64>>,
     /// `refresh` in seconds. `Some(None)` disables automatic refresh.
@@ -119,6 +122,10 @@ pub(crate) fn parse_table_options(options: &[(String, String)], tablespace: Opti
             "cache_ttl" => parsed.cache_ttl = Some(parse_seconds(name, value)?),
             "colocate_with" => parsed.colocate_with = Some(name_in_option(value)),
             "colocate_on" => parsed.colocate_on = Some(name_in_option(value)),
+            "column_order" => {
+                let malformed = || invalid(format!("invalid value for option \"{name}\": \"{value}\""));
+                parsed.column_order = Some(split_identifiers(value).ok_or_else(malformed)?);
+            }
             "retention" => parsed.retention = Some(parse_seconds(name, value)?),
             "refresh" => parsed.refresh = Some(parse_seconds(name, value)?),
             "topic" => parsed.topic = Some(value.clone()),

@@ -51,6 +51,12 @@ pub(crate) fn resolve(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
     let ty = lookup(binder, name)?;
     let catalog = binder.catalog;
     let role = &binder.identity.current_user;
+    // The type would not outlive DETACH PARTITION.
+    if ty.reference().object().is_some_and(|id| catalog.placement().fragment_by_oid(id.0).is_some()) {
+        return Err(Error::unsupported(format!("type {ty} cannot be used in a definition"))
+            .detail("It is the row type of a partition with its own order of columns.")
+            .hint("Use the row type of the partitioned table."));
+    }
     match ty.reference().object().and_then(|id| catalog.types().get(&id)) {
         Some(own)
             if !catalog.security().privileges_of(role, Securable::Relation(own.id)).contains(Privileges::USAGE) =>

@@ -1,25 +1,29 @@
-//! Lets a relation keep its OIDs, comments and privileges when ATTACH or DETACH replaces its definition, and warns of
-//! what a partition cannot keep.
+//! Lets a relation keep its OIDs, orders of columns, comments and privileges when ATTACH or DETACH replaces its
+//! definition, and warns of what a partition cannot keep.
 //!
 //! Invariant: no role gains a privilege that it lacked before the statement.
 
 use crate::ddl::table_parts::column;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
-    Catalog, CatalogCommand, Column, DefaultKind, Fragment, Grant, GrantObject, ObjectCommand, ObjectId, RelationName,
-    Securable, Table, TableChange,
+    Catalog, CatalogCommand, Column, DefaultKind, Grant, GrantObject, ObjectCommand, ObjectId, RelationName, Securable,
+    Table, TableChange,
 };
 
-/// Gives the partition `fragment` of `table` the OID that it had before the statement.
-pub(super) fn oid(table: &RelationName, fragment: &str, oid: u32, bound: &mut BoundDdl) {
-    let change = TableChange::SetPartitionOid { fragment: fragment.to_owned(), oid };
-    bound.cascade(CatalogCommand::AlterTable { table: table.clone(), change });
-}
-
-/// Like [`oid`], for partitions that have moved to `table` under their own names.
-pub(super) fn oids<'a>(table: &RelationName, moved: impl IntoIterator<Item = &'a Fragment>, bound: &mut BoundDdl) {
-    for fragment in moved {
-        oid(table, &fragment.name, fragment.oid(), bound);
+/// Gives a partition of `target` the OID and the order of columns of the relation that it has replaced: the partition
+/// of `source` at `position`, or else `source` itself.
+pub(super) fn partition(source: &Table, position: Option<usize>, target: &RelationName, bound: &mut BoundDdl) {
+    let (fragment, oid) = match position.map(|position| &source.fragments[position]) {
+        Some(own) if own.bounds.salted_key().is_some() => return,
+        Some(own) => (own.name.clone(), own.oid()),
+        None => (source.name.to_string(), source.id.0),
+    };
+    let columns = source.listed_columns(position).into_iter().map(|column| column.name.clone()).collect();
+    for change in [
+        TableChange::SetPartitionOid { fragment: fragment.clone(), oid },
+        TableChange::SetColumnOrder { fragment, columns },
+    ] {
+        bound.cascade(CatalogCommand::AlterTable { table: target.clone(), change });
     }
 }
 

@@ -72,6 +72,9 @@ fn define(
         let (table, _) = fragment::find(binder.catalog, &binder.relation_name(&partition.table)?)?;
         return constrain_fragment(binder, &name, &table.name, &create.elements, bound);
     }
+    if options.column_order.is_some() {
+        return Err(options::invalid("option \"column_order\" is valid only for a partition"));
+    }
     let broker = topic::broker_topic_definition(binder, create, &options)?;
     check_intervals(create.kind, &options)?;
     // The columns of an existing MySQL table cannot hold more than the base types do.

@@ -44,9 +44,6 @@ pub(super) fn attach(
     carry_over::warn_of_losses(catalog, table, child, bound);
     let is_own = |member: &str| !is_inherited(catalog, table, parent, child, member);
     check_gains_no_privileges(binder, table, child, is_own)?;
-    if column::visible(table).zip(column::visible(child)).any(|(first, second)| first.name != second.name) {
-        bound.warning("01000", format!("columns of \"{name}\" now have the order of those of \"{}\"", table.name));
-    }
     let mut preview = CatalogPreview::new(binder, bound);
     let staging = rebuild::staging_name(binder, &name);
     let sites = catalog.allocations().get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
@@ -101,9 +98,8 @@ pub(super) fn attach(
             name: own.name.clone(),
         });
     }
-    carry_over::oid(&table.name, &name, child.id.0, bound);
-    carry_over::oids(&table.name, child.fragments.partitions().filter(|_| is_partitioned), bound);
     for position in (0..child.fragments.len()).filter(|_| is_partitioned).map(Some).chain([None]) {
+        carry_over::partition(child, position, &table.name, bound);
         replica_identity::carry_over(catalog, child, position, bound);
     }
     for trigger in catalog.triggers().of(child.id) {
@@ -328,12 +324,7 @@ pub(super) fn detach(
     let sites = table.fragments[position].replicas.iter().map(|site| catalog.sites().name_of(*site)).collect();
     let fragmentation = declared_key(table, Some(position)).unwrap_or(NewFragmentation::Replicated);
     let mut new = NewTable { fragmentation, sites, ..NewTable::new(&staging, vec![]) };
-    like::copy_definition(
-        binder,
-        &mut new,
-        &table.name,
-        &[(LikeOption::Defaults, true), (LikeOption::Generated, true)],
-    )?;
+    like::copy_definition(binder, &mut new, &name, &[(LikeOption::Defaults, true), (LikeOption::Generated, true)])?;
     let keys: Vec<_> =
         table.fragments.subtree(position).flat_map(|at| table.partition_key(Some(at)).columns()).collect();
     new.columns
@@ -362,8 +353,9 @@ pub(super) fn detach(
     check_unreferenced(preview.after(bound)?.catalog, table, &name, bound)?;
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
     carry_over::access(binder, table, &name, bound);
-    let below = table.fragments[table.fragments.descendants(Some(position))].iter();
-    carry_over::oids(&name, below.filter(|own| own.bounds.salted_key().is_none()), bound);
+    for position in table.fragments.descendants(Some(position)) {
+        carry_over::partition(table, Some(position), &name, bound);
+    }
     for position in table.fragments.subtree(position) {
         replica_identity::carry_over(catalog, table, Some(position), bound);
     }

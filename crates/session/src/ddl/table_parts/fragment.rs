@@ -66,6 +66,9 @@ pub(crate) fn create_fragment(
         key,
     };
     bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+    if let Some(columns) = options.column_order {
+        bound.alter(table, TableChange::SetColumnOrder { fragment: name.to_string(), columns });
+    }
     if options.retention.or(options.refresh).is_some()
         || options.topic.is_some()
         || options.ignores_unknown_fields.is_some()

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the new table gets neither the placement nor the foreign keys of its source.
 
-use super::{column, constraint, index, rebuild, sequence};
+use super::{column, constraint, fragment, index, rebuild, sequence};
+use crate::ddl::Binder;
 use crate::ddl::clauses::{generated, types, validation};
 use crate::ddl::names::column_names;
-use crate::ddl::{Binder, undefined_table};
 use atoll_model::{
     Column, Generated, NewColumn, NewIndex, NewSequence, NewTable, RelationName, Result, Sequence, Table, Zone,
 };
@@ -32,9 +32,8 @@ pub(crate) fn copy_definition(
         let columns = column::columns_from_query(binder, &output, &[])?;
         return columns.into_iter().try_for_each(|copy| column::append(&mut table.columns, copy));
     }
-    let source =
-        catalog.table(name).or_else(|| Some(catalog.fragment(name)?.0)).ok_or_else(|| undefined_table(name))?;
-    for original in column::visible(source) {
+    let (source, position) = fragment::find(catalog, name)?;
+    for original in source.listed_columns(position) {
         column::append(&mut table.columns, copy_column(binder, &table.name, source, original, options)?)?;
     }
     let is_shared = |name: &str| source.partition_member(name).is_none();

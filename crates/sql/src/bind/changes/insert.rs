@@ -167,8 +167,9 @@ impl<'a> ColumnList<'a> {
         }
         if written.is_empty() {
             let (named, _) = table.named();
-            columns.extend(named.without_version(&named.columns).iter().zip(0..).map_while(|(column, index)| {
-                let name = Identifier { name: column.name.clone(), position: Position::default() };
+            let indexes = (0..named.without_version(&named.columns).len()).map(|position| named.listed_index(position));
+            columns.extend(indexes.map_while(|index| {
+                let name = Identifier { name: named.columns[index].name.clone(), position: Position::default() };
                 Some((Cow::Owned(TargetColumn { name, path: Vec::new() }), table.assigned_column(index).ok()?))
             }));
         }
@@ -234,8 +235,8 @@ fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnCo
     let existing = from::new_row(b, &table.table);
     let (item, mut computed) = table.item(b, &existing)?;
     // The keys of an index are expressions over the table's own columns.
-    let stored = item.columns.iter().enumerate().filter_map(|(index, (name, _))| {
-        table.assigned_column(index).ok().map(|index| (name.clone(), existing[index]))
+    let stored = item.columns.iter().enumerate().filter_map(|(position, (name, _))| {
+        table.assigned_column(table.named().0.listed_index(position)).ok().map(|index| (name.clone(), existing[index]))
     });
     b.scopes.current().items = vec![Item { columns: stored.collect(), ..item.clone() }];
     let keys = conflict_target::keys(b, &table.table, &existing, clause)?;

@@ -98,7 +98,7 @@ fn version(
     let (named, access) = table.named();
     let columns = from::new_row(b, named);
     let sources = stored.columns.iter().map(|(_, column)| column).chain(&stored.row_version);
-    for (column, source) in columns.iter().zip(sources) {
+    for (column, source) in named.listed(&columns).zip(sources) {
         let value = b.columns.reference(*source, Position::default());
         computed.push((*column, reference::unless_null(Expr::column(presence, TypeId::TEXT), value)));
     }

@@ -101,7 +101,7 @@ fn row_of_item(b: &mut Binder<'_>, item: &Item, position: Position) -> Result<Ex
     let mut row = constructor::named_row(fields, position)?;
     if let Some(own_type) = item.row_source.as_ref().map(|table| table.row_type()).filter(|ty| *ty != row.ty) {
         let aliased_type = std::mem::replace(&mut row.ty, own_type);
-        if aliased_type.row != row.ty.row {
+        if aliased_type.row.as_ref().map(|own| &own.fields) != row.ty.row.as_ref().map(|own| &own.fields) {
             row = Expr::new(ExprKind::Convert(Conversion::Relabel, Box::new(row)), aliased_type, position);
         }
     }

@@ -37,7 +37,7 @@ pub(super) fn table_oid(
     let value = match b.schema.table_oid(&table) {
         TableOid::Fixed(oid) => constant(oid),
         TableOid::PartitionKey(key) => {
-            let values = key.iter().map(|index| b.read(columns[*index].1, Position::default()));
+            let values = key.iter().map(|index| b.read(columns[table.listed_position(*index)].1, Position::default()));
             let arguments = std::iter::once(constant(table.oid)).chain(values).collect();
             let function = call::built_in("partition_oid", &[TypeId::OID, TypeId::ANY])?;
             Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), TypeId::OID, position)

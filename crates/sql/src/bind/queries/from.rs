@@ -201,8 +201,8 @@ pub(crate) fn table_item(b: &mut Binder<'_>, table: &Arc<Table>, access: Option<
         let info = b.columns.info_mut(*column);
         (info.origin, info.access) = (Some((Arc::clone(table), index)), access);
     }
-    let named =
-        table.without_version(&table.columns).iter().map(|column| column.name.clone()).zip(columns.iter().copied());
+    let names = table.listed(table.without_version(&table.columns)).map(|column| column.name.clone());
+    let named = names.zip(table.listed(columns).copied());
     Item {
         table: Some(Arc::clone(table)),
         row_source: Some(Arc::clone(table)),

@@ -23,6 +23,8 @@ pub(crate) enum Path {
     Elements,
     /// Both types are row types, and each field is converted.
     Fields,
+    /// Both types have the columns of one table, in different orders.
+    Reordered,
     Unchanged,
 }
 
@@ -68,6 +70,7 @@ fn type_path(source: &Type, target: &Type, context: CastContext) -> Option<Path>
     let explicit = context == CastContext::Explicit;
     match (source.element(), target.element()) {
         (Some(from), Some(to)) => converts(&from, &to, context).then_some(Path::Elements),
+        _ if have_same_table(source, target) => Some(Path::Reordered),
         _ if source.id == TypeId::RECORD && target.id == TypeId::RECORD => {
             (source.user.is_none() || explicit).then_some(Path::Fields)
         }
@@ -76,6 +79,15 @@ fn type_path(source: &Type, target: &Type, context: CastContext) -> Option<Path>
         }
         _ => path(source.id, target.id, context),
     }
+}
+
+/// Returns true for the row types of a table and of its partitions.
+fn have_same_table(first: &Type, second: &Type) -> bool {
+    let table = |ty: &Type| {
+        let row = ty.row.as_ref().filter(|_| ty.id == TypeId::RECORD && ty.user.is_some())?;
+        Some(row.partition_of.unwrap_or(ty.oid()))
+    };
+    table(first).is_some() && table(first) == table(second)
 }
 
 /// Returns true if `context` has a conversion between two types.
@@ -115,6 +127,7 @@ fn convert_to_base(b: &mut Binder<'_>, expr: Expr, target: &Type, context: CastC
             Some(Path::Cast(method)) => Some(cast(b, expr, target, method, context)?),
             Some(Path::Elements) => convert_elements(b, expr, target, context)?,
             Some(Path::Fields) => convert_fields(b, expr, target, context)?,
+            Some(Path::Reordered) => Some(reorder_fields(b, expr, target)?),
             None => None,
         }
     };
@@ -301,6 +314,16 @@ fn convert_fields(b: &mut Binder<'_>, mut record: Expr, target: &Type, context: 
     Ok(Some(Expr::new(ExprKind::Row(fields.collect::<Result<_>>()?), target.clone(), position)))
 }
 
+/// Converts a row value to a row type that has the same fields in another order.
+fn reorder_fields(b: &mut Binder<'_>, record: Expr, target: &Type) -> Result<Expr> {
+    let fields = indirection::all_fields(b, &Expr::new(ExprKind::Operand, record.ty.clone(), record.position))?;
+    map_fields(b, record, target, &|_, index, _| {
+        let name = target.row.as_ref().and_then(|row| row.fields.get(index)).map(|field| &field.name);
+        let field = fields.iter().find(|field| Some(&field.name) == name);
+        field.map(|field| field.expr.clone()).ok_or_else(|| Error::internal("a partition lacks a column of its table"))
+    })
+}
+
 /// Returns the row value of type `target` that `change` makes of each field of `record`. NULL stays NULL.
 pub(super) fn map_fields(
     b: &mut Binder<'_>,
@@ -402,7 +425,12 @@ pub(super) fn common_type<'a>(types: impl Iterator<Item = &'a Type> + Clone) -> 
         if chosen.id.info().category != next.id.info().category {
             return Err((chosen, index));
         }
-        if chosen.id == next.id && matches!(next.id, TypeId::RECORD | TypeId::RECORD_ARRAY) {
+        if have_same_table(&chosen, next) {
+            // The row type of a table is preferred to those of its partitions.
+            if next.row.as_ref().is_some_and(|row| row.partition_of.is_none()) {
+                chosen = next.clone();
+            }
+        } else if chosen.id == next.id && matches!(next.id, TypeId::RECORD | TypeId::RECORD_ARRAY) {
             // A row constructor can become a composite value. Other rows have at most their fields in common.
             if chosen.user.is_none() || (next.user.is_some() && !chosen.is_same(next)) {
                 chosen = Type { row: next.row.clone().filter(|_| chosen.row == next.row), ..Type::from(next.id) };

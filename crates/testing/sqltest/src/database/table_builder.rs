@@ -51,6 +51,7 @@ impl TableBuilder {
         let table = Table {
             oid,
             row_type_oid: None,
+            column_order: Vec::new(),
             schema,
             name,
             columns: vec![],

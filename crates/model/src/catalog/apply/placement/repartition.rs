@@ -102,6 +102,12 @@ fn switch_to_targets(catalog: &mut Catalog, id: RelationId) -> Result<()> {
             catalog.names.insert(old.name.sibling(&target.name), NamedObject::Fragment(id));
         }
     }
+    // The parts of a split partition, and a merged one, have the order of columns of the first source.
+    let listed: Vec<_> = old.listed_columns(Some(first)).into_iter().map(|column| column.id).collect();
+    table
+        .column_orders
+        .retain(|order| old.fragments.iter().any(|f| f.name == order.fragment && !sources.contains(&f.id)));
+    targets.partitions().for_each(|target| table.set_column_order(&target.name, listed.clone()));
     table.fragments[first] = targets[0].clone();
     table.fragments.retain(|f| !sources.contains(&f.id));
     table.fragments.extend_from_slice(&targets[1..]);

@@ -151,6 +151,9 @@ impl Importer<'_> {
             member.name = indexes.get(&member.name).unwrap_or(&member.name).clone();
             member.fragment = fragments.get(&member.fragment).unwrap_or(&member.fragment).clone();
         }
+        for order in &mut table.column_orders {
+            order.fragment = fragments.get(&order.fragment).unwrap_or(&order.fragment).clone();
+        }
     }
 
     fn import_sequence(&mut self, old: &Sequence, old_table: RelationId, table: &mut Table) -> Result<()> {

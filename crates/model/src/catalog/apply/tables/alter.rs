@@ -103,6 +103,7 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             let position = table.fragments.position_of(fragment).ok_or_else(|| names::no_relation(fragment))?;
             table.fragments[position].original_id = Some(FragmentId(*oid));
         }
+        TableChange::SetColumnOrder { fragment, columns } => set_column_order(&mut table, fragment, columns)?,
         TableChange::DropConstraint { name } => return drop_constraint(catalog, table, name),
         TableChange::OwnSequence { column, sequence } => {
             sequences::sequence_mut(catalog, sequence)?.owned_by =
@@ -117,6 +118,18 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         }
     }
     catalog.tables.insert(table.id, Arc::new(table));
+    Ok(())
+}
+
+fn set_column_order(table: &mut Table, fragment: &str, columns: &[String]) -> Result<()> {
+    let id = |name: &String| visible_column_position(table, name).map(|position| table.columns[position].id);
+    let ids = columns.iter().map(id).collect::<Result<Vec<_>>>()?;
+    let visible = table.listed_columns(None);
+    if ids.len() != visible.len() || visible.iter().any(|column| !ids.contains(&column.id)) {
+        let message = format!("the column order of partition \"{fragment}\" must name each column once");
+        return Err(Error::invalid_value(message));
+    }
+    table.set_column_order(fragment, ids);
     Ok(())
 }
 

@@ -242,6 +242,8 @@ pub(crate) fn create_fragment(catalog: &mut Catalog, table: &RelationName, new: 
         original_id: None,
     };
     catalog.names.insert(table.name.sibling(&new.name), NamedObject::Fragment(table.id));
+    let listed = table.listed_columns(parent).into_iter().map(|column| column.id).collect();
+    table.set_column_order(&new.name, listed);
     table.insert_partition(parent, fragment.clone(), key);
     let id = table.id;
     catalog.tables.insert(id, Arc::new(table));

@@ -452,6 +452,13 @@ pub enum TableChange {
         /// The OID, which no other relation has any more.
         oid: u32,
     },
+    /// Sets the order in which a partition lists the columns.
+    SetColumnOrder {
+        /// The partition's name.
+        fragment: String,
+        /// The names of all visible columns, each once.
+        columns: Vec<String>,
+    },
 }
 
 /// The properties of a table that only DDL and the system catalogs use.

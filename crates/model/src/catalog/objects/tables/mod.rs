@@ -1,6 +1,7 @@
 //! Tables and their parts.
 
 mod collated_order;
+mod column_order;
 mod constraint;
 mod definitions;
 mod entry_table;
@@ -22,6 +23,7 @@ pub(crate) mod table;
 pub(crate) mod vector_index;
 
 pub use collated_order::CollatedOrder;
+pub use column_order::ColumnOrder;
 pub use constraint::{Check, Deferral, ForeignKey, ForeignKeyOptions, PartitionMember, ReferentialAction};
 pub use definitions::*;
 pub use entry_table::EntryTable;

@@ -56,7 +56,8 @@ impl Table {
     /// Removes and returns a fragment and its descendants.
     pub(crate) fn remove_partition(&mut self, position: usize) -> Vec<Fragment> {
         let subtree = self.fragments.subtree(position);
-        let removed = self.fragments.drain(subtree).collect();
+        let removed: Vec<Fragment> = self.fragments.drain(subtree).collect();
+        self.column_orders.retain(|order| removed.iter().all(|fragment| fragment.name != order.fragment));
         self.normalize_nesting();
         let key = self.fragmentation.columns();
         self.columns.retain(|column| column.key_expression().is_none() || key.contains(&column.id));

@@ -3,9 +3,10 @@
 
 use super::sort_keys;
 use crate::{
-    Check, CollatedOrder, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments,
-    GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance,
-    RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison, Value,
+    Check, CollatedOrder, CollationRef, ColumnId, ColumnOrder, DeclaredType, ForeignKey, FragmentId, Fragmentation,
+    Fragments, GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember,
+    ReadBalance, RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison,
+    Value,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -51,6 +52,9 @@ pub struct Table {
     /// The indexes and constraints that apply to only one fragment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub partition_members: Vec<PartitionMember>,
+    /// The partitions that have their own order of columns.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub column_orders: Vec<ColumnOrder>,
     /// The fragmentation scheme.
     pub fragmentation: Fragmentation,
     /// The fragments, in the order of declaration.
@@ -226,6 +230,7 @@ impl Table {
             checks: vec![],
             foreign_keys: vec![],
             partition_members: vec![],
+            column_orders: vec![],
             fragmentation: Fragmentation::None,
             fragments: Fragments::default(),
             replication: Replication::All,

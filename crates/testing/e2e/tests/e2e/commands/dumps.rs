@@ -50,6 +50,25 @@ fn pg_dump_round_trip_keeps_schema_and_rows() {
     assert_eq!(pg_dump(&postgres, &[]), original);
 }
 
+#[test]
+fn copy_and_dumps_keep_the_column_order_of_a_partition() -> Result<(), atoll_e2e::wire::Error> {
+    let source = Atoll::start();
+    run(
+        &mut connect(&source),
+        "CREATE TABLE p (id int, a int) PARTITION BY LIST (id); CREATE TABLE c (a int, id int);
+         ALTER TABLE p ATTACH PARTITION c FOR VALUES IN (2)",
+    );
+    for dump in [pg_dump(&source, &[]), atoll_dump(&source)] {
+        let target = Atoll::start();
+        restore(&target, &dump);
+        let mut restored = connect(&target);
+        restored.copy_in("COPY c FROM STDIN", b"1\t2\n")?;
+        assert_eq!(restored.copy_out("COPY c TO STDOUT")?, b"1\t2\n");
+        assert_eq!(restored.copy_out("COPY (TABLE p) TO STDOUT")?, b"2\t1\n");
+    }
+    Ok(())
+}
+
 /// `pg_dump` reads large objects through the fast path.
 #[test]
 fn dumps_keep_large_objects() {

@@ -133,6 +133,7 @@ pub(super) fn switch(catalog: &mut Catalog, old: &Table, layout: &TargetLayout) 
         catalog.names.check_unused(&old.name.sibling(&fragment.name))?;
         catalog.names.insert(old.name.sibling(&fragment.name), NamedObject::Fragment(old.id));
     }
+    table.column_orders.retain(|order| layout.is_declared && table.fragments.position_of(&order.fragment).is_some());
     table.repartitioning.generation += 1;
     table.repartitioning.auto &= matches!(table.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_));
     if !layout.keeps_bounds {
