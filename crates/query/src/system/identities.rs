@@ -82,11 +82,14 @@ pub(super) fn identify(reader: &Reader<'_>, object: &ObjectId) -> Option<Identit
         }
     };
     let whole = |id: &RelationId| catalog.relation_name(*id).or_else(|| Some(&catalog.types().get(id)?.name));
-    let part = |kind, id: &RelationId, name: &str, format: fn(&str, &str) -> String| {
-        let mut identity = member(kind, whole(id)?);
+    let part_of = |kind, parent: &RelationName, name: &str, format: fn(&str, &str) -> String| {
+        let mut identity = member(kind, parent);
         identity.text = format(&quote_identifier(name), &identity.text);
         identity.names.push(name.to_owned());
-        Some(Identity { name: None, ..identity })
+        Identity { name: None, ..identity }
+    };
+    let part = |kind, id: &RelationId, name: &str, format: fn(&str, &str) -> String| {
+        Some(part_of(kind, whole(id)?, name, format))
     };
     let on: fn(&str, &str) -> String = |name, parent| format!("{name} on {parent}");
     Some(match object {
@@ -119,8 +122,19 @@ pub(super) fn identify(reader: &Reader<'_>, object: &ObjectId) -> Option<Identit
             part("default value", id, name, |name, parent| format!("for {parent}.{name}"))?
         }
         ObjectId::Constraint(id, name) if catalog.types().contains_key(id) => part("domain constraint", id, name, on)?,
-        ObjectId::Constraint(id, name) => part("table constraint", id, name, on)?,
-        ObjectId::Trigger(id, name) => part("trigger", id, name, on)?,
+        ObjectId::Constraint(id, name) => {
+            part_of("table constraint", &TableEntry::declaring(catalog, *id, name)?.name(), name, on)
+        }
+        ObjectId::Trigger(id, name) => {
+            let trigger = catalog.triggers().of(*id).iter().find(|own| own.name == *name)?;
+            let table = whole(id)?;
+            part_of(
+                "trigger",
+                &table.sibling(trigger.fragment().unwrap_or(table.as_str())),
+                trigger.declared_name(),
+                on,
+            )
+        }
         ObjectId::Policy(id, name) => part("policy", id, name, on)?,
         ObjectId::Routine(id) => {
             let routine = catalog.routines().get(id)?;
