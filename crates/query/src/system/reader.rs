@@ -6,13 +6,13 @@ use super::Relations;
 use super::members::{IndexEntry, TableEntry};
 use crate::names::{self, SearchPath};
 use atoll_model::{
-    Catalog, CollationRef, RelationId, RelationName, Routine, SchemaId, Sequence, Table, TypeKind, TypeRef, UserType,
-    View,
+    Catalog, CollationRef, RelationId, RelationName, Routine, RoutineKind, SchemaId, Sequence, Table, TypeKind,
+    TypeRef, UserType, View,
 };
-use atoll_sql::catalog::{self, TypeId};
+use atoll_sql::catalog::{self, TypeId, reference};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::QualifiedName;
-use atoll_sql::types::{Settings, Type};
+use atoll_sql::types::{Collation, Settings, Type};
 use std::sync::Arc;
 
 /// A catalog with the search path of its reader.
@@ -158,9 +158,14 @@ impl<'a> Reader<'a> {
     pub(crate) fn routine(&self, routine: &Routine) -> QualifiedName {
         let inputs = |routine: &Routine| routine.inputs().map(|input| type_oid(input.ty)).collect::<Vec<_>>();
         let own = inputs(routine);
-        let is_built_in = catalog::functions_named(&routine.name).iter().any(|function| {
-            function.schema == "pg_catalog" && function.arguments.iter().map(|ty| ty.oid()).eq(own.iter().copied())
-        });
+        let name = routine.name.as_str();
+        let is_same = |types: &[TypeId]| types.iter().map(|ty| ty.oid()).eq(own.iter().copied());
+        let is_built_in = if routine.kind == RoutineKind::Operator {
+            catalog::operators_named(name).iter().any(|operator| is_same(&operator.operands))
+        } else {
+            catalog::functions_named(name).iter().any(|other| other.schema == "pg_catalog" && is_same(&other.arguments))
+                || reference::uncallable_functions_named(name).any(|other| other.arguments[..] == own[..])
+        };
         let is_hidden = is_built_in || self.catalog.schemas().is_temporary(routine.name.schema());
         self.shortest(&routine.name, is_hidden, |other| self.catalog.routines().named(other).any(|r| inputs(r) == own))
     }
@@ -179,7 +184,8 @@ impl<'a> Reader<'a> {
             CollationRef::BuiltIn(name) => Some(build::name(name)),
             CollationRef::Defined(id) => {
                 let name = &self.catalog.collations().get(id)?.name;
-                Some(self.shortest(name, false, |other| self.catalog.collations().named(other).is_some()))
+                let is_built_in = Collation::named(name).is_some() || Collation::is_bytewise_locale(name);
+                Some(self.shortest(name, is_built_in, |other| self.catalog.collations().named(other).is_some()))
             }
         }
     }
@@ -195,6 +201,9 @@ impl<'a> Reader<'a> {
 
     /// Resolves the name of a collation that is known to exist.
     pub(crate) fn find_collation(&self, name: &QualifiedName) -> CollationRef {
+        if name.qualifiers.is_empty() && Collation::named(&name.name).is_some() {
+            return CollationRef::BuiltIn(name.name.to_string());
+        }
         let defined =
             self.candidates(name).iter().find_map(|name| self.catalog.collations().named(name)).map(|found| found.id);
         defined.map_or_else(|| CollationRef::BuiltIn(name.name.to_string()), CollationRef::Defined)

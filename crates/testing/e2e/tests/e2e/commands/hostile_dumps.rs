@@ -19,10 +19,10 @@ const PIECES: [&str; 28] = [
 
 /// Names that mean something in some position of a statement.
 #[rustfmt::skip]
-const WORDS: [&str; 28] = [
+const WORDS: [&str; 30] = [
     "select", "table", "user", "left", "if", "nulls", "first", "top", "begin", "atomic", "end", "schema", "domain",
     "sequence", "function", "endpoint", "operator", "exclude", "like", "serial", "counter", "int4", "pg_class",
-    "session_user", "PUBLIC", "only", "concurrently", "out",
+    "session_user", "PUBLIC", "only", "concurrently", "out", "C", "tsvector_update_trigger",
 ];
 
 /// Describes the objects of a database that `pg_dump` omits, and the rows of the materialized view.
