@@ -10,13 +10,13 @@ use crate::system::addresses::Address;
 use crate::system::members::IndexEntry;
 use crate::system::print;
 use crate::system::texts::{self, StoredText};
-use crate::{collations, user_types};
+use crate::{collations, datums, user_types};
 use atoll_model::{
-    Catalog, CollationRef, Column, ColumnId, Generated, KeySource, ObjectId, RelationId, Securable, TypeRef,
+    Catalog, CollationRef, Column, ColumnId, Generated, KeySource, ObjectId, RelationId, Securable, TypeRef, Zone,
 };
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::Name;
-use atoll_sql::types::Type;
+use atoll_sql::types::{Datum, Settings, Type};
 
 pub(super) fn tables() -> Vec<Declaration> {
     let attributes = declare! { pg_attribute(cx) for (class, column) in with_columns(cx, &all_classes(cx)) =>
@@ -27,13 +27,14 @@ pub(super) fn tables() -> Vec<Declaration> {
         attbyval: bool = types::is_passed_by_value(column.ty.id.info()),
         attalign: char = types::alignment(column.ty.id.info()), attstorage: char = types::storage(column.ty.id.info()),
         attcompression: char = "", attnotnull: bool = class.kind == 'S' || column.is_required(),
-        atthasdef: bool = column.has_default(cx.catalog, class), atthasmissing: bool = false,
+        atthasdef: bool = column.has_default(cx.catalog, class),
+        atthasmissing: bool = column.stored.is_some_and(|own| !own.missing.is_null()),
         attidentity: char = column.identity(cx.catalog).filter(|_| class.parent().is_none()).map_or("", |own| own.0),
         attgenerated: char = print::when(column.is_generated(), "s"), attisdropped: bool = false,
         attislocal: bool = !class.is_partition(), attinhcount: int4 = i32::from(class.is_partition()),
         attcollation: oid = column.collation_oid(),
         attacl: _aclitem = cx.acl(Securable::Column(RelationId(class.oid), column.id())),
-        attoptions: _text, attfdwoptions: _text, attmissingval: text,
+        attoptions: _text, attfdwoptions: _text, attmissingval: _text = column.missing_value().map(|text| vec![text]),
     };
     let defaults = declare! { pg_attrdef(cx) for (class, column) in with_defaults(cx, &classes_of(cx, "rpv")) =>
         oid: oid = Address::default_of(class.oid, column.number).oid, adrelid: oid = class.oid,
@@ -124,6 +125,16 @@ impl<'a> Attribute<'a> {
 
     pub fn is_generated(&self) -> bool {
         self.stored.is_some_and(|column| column.expression.is_some())
+    }
+
+    /// Returns the value of the rows that are older than the column, unless that is NULL.
+    fn missing_value(&self) -> Option<String> {
+        let column = self.stored.filter(|column| !column.missing.is_null())?;
+        match datums::from_column(column.missing.clone(), column, &self.ty).ok()? {
+            // Clients read the array through `to_json`, which spells a boolean in this way.
+            Datum::Bool(value) => Some(value.to_string()),
+            value => value.try_to_text(&Settings::with_zone(&Zone::UTC)).ok(),
+        }
     }
 
     pub fn collation_oid(&self) -> u32 {

@@ -3,7 +3,20 @@
 use super::context::Code;
 use crate::system::VERSION;
 use atoll_model::{Error, ErrorKind};
+use atoll_sql::catalog::TypeId;
 use atoll_sql::types::Datum;
+
+/// The functions `pg_stat_get_…` that count what never happens: vacuuming, and the use of shared buffers or a standby.
+#[rustfmt::skip]
+const ABSENT_COUNTERS: &[&str] = &[
+    "dead_tuples", "ins_since_vacuum", "vacuum_count", "autovacuum_count", "tuples_hot_updated",
+    "xact_tuples_hot_updated", "blocks_fetched", "blocks_hit", "xact_blocks_fetched", "xact_blocks_hit",
+    "db_blocks_fetched", "db_blocks_hit", "db_blk_read_time", "db_blk_write_time", "db_conflict_all",
+    "db_conflict_bufferpin", "db_conflict_lock", "db_conflict_snapshot", "db_conflict_startup_deadlock",
+    "db_conflict_tablespace", "bgwriter_buf_written_checkpoints", "bgwriter_buf_written_clean",
+    "bgwriter_maxwritten_clean", "bgwriter_requested_checkpoints", "bgwriter_timed_checkpoints", "buf_alloc",
+    "buf_fsync_backend", "buf_written_backend", "checkpoint_sync_time", "checkpoint_write_time",
+];
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
@@ -38,6 +51,14 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_stat_clear_snapshot" | "pg_stat_force_next_flush" => |_, _| Ok(Datum::Void),
         // No conversion exists.
         "pg_conversion_is_visible" => |_, _| Ok(Datum::Null),
+        // Atoll has no vacuuming, and its storage has no pages.
+        "pg_stat_get_last_vacuum_time"
+        | "pg_stat_get_last_autovacuum_time"
+        | "pg_stat_get_db_checksum_failures"
+        | "pg_stat_get_db_checksum_last_failure" => |_, _| Ok(Datum::Null),
+        _ if name.strip_prefix("pg_stat_get_").is_some_and(|counter| ABSENT_COUNTERS.contains(&counter)) => {
+            |_, call| Ok(if call.function.result == TypeId::FLOAT8 { Datum::Float8(0.0) } else { Datum::Int8(0) })
+        }
         _ => return None,
     };
     Some(code)

@@ -313,6 +313,33 @@ FROM pg_stat_subscription_stats s WHERE s.subid = $1
 --: pg_stat_get_subscription
 SELECT subid, relid, pid, received_lsn, last_msg_send_time, last_msg_receipt_time, latest_end_lsn, latest_end_time
 FROM pg_stat_subscription WHERE $1 IS NULL OR subid = $1
+--: pg_stat_get_bgwriter_stat_reset_time
+SELECT stats_reset FROM pg_stat_bgwriter
+--: pg_stat_get_archiver
+SELECT * FROM pg_stat_archiver
+--: pg_stat_get_wal
+SELECT * FROM pg_stat_wal
+--: pg_stat_get_wal_receiver
+SELECT * FROM pg_stat_wal_receiver
+--: pg_stat_get_recovery_prefetch
+SELECT * FROM pg_stat_recovery_prefetch
+--: pg_stat_get_slru
+SELECT * FROM pg_stat_slru
+--: pg_stat_get_wal_senders
+SELECT pid, state, sent_lsn, write_lsn, flush_lsn, replay_lsn, write_lag, flush_lag, replay_lag, sync_priority,
+    sync_state, reply_time
+FROM pg_stat_replication
+--: pg_stat_get_replication_slot
+SELECT $1, coalesce(s.spill_txns, 0), coalesce(s.spill_count, 0), coalesce(s.spill_bytes, 0),
+    coalesce(s.stream_txns, 0), coalesce(s.stream_count, 0), coalesce(s.stream_bytes, 0), coalesce(s.total_txns, 0),
+    coalesce(s.total_bytes, 0), s.stats_reset
+FROM (SELECT 1) one LEFT JOIN pg_stat_replication_slots s ON s.slot_name = $1
+--: pg_control_checkpoint
+SELECT lsn, lsn, NULL::text, 1, 1, false, NULL::text, NULL::oid, NULL::xid, NULL::xid, NULL::xid, NULL::oid, NULL::xid,
+    NULL::xid, NULL::oid, '0'::xid, '0'::xid, date_trunc('second', clock_timestamp())
+FROM pg_current_wal_lsn() lsn -- The change stream has only durable commits, so nothing is left to redo.
+--: pg_control_recovery
+SELECT '0/0'::pg_lsn, 0, '0/0'::pg_lsn, '0/0'::pg_lsn, false
 --: pg_stat_get_snapshot_timestamp
 SELECT NULL::timestamptz -- A transaction does not cache statistics.
 --: pg_safe_snapshot_blocking_pids
