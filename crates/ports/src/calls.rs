@@ -11,7 +11,7 @@ use crate::connection::Addresses;
 use crate::counters::SubjectCounts;
 use crate::group::Blob;
 use atoll_model::{CatalogVersion, CompleteError, DatabaseId, FragmentId, RelationId, Row, SiteId, SqlType, Value};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -87,6 +87,14 @@ pub struct CallScope {
     pub locked: Vec<RelationId>,
     /// The change log for which the transaction captures its changes.
     pub log: Option<RelationId>,
+    /// The transaction's `xmin`, if a locked table stores one. It ends the message, where release 0.5.0 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "trailing")]
+    pub row_version: Option<u32>,
+}
+
+/// Reads a field that is absent if the message has ended.
+fn trailing<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    Ok(Option::<u32>::deserialize(deserializer).unwrap_or(None))
 }
 
 impl CallScope {
@@ -172,4 +180,29 @@ pub struct CallEffects {
     pub logged: Vec<Blob>,
     /// The statement's events, for the statistics views.
     pub counts: SubjectCounts,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_version_follows_the_released_fields() -> Result<(), postcard::Error> {
+        let old = CallScope {
+            site: SiteId(1),
+            transaction: 2,
+            options: BranchOptions::default(),
+            catalog: CatalogVersion(3),
+            locked: vec![RelationId(4)],
+            log: None,
+            row_version: None,
+        };
+        let new = CallScope { row_version: Some(100_000_007), ..old.clone() };
+        let old_bytes = postcard::to_extend(&old, Vec::new())?;
+        let new_bytes = postcard::to_extend(&new, Vec::new())?;
+        assert!(new_bytes.starts_with(&old_bytes));
+        assert_eq!(postcard::from_bytes::<CallScope>(&old_bytes)?.row_version, None);
+        assert_eq!(postcard::from_bytes::<CallScope>(&new_bytes)?.row_version, new.row_version);
+        Ok(())
+    }
 }

@@ -10,7 +10,7 @@ mod transaction;
 pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
-pub use snapshot::{SnapshotAt, SnapshotId};
+pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
     FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, SharedLock, TableLock, Transaction,
     UniqueLookup,

@@ -161,6 +161,7 @@ async fn call_and_commit(branch: &dyn Branch, time_limit: Duration) -> Result<Op
         catalog: CatalogVersion(1),
         locked: vec![],
         log: None,
+        row_version: None,
     };
     let call = ShippedCall { statement, scope };
     let voting = branch.commit_next_call(vote, CallCommit { time_limit, is_short: false });

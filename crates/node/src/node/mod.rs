@@ -41,6 +41,7 @@ use crate::shared::meter::Meters;
 use crate::shared::notifications::NotificationHub;
 use crate::shared::prepared_lookup::PreparedLookup;
 use crate::shared::publish;
+use crate::shared::recent_transactions::RecentTransactions;
 use crate::shared::sequences::Sequences;
 use crate::shared::serving::ServingReplicas;
 use crate::shared::transaction_status::TransactionStatuses;
@@ -172,7 +173,8 @@ impl Node {
         let role = Arc::new(ClusterRole { term: term.clone(), minority: state, background });
         let home = Home { site: home, term };
         let context = Arc::new(NodeContext {
-            statuses: TransactionStatuses::new(me),
+            statuses: TransactionStatuses::new(me, role.term.is_none()),
+            recent: RecentTransactions::default(),
             catalog: CatalogManager::new(role.clone(), catalog, purges),
             serving: ServingReplicas::new(role.clone()),
             commits: CommitOrder::new(role.clone(), home.clone(), me.number),

@@ -113,6 +113,9 @@ impl RpcHandler for Node {
             NodeRequest::AwaitReaderGate(gate) => wire::encode(epoch, &node.reader_gates.poll(gate).await),
             NodeRequest::ReaderGates => wire::encode(epoch, &node.reader_gates.all()),
             NodeRequest::TransactionStatus(id) => wire::encode(epoch, &node.statuses.local_status(id)),
+            NodeRequest::TransactionIds(recipient, request) => {
+                Box::pin(crate::transaction::respond_about_ids(node, epoch, recipient, request)).await
+            }
             NodeRequest::ResetLoads => {
                 node.meters.reset();
                 wire::encode(epoch, &())

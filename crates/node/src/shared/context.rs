@@ -9,6 +9,7 @@ use super::home::Home;
 use super::meter::Meters;
 use super::notifications::NotificationHub;
 use super::prepared_lookup::PreparedLookup;
+use super::recent_transactions::RecentTransactions;
 use super::sequence_ranges::SequenceRanges;
 use super::sequences::Sequences;
 use super::serving::ServingReplicas;
@@ -54,6 +55,7 @@ pub(crate) struct NodeContext {
     pub(crate) writer_gate: WriterGate,
     pub(crate) prepared: PreparedLookup,
     pub(crate) statuses: TransactionStatuses,
+    pub(crate) recent: RecentTransactions,
     pub(crate) reader_gates: Arc<ReaderGates>,
     pub(crate) notifications: NotificationHub,
     pub(crate) replicator: Option<Arc<Replicator>>,

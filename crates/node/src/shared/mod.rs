@@ -12,6 +12,7 @@ pub(crate) mod notifications;
 pub(crate) mod prepared_lookup;
 pub(crate) mod private_storage;
 pub(crate) mod publish;
+pub(crate) mod recent_transactions;
 pub(crate) mod sequence_ranges;
 pub(crate) mod sequences;
 pub(crate) mod serving;

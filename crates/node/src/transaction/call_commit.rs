@@ -7,9 +7,11 @@
 //! - The statement runs again only if the group has not committed it, and never will.
 //! - Neither an interrupt nor the deadlock detector stops the caller while the host may still commit.
 
-use super::{Txn, commit_metrics};
+use super::{Txn, commit_metrics, outcomes};
 use crate::shared::context::NodeContext;
-use atoll_model::{Error, ErrorKind, Outcome, Result};
+use crate::shared::recent_transactions::{Ending, PendingCommit};
+use crate::shared::transaction_status::Status;
+use atoll_model::{CommitTime, Error, ErrorKind, Outcome, Result};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::cluster::Transaction as _;
 use atoll_ports::interrupt::uninterruptible;
@@ -44,6 +46,7 @@ pub(super) async fn send(
         txn.branches().discard_branch(group);
     };
     txn.node.role.confirm_term().await?;
+    let pending = outcomes::begin_commit(txn);
     let mut voting = pin!(txn.node.coordinator.commit_next_call(txn.id, (group, branch.clone()), terms));
     let mut running = pin!(branch.run_call(call));
     let mut answered = None;
@@ -57,6 +60,9 @@ pub(super) async fn send(
         vote
     });
     let vote = uninterruptible(both).await;
+    if let Some(pending) = pending {
+        record_vote(txn, pending, &vote);
+    }
     let outcome = pin!(async {
         match answered {
             Some(outcome) => outcome,
@@ -83,6 +89,18 @@ pub(super) async fn send(
             if error.outcome() == Outcome::Determinate { Ok(None) } else { Err(error) }
         }
     }
+}
+
+/// Records what a vote means for the transaction's ID.
+fn record_vote(txn: &Txn, pending: PendingCommit<'_>, vote: &Result<Option<CommitTime>>) {
+    let (ending, status) = match vote {
+        Ok(Some(at)) if txn.options.synchronous_commit => (Ending::At(*at), Status::Committed),
+        Ok(Some(at)) => (Ending::At(*at), Status::Unknown),
+        Err(error) if error.outcome() != Outcome::Determinate => (Ending::Unknown, Status::Unknown),
+        Ok(None) | Err(_) => return pending.resume(),
+    };
+    pending.end(ending);
+    outcomes::change_status(txn, Status::Open, status);
 }
 
 fn lost_result_error() -> Error {

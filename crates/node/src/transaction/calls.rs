@@ -7,7 +7,7 @@
 //! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
 
 use super::guest::Guest;
-use super::{Txn, call_commit};
+use super::{Txn, call_commit, outcomes};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
@@ -30,7 +30,7 @@ pub(super) async fn ship(
     statement: CallStatement,
     commit: Option<CallCommit>,
 ) -> Result<Option<CallOutcome>> {
-    // A guest has its own row version, so it may store one only if the call is the whole transaction.
+    // A guest of release 0.5.0 has its own row version, so it may store one only if the call is the whole transaction.
     let may_write = |id: &RelationId| {
         commit.is_some() || txn.catalog().tables().get(id).is_none_or(|table| table.row_version_position().is_none())
     };
@@ -88,7 +88,8 @@ async fn send(
     }
     // A logged commit needs a stamp.
     let commit = commit.filter(|_| log.is_none() && call_commit::is_possible(txn, participant));
-    let scope = CallScope { site, transaction: txn.id, options: txn.options(), catalog, locked, log };
+    let row_version = lend_version(txn, &locked).await?;
+    let scope = CallScope { site, transaction: txn.id, options: txn.options(), catalog, locked, log, row_version };
     let call = ShippedCall { statement, scope };
     txn.parent_cache.lock().clear();
     txn.set_reads_announced(true);
@@ -100,6 +101,16 @@ async fn send(
     let outcome = txn.node.deadlocks().with_deadlock_detection(txn.id, branch.run_call(&call)).await;
     let outcome = txn.branches().detect_site_failure(site, outcome)?;
     txn.node.role.confirm_term().await.map(|()| Some(outcome))
+}
+
+/// Returns the transaction's row version if a guest that writes to these tables needs it.
+async fn lend_version(txn: &Txn, tables: &[RelationId]) -> Result<Option<u32>> {
+    let catalog = txn.catalog();
+    if !tables.iter().filter_map(|id| catalog.tables().get(id)).any(|table| table.row_version_position().is_some()) {
+        return Ok(None);
+    }
+    Box::pin(outcomes::ensure_id(txn)).await?;
+    Ok(Some(txn.row_version.get()))
 }
 
 /// Runs a call on the host. If the future is dropped, the caller rolls its statement back. A call that
@@ -144,6 +155,9 @@ async fn begin_guest(node: &Arc<NodeContext>, branch: &Arc<dyn Branch>, scope: &
     let guest = Guest { scope: scope.clone(), used_locks: Mutex::default(), is_declined: AtomicBool::new(false) };
     txn.branch_set.borrow_branch(guest, participant, branch.clone());
     txn.capture_state.lock().set_log(scope.log);
+    if let Some(version) = scope.row_version {
+        txn.row_version.set(version);
+    }
     txn.begin_statement().await.ok()?;
     (txn.catalog().version() == scope.catalog).then_some(txn)
 }

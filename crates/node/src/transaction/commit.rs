@@ -73,7 +73,7 @@ impl Committer<'_> {
         let is_in_groups = has_writes && !changes_catalog && self.can_commit_in_groups(&branches, is_one_phase);
         if is_in_groups || (is_one_phase && !changes_catalog) {
             let outcome = if is_in_groups {
-                let floor = ticket.as_ref().map_or_else(|| self.owner.branch_set.early_floor(), |ticket| ticket.floor);
+                let floor = ticket.as_ref().map_or_else(|| self.early_floor(), |ticket| ticket.floor);
                 match self.commit_in_groups(branches, floor).await {
                     Ok(Committed { timestamp, verdicts: Some(verdicts) }) => {
                         self.release_after(verdicts, ticket).await;
@@ -126,6 +126,12 @@ impl Committer<'_> {
         };
         let agent = self.choose_agent(&commit_branches);
         coordinator::commit(&self.node.coordinator, self.id, commit_branches, agent, finalizer).await
+    }
+
+    /// Returns the early floor, raised above any snapshot that has since listed the transaction as running.
+    fn early_floor(&self) -> Option<CommitTime> {
+        let floor = self.owner.branch_set.early_floor()?;
+        Some(if self.owner.public_id.initialized() { floor.max(self.node.recent.commit_floor()) } else { floor })
     }
 
     /// Returns true if groups of embedded members decide the commit by their votes.

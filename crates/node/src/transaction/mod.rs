@@ -10,7 +10,8 @@
 //! | reads that lock | `single_row_lock` |
 //! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
-//! | commit | `commit`, `call_commit`, `early_floor`, `commit_metrics`, `outcomes`, `prepared` |
+//! | commit | `commit`, `call_commit`, `early_floor`, `commit_metrics`, `prepared` |
+//! | transaction IDs | `outcomes`, `id_order` |
 //! | change log | `capture`, `publication_gates` |
 //!
 //! Invariants:
@@ -36,6 +37,7 @@ mod foreign_keys;
 mod formats;
 mod guest;
 mod handlers;
+mod id_order;
 mod leaderless;
 mod local_replicas;
 mod lock_set;
@@ -69,6 +71,7 @@ mod write;
 
 pub(crate) use call_commit::admit_commit;
 pub(crate) use calls::host_call;
+pub(crate) use id_order::respond_about_ids;
 pub(crate) use read_locks::close_gate;
 
 use crate::shared::context::NodeContext;
@@ -105,6 +108,8 @@ pub(crate) struct Txn {
     public_id: tokio::sync::OnceCell<u64>,
     /// True once the public ID was requested, even if the caller did not wait for it.
     wants_public_id: AtomicBool,
+    /// True while the other nodes have yet to skip the IDs up to the public one.
+    must_announce_id: AtomicBool,
     options: BranchOptions,
     /// True while writes are rejected, although the branches may have written earlier.
     is_read_only: AtomicBool,
@@ -173,6 +178,7 @@ impl Txn {
                 id,
                 public_id: tokio::sync::OnceCell::new(),
                 wants_public_id: AtomicBool::new(false),
+                must_announce_id: AtomicBool::new(false),
                 options,
                 is_read_only: AtomicBool::new(options.read_only),
                 started_at: Instant::now(),

@@ -9,23 +9,22 @@ use super::outcomes::OutcomeGuard;
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::{self, spread};
-use super::{Savepoint, Txn, local_replicas, outcomes, timestamp, views, write};
+use super::{Savepoint, Txn, id_order, local_replicas, outcomes, timestamp, views, write};
 use crate::cluster::term::wire::Access;
 use crate::cluster::term::{self, Resource};
 use crate::concurrency::active_transactions::ActiveTransaction;
 use crate::concurrency::reader_gates::Ticket;
 use crate::concurrency::snapshot_registry::ExportedSnapshot;
-use crate::shared::transaction_status::Status;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, ColumnMask, CommitTime, EntryTable, Error, ErrorKind, IndexId, NodeId,
-    Outcome, Result, Row, SiteId, Table, Timestamp, Value, clock,
+    Outcome, RelationName, Result, Row, SiteId, Table, TableChange, Tag, Timestamp, Value, clock,
 };
 use atoll_ports::calls::{CallCommit, CallOutcome, CallStatement};
 use atoll_ports::cluster::{
     DeferredTrigger, FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, ParentChanges, ReplicaAccess,
-    RowRules, SharedLock, SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
-    UniqueLookup,
+    RowRules, SharedLock, SnapshotAt, SnapshotId, SnapshotIds, TableLock, Transaction, TransactionInfo,
+    TransactionState, UniqueLookup,
 };
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::exchange::SharedViews;
@@ -53,7 +52,7 @@ impl Transaction for Txn {
 
     async fn public_id(&self) -> Result<u64> {
         self.wants_public_id.store(true, Ordering::Relaxed);
-        self.public_id.get_or_try_init(|| outcomes::assign(self)).await.copied()
+        id_order::public_id(self).await
     }
 
     fn has_public_id(&self) -> bool {
@@ -124,6 +123,10 @@ impl Transaction for Txn {
         timestamp::export(self).await
     }
 
+    async fn snapshot_ids(&self, database: atoll_model::DatabaseId) -> Result<Arc<SnapshotIds>> {
+        id_order::describe_snapshot(self, database).await
+    }
+
     fn can_use_index(&self, table: atoll_model::RelationId, index: IndexId) -> bool {
         self.options.isolation == atoll_ports::site::Isolation::ReadCommitted
             || self.catalog_view().can_use_index(table, index)
@@ -173,6 +176,12 @@ impl Transaction for Txn {
         if spreads_parent {
             Box::pin(spread::spread_parent(self.schema(), self.target_fill(), &command)).await?;
         }
+        if let CatalogCommand::AlterTable { table, change: TableChange::AddRowVersion(_) } = &command {
+            if !self.catalog().schemas().is_temporary(table.schema()) {
+                Box::pin(id_order::separate(&self.node)).await?;
+            }
+            Box::pin(outcomes::ensure_id(self)).await?;
+        }
         self.schema().change_catalog_as(command, owner.as_deref()).await
     }
 
@@ -210,6 +219,9 @@ impl Transaction for Txn {
         }
         if lock == TableLock::Write && !table.global_indexes.is_empty() {
             Box::pin(self.writer().lock_entry_tables(table)).await?;
+        }
+        if lock == TableLock::Write && !self.public_id.initialized() && self.may_write_versions(table) {
+            Box::pin(outcomes::ensure_id(self)).await?;
         }
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
@@ -460,12 +472,18 @@ impl Transaction for Txn {
     }
 
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
+        if let Some(position) = table.row_version_position() {
+            self.prepare_write(id_order::highest_version(inserted_rows(&changes), position)).await?;
+        }
         let writer = self.writer();
         let call = pin!(writer.write_rows(table, changes));
         self.node.deadlocks().with_deadlock_detection(self.id, call).await
     }
 
     async fn load(&self, fragment: &FragmentRef, rows: Vec<Row>) -> Result<()> {
+        if let Some(position) = fragment.table.row_version_position() {
+            self.prepare_write(id_order::highest_version(rows.iter(), position)).await?;
+        }
         self.node.deadlocks().with_deadlock_detection(self.id, self.writer().load_rows(fragment, rows)).await
     }
 
@@ -508,6 +526,9 @@ impl Transaction for Txn {
         changes: Vec<RowChange>,
         rules: Option<&dyn RowRules>,
     ) -> Result<()> {
+        if let Some(position) = table.row_version_position() {
+            self.prepare_write(id_order::highest_version(inserted_rows(&changes), position)).await?;
+        }
         let writer = self.writer().with_rules(rules);
         let call = pin!(writer.write_rows(table, changes));
         self.node.deadlocks().with_deadlock_detection(self.id, call).await
@@ -649,7 +670,7 @@ impl Transaction for Txn {
         self.has_events.load(Ordering::Relaxed)
     }
 
-    async fn set_constraints(&self, names: Option<&[atoll_model::RelationName]>, deferred: bool) -> Result<()> {
+    async fn set_constraints(&self, names: Option<&[RelationName]>, deferred: bool) -> Result<()> {
         self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().set_deferred(names, deferred)).await
     }
 
@@ -693,6 +714,10 @@ impl Transaction for Txn {
             return Err(error);
         }
         self.locker().lock_for_commit().await.inspect_err(|_| self.rollback())?;
+        let needs_xid = self.capture_state.lock().needs_xid();
+        if needs_xid {
+            Box::pin(outcomes::ensure_id(self)).await.inspect_err(|_| self.rollback())?;
+        }
         uninterruptible(pin!(self.commit_checked())).await.map_err(report_unknown_outcome)
     }
 
@@ -703,7 +728,7 @@ impl Transaction for Txn {
 
     fn rollback(&self) {
         let Some((branches, ddl)) = self.finish() else { return };
-        outcomes::change_status(self, Status::Open, Status::Aborted);
+        outcomes::record_rollback(self);
         for (_, branch) in branches {
             branch.rollback();
         }
@@ -717,15 +742,35 @@ impl Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, self.writer().apply_entries(entries, changes)).await
     }
 
+    /// Returns true if a write to a table may store an `xmin`, there or through a foreign key.
+    fn may_write_versions(&self, table: &Table) -> bool {
+        let catalog = self.node.catalog.current.load();
+        table.row_version_position().is_some()
+            || (catalog.tags().any(Tag::Versioned) && catalog.tags().references_to(table.id).next().is_some())
+    }
+
+    /// Precedes a write to a table with versions. `restored` is the highest version that the rows already have, or 0.
+    async fn prepare_write(&self, restored: u64) -> Result<()> {
+        if !self.public_id.initialized() {
+            Box::pin(outcomes::ensure_id(self)).await?;
+        }
+        if restored > 0 && restored != u64::from(self.row_version.get()) {
+            Box::pin(id_order::pass_version(&self.node, restored)).await?;
+        }
+        Ok(())
+    }
+
     /// Commits a transaction that has passed its deferred checks.
     async fn commit_checked(&self) -> Result<Timestamp> {
         let (mut branches, ddl) = self.finish().ok_or_else(Error::transaction_ended)?;
         let private =
             PrivateCommit::split_off(&self.catalog_view(), self.options.isolation, &mut branches, ddl.as_ref());
-        let has_writes =
-            ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
+        let has_ddl = ddl.as_ref().is_some_and(CatalogOverlay::has_changes);
+        let has_writes = has_ddl || branches.iter().any(|(_, b)| b.has_writes());
         let mut outcome = OutcomeGuard::new(self);
+        let pending = outcomes::begin_commit(self);
         if let Err(error) = outcome.before_commit(&branches).await {
+            outcomes::record_rollback(self);
             branches.iter().for_each(|(_, branch)| branch.rollback());
             self.release(ddl);
             return outcome.check(Err(error));
@@ -742,6 +787,14 @@ impl Txn {
             });
             task.await.map_err(|error| Error::internal(format!("commit task failed: {error}")).indeterminate())?
         };
+        match pending {
+            // In a cluster, the commit of the home site returns no timestamp of the service.
+            Some(pending) if has_ddl && result.is_ok() && self.node.role.term.is_some() => {
+                Box::pin(outcomes::end_by_now(&self.node, pending)).await
+            }
+            Some(pending) => pending.end(outcomes::ending_of(&self.node, &result, has_writes)),
+            None => {}
+        }
         let timestamp = outcome.check(result)?;
         if let Some(private) = private {
             Box::pin(private.complete()).await?;
@@ -750,6 +803,10 @@ impl Txn {
         outcome.record_commit();
         Ok(timestamp)
     }
+}
+
+fn inserted_rows(changes: &[RowChange]) -> impl Iterator<Item = &Row> {
+    changes.iter().filter_map(|change| if let RowChange::Insert(row) = change { Some(row) } else { None })
 }
 
 /// Gives SQLSTATE 40003 to every error after which the transaction may have committed. Clients retry after the others.

@@ -10,13 +10,14 @@
 
 use super::Txn;
 use super::branches::BranchList;
-use super::outcomes::OutcomeGuard;
+use super::outcomes::{self, OutcomeGuard};
 use super::pending_catalog::CatalogOverlay;
 use crate::concurrency::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
 use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::prepared_registry::{self as registry, CommitDecision, PreparedRecord, missing_site_error};
 use crate::shared::change_log::CommitTicket;
 use crate::shared::context::NodeContext;
+use crate::shared::recent_transactions::Ending;
 use crate::shared::transaction_status::{self, FIRST_ID, Status};
 use crate::sites::groups::decisions::commit_time;
 use atoll_model::{
@@ -74,6 +75,10 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     check_vacant(node, gid).await?;
     holder.set_lock_timeout(txn.lock_set.timeout.get());
     holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
+    let needs_xid = txn.capture_state.lock().needs_xid();
+    if needs_xid {
+        outcomes::ensure_id(txn).await?;
+    }
     let logged = txn.capture().write_all(txn.xid()).await?;
     let omissions = txn.capture_state.lock().omissions.clone();
     let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
@@ -96,8 +101,17 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     run_detached(Box::pin(async move {
         let _holder = holder;
         let outcome = OutcomeGuard::new(&txn);
+        let pending = outcomes::begin_commit(&txn);
         let result = outcome.check(prepare_held_branches(&txn.node, &record, branches).await);
         txn.release(None);
+        // Later snapshots find the transaction in the registry, if it is prepared.
+        if let Some(pending) = pending {
+            match &result {
+                Ok(()) => outcomes::end_by_now(&txn.node, pending).await,
+                Err(error) if error.outcome() == Outcome::Determinate => pending.end(Ending::NoEffect),
+                Err(_) => pending.end(Ending::Unknown),
+            }
+        }
         result
     }))
     .await
@@ -252,8 +266,12 @@ fn unfinished_error(cause: Error) -> Error {
 
 async fn commit_record(holder: &Txn, record: &mut PreparedRecord) -> Result<()> {
     let node = &holder.node;
+    let pending = outcomes::begin_prepared_commit(node, record.info.transaction);
     let _ticket = if record.decision.is_none() { decide(holder, record).await? } else { None };
     record.apply(|participant| node.coordinator.site(participant)).await?;
+    if let Some(pending) = pending {
+        outcomes::end_by_now(node, pending).await;
+    }
     delete_record(node, record, Status::Committed).await
 }
 

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use atoll_model::{CatalogVersion, CommitTime, SiteId};
+use atoll_ports::cluster::SnapshotIds;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
@@ -24,6 +25,8 @@ pub(super) struct ReadTimestamp {
     pub(super) is_pinned: bool,
     /// The oldest catalog whose replicas the snapshot reads, if it has earlier layouts.
     pub(super) layout_version: Option<CatalogVersion>,
+    /// The last snapshot whose IDs were requested.
+    pub(super) described: Option<(CommitTime, Arc<SnapshotIds>)>,
 }
 
 impl ReadTimestamp {

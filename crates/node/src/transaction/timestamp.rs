@@ -209,6 +209,32 @@ pub(super) async fn export(txn: &Txn) -> Result<SnapshotId> {
     Ok(SnapshotId { incarnation: node.coordinator.me().number, transaction: txn.id, number })
 }
 
+/// Returns the timestamp at which the current statement reads, and takes it if necessary.
+pub(super) async fn of_statement(txn: &Txn) -> Result<CommitTime> {
+    let node = &*txn.node;
+    snapshots::check_available(node)?;
+    let current = txn.snapshot_state.current();
+    if current.as_ref().is_some_and(|current| matches!(current.origin, Origin::Past(_))) {
+        return Err(Error::unsupported("cannot list the transactions of a snapshot with AS OF SYSTEM TIME"));
+    }
+    if let Some(current) = current {
+        return Ok(current.at);
+    }
+    if node.role.term.is_none() {
+        let branch = txn.snapshots().branch_for_read(node.home.site.id()).await?;
+        branch.take_snapshot().await?;
+        return Ok(CommitTime::at(branch.snapshot().0));
+    }
+    let branches = txn.branches();
+    let has_read = !txn.snapshot_state.snapshot_set.lock().open_participants.is_empty();
+    if has_read || !branches.uses_timestamp() {
+        return Err(Error::unsupported("cannot list the transactions of a snapshot that has no timestamp")
+            .hint("Use REPEATABLE READ and the default read consistency."));
+    }
+    txn.set_reads_announced(false);
+    Ok(branches.ensure_timestamp().await?.at)
+}
+
 /// Makes a long transaction's branch on a standalone server's store read at its timestamp.
 pub(super) fn release_store_snapshot(txn: &Txn) {
     // Leaderless tables have no undo log.

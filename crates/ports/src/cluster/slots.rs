@@ -74,7 +74,7 @@ pub enum Invalidation {
 /// A committed transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotTransaction {
-    /// The low half of its `pg_current_xact_id()` if it had one, or else the `xmin` of its rows.
+    /// The low half of its `pg_current_xact_id()`.
     pub xid: u32,
     /// The commit time, in microseconds since the Unix epoch.
     pub committed_at: i64,

@@ -1,10 +1,19 @@
-//! The snapshots that a transaction can use instead of taking its own.
+//! The snapshots that a transaction can use instead of taking its own, and their description for clients.
 //!
 //! Invariant: an identifier contains no timestamp, so a client cannot name a snapshot that was never taken.
 
 use atoll_model::{Error, ErrorKind, Result};
 use std::fmt;
 use std::str::FromStr;
+
+/// A snapshot in terms of transaction IDs. It sees the commit of every ID below `end` that is not in `hidden`.
+#[derive(Debug)]
+pub struct SnapshotIds {
+    /// The lowest ID from which on all are hidden.
+    pub end: u64,
+    /// The lower IDs that were running at the time of the snapshot, or began after it, in order.
+    pub hidden: Vec<u64>,
+}
 
 /// The source of a transaction's snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

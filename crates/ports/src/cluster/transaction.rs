@@ -3,7 +3,7 @@
 //! A [`Transaction`] is addressed in terms of tables and fragments, not sites. It chooses the replica to read, writes
 //! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
-use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId};
+use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId, SnapshotIds};
 use crate::branch_options::BranchOptions;
 use crate::calls::{CallCommit, CallOutcome, CallStatement};
 use crate::change_log::LogicalMessage;
@@ -87,10 +87,11 @@ pub trait Transaction: Send + Sync {
     /// Returns the transaction's ID, for views and logs.
     fn id(&self) -> u64;
 
-    /// Returns the ID for `pg_current_xact_id()`. The first call assigns it.
+    /// Returns the ID for `pg_current_xact_id()`. If the transaction has not written yet, that exceeds every stored
+    /// `xmin`, and is below the IDs that later transactions of any node store or stream.
     ///
     /// # Errors
-    /// Any error from reserving IDs on the home site.
+    /// Any error from reserving IDs on the home site, or from reaching the other nodes.
     async fn public_id(&self) -> Result<u64>;
 
     /// Returns true if [`Transaction::public_id`] has been called.
@@ -105,7 +106,7 @@ pub trait Transaction: Send + Sync {
     /// Returns the transaction's share of the statistics counters.
     fn counters(&self) -> &TransactionCounters;
 
-    /// Returns the `xmin` of the rows that the transaction writes.
+    /// Returns the `xmin` of the rows that the transaction writes. Call it after locking a table that stores one.
     fn row_version(&self) -> u32;
 
     /// Returns the options with which the transaction began, and its current lock timeout.
@@ -155,6 +156,13 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// `NotSupported` if the transaction reads each site separately, and `ProgramLimit`.
     async fn export_snapshot(&self) -> Result<SnapshotId>;
+
+    /// Describes the snapshot of the current statement, as far as it concerns the tables of a database.
+    ///
+    /// # Errors
+    /// `NotSupported` if the snapshot or the commits to a table have no timestamps. `SerializationFailure` if the
+    /// transactions that it does not see are no longer known.
+    async fn snapshot_ids(&self, database: atoll_model::DatabaseId) -> Result<Arc<SnapshotIds>>;
 
     /// Returns false if an index is newer than the snapshot, which therefore lacks its entries.
     fn can_use_index(&self, table: atoll_model::RelationId, index: IndexId) -> bool;

@@ -25,7 +25,7 @@ pub use triggers::{TransitionTable, TriggerCall};
 
 use crate::interrupt::Interrupt;
 use atoll_model::{Catalog, Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{SnapshotIds, Transaction};
 use atoll_ports::connection::Addresses;
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
@@ -137,6 +137,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn has_transaction_id(&self) -> bool;
     /// Implements `txid_status(…)`.
     fn transaction_status(&self, id: u64) -> BoxFuture<'_, Result<Option<&'static str>>>;
+    /// Implements `pg_current_snapshot()`.
+    fn snapshot_ids(&self) -> BoxFuture<'_, Result<Arc<SnapshotIds>>>;
     /// Implements `current_query()`.
     fn current_query(&self) -> Option<Arc<str>>;
     /// Implements `now()`: returns the transaction start time in microseconds since the Unix epoch.

@@ -53,6 +53,11 @@ async fn run_with_triggers(
     parameters: &[Datum],
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
+    if plan.compares_versions_with_id() && !plan.targets.is_empty() {
+        // The locks below would assign an ID that other nodes may have passed.
+        cx.txn.require_own_node()?;
+        cx.session.transaction_id().await?;
+    }
     for table in &plan.targets {
         if cx.txn.options().read_only {
             // This raises the error before any row is locked.

@@ -344,6 +344,11 @@ impl RowPlan {
             && self.algebra.can_reorder_conditions()
     }
 
+    /// Returns true if the statement may compare an `xmin` with the ID of its transaction.
+    pub(super) fn compares_versions_with_id(&self) -> bool {
+        self.summary.asks_for_id && !self.sources.versioned.is_empty()
+    }
+
     /// Returns a table whose `xmin` the statement reads, but which does not store it in a transaction's catalog.
     pub fn table_without_versions(&self, txn: &dyn Transaction) -> Option<Arc<Table>> {
         let mut tables = self.sources.versioned.iter().filter_map(|id| txn.catalog().tables().get(id).cloned());
@@ -501,7 +506,8 @@ impl RowPlan {
         let shares_snapshot = summary.calls_routines || summary.has_early_triggers;
         // A system table may read the tables of large objects.
         let has_hidden_reads = shares_snapshot || self.sources.has_system_table();
-        if summary.may_scan_again && (has_hidden_reads || (!announces_scans && self.sources.sites.len() > 1)) {
+        let may_add_sites = has_hidden_reads || (!announces_scans && self.sources.sites.len() > 1);
+        if summary.describes_snapshot || (summary.may_scan_again && may_add_sites) {
             txn.set_reads_announced(false);
         } else if self.sources.scans > 0 {
             txn.set_reads_announced(true);

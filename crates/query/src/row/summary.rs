@@ -27,6 +27,10 @@ pub(super) struct Summary {
     pub calls_volatile_routines: bool,
     /// True if the statement calls a STABLE function, which can read any table as of the statement's start.
     pub calls_stable_routines: bool,
+    /// True if the statement lists the transactions of its snapshot, which therefore needs a timestamp.
+    pub describes_snapshot: bool,
+    /// True if the statement asks for the ID of its transaction, or for an age relative to it.
+    pub asks_for_id: bool,
     /// True if triggers run between the statement's rows.
     pub has_early_triggers: bool,
     /// True if the statement updates or deletes rows that it has scanned.
@@ -51,6 +55,8 @@ impl Summary {
             routines: BTreeSet::new(),
             calls_volatile_routines: false,
             calls_stable_routines: false,
+            describes_snapshot: false,
+            asks_for_id: false,
             has_early_triggers: false,
             changes_scanned_rows: false,
             may_scan_again: false,
@@ -121,6 +127,8 @@ impl Summary {
     fn add_call(&mut self, call: &FunctionCall) {
         // A scan in the order of a distance consists of several searches.
         self.may_scan_again |= Metric::exists(call.function.implementation);
+        self.describes_snapshot |= call.function.implementation == "pg_current_snapshot";
+        self.asks_for_id |= matches!(call.function.implementation, "pg_current_xact_id" | "xid_age");
         if let Some(called) = &call.routine {
             self.routines.insert(RelationId(called.routine.oid));
             self.calls_routines = true;

@@ -7,11 +7,14 @@
 
 use crate::ddl::{self, CopyRole, DdlStep};
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Column, Error, ErrorKind, RelationName, Result, Table, TableChange};
+use atoll_model::{
+    Catalog, CatalogCommand, Column, Error, ErrorKind, RelationId, RelationName, Result, Table, TableChange,
+};
 use atoll_query::access::Identity;
 use atoll_query::datums::visible_positions;
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
 use atoll_sql::syntax::tree::Dml;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(super) fn bind(
@@ -101,7 +104,7 @@ pub(super) async fn truncate_partition(
     cx.txn.log_truncation(table, position, cascades, restarts_identity).await
 }
 
-/// Runs an INSERT that copies all rows of `source`.
+/// Runs an INSERT that copies all rows of `source`. Returns the objects that it uses, such as its source and target.
 pub(super) async fn copy(
     cx: &StatementContext,
     initial_catalog: &Catalog,
@@ -109,7 +112,7 @@ pub(super) async fn copy(
     statement: &Dml,
     staging: Option<&RelationName>,
     role: CopyRole,
-) -> Result<()> {
+) -> Result<BTreeSet<RelationId>> {
     lock(cx, std::slice::from_ref(source)).await?;
     let catalog = cx.catalog();
     let plan = bind(cx, statement, cx.identity(), false)?;
@@ -130,7 +133,7 @@ pub(super) async fn copy(
         _ => as_owner.execute(&plan, vec![]).await.map(drop),
     };
     cx.txn.set_copy_targets(vec![]);
-    copied.map_err(|error| describe_existing_rows(source, error))
+    copied.map(|()| plan.objects()).map_err(|error| describe_existing_rows(source, error))
 }
 
 /// Returns true if a copy of the rows needs no conversion and computes no visible column.

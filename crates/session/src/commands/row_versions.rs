@@ -3,12 +3,15 @@
 //!
 //! Invariant: once a statement has read a row's `xmin`, every change that its snapshot lacks stores another value. The
 //! column is therefore added under the table's exclusive lock, before the snapshot. Each addition gives the existing
-//! rows a new value, because a rollback or a rewrite can have removed the column.
+//! rows a new value, because a rollback or a copy by DDL can have removed the column.
 
 use super::locks;
 use crate::statement::{SessionView, StatementContext};
-use atoll_model::{CatalogCommand, Error, ErrorKind, Privileges, RelationId, Result, Securable, Table, TableChange};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Privileges, RelationId, Result, Securable, Table, TableChange,
+};
 use atoll_ports::site::{BranchOptions, Isolation};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +97,23 @@ async fn apply(cx: &StatementContext, table: RelationId) -> Result<()> {
     // The existing rows must differ from those that this transaction writes later.
     let change = TableChange::AddRowVersion(cx.shared.cluster.begin(BranchOptions::default()).row_version());
     cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
+}
+
+/// Returns true if one of these objects is a table that stores `xmin`.
+pub(super) fn are_stored(catalog: &Catalog, objects: &BTreeSet<RelationId>) -> bool {
+    objects.iter().filter_map(|id| catalog.tables().get(id)).any(|table| table.row_version_position().is_some())
+}
+
+/// Adds the column to the tables among `objects`, between which DDL has copied rows with an `xmin`. The rows get the
+/// transaction's ID, so that a client which asks for the rows since an earlier ID misses none.
+pub(super) async fn add_to_copies(cx: &StatementContext, objects: &[RelationId]) -> Result<()> {
+    for id in objects {
+        let Some(table) = without_versions(cx, *id).filter(|table| table.leaderless().is_none()) else { continue };
+        cx.txn.public_id().await?;
+        let change = TableChange::AddRowVersion(cx.txn.row_version());
+        cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await?;
+    }
+    Ok(())
 }
 
 fn without_versions(cx: &StatementContext, table: RelationId) -> Option<Arc<Table>> {

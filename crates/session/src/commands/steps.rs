@@ -5,7 +5,7 @@
 
 use super::{
     computed, data_steps, deferred, event_triggers, index_progress, large_objects, locks, object_ids, ownership,
-    reindex, unreplicated,
+    reindex, row_versions, unreplicated,
 };
 use crate::ddl::services::publication;
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
@@ -68,6 +68,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
     }
+    let mut versioned = vec![];
     for (position, step) in steps.iter().enumerate() {
         match step {
             DdlStep::Check { .. } if enforced.contains(&position) => {}
@@ -109,7 +110,10 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 Box::pin(data_steps::truncate_partition(cx, name, statement, *cascades, *restarts_identity)).await?
             }
             DdlStep::Copy { source, statement, staging, role } => {
-                data_steps::copy(cx, &initial_catalog, source, statement, staging.as_ref(), *role).await?
+                let used = data_steps::copy(cx, &initial_catalog, source, statement, staging.as_ref(), *role).await?;
+                if row_versions::are_stored(&initial_catalog, &used) {
+                    versioned.extend(used);
+                }
             }
             DdlStep::Restart { sequence, value } => {
                 data_steps::restart_sequence(cx, &initial_catalog, sequence, *value).await?
@@ -120,6 +124,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
         Box::pin(object_ids::update_stored(cx, &initial_catalog)).await?;
     }
     Box::pin(reindex::order_new_indexes(cx, &initial_catalog, &rebuilt_tables(&steps))).await?;
+    Box::pin(row_versions::add_to_copies(cx, &versioned)).await?;
     for message in cx.catalog().routes().newly_disabled(&initial_catalog) {
         cx.notice(Notice::new("WARNING", "01000", message));
     }

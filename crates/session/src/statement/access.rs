@@ -14,7 +14,7 @@ use atoll_model::{
     Catalog, Consumer, Error, ErrorKind, FragmentId, Privileges, READ_ALL_STATS_ROLE, RelationId, Result, Row,
     SIGNAL_BACKEND_ROLE, Securable, Sequence, SiteId, Table,
 };
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{SnapshotIds, Transaction};
 use atoll_ports::connection::Addresses;
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
@@ -77,6 +77,10 @@ impl SessionAccess for SessionView {
 
     fn transaction_status(&self, id: u64) -> BoxFuture<'_, Result<Option<&'static str>>> {
         Box::pin(async move { self.shared().cluster.maintenance().transaction_status(id).await })
+    }
+
+    fn snapshot_ids(&self) -> BoxFuture<'_, Result<Arc<SnapshotIds>>> {
+        Box::pin(async move { self.txn.snapshot_ids(self.settings.identity().database).await })
     }
 
     fn current_query(&self) -> Option<Arc<str>> {

@@ -67,7 +67,7 @@ type_ids! {
     TID = 27 "tid", MONEY = 790 "money", MACADDR = 829 "macaddr", XML = 142 "xml", PG_LSN = 3220 "pg_lsn",
     VECTOR = 16_000 "vector", HALFVEC = 16_002 "halfvec", SPARSEVEC = 16_004 "sparsevec",
     LSEG = 601 "lseg", PATH = 602 "path", BOX = 603 "box", POLYGON = 604 "polygon", LINE = 628 "line",
-    CIRCLE = 718 "circle",
+    CIRCLE = 718 "circle", PG_SNAPSHOT = 5038 "pg_snapshot", TXID_SNAPSHOT = 2970 "txid_snapshot",
 }
 
 /// The category of a type, which guides implicit conversions. The values are those of `pg_type.typcategory`.

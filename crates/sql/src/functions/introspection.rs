@@ -2,10 +2,10 @@
 //!
 //! Invariant: a `pg_node_tree` for an expression holds its SQL text.
 
-use super::registry::{Registry, Rows, scalar_functions, set_functions};
+use super::registry::{Registry, Rows, scalar_functions, set_functions, single_column};
 use crate::catalog::{self, TypeId};
 use crate::syntax::{Keyword, KeywordCategory, format_expression, parse_expression};
-use crate::types::{Array, Datum};
+use crate::types::{Array, Datum, Snapshot};
 use atoll_model::{Error, ErrorKind, Result};
 
 /// PostgreSQL reserves the lower transaction IDs.
@@ -19,14 +19,23 @@ pub(super) fn register(registry: &mut Registry) {
         "xideq" | "cideq" (a: &Datum, b: &Datum) => *a == b.clone().relabel(TypeId::OID);
         "xidneq" (a: &Datum, b: &Datum) => *a != b.clone().relabel(TypeId::OID);
         "xid8toxid" (id: i64) => id as u32;
-        "xid_age" | "mxid_age" (id: u32) => age(id)?;
+        "mxid_age" (id: u32) => multixact_age(id)?;
+        "pg_snapshot_xmin" (snapshot: &Snapshot) => snapshot.xmin().cast_signed();
+        "pg_snapshot_xmax" (snapshot: &Snapshot) => snapshot.xmax().cast_signed();
+        "pg_visible_in_snapshot" (id: i64, snapshot: &Snapshot) => snapshot.sees(id.cast_unsigned());
     }
     set_functions! { registry, call;
         "_pg_expandarray" (array: &Array) => expand(array.clone());
         "pg_available_extensions" () => available_extensions();
+        "pg_snapshot_xip" (snapshot: &Snapshot) => running_ids(snapshot);
         "pg_get_keywords" () => keywords();
         "pg_options_to_table" (options: &Array) => split_options(options.clone());
     }
+}
+
+fn running_ids(snapshot: &Snapshot) -> Rows {
+    let ids: Vec<i64> = snapshot.running().iter().map(|id| id.cast_signed()).collect();
+    single_column(ids.into_iter())
 }
 
 fn available_extensions() -> Rows {
@@ -82,10 +91,10 @@ fn split_option(option: &Datum) -> Result<Vec<Datum>> {
     Ok(vec![parts.next().into(), parts.next().into()])
 }
 
-/// Returns the age of `relfrozenxid` and similar IDs, which monitoring tools watch. Nothing ever needs freezing.
-fn age(id: u32) -> Result<i32> {
+/// Returns the age of `relminmxid` and similar IDs, which monitoring tools watch. Nothing ever needs freezing.
+fn multixact_age(id: u32) -> Result<i32> {
     if id < FIRST_NORMAL_TRANSACTION {
         return Ok(0);
     }
-    Err(Error::unsupported("the age of a transaction ID is not supported").detail("Transaction IDs have no order."))
+    Err(Error::unsupported("the age of a multixact ID is not supported").detail("Atoll has no multixacts."))
 }

@@ -115,6 +115,7 @@ fn extended_type(value: &Extended) -> TypeId {
         Extended::Point(_) => TypeId::POINT,
         Extended::Tid(_) => TypeId::TID,
         Extended::Lsn(_) => TypeId::PG_LSN,
+        Extended::Snapshot(snapshot) => snapshot.ty(),
         Extended::Vector(vector) => vector.ty(),
         Extended::SparseVector(_) => TypeId::SPARSEVEC,
     }
@@ -384,6 +385,8 @@ mod tests {
         (TypeId::POINT, "(0.1,-0)"),
         (TypeId::TID, "(1,2)"),
         (TypeId::PG_LSN, "1/A"),
+        (TypeId::PG_SNAPSHOT, "3:9:4,5"),
+        (TypeId::TXID_SNAPSHOT, "3:3:"),
     ];
 
     fn record(name: &str, value: Datum) -> Datum {

@@ -41,7 +41,7 @@ pub use datetime::{
 };
 pub use datum::{Datum, FromDatum};
 pub(crate) use exact_format::{Dictionary, KeyedRow};
-pub use extended::{Extended, Hstore, Language, Lsn, Tid, TsQuery, TsVector, UNACCENT};
+pub use extended::{Extended, Hstore, Language, Lsn, Snapshot, Tid, TsQuery, TsVector, UNACCENT};
 pub use inet::Inet;
 pub use intervals::interval_bounds;
 pub use json::{JsonPath, Jsonb};

@@ -57,6 +57,8 @@ pub enum Tag {
     Changing,
     /// The table is leaderless.
     Leaderless,
+    /// The table stores `xmin`.
+    Versioned,
     /// A column of the table has an ICU collation or a user-defined one.
     Collated,
     /// A column of the table cannot be used as one of its stored type.

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The newest version of this format.
-const VERSION: u8 = 13;
+const VERSION: u8 = 14;
 const FIRST_VERSION: u8 = 1;
 
 /// The object of a cluster-wide lock.
@@ -230,6 +230,20 @@ pub(crate) enum NodeRequest {
     TransactionStatus(u64),
     /// Uses the replication slots. Response: `u64`.
     Slots(SlotRequest),
+    /// Orders the transaction IDs of this incarnation with those of the others.
+    TransactionIds(Incarnation, IdRequest),
+}
+
+/// A request about a node's transaction IDs. Each can be repeated.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum IdRequest {
+    /// Requests the highest ID that the node has assigned or skipped. Response: `u64`.
+    Last,
+    /// Makes all later IDs exceed this one. Response: `()`.
+    SkipThrough(u64),
+    /// Skips through `last`, and lists the IDs that the snapshot at `at` does not see. Response: `Option<Vec<u64>>`,
+    /// with `None` if they are not known.
+    Hidden { last: u64, at: CommitTime },
 }
 
 /// A request to the coordinator about replication slots. Each can be repeated.
@@ -351,6 +365,7 @@ impl NodeRequest {
             NodeRequest::Hosts(atoll_protocol::hosts::HostRequest::Demand(_)) => 13,
             NodeRequest::Hosts(_) => 11,
             NodeRequest::Slots(_) => 13,
+            NodeRequest::TransactionIds(..) => 14,
             NodeRequest::StopWriters(_) | NodeRequest::CpuCounters | NodeRequest::TransactionStatus(_) => 12,
             NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => 12,
             NodeRequest::CloseReaderGate(_) | NodeRequest::AwaitReaderGate(_) | NodeRequest::ReaderGates => 12,

@@ -81,6 +81,11 @@ impl CaptureState {
         !self.streams.is_empty()
     }
 
+    /// Returns true if the change stream will report the transaction's ID.
+    pub(super) fn needs_xid(&self) -> bool {
+        self.has_stream_entries || !self.effects.stream_entries.is_empty()
+    }
+
     fn add_schema_change(&mut self, table: RelationId, action: LoggedAction) {
         self.last_number += 1;
         self.effects.changes.push((self.last_number, LoggedChange { table, action }));

@@ -10,8 +10,11 @@ use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::advisory::AdvisoryKey;
 use atoll_ports::monitor::Signal;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Datum, Settings, TimestampTz};
+use atoll_sql::types::{Datum, Settings, Snapshot, TimestampTz};
 use std::time::Duration;
+
+/// PostgreSQL reserves the lower transaction IDs.
+const FIRST_NORMAL_TRANSACTION: u32 = 3;
 
 /// A function that may wait.
 #[derive(Clone, Copy)]
@@ -34,6 +37,8 @@ pub(super) enum Operation {
     TransactionId,
     AssignedTransactionId,
     TransactionStatus,
+    TransactionAge,
+    CurrentSnapshot,
     ResolveTransaction,
     Slot(SlotFunction),
 }
@@ -52,6 +57,8 @@ impl Operation {
             "txid_current" | "pg_current_xact_id" => Operation::TransactionId,
             "txid_current_if_assigned" | "pg_current_xact_id_if_assigned" => Operation::AssignedTransactionId,
             "pg_xact_status" | "txid_status" => Operation::TransactionStatus,
+            "age" => Operation::TransactionAge,
+            "pg_current_snapshot" | "txid_current_snapshot" => Operation::CurrentSnapshot,
             "pg_stat_have_stats" => Operation::HaveStats,
             "pg_stat_reset"
             | "pg_stat_reset_single_table_counters"
@@ -94,6 +101,11 @@ impl Operation {
                 let id: i64 = call.argument(0)?;
                 cx.session.transaction_status(id.cast_unsigned()).await.map(Datum::from)
             }
+            Operation::TransactionAge => transaction_age(cx, call.argument(0)?).await.map(Datum::Int4),
+            Operation::CurrentSnapshot => {
+                let ids = cx.session.snapshot_ids().await?;
+                Ok(Snapshot::new(call.function.result, ids.end, ids.hidden.clone()).into())
+            }
             Operation::GetCounter(getter) => Box::pin(getter.run(cx, call)).await,
             Operation::HaveStats => Box::pin(statistics::have_stats(cx, call)).await,
             Operation::ResetCounters => Box::pin(statistics::reset(cx, call)).await,
@@ -105,6 +117,19 @@ impl Operation {
             Operation::Slot(function) => Box::pin(function.run(cx, call)).await,
         }
     }
+}
+
+/// Implements `age(xid)`. Monitoring tools watch that of `relfrozenxid`, which is 0 because nothing needs freezing.
+async fn transaction_age(cx: &CallContext<'_>, id: u32) -> Result<i32> {
+    if id < FIRST_NORMAL_TRANSACTION {
+        return Ok(0);
+    }
+    let current = cx.session.transaction_id().await?;
+    Ok(match u32::try_from(current) {
+        // Until the IDs wrap around, a distance of more than 31 bits cannot mean a later transaction.
+        Ok(current) if id <= current => i32::try_from(current - id).unwrap_or(i32::MAX),
+        _ => (current as u32).wrapping_sub(id).cast_signed(),
+    })
 }
 
 async fn set_value(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

@@ -1,4 +1,5 @@
-//! The less common types: those of full-text search and of extensions, `money`, geometry, `pg_lsn` and MAC addresses.
+//! The less common types: those of full-text search and of extensions, `money`, geometry, `pg_lsn`,
+//! `pg_snapshot` and MAC addresses.
 //!
 //! Invariant: the text of a value is canonical and reads back as the same value, so a column can store that text.
 
@@ -12,6 +13,7 @@ mod mac_address;
 mod money;
 mod point;
 mod scanner;
+mod snapshot;
 mod sparse_vector;
 #[cfg(test)]
 mod tests;
@@ -28,6 +30,7 @@ pub use ltree::{Lquery, Ltree, Ltxtquery};
 pub use mac_address::MacAddress;
 pub use money::Money;
 pub use point::Point;
+pub use snapshot::Snapshot;
 pub use sparse_vector::SparseVector;
 pub use tid::Tid;
 pub use tsquery::TsQuery;
@@ -76,6 +79,8 @@ pub enum Extended {
     Tid(Arc<Tid>),
     /// `pg_lsn`
     Lsn(Arc<Lsn>),
+    /// `pg_snapshot` and `txid_snapshot`
+    Snapshot(Arc<Snapshot>),
     /// `vector` and `halfvec`
     Vector(Arc<Vector>),
     /// `sparsevec`
@@ -102,7 +107,7 @@ macro_rules! conversions {
 }
 
 conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn, Geometry);
-conversions!(Vector, SparseVector);
+conversions!(Vector, SparseVector, Snapshot);
 
 impl Extended {
     /// Returns true if this module reads the values of the type. These include `regconfig` and `regdictionary`.
@@ -111,6 +116,7 @@ impl Extended {
             || matches!(ty, TypeId::TSVECTOR | TypeId::TSQUERY | TypeId::REGCONFIG | TypeId::REGDICTIONARY)
             || matches!(ty, TypeId::MACADDR | TypeId::MACADDR8 | TypeId::MONEY | TypeId::POINT | TypeId::TID)
             || matches!(ty, TypeId::PG_LSN | TypeId::VECTOR | TypeId::HALFVEC | TypeId::SPARSEVEC)
+            || matches!(ty, TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT)
             || Geometry::reads(ty)
     }
 
@@ -130,6 +136,7 @@ impl Extended {
             _ if Geometry::reads(ty) => Geometry::parse(text, ty)?.into(),
             TypeId::TID => Tid::parse(text)?.into(),
             TypeId::PG_LSN => Lsn::parse(text)?.into(),
+            TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT => Snapshot::parse(text, ty)?.into(),
             TypeId::VECTOR | TypeId::HALFVEC => Vector::parse(text, ty)?.into(),
             TypeId::SPARSEVEC => SparseVector::parse(text)?.into(),
             TypeId::REGCONFIG => Language::of_configuration(text)?.configuration(),
@@ -146,6 +153,7 @@ impl Extended {
             (TypeId::MONEY, _) => Ok(Money(i64::from_be_bytes(read_exactly(bytes)?)).into()),
             (TypeId::PG_LSN, _) => Ok(Lsn(u64::from_be_bytes(read_exactly(bytes)?)).into()),
             (TypeId::VECTOR | TypeId::HALFVEC, _) => Vector::decode(bytes, ty).map(Datum::from),
+            (TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT, _) => Snapshot::decode(bytes, ty).map(Datum::from),
             (TypeId::SPARSEVEC, _) => SparseVector::decode(bytes).map(Datum::from),
             (TypeId::TID, _) => Tid::decode(bytes).map(Datum::from),
             (TypeId::POINT, _) => Point::decode(bytes).map(Datum::from),
@@ -179,6 +187,7 @@ impl Extended {
             Extended::Geometry(value) => value.write(out),
             Extended::Tid(value) => value.write(out),
             Extended::Lsn(value) => value.write(out),
+            Extended::Snapshot(value) => value.write(out),
             Extended::Vector(value) => value.write(out),
             Extended::SparseVector(value) => value.write(out),
         }
@@ -196,6 +205,7 @@ impl Extended {
             Extended::Hstore(value) => value.encode(out),
             Extended::Geometry(value) => value.encode(out),
             Extended::Tid(value) => value.encode(out),
+            Extended::Snapshot(value) => value.encode(out),
             Extended::Vector(value) => value.encode(out),
             Extended::SparseVector(value) => value.encode(out),
             Extended::TsVector(value) => value.encode(out),
@@ -218,6 +228,7 @@ impl Extended {
             Extended::Hstore(value) => value.size(),
             Extended::Geometry(value) => value.size(),
             Extended::Tid(value) => value.size(),
+            Extended::Snapshot(value) => size_of::<Snapshot>() + size_of_val(value.running()),
             Extended::Vector(value) => size_of_val(value.elements()),
             Extended::SparseVector(value) => 2 * size_of_val(value.values()),
             Extended::MacAddress(_) | Extended::Money(_) | Extended::Point(_) | Extended::Lsn(_) => size_of::<Point>(),
@@ -264,6 +275,7 @@ impl Extended {
             | Extended::Ltxtquery(_)
             | Extended::MacAddress(_)
             | Extended::Geometry(_)
+            | Extended::Snapshot(_)
             | Extended::Point(_) => {}
         }
         append_bytes_key(self.text().as_bytes(), out);

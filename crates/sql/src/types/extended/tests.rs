@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 /// Values as PostgreSQL prints them.
-const SAMPLES: [(TypeId, &str); 22] = [
+const SAMPLES: [(TypeId, &str); 24] = [
     (TypeId::TID, "(4294967295,7)"),
     (TypeId::MACADDR, "08:00:2b:01:02:03"),
     (TypeId::MACADDR8, "08:00:2b:01:02:03:04:05"),
@@ -27,6 +27,8 @@ const SAMPLES: [(TypeId, &str); 22] = [
     (TypeId::TSQUERY, "'a':*AB <2> ( 'b' <-> !'é' ) & !( 'c' | 'd' )"),
     (TypeId::REGCONFIG, "english"),
     (TypeId::PG_LSN, "16/B374D848"),
+    (TypeId::PG_SNAPSHOT, "10:20:10,14"),
+    (TypeId::TXID_SNAPSHOT, "5:5:"),
     (TypeId::VECTOR, "[1.5,-0,2e-30]"),
     (TypeId::HALFVEC, "[1.5,-0,65504]"),
     (TypeId::SPARSEVEC, "{1:-2,30:1.5}/500"),

@@ -99,6 +99,23 @@ fn opens_data_directory_of_every_release() {
     }
 }
 
+/// That release stored random values.
+#[test]
+fn transaction_ids_exceed_the_xmin_of_an_earlier_release() -> std::io::Result<()> {
+    let mut atoll = Atoll::start();
+    let release = atoll_e2e::repository().join("tests/releases/3787b99");
+    replace_data_directory(&mut atoll, &release.join("data.tar.gz"));
+    atoll.restart()?;
+    let directory = tempfile::tempdir()?;
+    let script = directory.path().join("xmin.sql");
+    let commands = "\\connect sorted
+        SELECT sum(xmin::text::bigint) AS stored FROM people \\gset
+        SELECT count(*), sum(xmin::text::bigint) = :stored FROM people WHERE xmin::text::bigint < txid_current();";
+    fs::write(&script, commands)?;
+    assert_eq!(psql_output(&atoll, &script), "200|t\n");
+    Ok(())
+}
+
 #[test]
 fn opens_cluster_directory_of_every_release() -> std::io::Result<()> {
     for archive in archives("cluster.tgz") {

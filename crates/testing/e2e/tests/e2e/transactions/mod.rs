@@ -12,3 +12,4 @@ mod row_locks;
 mod row_versions;
 mod schedules;
 mod snapshots;
+mod transaction_ids;
