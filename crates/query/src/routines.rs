@@ -15,7 +15,7 @@ use atoll_sql::types::{Collation, RowType, Type};
 use std::sync::Arc;
 
 /// The names and types of the variables that describe a trigger's event.
-pub const TRIGGER_VARIABLES: [(&str, TypeId); 12] = [
+pub const TRIGGER_VARIABLES: [(&str, TypeId); 14] = [
     ("new", TypeId::RECORD),
     ("old", TypeId::RECORD),
     ("tg_name", TypeId::NAME),
@@ -28,6 +28,8 @@ pub const TRIGGER_VARIABLES: [(&str, TypeId); 12] = [
     ("tg_table_schema", TypeId::NAME),
     ("tg_nargs", TypeId::INT4),
     ("tg_argv", TypeId::TEXT_ARRAY),
+    ("new.xmin", TypeId::XID),
+    ("old.xmin", TypeId::XID),
 ];
 
 /// Returns the signature of a routine.

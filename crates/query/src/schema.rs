@@ -16,7 +16,7 @@ pub use computed::has_other_sort_keys;
 pub(crate) use computed::is_searchable;
 pub(crate) use indexes::has_stored_order;
 pub use rules::applicable_policies;
-pub(crate) use rules::transition_table;
+pub(crate) use rules::{transition_table, triggers_read_version};
 pub(crate) use tables::is_exact_composite;
 pub use tables::{input_table, row_of};
 pub use visibility::sees_database;

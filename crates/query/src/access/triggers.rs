@@ -25,6 +25,10 @@ pub struct TriggerCall<'a> {
     pub old: Option<&'a [Datum]>,
     /// The row after an insert or update.
     pub new: Option<&'a [Datum]>,
+    /// The `xmin` of `old`, if that is present and the statement knows it.
+    pub old_version: Option<u32>,
+    /// The `xmin` of `new`, if that is present and the table stores one.
+    pub new_version: Option<u32>,
     /// The tables of the trigger's REFERENCING clause.
     pub transition_tables: Vec<TransitionTable>,
 }

@@ -349,9 +349,10 @@ impl RowPlan {
         self.summary.asks_for_id && !self.sources.versioned.is_empty()
     }
 
-    /// Returns a table whose `xmin` the statement reads, but which does not store it in a transaction's catalog.
+    /// Returns a table whose `xmin` the statement or its triggers read, but which lacks it in a transaction's catalog.
     pub fn table_without_versions(&self, txn: &dyn Transaction) -> Option<Arc<Table>> {
-        let mut tables = self.sources.versioned.iter().filter_map(|id| txn.catalog().tables().get(id).cloned());
+        let needed = self.sources.versioned.iter().chain(&self.summary.versioned);
+        let mut tables = needed.filter_map(|id| txn.catalog().tables().get(id).cloned());
         tables.find(|table| table.row_version_position().is_none())
     }
 

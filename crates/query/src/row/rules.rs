@@ -22,6 +22,8 @@ use std::sync::{Arc, OnceLock};
 pub(super) struct TableRules {
     pub table: Arc<algebra::Table>,
     pub(super) row_type: Type,
+    /// True if the table stores `xmin`.
+    pub(super) has_versions: bool,
     /// The enabled triggers.
     pub(super) triggers: Vec<BoundTrigger>,
     /// Present if a partition has triggers of its own, or an order of columns that triggers can see.
@@ -142,6 +144,11 @@ impl TableRules {
         let mut rules = TableRules {
             row_type: table.row_type(),
             table,
+            has_versions: cache
+                .catalog()
+                .tables()
+                .get(&relation)
+                .is_some_and(|own| own.row_version_position().is_some()),
             triggers: Vec::new(),
             router: None,
             reordered: BTreeMap::new(),

@@ -4,6 +4,7 @@
 
 use super::rules::RuleCache;
 use super::trigger_columns::used_columns;
+use crate::schema::triggers_read_version;
 use atoll_model::{Catalog, ReferentialAction, RelationId, TriggerEvent, TriggerTiming};
 use atoll_sql::algebra::{Action, ExprKind, FunctionCall, Modify, Relation};
 use atoll_sql::catalog::Volatility;
@@ -20,6 +21,8 @@ pub(super) struct Summary {
     pub scanned: BTreeSet<RelationId>,
     /// The tables in which foreign keys may check or change rows because of the statement's updates and deletes.
     pub referencing: BTreeSet<RelationId>,
+    /// The changed tables that must store `xmin`, because their triggers read it.
+    pub versioned: BTreeSet<RelationId>,
     /// The operations on relations that have triggers for them, in the order of their BEFORE STATEMENT triggers.
     pub triggered: Vec<Operation>,
     pub calls_routines: bool,
@@ -50,6 +53,7 @@ impl Summary {
             rules,
             scanned: BTreeSet::new(),
             referencing: BTreeSet::new(),
+            versioned: BTreeSet::new(),
             triggered: Vec::new(),
             calls_routines: false,
             routines: BTreeSet::new(),
@@ -142,6 +146,7 @@ impl Summary {
         let catalog = self.rules.catalog().clone();
         self.changes_scanned_rows |= modify.old_row.is_some();
         self.needs_row_rules |= self.rules.skips_foreign_keys(id);
+        self.add_versions_for_triggers(id);
         for (event, columns) in operations(modify) {
             if event != TriggerEvent::Insert {
                 self.add_referential_actions(&catalog, id, event);
@@ -158,6 +163,13 @@ impl Summary {
         }
     }
 
+    fn add_versions_for_triggers(&mut self, table: RelationId) {
+        let has_triggers = self.rules.triggers(table).next().is_some();
+        if has_triggers && triggers_read_version(self.rules.catalog(), table) {
+            self.versioned.insert(table);
+        }
+    }
+
     fn add_referential_actions(&mut self, catalog: &Catalog, table: RelationId, event: TriggerEvent) {
         let mut pending = vec![(table, event == TriggerEvent::Delete)];
         let mut seen = BTreeSet::new();
@@ -168,6 +180,7 @@ impl Summary {
                 if action == ReferentialAction::NoAction {
                     continue;
                 }
+                self.add_versions_for_triggers(child.id);
                 let deletes = deletes_parent && action == ReferentialAction::Cascade;
                 self.needs_row_rules |= action == ReferentialAction::SetDefault
                     || self.rules.triggers(child.id).next().is_some()

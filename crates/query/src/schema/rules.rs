@@ -6,10 +6,12 @@
 use super::{Caller, CatalogSchema, Source, input_table};
 use crate::system::is_partitioned;
 use atoll_model::{
-    Catalog, Error, ErrorKind, Policy, RelationId, Result, Securable, TriggerEvent, TriggerTiming, ViewOptions,
+    Catalog, Error, ErrorKind, Policy, RelationId, Result, RoutineBody, Securable, Trigger, TriggerEvent,
+    TriggerFunction, TriggerTiming, ViewOptions,
 };
 use atoll_sql::algebra::{Column, Table};
 use atoll_sql::bind::Rules;
+use atoll_sql::syntax::reads_row_version;
 use atoll_sql::syntax::tree::Name;
 use std::sync::Arc;
 
@@ -33,6 +35,19 @@ pub fn applicable_policies(catalog: &Catalog, table: RelationId, role: &str) -> 
         .then(|| catalog.row_security().policies_of(table).iter().filter(applies).cloned().collect())
 }
 
+/// Returns true if a table can store `xmin`, and the function of one of its row triggers reads that of OLD or NEW.
+pub(crate) fn triggers_read_version(catalog: &Catalog, table: RelationId) -> bool {
+    let reads_version = |trigger: &Arc<Trigger>| match &trigger.function {
+        TriggerFunction::Routine(function) if trigger.for_each_row => {
+            let body = catalog.routines().get(function).map(|routine| &routine.body);
+            matches!(body, Some(RoutineBody::PlPgSql(block)) if reads_row_version(block))
+        }
+        _ => false,
+    };
+    catalog.triggers().of(table).iter().any(reads_version)
+        && catalog.tables().get(&table).is_some_and(|stored| super::tables::row_version(catalog, stored).is_ok())
+}
+
 impl Rules for CatalogSchema<'_> {
     fn is_stored(&self, table: &Table) -> bool {
         matches!(self.definitions.source(table), Ok(Source::Table(_) | Source::Fragment(..)))
@@ -48,6 +63,13 @@ impl Rules for CatalogSchema<'_> {
         let mut translated = Table { computed: Default::default(), ..table.clone() };
         translated.columns.push(super::tables::row_version(self.catalog(), stored)?);
         Ok(self.with_computed(stored, translated))
+    }
+
+    fn has_trigger_on_version(&self, table: &Table) -> bool {
+        let id = RelationId(table.oid);
+        self.caller.is_some()
+            && self.catalog().tables().get(&id).is_some_and(|stored| stored.row_version_position().is_some())
+            && triggers_read_version(self.catalog(), id)
     }
 
     fn view_options(&self, view: &Table) -> Option<&ViewOptions> {

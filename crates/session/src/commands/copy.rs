@@ -80,6 +80,10 @@ async fn locked_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPl
     loop {
         let plan = cx.bind(statement, BindOptions::default()).map_err(Error::without_position)?;
         cx.authorize(&plan)?;
+        if let Some(table) = plan.table_without_versions(&*cx.txn) {
+            Box::pin(super::row_versions::add_in_block(cx, &table)).await?;
+            continue;
+        }
         if !plan.lock_for_reading(&*cx.txn).await? {
             return Ok(plan);
         }

@@ -30,8 +30,18 @@ pub(super) fn variables(call: &TriggerCall<'_>) -> Result<Vec<Typed>> {
         table.schema.clone().into(),
         length.into(),
         arguments.transpose()?.into(),
+        call.new_version.into(),
+        call.old_version.into(),
     ];
-    let types = TRIGGER_VARIABLES.map(|(_, ty)| if ty == TypeId::RECORD { Type::clone(row_type) } else { ty.into() });
+    let mut types =
+        TRIGGER_VARIABLES.map(|(_, ty)| if ty == TypeId::RECORD { Type::clone(row_type) } else { ty.into() });
+    // With another type, the binder finds no field `xmin`, instead of NULL for a row that exists.
+    let [.., new_version, old_version] = &mut types;
+    for (ty, row, version) in [(new_version, call.new, call.new_version), (old_version, call.old, call.old_version)] {
+        if row.is_some() && version.is_none() {
+            *ty = TypeId::VOID.into();
+        }
+    }
     Ok(values.into_iter().zip(types).map(|(value, ty)| Typed { value, ty }).collect())
 }
 

@@ -46,6 +46,14 @@ impl Table {
         &row[..row.len() - usize::from(self.has_row_version())]
     }
 
+    /// Returns the `xmin` of a row of the table, if it has one.
+    pub fn version_of(&self, row: &[Datum]) -> Option<u32> {
+        match row.last() {
+            Some(Datum::Oid(version)) if self.has_row_version() => Some(*version),
+            _ => None,
+        }
+    }
+
     /// Returns the index of the column with the given name.
     pub fn column_index(&self, name: &str) -> Option<usize> {
         self.without_version(&self.columns).iter().position(|column| column.name == name)

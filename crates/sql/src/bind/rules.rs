@@ -27,6 +27,9 @@ pub trait Rules {
     /// 0A000 if its rows cannot have versions.
     fn with_row_version(&self, table: &Table) -> Result<Arc<Table>>;
 
+    /// Returns true if a table stores `xmin`, and a trigger needs that of the rows which a statement changes.
+    fn has_trigger_on_version(&self, table: &Table) -> bool;
+
     /// Returns the options of a view, if it has any.
     fn view_options(&self, view: &Table) -> Option<&ViewOptions>;
 
@@ -64,6 +67,17 @@ pub(super) fn view_options<'a>(b: &Binder<'a>, view: &Table) -> Option<&'a ViewO
 pub(super) fn own_rows(b: &Binder<'_>, table: &Table, only: bool) -> Option<Expr> {
     let has_none = only && b.schema.rules().is_some_and(|rules| rules.is_partitioned(table));
     has_none.then(|| Expr::constant(false, TypeId::BOOL))
+}
+
+/// Makes the statement start again with the `xmin` of its target, if a trigger may read that of an old row.
+pub(super) fn supply_old_version(b: &mut Binder<'_>, table: &Arc<Table>) -> Result<()> {
+    if let Some(rules) = b.schema.rules()
+        && rules.has_trigger_on_version(table)
+        && !b.with_system_columns(table.clone()).has_row_version()
+    {
+        b.versioned.push(rules.with_row_version(table)?);
+    }
+    Ok(())
 }
 
 /// Returns true while a stored definition is bound.

@@ -197,6 +197,8 @@ pub struct RowEvent<'r> {
     pub table: &'r Table,
     /// The row before an update or delete.
     pub old: Option<&'r [Datum]>,
+    /// The `xmin` of that row, if the statement has read it.
+    pub old_version: Option<u32>,
     /// The row after an insert or update.
     pub new: Option<&'r [Datum]>,
     /// The indexes of the columns that an update assigns.

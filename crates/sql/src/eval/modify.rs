@@ -177,7 +177,8 @@ async fn insert<'a>(
     let table = &*modify.table;
     let has_triggers = m.backend.has_triggers(&modify.table);
     if has_triggers {
-        let event = RowEvent { table, old: None, new: Some(table.without_version(&row)), assigned: &[] };
+        let event =
+            RowEvent { table, old: None, old_version: None, new: Some(table.without_version(&row)), assigned: &[] };
         let Some(new) = m.backend.before_row(event).await? else { return Ok(false) };
         row = new;
     }
@@ -198,7 +199,13 @@ async fn insert<'a>(
     check_row(m, modify, CheckedRow::Written).await?;
     if has_triggers {
         m.backend
-            .after_row(RowEvent { table, old: None, new: Some(table.without_version(&row)), assigned: &[] })
+            .after_row(RowEvent {
+                table,
+                old: None,
+                old_version: None,
+                new: Some(table.without_version(&row)),
+                assigned: &[],
+            })
             .await?;
     }
     if table.view.is_none() {
@@ -259,6 +266,7 @@ async fn update<'a>(
         let event = RowEvent {
             table,
             old: Some(table.without_version(&old)),
+            old_version: table.version_of(&old),
             new: Some(table.without_version(&row)),
             assigned: &targets,
         };
@@ -277,6 +285,7 @@ async fn update<'a>(
             .after_row(RowEvent {
                 table,
                 old: Some(table.without_version(&old)),
+                old_version: table.version_of(&old),
                 new: Some(table.without_version(&row)),
                 assigned: &targets,
             })
@@ -293,7 +302,13 @@ async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[
     let table = &*modify.table;
     check_row(m, modify, CheckedRow::ToDelete).await?;
     if m.backend.has_triggers(table) {
-        let event = RowEvent { table, old: Some(table.without_version(row)), new: None, assigned: &[] };
+        let event = RowEvent {
+            table,
+            old: Some(table.without_version(row)),
+            old_version: table.version_of(row),
+            new: None,
+            assigned: &[],
+        };
         if m.backend.before_row(event).await?.is_none() {
             return Ok(skip(m, modify, id));
         }

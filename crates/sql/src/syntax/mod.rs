@@ -37,7 +37,7 @@ pub use pattern::Pattern;
 pub use redact::{RedactedText, redact, redact_error};
 pub use secrets::may_contain_password;
 pub use template::{Constant, Template};
-pub use trigger_fields::trigger_fields;
+pub use trigger_fields::{reads_row_version, trigger_fields};
 
 use atoll_model::{ErrorKind, Result};
 use lexer::TokenKind;

@@ -34,6 +34,21 @@ pub fn trigger_fields(text: &str) -> Option<Vec<Name>> {
     Some(fields)
 }
 
+/// Returns true if a PL/pgSQL block has `OLD.xmin` or `NEW.xmin`.
+pub fn reads_row_version(text: &str) -> bool {
+    if !text.to_ascii_lowercase().contains("xmin") {
+        return false;
+    }
+    let Ok(tokens) = lexer::tokenize(text) else { return false };
+    let is_named = |token: &Token, names: &[&str]| {
+        names.iter().any(|name| text[token.range()].trim_matches('"').eq_ignore_ascii_case(name))
+    };
+    tokens
+        .list
+        .windows(3)
+        .any(|own| own[1].kind == T::Symbol('.') && is_named(&own[0], &["old", "new"]) && is_named(&own[2], &["xmin"]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

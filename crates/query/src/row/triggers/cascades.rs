@@ -105,11 +105,16 @@ impl Cascades<'_> {
         let plan = rules.insert_plan()?;
         let stored = plan.table(&modify.table)?;
         let (old, new) = match &change {
-            RowChange::Update { old, new } => (stored.to_datums(old.clone())?, Some(stored.to_datums(new.clone())?)),
-            RowChange::Delete(old) => (stored.to_datums(old.clone())?, None),
+            RowChange::Update { old, new } => (old, Some(stored.to_datums(new.clone())?)),
+            RowChange::Delete(old) => (old, None),
             RowChange::Insert(_) => return Ok(Some(change)),
         };
-        let event = RowEvent { table: &rules.table, old: Some(&old), new: new.as_deref(), assigned };
+        let old_version = match stored.table.row_version_position().and_then(|position| old.get(position)) {
+            Some(Value::Int8(version)) => u32::try_from(*version).ok(),
+            _ => None,
+        };
+        let old = stored.to_datums(old.clone())?;
+        let event = RowEvent { table: &rules.table, old: Some(&old), old_version, new: new.as_deref(), assigned };
         let Some(mut values) = rules.fire_before_row(cx, event).await? else { return Ok(None) };
         if let RowChange::Update { new: row, .. } = &mut change {
             let environment = StatementEnvironment::new(&plan, cx);

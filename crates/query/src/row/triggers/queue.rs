@@ -70,6 +70,7 @@ struct QueuedRow {
     rules: Arc<TableRules>,
     trigger: usize,
     old: Option<Vec<Datum>>,
+    old_version: Option<u32>,
     new: Option<Vec<Datum>>,
     role: EventRole,
 }
@@ -100,7 +101,14 @@ impl EventQueue {
             if rules.covers(definition, scope, position) && trigger.applies(cx, event, row).await? {
                 let old = row.old.map(<[Datum]>::to_vec);
                 let new = row.new.map(<[Datum]>::to_vec);
-                let queued = QueuedRow { rules: rules.clone(), trigger: index, old, new, role: EventRole::of(cx) };
+                let queued = QueuedRow {
+                    rules: rules.clone(),
+                    trigger: index,
+                    old,
+                    old_version: row.old_version,
+                    new,
+                    role: EventRole::of(cx),
+                };
                 let mut state = self.0.lock();
                 state.usage.add_bytes(size(row))?;
                 state.entries.push(Entry::Row(Arc::new(queued)));
@@ -160,7 +168,13 @@ fn size(row: RowEvent<'_>) -> usize {
 
 impl QueuedRow {
     fn event(&self) -> RowEvent<'_> {
-        RowEvent { table: &self.rules.table, old: self.old.as_deref(), new: self.new.as_deref(), assigned: &[] }
+        RowEvent {
+            table: &self.rules.table,
+            old: self.old.as_deref(),
+            old_version: self.old_version,
+            new: self.new.as_deref(),
+            assigned: &[],
+        }
     }
 
     /// Passes the call to the transaction if the trigger is deferred there. Returns true if so.

@@ -82,7 +82,7 @@ impl TableRules {
         transitions: Option<&'a Transitions>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let row = RowEvent { table: &self.table, old: None, new: None, assigned };
+            let row = RowEvent { table: &self.table, old: None, old_version: None, new: None, assigned };
             for trigger in &self.triggers {
                 let is_due = !trigger.definition.for_each_row && trigger.definition.timing == timing;
                 if is_due && trigger.applies(cx, event, row).await? {
@@ -135,7 +135,21 @@ impl TableRules {
         let new = listed_new.as_deref().or(new);
         let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row, &cx.interrupt))?;
         let _depth = DepthGuard::enter(&cx.nesting.trigger_depth);
-        let call = TriggerCall { function, trigger, event, table, row_type, partition, old, new, transition_tables };
+        let old_version = old.and(row.old_version);
+        let new_version = (new.is_some() && self.has_versions).then(|| cx.txn.row_version());
+        let call = TriggerCall {
+            function,
+            trigger,
+            event,
+            table,
+            row_type,
+            partition,
+            old,
+            new,
+            old_version,
+            new_version,
+            transition_tables,
+        };
         let mut returned = cx.session.call_trigger(call).await?;
         if let (Some(values), Some(ReorderedPartition { table, .. })) = (&mut returned, reordered) {
             *values = (0..values.len()).map(|index| values[table.listed_position(index)].clone()).collect();

@@ -10,6 +10,7 @@ use crate::bind::clause::{self, Clause};
 use crate::bind::expressions::constructor;
 use crate::bind::queries::from;
 use crate::bind::queries::query::{self, Output};
+use crate::bind::rules;
 use crate::bind::scope::Item;
 use crate::bind::typing::{collation, domain};
 use crate::catalog::TypeId;
@@ -244,6 +245,7 @@ fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnCo
     let ConflictAction::Update { assignments, filter } = &clause.action else {
         return Ok(OnConflict { keys, update: None });
     };
+    rules::supply_old_version(b, &table.table)?;
     let excluded = from::new_row(b, &table.table);
     // An unqualified column is that of the stored row. PostgreSQL reports it as ambiguous, but released programs use it.
     let (item, excluded_columns) = table.item(b, &excluded)?;

@@ -81,6 +81,7 @@ impl TargetTable {
             let no_id = Expr::constant(Datum::Null, TypeId::BYTEA);
             (source.relation.map(vec![(row_id, no_id)]), ExistingRow { row_id, columns })
         } else {
+            rules::supply_old_version(b, &self.table)?;
             let (scan, _) = from::scan(b, &self.table, self.access);
             let old_row = ExistingRow { row_id: scan.row_id, columns: scan.columns.clone() };
             (Relation::Scan(Box::new(scan)).filter(rules::own_rows(b, &self.table, self.only)), old_row)

@@ -66,6 +66,13 @@ fn lookup(variables: &dyn Variables, names: &[Name]) -> Option<Result<(VariableU
     let part = |label: Option<&str>, record: &str, field: &str| {
         let (index, ty) = variables.find(label, record).filter(|(_, ty)| ty.id == TypeId::RECORD)?;
         let found = variable_field(record, &ty, field);
+        // A trigger function has the system column of OLD and NEW in variables that no identifier can name.
+        if found.is_err() && field == "xmin" {
+            let version = variables.find(None, &format!("{record}.xmin")).filter(|(_, ty)| ty.id == TypeId::XID);
+            if let Some(version) = version {
+                return Some(whole(version));
+            }
+        }
         Some(found.map(|(field, own)| (VariableUse { index, ty: ty.clone(), field: Some(field) }, own.clone())))
     };
     match names {
