@@ -1,18 +1,24 @@
-//! Tests that the last release can run beside this one until all nodes are upgraded, and that a rolling upgrade begins
-//! only after the previous one is complete.
+//! Tests that a cluster writes the formats of this release only once all its nodes run it, and that a rolling
+//! upgrade begins only after the previous one is complete.
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::ports::ARCHIVED_PORTS;
 use atoll_e2e::server::Server;
-use atoll_e2e::sql_helpers::{rows, verify_findings};
+use atoll_e2e::sql_helpers::{expect_sql_error, rows, verify_findings};
 use std::process::Command;
+
+/// Statements that need a catalog format or a message that the last release lacks.
+const NEW_STATEMENTS: [&str; 2] =
+    ["ALTER TABLE parent ATTACH PARTITION reordered FOR VALUES IN (1)", "SELECT pg_current_snapshot()"];
 
 #[test]
 #[ignore = "needs the last release: scripts/test --upgrade"]
-fn rolling_upgrade_can_be_undone_until_it_is_complete() -> TestResult {
+fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     const TABLES: &str = "
         CREATE TABLE docs (id int PRIMARY KEY, code int UNIQUE, views int, body text) WITH (fragments = 6);
+        CREATE TABLE parent (id int, a int) PARTITION BY LIST (id);
+        CREATE TABLE reordered (a int, id int);
         CREATE TABLE t (id int PRIMARY KEY)";
     const BODY: &str = "repeat('x', 50000)";
     let insert_docs = |ids: &str| format!("INSERT INTO docs SELECT g, -g, 1, {BODY} FROM generate_series({ids}) g");
@@ -27,8 +33,13 @@ fn rolling_upgrade_can_be_undone_until_it_is_complete() -> TestResult {
         cluster.upgrade(id)?;
     }
 
-    // Each release reads what the other one writes.
     let client = &mut cluster.node(1).connect()?;
+    for sql in NEW_STATEMENTS {
+        let (sqlstate, message) = expect_sql_error(client, sql);
+        assert!(sqlstate == "0A000" && message.contains("until the upgrade"), "{sql}: {sqlstate} {message}");
+    }
+
+    // Each release reads what the other one writes.
     client.query(&insert_docs("6, 10"))?;
     client.query("UPDATE docs SET views = views + 1; INSERT INTO t VALUES (2)")?;
     client.query("CREATE INDEX ON docs (views)")?;
@@ -47,9 +58,14 @@ fn rolling_upgrade_can_be_undone_until_it_is_complete() -> TestResult {
         cluster.stop(id)?;
         cluster.upgrade(id)?;
     }
-    cluster.wait_for_log_line(1, &["all nodes are upgraded"])?;
+    for id in 1..=2 {
+        cluster.wait_for_log_line(id, &["all nodes are upgraded"])?;
+    }
     cluster.wait_for_default_groups()?;
     let client = &mut cluster.node(1).connect()?;
+    for sql in NEW_STATEMENTS {
+        client.query(sql)?;
+    }
     client.query("INSERT INTO t VALUES (4)")?;
     let changes = "SELECT right(data, 1) FROM pg_logical_slot_get_changes('s', NULL, NULL) WHERE data ~ 'public.t:'";
     assert_eq!(rows(client, changes), ["1", "2", "3", "4"]);
@@ -57,7 +73,6 @@ fn rolling_upgrade_can_be_undone_until_it_is_complete() -> TestResult {
     assert_eq!(verify_findings(client, "VERIFY TABLE docs"), [""; 0]);
     assert_eq!(rows(client, "SELECT detail FROM atoll.damage"), [""; 0]);
 
-    cluster.wait_for_log_line(2, &["all nodes are upgraded"])?;
     cluster.stop(2)?;
     cluster.set_earlier_version(2, true);
     cluster.launch(2)?;
