@@ -58,15 +58,44 @@ impl DdlEffect<'_> {
         all.filter(|object| objects.contains(object)).collect()
     }
 
+    /// Returns the attributes that composite types have lost. Dropping one renumbers those after it, so only their
+    /// names tell them apart.
+    fn dropped_attributes(&self) -> Vec<ObjectId> {
+        let is_shortened = |id: &&RelationId| {
+            self.after.catalog.types().contains_key(*id)
+                && self.changes.dropped.iter().any(|own| matches!(own, ObjectId::Column(parent, _) if parent == *id))
+        };
+        let mut dropped = vec![];
+        for id in self.changes.changed.iter().filter(is_shortened) {
+            let remaining = self.after.catalog.objects().columns_of(*id);
+            let mut lost = self.before.catalog.objects().columns_of(*id);
+            lost.retain(|(_, name)| remaining.iter().all(|(_, other)| other != name));
+            dropped.extend(lost.into_iter().map(|(column, _)| ObjectId::Column(*id, column)));
+        }
+        dropped
+    }
+
+    /// Returns the object that a target has become by a rename or a restart.
+    fn successor(&self, target: &ObjectId) -> Option<ObjectId> {
+        let before = self.before.catalog;
+        let after = self.after.catalog;
+        match target {
+            _ if after.objects().contains(target) => Some(target.clone()),
+            ObjectId::Relation(id) => Some(ObjectId::Relation(after.sequence(before.relation_name(*id)?)?.id)),
+            _ => Address::of(before, target)?.object(after),
+        }
+    }
+
     /// Returns the rows of `pg_event_trigger_dropped_objects`.
     pub fn dropped_objects(&self) -> Vec<Vec<Datum>> {
         let catalog = self.before.catalog;
         let mut dropped = self.existing(catalog, &self.changes.dropped);
-        // A column that goes with its relation or type is not listed.
+        // A column that goes with its relation is not listed.
         dropped.retain(|object| match object {
-            ObjectId::Column(id, _) => self.after.catalog.objects().has_relation(*id),
+            ObjectId::Column(id, _) => self.after.catalog.relation_name(*id).is_some(),
             _ => true,
         });
+        dropped.extend(self.dropped_attributes());
         let is_original = |object: &ObjectId| match object {
             _ if self.tag.starts_with("DROP") => self.targets.contains(object) || self.tag == "DROP OWNED",
             ObjectId::Index(..) => false,
@@ -112,10 +141,7 @@ impl DdlEffect<'_> {
             _ => object.parent().is_none(),
         });
         let created = objects.len();
-        objects.extend(self.targets.iter().filter_map(|target| {
-            let at_address = || Address::of(self.before.catalog, target)?.object(catalog);
-            if catalog.objects().contains(target) { Some(target.clone()) } else { at_address() }
-        }));
+        objects.extend(self.targets.iter().filter_map(|target| self.successor(target)));
         if objects.is_empty() {
             objects.extend(self.changes.changed.iter().filter_map(|id| with_parts(catalog, *id).into_iter().next()));
         }

@@ -145,7 +145,18 @@ pub(crate) fn targets(binder: &Binder<'_>, statement: &Statement) -> Vec<ObjectI
             return drop.names.iter().filter_map(|name| resolve(binder, drop.kind, name).ok()).collect();
         }
         Statement::AlterTable(alter) => relation(binder, &alter.table.name),
-        Statement::RefreshMaterializedView { name, .. } => relation(binder, name),
+        Statement::RefreshMaterializedView { name, .. } | Statement::AlterSequence { name, .. } => {
+            relation(binder, name)
+        }
+        Statement::CreateTrigger(create) if create.or_replace => {
+            let member =
+                ObjectName::Member { name: create.name.clone(), parent: create.table.clone(), on_domain: false };
+            resolve(binder, ObjectKind::Trigger, &member)
+        }
+        Statement::Publication(name, _) => {
+            let found = binder.catalog.publications().named(binder.identity.database, name);
+            return Vec::from_iter(found.map(|publication| ObjectId::Publication(publication.id)));
+        }
         Statement::AlterObject(alter) => resolve(binder, alter.object.kind, &alter.object.name),
         Statement::Comment { object, .. } => resolve(binder, object.kind, &object.name),
         Statement::AlterPolicy(policy) => {
