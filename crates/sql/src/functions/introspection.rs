@@ -19,6 +19,7 @@ pub(super) fn register(registry: &mut Registry) {
         "xideq" | "cideq" (a: &Datum, b: &Datum) => *a == b.clone().relabel(TypeId::OID);
         "xidneq" (a: &Datum, b: &Datum) => *a != b.clone().relabel(TypeId::OID);
         "xid8toxid" (id: i64) => id as u32;
+        "xid_bound" (bound: i64) => xid_bound(bound)?;
         "mxid_age" (id: u32) => multixact_age(id)?;
         "pg_snapshot_xmin" (snapshot: &Snapshot) => snapshot.xmin().cast_signed();
         "pg_snapshot_xmax" (snapshot: &Snapshot) => snapshot.xmax().cast_signed();
@@ -31,6 +32,16 @@ pub(super) fn register(registry: &mut Registry) {
         "pg_get_keywords" () => keywords();
         "pg_options_to_table" (options: &Array) => split_options(options.clone());
     }
+}
+
+/// Returns a lower bound for an `xid`, unless none can reach it.
+fn xid_bound(bound: i64) -> Result<i64> {
+    if bound <= i64::from(u32::MAX) {
+        return Ok(bound);
+    }
+    Err(Error::with_sqlstate("22003", format!("no value of type xid can reach transaction ID {bound}"))
+        .detail("Transaction IDs have wrapped around, and xmin has only their low 32 bits.")
+        .hint("Compare the IDs with age(), or read the changes from a replication slot."))
 }
 
 fn running_ids(snapshot: &Snapshot) -> Rows {

@@ -2,7 +2,7 @@
 
 use super::overload::{self, Failure};
 use super::{call, type_call, user_operators};
-use crate::algebra::{Expr, ExprKind, FunctionCall};
+use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall};
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::typing::{coerce, type_name};
 use crate::bind::{installed, lenient};
@@ -88,7 +88,26 @@ fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) 
         }
     };
     let result = overload::convert_arguments(b, &mut operands, &function.arguments, function.result, name.position)?;
+    guard_xid_bound(&name.name, &mut operands)?;
     Ok((FunctionCall::new(function, operands), result))
+}
+
+/// Makes `xmin::text::bigint >= bound` fail if the bound has more than 32 bits. A client that takes its bound from
+/// `txid_current()` would otherwise find no more rows once the IDs have wrapped around.
+fn guard_xid_bound(symbol: &str, operands: &mut [Expr]) -> Result<()> {
+    let ((">" | ">=", [xid, bound]) | ("<" | "<=", [bound, xid])) = (symbol, operands) else { return Ok(()) };
+    let is_xid = text_source(xid).and_then(text_source).is_some_and(|source| source.ty.id == TypeId::XID);
+    if is_xid && xid.ty.id == TypeId::INT8 && bound.ty.id == TypeId::INT8 {
+        let position = bound.position;
+        let guard = FunctionCall::new(call::built_in("xid_bound", &[TypeId::INT8])?, vec![std::mem::take(bound)]);
+        *bound = Expr::new(ExprKind::Call(guard), TypeId::INT8, position);
+    }
+    Ok(())
+}
+
+/// Returns the value that an expression converts by way of its text.
+fn text_source(expr: &Expr) -> Option<&Expr> {
+    if let ExprKind::Convert(Conversion::ViaText, source) = &expr.kind { Some(source) } else { None }
 }
 
 /// Applies an operator to one or two operands.
