@@ -20,6 +20,8 @@ const OBJECT_ID_TYPES: [u32; 6] = [24, 2202, 2205, 2206, 4089, 4191];
 
 /// `halfvec` and `sparsevec`.
 const TYPES_OF_FORMAT_12: [u32; 2] = [16_002, 16_004];
+/// The OIDs of `txid_snapshot` and `pg_snapshot`.
+const TYPES_OF_FORMAT_13: [u32; 2] = [2970, 5038];
 
 /// Returns the object ID of the array type of a user-defined type or a row type.
 pub fn array_oid(element: u32) -> u32 {
@@ -58,8 +60,9 @@ impl TypeRef {
         OBJECT_ID_TYPES.contains(&self.oid)
     }
 
-    pub(crate) fn needs_format_12(&self) -> bool {
-        TYPES_OF_FORMAT_12.contains(&self.oid)
+    /// Returns the catalog format that has introduced a built-in type, if that is a recent one.
+    pub(crate) fn format(&self) -> Option<u32> {
+        TYPES_OF_FORMAT_13.contains(&self.oid).then_some(13).or(TYPES_OF_FORMAT_12.contains(&self.oid).then_some(12))
     }
 
     /// Returns the user-defined type, table or view that defines the type.

@@ -75,7 +75,7 @@ fn add_identifiers(catalog: &Catalog, id: RelationId, tags: &mut BTreeSet<Tag>) 
 
 /// Returns the tag of an object that uses a type.
 fn type_tag(ty: &TypeRef) -> Option<Tag> {
-    ty.object().map(Tag::UsesType).or_else(|| ty.needs_format_12().then_some(Tag::Format(12)))
+    ty.object().map(Tag::UsesType).or_else(|| ty.format().map(Tag::Format))
 }
 
 fn add_column(collations: &Collations, column: &Column, tags: &mut BTreeSet<Tag>) {

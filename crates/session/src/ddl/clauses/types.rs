@@ -159,10 +159,8 @@ pub(crate) fn store_names(binder: &Binder<'_>, column: &mut NewColumn) -> Result
 pub(crate) fn storage(ty: &Type) -> Option<ColumnType> {
     let (stored, comparison) = match (native_type(ty), ty.id) {
         _ if is_pseudo(ty) || !datums::is_readable(ty) => return None,
-        // No catalog format has these types, so an older release could open such a column but not read it.
-        _ if ty.any(&|part| matches!(part.id, TypeId::PG_LSN | TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT)) => {
-            return None;
-        }
+        // No catalog format has this type, so an older release could open such a column but not read it.
+        _ if ty.any(&|part| part.id == TypeId::PG_LSN) => return None,
         (Some(native), _) => (native, StoredComparison::Order),
         (None, TypeId::OID) => (SqlType::Int8, StoredComparison::Order),
         // A search reads all values, and their binary format needs no parsing.
