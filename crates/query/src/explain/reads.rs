@@ -97,7 +97,7 @@ impl Reads {
     pub(crate) fn fragments_json(&self) -> serde_json::Value {
         let entry = |own: &TableFragments| {
             let mut entry = json!({
-                "Table": own.table.name, "Alias": own.alias, "Of": own.total, "Reduced By": own.predicates,
+                "Table": own.table.name.as_str(), "Alias": own.alias, "Of": own.total, "Reduced By": own.predicates,
                 "Kept": own.kept_names(),
             });
             if let Some(index) = &own.global_index {
