@@ -301,3 +301,13 @@ fn computed_recursion_keeps_its_column_names() {
         SELECT count(*) FROM r JOIN visits ON customer = n";
     assert_shows(client, ESTIMATED, sql, &["Executor: batches", "Hash Cond: ", "r.n"]);
 }
+
+#[test]
+fn select_into_creates_its_table_only_with_analyze() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "EXPLAIN SELECT 7 AS n INTO created");
+    assert_eq!(expect_sql_error(&mut client, "TABLE created").0, "42P01");
+    run(&mut client, "EXPLAIN ANALYZE SELECT 7 AS n INTO created");
+    assert_eq!(rows(&mut client, "TABLE created"), ["7"]);
+}
