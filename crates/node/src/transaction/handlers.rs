@@ -159,6 +159,7 @@ impl Txn {
             row_version: &self.row_version,
             counters: &self.counters,
             rules: None,
+            builds_index: false,
             capture: self.capture(),
             catalog: self.catalog_view(),
             locks: self.locker(),

@@ -490,6 +490,7 @@ impl Transaction for Txn {
     async fn write_index_values(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
         let mut writer = self.writer();
         writer.capture.is_hidden = true;
+        writer.builds_index = true;
         self.node.deadlocks().with_deadlock_detection(self.id, writer.write_images(table, changes)).await
     }
 

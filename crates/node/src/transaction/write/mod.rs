@@ -78,6 +78,8 @@ pub(super) struct Writer<'a> {
     pub(super) row_version: &'a RowVersion,
     pub(super) counters: &'a TransactionCounters,
     pub(super) rules: Option<&'a dyn RowRules>,
+    /// True if the writes only fill the hidden columns of an index, so all rows keep their references.
+    pub(super) builds_index: bool,
     pub(super) capture: Capture<'a>,
     pub(super) catalog: CatalogView<'a>,
     pub(super) locks: Locker<'a>,
@@ -102,7 +104,7 @@ impl<'w> Writer<'w> {
 
     /// Returns true if a change to the table `changed` ignores the foreign keys of `child`.
     fn skips_foreign_keys(&self, changed: &Table, child: &Table) -> bool {
-        self.rules.is_some_and(|rules| rules.skips_foreign_keys(changed))
+        (self.builds_index || self.rules.is_some_and(|rules| rules.skips_foreign_keys(changed)))
             && !matches!(child.fragmentation, Fragmentation::Derived { .. })
     }
 

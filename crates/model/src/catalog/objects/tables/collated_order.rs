@@ -6,9 +6,14 @@
 //! Invariant: the second B-tree is a nameless entry of [`crate::Table::indexes`] without [`crate::Index::columns`], so
 //! only code that asks for it can read it. It is removed with its owner.
 
-use crate::{ColumnId, IndexId, SORT_KEY_VERSION, Value};
+use crate::{ColumnId, IndexId, Value};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+
+/// The version of the sort keys that this release computes. Raise it when the recorded keys of the crate `collation`
+/// change. Such a release also needs a new catalog format, and must not write keys while a node of an earlier release
+/// still reads them.
+pub const SORT_KEY_VERSION: u32 = 1;
 
 /// The layout of the second B-tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

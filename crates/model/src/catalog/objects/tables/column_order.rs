@@ -3,17 +3,7 @@
 //! Invariant: the order affects only what statements and the system catalogs see. All fragments store and exchange rows
 //! in the order of [`Table::columns`].
 
-use crate::{Column, ColumnId, Table};
-use serde::{Deserialize, Serialize};
-
-/// The order in which a partition lists its columns.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ColumnOrder {
-    /// The name of the partition.
-    pub fragment: String,
-    /// The first columns, including any that have been dropped. Those that were added later follow them.
-    pub columns: Vec<ColumnId>,
-}
+use crate::{Column, ColumnId, ColumnOrder, Table};
 
 impl Table {
     /// Returns the positions of the visible columns, in the order in which a partition, or else the table, lists them.

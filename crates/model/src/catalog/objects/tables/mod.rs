@@ -22,8 +22,7 @@ mod subpartitions;
 pub(crate) mod table;
 pub(crate) mod vector_index;
 
-pub use collated_order::CollatedOrder;
-pub use column_order::ColumnOrder;
+pub use collated_order::{CollatedOrder, SORT_KEY_VERSION};
 pub use constraint::{Check, Deferral, ForeignKey, ForeignKeyOptions, PartitionMember, ReferentialAction};
 pub use definitions::*;
 pub use entry_table::EntryTable;
@@ -37,6 +36,5 @@ pub use layout::{LayoutRequest, LayoutStep, SpreadCause, SpreadPlan};
 pub use leaderless::{Conflict, LeaderlessChange, LeaderlessOptions, Merge, SIBLINGS_COLUMN, Topology};
 pub use repartition::{RepartitionOp, RepartitionStep};
 pub use repartition_state::{Repartition, RepartitionState};
-pub use sort_keys::SORT_KEY_VERSION;
-pub use table::{CHANGE_STREAM_TABLE, Column, Generated, Index, OUTBOX_NAME, ROW_ID_COLUMN, Table};
+pub use table::{CHANGE_STREAM_TABLE, Column, ColumnOrder, Generated, Index, OUTBOX_NAME, ROW_ID_COLUMN, Table};
 pub use vector_index::{VectorDistance, VectorFormat, VectorIndex, VectorParameter};

@@ -4,21 +4,7 @@
 //! maintained. Hidden columns of another version serve no query, and a change that needs them fails until REINDEX.
 //! Test: `keys_of_another_version_are_never_compared`.
 
-use crate::{ColumnId, Error, ErrorKind, ForeignKey, HiddenValue, Index, KeyEncoding, Result, Table};
-
-/// The version of the sort keys that this release computes. Raise it when the recorded keys of the crate `collation`
-/// change. Such a release also needs a new catalog format, and must not write keys while a node of an earlier release
-/// still reads them.
-pub const SORT_KEY_VERSION: u32 = 1;
-
-/// Returns the version of an index whose definition has none.
-pub(super) fn first_version() -> u32 {
-    1
-}
-
-pub(super) fn is_first_version(version: &u32) -> bool {
-    *version == first_version()
-}
+use crate::{ColumnId, Error, ErrorKind, ForeignKey, HiddenValue, Index, KeyEncoding, Result, SORT_KEY_VERSION, Table};
 
 impl Index {
     /// Returns the error for a change that needs the index, although it has sort keys of another version.

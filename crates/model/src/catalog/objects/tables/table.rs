@@ -1,12 +1,10 @@
 //! Table definitions: columns, keys, constraints, and the three independent settings of fragmentation, allocation and
 //! replication.
 
-use super::sort_keys;
 use crate::{
-    Check, CollatedOrder, CollationRef, ColumnId, ColumnOrder, DeclaredType, ForeignKey, FragmentId, Fragmentation,
-    Fragments, GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember,
-    ReadBalance, RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison,
-    Value,
+    Check, CollatedOrder, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments,
+    GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance,
+    RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -161,6 +159,15 @@ pub enum Generated {
     Always(RelationId),
 }
 
+/// The order in which a partition lists its columns.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnOrder {
+    /// The name of the partition.
+    pub fragment: String,
+    /// The first columns, including any that have been dropped. Those that were added later follow them.
+    pub columns: Vec<ColumnId>,
+}
+
 /// A secondary index. Its entries are stored in the same fragment as the rows that they point to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Index {
@@ -190,8 +197,17 @@ pub struct Index {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collated: Option<Box<CollatedOrder>>,
     /// The [`SORT_KEY_VERSION`] with which the hidden columns are computed. It matters only if they use a collation.
-    #[serde(default = "sort_keys::first_version", skip_serializing_if = "sort_keys::is_first_version")]
+    #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub sort_key_version: u32,
+}
+
+/// Returns the version of the sort keys in an index whose stored definition has none.
+fn first_version() -> u32 {
+    1
+}
+
+fn is_first_version(version: &u32) -> bool {
+    *version == first_version()
 }
 
 impl Index {
