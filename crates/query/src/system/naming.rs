@@ -71,6 +71,14 @@ impl<'a> Naming<'a> {
     }
 }
 
+/// Returns the OID in a literal such as `'16400'::regclass`, if a name would find the same object. The name is then
+/// stored instead, so that the text keeps its meaning in a dump and in the copy of a database.
+fn numbered_object(reader: &Reader<'_>, ty: TypeId, text: &str) -> Option<u32> {
+    let oid: u32 = text.parse().ok()?;
+    let name = lookup::name(reader, ty, oid)?;
+    lookup::find(reader, ty, &name).ok().filter(|found| *found == oid)
+}
+
 /// Returns the installed extension that a built-in type or function belongs to.
 fn extension_object(reader: &Reader<'_>, oid: u32) -> Option<ObjectId> {
     let extension = reader.catalog.extension(reader.path.database(), catalog::extension_of(oid)?.name)?;
@@ -171,7 +179,7 @@ impl Names for Naming<'_> {
         if !matches!(ty.id, TypeId::REGCLASS | TypeId::REGTYPE | TypeId::REGPROC | TypeId::REGPROCEDURE) {
             return self.label(RelationId(ty.oid()), text);
         }
-        let oid = lookup::find(self.source, ty.id, text).ok()?;
+        let oid = lookup::find(self.source, ty.id, text).ok().or_else(|| numbered_object(self.source, ty.id, text))?;
         let id = RelationId(oid);
         self.found.extend(match ty.id {
             TypeId::REGCLASS if catalog.relation_name(id).is_some() => Some(ObjectId::Relation(id)),

@@ -30,6 +30,7 @@ INSERT INTO named VALUES
 ALTER TABLE named ADD added regclass DEFAULT 'eggs';
 CREATE TABLE keyed (relation regclass PRIMARY KEY, id int UNIQUE);
 INSERT INTO keyed VALUES ('hens', 1), ('eggs', 2), ('u', 3), ('pt', 4), ('v', 5), ('app.s', 6);
+DO $$BEGIN EXECUTE format('CREATE VIEW numbered AS SELECT %L::regclass AS relation', 'hens'::regclass::oid); END$$;
 
 CREATE UNLOGGED TABLE typed OF pair;
 CREATE STATISTICS related ON id, egg FROM hens;

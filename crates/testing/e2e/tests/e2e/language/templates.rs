@@ -6,7 +6,7 @@ use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run, verify_findin
 use atoll_e2e::wire::Client;
 
 /// Queries whose results must be the same in the copy of `every_object.sql` and `template.sql`.
-const QUERIES: [&str; 20] = [
+const QUERIES: [&str; 21] = [
     "TABLE app.t",
     "TABLE u",
     "SELECT tableoid::regclass, * FROM pt ORDER BY id",
@@ -23,6 +23,7 @@ const QUERIES: [&str; 20] = [
     "SELECT id FROM named WHERE ty = 'app.mood[]'::regtype AND routine = 'plus(int, int)'::regprocedure",
     "SELECT id FROM named WHERE space = 'app'::regnamespace AND added = 'eggs'::regclass ORDER BY id",
     "SELECT id FROM keyed WHERE relation IN ('hens'::regclass, 'eggs', 'u', 'pt', 'v', 'app.s') ORDER BY id",
+    "SELECT relation = 'hens'::regclass FROM numbered",
     "SELECT total(id), to_tsvector('app.words', 'The Hens')::text FROM hens",
     "SELECT pubname, tablename, rowfilter FROM pg_publication_tables ORDER BY 1, 2",
     "SELECT evtname, evtfoid::regproc, stxrelid::regclass FROM pg_event_trigger, pg_statistic_ext",
