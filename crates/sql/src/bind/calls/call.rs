@@ -114,7 +114,8 @@ fn resolve(
     let actual = overload::types_of(&arguments);
     let is_built_in = type_name::is_built_in(b.schema, &syntax.name)?;
     let schema = b.schema;
-    let all = candidates::find(schema, syntax, actual.len())?;
+    let mut all = candidates::find(schema, syntax, actual.len())?;
+    all.retain(|candidate| !candidate.takes_outputs());
     let chosen = candidates::choose(schema, &all, &actual);
     if is_built_in
         && !chosen.as_ref().is_ok_and(|candidate| candidate.is_exact(&actual))

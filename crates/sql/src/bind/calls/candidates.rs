@@ -87,6 +87,11 @@ impl Candidate {
         is_complete.then_some(Candidate { callee, parameters, declared, spread: false })
     }
 
+    /// Returns true for a procedure with OUT parameters. Only CALL passes arguments for those.
+    pub fn takes_outputs(&self) -> bool {
+        matches!(&self.callee, Callee::Defined(routine) if routine.arguments().any(|own| !own.mode.is_input()))
+    }
+
     pub fn is_exact(&self, actual: &[Type]) -> bool {
         self.declared.iter().zip(actual).all(|(declared, actual)| declared.is_same(actual))
     }

@@ -158,7 +158,6 @@ fn check_copy_gives_no_privileges(server: &dyn Server) {
     run(ann, "CREATE DATABASE copied TEMPLATE origin");
     let copied = &mut connect_to(server, "ann", "copied");
     assert_eq!(rows(copied, "SELECT proowner::regrole FROM pg_proc WHERE proname = 'p'"), ["ann", "ann"]);
-    run(copied, "DROP PROCEDURE p(int)");
     assert_eq!(rows(copied, "SELECT p(1, 2), * FROM t"), ["ann,1,1,1"]);
 }
 
