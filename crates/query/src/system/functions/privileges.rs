@@ -4,8 +4,9 @@
 
 use super::context::{Call, CallContext, Code};
 use super::objects;
+use crate::system::members::TableEntry;
 use crate::system::{acl, definitions};
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Privileges, RelationId, Result, Securable};
+use atoll_model::{Catalog, ColumnId, DatabaseId, Error, ErrorKind, Privileges, RelationId, Result, Securable};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::Datum;
@@ -97,12 +98,16 @@ impl<'a> Inquiry<'a> {
 
     /// Checks one column, which is given by name or number, or else any column. Returns NULL for an unknown number.
     fn on_columns(&self, cx: &CallContext<'_>, column: Option<&Datum>) -> Result<Datum> {
-        let id = RelationId(objects::relation(cx, self.object)?);
+        let oid = objects::relation(cx, self.object)?;
+        // A partition has the privileges of its table, but can number the columns differently.
+        let entry = TableEntry::find(cx.catalog, oid);
+        let id = entry.map_or(RelationId(oid), |entry| entry.table.id);
+        let attnum = |column: ColumnId| entry.map_or(Some(column.0.cast_signed()), |entry| entry.attnum(column));
         let mut columns = cx.catalog.objects().securable_columns(id);
         match column {
             _ if columns.is_empty() => return self.on_relation(cx, Privileges::COLUMN),
             Some(Datum::Text(name)) => columns.retain(|(_, other)| *other == name.as_str()),
-            Some(number) => columns.retain(|(id, _)| *number == Datum::Int2(id.0.cast_signed())),
+            Some(number) => columns.retain(|(id, _)| attnum(*id).is_some_and(|own| *number == Datum::Int2(own))),
             None => {}
         }
         if columns.is_empty() {
