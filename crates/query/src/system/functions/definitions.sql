@@ -335,9 +335,9 @@ SELECT $1, coalesce(s.spill_txns, 0), coalesce(s.spill_count, 0), coalesce(s.spi
     coalesce(s.total_bytes, 0), s.stats_reset
 FROM (SELECT 1) one LEFT JOIN pg_stat_replication_slots s ON s.slot_name = $1
 --: pg_control_checkpoint
-SELECT lsn, lsn, NULL::text, 1, 1, false, NULL::text, NULL::oid, NULL::xid, NULL::xid, NULL::xid, NULL::oid, NULL::xid,
-    NULL::xid, NULL::oid, '0'::xid, '0'::xid, date_trunc('second', clock_timestamp())
-FROM pg_current_wal_lsn() lsn -- The change stream has only durable commits, so nothing is left to redo.
+SELECT lsn, lsn, NULL::text, 1, 1, false, format('%s:%s', id >> 32, id & 4294967295), NULL::oid, NULL::xid, NULL::xid,
+    NULL::xid, NULL::oid, NULL::xid, NULL::xid, NULL::oid, '0'::xid, '0'::xid, date_trunc('second', clock_timestamp())
+FROM pg_current_wal_lsn() lsn, txid_current() id -- The stream has only durable commits, so nothing is left to redo.
 --: pg_control_recovery
 SELECT '0/0'::pg_lsn, 0, '0/0'::pg_lsn, '0/0'::pg_lsn, false
 --: pg_stat_get_snapshot_timestamp
