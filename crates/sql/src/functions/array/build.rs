@@ -6,7 +6,7 @@ use crate::catalog::TypeId;
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Array, Datum, Dimension, Subscript};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, check_value_size};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -95,7 +95,10 @@ fn fill(element_type: TypeId, value: &Datum, lengths: &Array, lower_bounds: Opti
     }
     let dimensions: Vec<Dimension> =
         lower_bounds.into_iter().zip(lengths).map(|(lower, length)| Dimension { lower, length }).collect();
-    let elements = vec![value.clone(); Array::element_count(&dimensions)?];
+    let count = Array::element_count(&dimensions)?;
+    // The array would measure each copy before it rejects them.
+    check_value_size(value.size().saturating_mul(count))?;
+    let elements = vec![value.clone(); count];
     Array::new(element_type, dimensions, elements)
 }
 

@@ -15,7 +15,7 @@ impl Datum {
             Datum::Bits(bits) => bits.bytes().len(),
             Datum::Jsonb(value) => value.text_size(),
             Datum::Extended(value) => value.size(),
-            Datum::Numeric(value) if value.to_scaled(value.scale()).is_none() => encoded_length(self),
+            Datum::Numeric(value) if value.to_scaled(value.scale()).is_none() => value.encoded_length(),
             Datum::JsonPath(_) => encoded_length(self),
             Datum::Array(array) => array.size(),
             Datum::Range(ranges) | Datum::Multirange(ranges) => ranges.size(),

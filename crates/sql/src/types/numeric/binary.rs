@@ -42,12 +42,24 @@ pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
     }
     value.with_digits(|digits| {
         let weight = digits.weight();
-        let count = if digits.is_zero() { 0 } else { weight - digits.last_exponent().div_euclid(4) + 1 };
+        let count = group_count(digits);
         let groups = (0..count).map(|index| digits.group(weight - index));
         out.extend(
             [count as u16, weight as u16, sign as u16, scale].into_iter().chain(groups).flat_map(u16::to_be_bytes),
         );
     });
+}
+
+fn group_count(digits: Digits<'_>) -> i32 {
+    if digits.is_zero() { 0 } else { digits.weight() - digits.last_exponent().div_euclid(4) + 1 }
+}
+
+impl Numeric {
+    /// Returns the length of the binary format. Unlike encoding, this takes no longer for more digits.
+    pub(crate) fn encoded_length(&self) -> usize {
+        const HEADER_WORDS: usize = 4;
+        (HEADER_WORDS + self.with_digits(group_count) as usize) * size_of::<u16>()
+    }
 }
 
 /// Returns the magnitude of a value other than zero, padded to whole groups, and the number of groups in its fraction.

@@ -87,6 +87,7 @@ fn the_timeout_stops_the_printing_of_many_huge_numbers() {
     for query in [
         format!("SELECT cardinality(ARRAY(SELECT n + g {source}))"),
         format!("SELECT count(DISTINCT n + g) {source}"),
+        "SELECT cardinality(array_fill(1e130000 + 1, ARRAY[4000]))".to_owned(),
         format!("CREATE TABLE t AS SELECT n + g {source}"),
     ] {
         if let Err(error) = client.query(&query) {
