@@ -98,7 +98,8 @@ fn define(
         only::reject_no_inherit(constraints(&create.elements).map(|(constraint, _)| constraint), name.as_str())?;
     }
     let no_inherit = add_constraints(binder, &mut table, &create.elements)?;
-    if create.partition_by.is_none() {
+    // A table with the option `fragments` has no partitions that could inherit.
+    if create.partition_by.is_none() || options.fragments.is_some() {
         properties.no_inherit = no_inherit;
     }
     types::narrow_key(binder.catalog, &mut table);

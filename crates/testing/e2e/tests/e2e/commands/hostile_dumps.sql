@@ -25,7 +25,7 @@ CREATE OPERATOR @schema.=== (leftarg = int, rightarg = int, function = public.@f
 
 CREATE TABLE @schema.@table (
     @a int GENERATED ALWAYS AS IDENTITY CONSTRAINT @key PRIMARY KEY,
-    @b text COLLATE @schema.@collation DEFAULT @text CONSTRAINT @check CHECK (@b <> @text),
+    @b text COLLATE @schema.@collation DEFAULT @text CONSTRAINT @check CHECK (@b <> @text) NO INHERIT,
     @c public.@enum, @d public.@domain, @e @schema.@pair[], @f public.@range, @g serial,
     @h text GENERATED ALWAYS AS (@b || @text) STORED
 ) WITH (sites = @siteoption, fragments = 2);
