@@ -100,7 +100,7 @@ pub(super) fn access(binder: &Binder<'_>, table: &Table, name: &RelationName, bo
     }
 }
 
-/// Warns of the defaults and privileges that `child` loses by becoming a partition of `table`.
+/// Warns of the defaults, statistics objects and privileges that `child` loses by becoming a partition of `table`.
 pub(super) fn warn_of_losses(catalog: &Catalog, table: &Table, child: &Table, bound: &mut BoundDdl) {
     let is_same_default = |own: &Column, other: &Column| {
         let mut sequences = catalog.tags().owned_sequences(table.id);
@@ -116,6 +116,10 @@ pub(super) fn warn_of_losses(catalog: &Catalog, table: &Table, child: &Table, bo
             );
             bound.warning("01000", message);
         }
+    }
+    for own in catalog.auxiliaries().values().filter(|own| own.statistics().is_some_and(|it| it.table == child.id)) {
+        let message = format!("dropped statistics object \"{}\", because a partition cannot have one", own.name);
+        bound.warning("01000", message);
     }
     let security = catalog.security();
     let loses_privileges = security.effective_acl(Securable::Relation(child.id)).iter().any(|entry| {

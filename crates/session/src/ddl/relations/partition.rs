@@ -225,12 +225,6 @@ fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<(
     if !catalog.row_security().policies_of(child.id).is_empty() {
         return Err(Error::unsupported("a fragment cannot have its own policies"));
     }
-    if let Some(own) =
-        catalog.auxiliaries().values().find(|own| own.statistics().is_some_and(|it| it.table == child.id))
-    {
-        return Err(Error::unsupported("a fragment cannot have its own statistics objects")
-            .hint(format!("Drop statistics object \"{}\" first.", own.name)));
-    }
     check_can_copy(catalog, table).and(check_can_copy(catalog, child))
 }
 
