@@ -49,6 +49,9 @@ pub(crate) struct Binder<'a> {
     pub collations: Vec<crate::types::Collation>,
     /// True if the statement calls `pg_collation_for`, which also distinguishes the collations that compare bytewise.
     pub reports_collations: bool,
+    /// True for a table's computed expression. Its values are stored, so it keeps the rules of release 0.5:
+    /// an untyped operand of COLLATE is `text`, and a nondeterministic collation decides the equality of `citext`.
+    pub is_row_expression: bool,
     pub system_times: system_time::SystemTimes,
     /// The tables whose `xmin` the statement reads, each with that column.
     pub versioned: Vec<Arc<Table>>,
@@ -75,6 +78,7 @@ impl<'a> Binder<'a> {
             policies: Vec::new(),
             collations: Vec::new(),
             reports_collations: false,
+            is_row_expression: false,
             system_times: Default::default(),
             versioned: Vec::new(),
             common_tables: 0,

@@ -36,6 +36,7 @@ pub fn row_expression(
     usage: RowUsage,
 ) -> Result<(Expr, Name)> {
     let plan = context.plan(Command::Select, &[], |b| {
+        b.is_row_expression = true;
         b.in_query(|b| {
             let access = b.new_access(table);
             let (scan, item) = from::scan(b, table, access);

@@ -5,8 +5,8 @@
 //!
 //! Invariant: a shorthand is expanded only if that does not repeat a compound operand, so the size stays linear.
 
-use super::Resolved;
 use super::labels::Labels;
+use super::{Resolved, Tree};
 use crate::bind::Annotations;
 use crate::catalog::TypeId;
 use crate::syntax::tree::{
@@ -20,6 +20,31 @@ use std::mem;
 
 pub(super) fn apply(Resolved { tree, annotations, labels, .. }: &mut Resolved, settings: &Settings) {
     tree.accept(&mut Expander { annotations, labels, settings, shows_cast: false });
+}
+
+/// Casts each literal with COLLATE to its type. Otherwise it would be `text` in an index or a generated column.
+pub(super) fn cast_collated_literals(Resolved { tree, annotations, labels, .. }: &mut Resolved, settings: &Settings) {
+    if matches!(tree, Tree::Expression(_)) {
+        tree.accept(&mut CollatedLiterals(Expander { annotations, labels, settings, shows_cast: false }));
+    }
+}
+
+struct CollatedLiterals<'a>(Expander<'a>);
+
+impl Visitor for CollatedLiterals<'_> {
+    fn expr(&mut self, expr: &mut Expr) {
+        // If the binder has dropped the clause, the conversion is recorded for the whole expression.
+        let converted = self.0.converted(expr);
+        if let K::Collate { operand, .. } = &mut expr.kind
+            && is_untyped(operand)
+            && let Some(ty) = self.0.converted(operand).or(converted)
+            && ty.id.info().collatable
+            && ty.id != TypeId::TEXT
+        {
+            self.0.cast(operand, &ty.base().without_modifier());
+        }
+        walk_expr(self, expr);
+    }
 }
 
 struct Expander<'a> {

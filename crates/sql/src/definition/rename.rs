@@ -306,6 +306,7 @@ impl Resolved {
     /// 0A000 if a literal is read as several types, and no text has all of its values.
     pub fn with_fixed_literals(mut self, settings: &Settings) -> Result<Resolved> {
         literals::apply(&mut self, settings)?;
+        explicit::cast_collated_literals(&mut self, settings);
         Ok(self)
     }
 

@@ -52,13 +52,15 @@ pub(crate) fn bind_text(
     let syntax = parse_expression(text)?;
     let schema = CatalogSchema::new(binder.definitions, binder.identity);
     let context = Context { schema: &schema, settings: &binder.settings()?, text: "" };
-    let (expr, name) = row_expression(context, row, &syntax, usage).map_err(Error::without_position)?;
-    let ty = matches!(usage, RowUsage::Generated(_)).then_some(&expr.ty);
+    let (written, name) = row_expression(context, row, &syntax, usage).map_err(Error::without_position)?;
+    let ty = matches!(usage, RowUsage::Generated(_)).then_some(&written.ty);
     *text = stored::expression(binder, &syntax, std::slice::from_ref(row), ty)?;
     // A literal such as 'today' is a constant only in the stored text.
     let schema = CatalogSchema::stored(binder.definitions, binder.identity.database);
     let fixed = row_expression(Context { schema: &schema, ..context }, row, &parse_expression(text)?, usage);
-    if mutability::is_mutable(binder, &fixed.map_err(Error::without_position)?.0) {
+    // The stored text also has the casts that give literals with COLLATE their types.
+    let (expr, _) = fixed.map_err(Error::without_position)?;
+    if mutability::is_mutable(binder, &expr) {
         let message = match usage {
             RowUsage::IndexKey => "functions in index expression must be marked IMMUTABLE",
             RowUsage::IndexPredicate => "functions in index predicate must be marked IMMUTABLE",

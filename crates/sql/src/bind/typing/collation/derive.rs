@@ -158,10 +158,11 @@ impl<'b, 'a> Deriver<'b, 'a> {
                     let ty = call.arguments[0].ty.clone();
                     let operand = Expr::new(ExprKind::Operand, ty.clone(), expr.position);
                     let value = std::mem::replace(&mut equality.arguments[0], operand.clone());
+                    let apply = self.key_rule();
                     equality
                         .arguments
                         .iter_mut()
-                        .try_for_each(|argument| derived.apply(Purpose::Equality, argument))?;
+                        .try_for_each(|argument| apply(&derived, Purpose::Equality, argument))?;
                     let condition = Expr::new(ExprKind::Call(equality), call.function.result, expr.position);
                     let case =
                         ExprKind::Case(vec![(condition, Expr::constant(None::<&str>, ty.clone()))], operand.into());
@@ -199,13 +200,19 @@ impl<'b, 'a> Deriver<'b, 'a> {
         }
     }
 
+    /// Returns the function that replaces the operands of a comparison with their keys.
+    fn key_rule(&self) -> fn(&Derived, Purpose, &mut Expr) -> Result<()> {
+        if self.b.is_row_expression { Derived::apply_to_any_type } else { Derived::apply }
+    }
+
     fn call(&mut self, call: &mut FunctionCall) -> Result<Derived> {
         let derived = Derived::combine(&self.each(&mut call.arguments)?)?;
         if call.routine.is_some() {
             return self.pass_to_routine(call, &derived).map(|()| derived.restricted_to(TypeId::TEXT));
         }
         let mut arguments = call.arguments.iter_mut();
-        let mut compare = |purpose: Purpose| arguments.try_for_each(|argument| derived.apply(purpose, argument));
+        let apply = self.key_rule();
+        let mut compare = |purpose: Purpose| arguments.try_for_each(|argument| apply(&derived, purpose, argument));
         match call.function.implementation {
             "<" | "<=" | ">" | ">=" | "compare" | "width_bucket_array" => compare(Purpose::Order),
             "=" | "<>" | "arraycontains" | "arraycontained" | "arrayoverlap" => compare(Purpose::Equality),

@@ -8,7 +8,7 @@ mod derived;
 mod marker;
 mod operators;
 
-use super::type_name;
+use super::{coerce, type_name};
 use crate::algebra::{Expr, Relation};
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::{Schema, lenient};
@@ -50,7 +50,7 @@ pub(crate) fn check_default(schema: &dyn Schema, name: &QualifiedName, ty: TypeI
 }
 
 /// Binds `operand COLLATE name`. An untyped operand still gets its type from the context.
-pub(crate) fn bind(b: &mut Binder<'_>, operand: Expr, name: &QualifiedName) -> Result<Expr> {
+pub(crate) fn bind(b: &mut Binder<'_>, mut operand: Expr, name: &QualifiedName) -> Result<Expr> {
     let mut collation = resolve(b.schema, name, operand.ty.id)?;
     if b.reports_collations && collation == Collation::bytewise() {
         // `resolve` can replace `POSIX` with `C`.
@@ -58,6 +58,9 @@ pub(crate) fn bind(b: &mut Binder<'_>, operand: Expr, name: &QualifiedName) -> R
     }
     if collation.is_plain() && !is_used(b) {
         return Ok(operand);
+    }
+    if b.is_row_expression {
+        coerce::resolve_unknown(b, &mut operand)?;
     }
     assign(b, operand, collation)
 }
