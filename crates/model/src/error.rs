@@ -4,11 +4,13 @@
 //! [`Outcome::Indeterminate`] error, such as a commit whose acknowledgement was lost.
 
 mod cause;
+mod internal;
 mod kind;
 mod violation;
 mod wording;
 
 pub use cause::Cause;
+pub use internal::{InternalErrorObserver, observe_internal_errors};
 pub use kind::ErrorKind;
 
 use crate::{ColumnId, RelationId};
@@ -86,11 +88,20 @@ pub enum DetailValues {
 const MAX_CONTEXT_BYTES: usize = 16 << 10;
 
 impl Error {
-    /// Creates a determinate error.
+    /// Creates a determinate error. An internal one is reported as a bug, even if the caller then drops it.
+    #[track_caller]
     pub fn new(kind: ErrorKind, message: impl Into<Cow<'static, str>>) -> Self {
+        let error = Self::unreported(kind, message.into());
+        if kind == ErrorKind::Internal {
+            internal::report(&error);
+        }
+        error
+    }
+
+    fn unreported(kind: ErrorKind, message: Cow<'static, str>) -> Self {
         Error(Box::new(Inner {
             kind,
-            message: message.into(),
+            message,
             detail: None,
             hint: None,
             position: None,
@@ -118,12 +129,13 @@ impl Error {
         Self::new(ErrorKind::InvalidParameterValue, message)
     }
     /// Shorthand for [`ErrorKind::Internal`], which indicates a bug in Atoll.
+    #[track_caller]
     pub fn internal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Internal, message)
     }
     /// Returns an error with the same kind and cause, another message, and no other fields.
     pub fn reworded(&self, message: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(self.kind(), message).because(self.cause())
+        Self::unreported(self.kind(), message.into()).because(self.cause())
     }
     /// Sets the cause. Other nodes see only the causes of errors from constructors such as [`Error::site_outage`].
     pub fn because(mut self, cause: Cause) -> Self {

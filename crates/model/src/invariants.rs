@@ -4,6 +4,7 @@
 //! anything that another server has stored. Whatever those can cause is an error instead.
 
 use std::fmt;
+use std::sync::LazyLock;
 
 /// The exit code after a failed check: `EX_SOFTWARE` of `sysexits.h`.
 const EXIT_CODE: i32 = 70;
@@ -17,6 +18,23 @@ macro_rules! invariant {
             $crate::broken_invariant(format_args!($($message)+));
         }
     }};
+}
+
+/// Like [`invariant!`](crate::invariant!), for a condition that costs too much to evaluate outside tests.
+#[macro_export]
+macro_rules! costly_invariant {
+    ($condition:expr, $($message:tt)+) => {{
+        if $crate::runs_costly_checks() {
+            $crate::invariant!($condition, $($message)+);
+        }
+    }};
+}
+
+/// Returns true if the variable `ATOLL_TEST_CHECKS` is set, as it is by `scripts/test` and by the simulator.
+#[inline]
+pub fn runs_costly_checks() -> bool {
+    static IS_SET: LazyLock<bool> = LazyLock::new(|| std::env::var_os("ATOLL_TEST_CHECKS").is_some());
+    *IS_SET
 }
 
 /// Reports a failed [`invariant!`](crate::invariant!) through the panic hook, and exits. No caller is unwound, so no
