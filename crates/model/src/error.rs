@@ -6,12 +6,14 @@
 mod cause;
 mod internal;
 mod kind;
+mod panics;
 mod violation;
 mod wording;
 
 pub use cause::Cause;
 pub use internal::{InternalErrorObserver, observe_internal_errors};
 pub use kind::ErrorKind;
+pub use panics::{catch_library_panic, is_expected_panic};
 
 use crate::{ColumnId, RelationId};
 use serde::{Deserialize, Serialize};
@@ -132,6 +134,15 @@ impl Error {
     #[track_caller]
     pub fn internal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Internal, message)
+    }
+    /// Creates the internal error that replaces a caught panic. It is not reported, because the panic has been.
+    pub fn panicked(message: impl Into<Cow<'static, str>>) -> Self {
+        Self::unreported(ErrorKind::Internal, message.into())
+    }
+    /// Creates the error for a failure of another server that has no kind in Atoll. It is treated like an internal
+    /// error, but is not reported as a bug.
+    pub fn unclassified(message: impl Into<Cow<'static, str>>) -> Self {
+        Self::unreported(ErrorKind::Internal, message.into())
     }
     /// Returns an error with the same kind and cause, another message, and no other fields.
     pub fn reworded(&self, message: impl Into<Cow<'static, str>>) -> Self {

@@ -43,7 +43,7 @@ pub use commit_time::CommitTime;
 pub use convert::round_seconds;
 pub use distinct::estimate_distinct;
 pub use error::{Cause, CompleteError, DetailValues, Error, ErrorKind, Outcome, Result};
-pub use error::{InternalErrorObserver, observe_internal_errors};
+pub use error::{InternalErrorObserver, catch_library_panic, is_expected_panic, observe_internal_errors};
 pub use fragmentation::*;
 pub use ids::*;
 pub use invariants::{broken_invariant, runs_costly_checks};

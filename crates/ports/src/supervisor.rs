@@ -178,7 +178,7 @@ impl JobHandle {
     fn record_panic(&self, payload: Box<dyn Any + Send>) -> Duration {
         let text = payload.downcast_ref::<String>().map(String::as_str);
         let text = text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("unknown cause");
-        let error = Error::internal(format!("background job panicked: {text}"));
+        let error = Error::panicked(format!("background job panicked: {text}"));
         let delay = self.record_failure(&error);
         let mut state = self.0.lock();
         state.status.panics = state.status.panics.saturating_add(1);

@@ -1,6 +1,6 @@
 //! The handle through which a task is awaited or aborted.
 
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -32,10 +32,16 @@ impl TaskError {
         }
     }
 
-    /// Returns the error for a caller that needed the result.
+    /// Returns the error for a caller that needed the result: XX000 after a panic, and 57P01 otherwise.
     pub fn into_error(self) -> Error {
-        Error::internal(self.to_string())
+        let message = self.to_string();
+        if self.is_cancelled() { Error::new(ErrorKind::AdminShutdown, message) } else { Error::panicked(message) }
     }
+}
+
+/// Like [`TaskError::into_error`], for a task of `spawn_blocking`.
+pub fn join_error(error: JoinError) -> Error {
+    TaskError::from(error).into_error()
 }
 
 /// A spawned task. By default, it continues if this handle is dropped.
@@ -74,7 +80,7 @@ impl<T> Task<T> {
 }
 
 impl<T> Task<Result<T>> {
-    /// Waits for the task's result. If it has none, the error is XX000.
+    /// Waits for the task's result. If it has none, the error is that of [`TaskError::into_error`].
     pub fn result(self) -> impl Future<Output = Result<T>> {
         self.map(|joined| joined.map_err(TaskError::into_error)?)
     }
@@ -105,7 +111,7 @@ impl<T> Drop for Task<T> {
 mod tests {
     use super::*;
     use crate::task::spawn;
-    use atoll_model::{ErrorKind, Outcome};
+    use atoll_model::Outcome;
     use std::panic::AssertUnwindSafe;
     use tokio::sync::oneshot;
 
@@ -121,6 +127,15 @@ mod tests {
             drop(if aborts { task.abort_on_drop() } else { task });
             assert_eq!(finished.await.is_err(), aborts);
         }
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_write_is_no_internal_error() {
+        let task = spawn(std::future::pending::<Result<()>>());
+        task.abort();
+        let error = task.write_result().await.expect_err("the task is aborted");
+        assert_eq!(error.kind(), ErrorKind::AdminShutdown);
+        assert_eq!(error.outcome(), Outcome::Indeterminate);
     }
 
     #[tokio::test]

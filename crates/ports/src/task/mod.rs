@@ -25,6 +25,6 @@ mod set;
 pub use assist::{MAX_ASSISTED_BYTES, assist, assistable, assisted, event_loop, mark_event_loop};
 pub use completion::{Completion, run_to_completion};
 pub use delay::{DelayPoint, delay_point};
-pub use handle::{Task, TaskError};
+pub use handle::{Task, TaskError, join_error};
 pub use scope::{TaskScope, spawn, spawn_essential, spawn_unboxed};
 pub use set::TaskSet;
