@@ -3,7 +3,7 @@
 //! Invariant: a chunk has at least one row, so a backfill can always advance.
 
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::supervisor::JobHandle;
 use std::sync::{Arc, Weak};
@@ -61,6 +61,7 @@ pub(super) async fn run<M>(mut task: impl Backfill<M>, manager: Weak<M>, wake: A
             Ok(StepOutcome::End) => return,
             Err(error) => {
                 if is_transient(&error) {
+                    probes::rare("backfill: a step is repeated after a transient error");
                     sizer.shrink();
                 }
                 let backoff = job.record_failure(&error);
@@ -84,6 +85,10 @@ pub(crate) fn is_transient(error: &Error) -> bool {
         || matches!(kind, TooManyConnections | DiskFull | OutOfMemory | StatementCompletionUnknown | UniqueViolation)
 }
 
+fn max_chunk_rows() -> usize {
+    probes::threshold("backfill: rows of a chunk", 1, MAX_CHUNK_ROWS)
+}
+
 /// Adapts the number of rows per chunk, so that chunks and other transactions do not block each other for long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchSizer {
@@ -94,7 +99,7 @@ pub(crate) struct BatchSizer {
 
 impl Default for BatchSizer {
     fn default() -> Self {
-        BatchSizer { rows: INITIAL_CHUNK_ROWS, overhead: Duration::ZERO }
+        BatchSizer { rows: INITIAL_CHUNK_ROWS.min(max_chunk_rows()), overhead: Duration::ZERO }
     }
 }
 
@@ -117,7 +122,7 @@ impl BatchSizer {
         // Allow for the fixed overhead. Otherwise the size would never grow on a slow link or disk.
         let target = TARGET_CHUNK_DURATION.max(self.overhead * 2);
         if elapsed < target {
-            self.rows = (self.rows * 2).min(MAX_CHUNK_ROWS);
+            self.rows = (self.rows * 2).min(max_chunk_rows());
         } else if elapsed > target * 4 {
             self.rows = (self.rows / 2).max(1);
         }

@@ -5,7 +5,7 @@
 
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogVersion, ColumnId, FragmentId, IndexId, NodeId, Result, SiteId, Table};
+use atoll_model::{Catalog, CatalogVersion, ColumnId, FragmentId, IndexId, NodeId, Result, SiteId, Table, probes};
 use atoll_ports::cluster::TransactionInfo;
 use atoll_ports::site::Site;
 use atoll_ports::supervisor::JobHandle;
@@ -40,7 +40,8 @@ struct Sweep {
 /// Runs the job until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
     let mut sweep = Sweep { catalog: Arc::new(Catalog::initial()), parts: vec![], readers: None };
-    let mut delay = POLL_INTERVAL;
+    let interval = probes::threshold("dropped indexes: interval of checks", Duration::from_millis(200), POLL_INTERVAL);
+    let mut delay = interval;
     let mut began_at = Instant::now();
     loop {
         ticks::pause(delay).await;
@@ -54,7 +55,7 @@ pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
             }
             sweep = Sweep::after(&sweep.catalog, node.catalog.latest());
         }
-        delay = job.record_round(sweep.step(node).await, POLL_INTERVAL);
+        delay = job.record_round(sweep.step(node).await, interval);
     }
 }
 

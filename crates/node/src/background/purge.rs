@@ -6,13 +6,14 @@
 use crate::cluster::term::NodeRequest;
 use crate::metadata::persist::{self, PURGES, Purge};
 use crate::shared::catalog::{CatalogLockGuard, PendingPurge};
+use crate::shared::catalog_checks;
 use crate::shared::context::NodeContext;
 use crate::snapshots::layouts;
-use atoll_model::{CatalogVersion, Result};
+use atoll_model::{CatalogVersion, Result, costly_invariant, probes};
 use atoll_ports::join::try_join_all;
 use atoll_ports::pacing::Pacer;
 use atoll_ports::supervisor::JobHandle;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_ports::ticks;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,12 +27,13 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Processes the purge list until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
-    let mut delay = POLL_INTERVAL;
+    let interval = probes::threshold("purge: interval of checks", Duration::from_millis(50), POLL_INTERVAL);
+    let mut delay = interval;
     let mut expired_at = Instant::now();
     loop {
         ticks::pause(delay).await;
         let Some(node) = node.upgrade() else { return };
-        delay = job.record_round(purge_ready(&node, &mut expired_at).await, POLL_INTERVAL);
+        delay = job.record_round(purge_ready(&node, &mut expired_at).await, interval);
     }
 }
 
@@ -64,6 +66,10 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
     let mut outcome = Ok(());
     let mut pacer = Pacer::default();
     for (site, fragment) in ready.into_iter().map(|pending| pending.purge) {
+        costly_invariant!(
+            !catalog_checks::has_replica(&node.catalog.latest(), (site, fragment)),
+            "fragment {fragment} is purged from site {site} only if the catalog does not list it there"
+        );
         let started_at = Instant::now();
         // A site that is down does not prevent purging on the other sites.
         let purge_replica = async { node.sites.get_or_open_dropped(site)?.purge(fragment).await };
@@ -76,12 +82,16 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
             Err(_) if !node.catalog.latest().sites().contains_key(&site) && node.sites.is_on_removed_node(site) => {
                 purged_replicas.push((site, fragment));
             }
-            Err(error) => outcome = Err(error),
+            Err(error) => {
+                probes::rare("purge: a site does not respond");
+                outcome = Err(error);
+            }
         }
     }
     if purged_replicas.is_empty() {
         return outcome;
     }
+    delay_point("purge: between the deletion and its record").await;
     // The catalog lock serializes writers of the list.
     let catalog_lock = node.catalog.lock().await?;
     // Use a separate task, so that all nodes are notified even if this node steps down as the coordinator.

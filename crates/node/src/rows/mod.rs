@@ -4,7 +4,7 @@ pub(crate) mod misplaced;
 pub(crate) mod references;
 
 use arrow_array::RecordBatch;
-use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value, text};
+use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value, probes, text};
 use atoll_ports::digest::{Digest, whole_rows};
 use atoll_ports::rows::value_at;
 use atoll_ports::site::{Branch, Drift, KeyRange, Replica, RowChange, ScanRequest};
@@ -143,7 +143,9 @@ pub(crate) async fn read_run_in(
     limit: usize,
 ) -> Result<RowRun> {
     let table = &replica.table;
-    let request = ScanRequest { limit: Some(limit), batch_size: RUN_BATCH_ROWS, ..whole_rows(replica, range) };
+    let batch_size = probes::threshold("backfill: rows of a scan batch", 1, RUN_BATCH_ROWS);
+    let max_bytes = probes::threshold("backfill: bytes of a run", 1, MAX_RUN_BYTES);
+    let request = ScanRequest { limit: Some(limit), batch_size, ..whole_rows(replica, range) };
     let types: Vec<&SqlType> = table.columns.iter().map(|c| &c.ty).collect();
     let mut batches = branch.scan(replica, request)?;
     let mut run = RowRun { rows: Vec::new(), reaches_end: true };
@@ -152,7 +154,7 @@ pub(crate) async fn read_run_in(
         let rows = from_batch(&batch, &types)?;
         bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
         run.rows.extend(rows);
-        if bytes > MAX_RUN_BYTES {
+        if bytes > max_bytes {
             run.reaches_end = false;
             return Ok(run);
         }

@@ -7,7 +7,7 @@ use crate::cluster::term::{ClusterLockGuard, NodeRequest, Resource};
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist::{self, Purge};
 use arc_swap::ArcSwap;
-use atoll_model::{Catalog, CatalogVersion, FragmentId, RelationId, Result, SiteId};
+use atoll_model::{Catalog, CatalogVersion, FragmentId, RelationId, Result, SiteId, probes};
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -112,7 +112,8 @@ impl CatalogManager {
 
     /// Like [`CatalogManager::allocate_ids`], for a range of at least `count` IDs for private objects.
     pub(crate) fn allocate_private_range(&self, count: u32) -> Range<u32> {
-        let size = (2 * self.private_ids.lock().1).clamp(MIN_PRIVATE_IDS, MAX_PRIVATE_IDS).max(count);
+        let min_size = probes::threshold("catalog: first range of private IDs", 1, u64::from(MIN_PRIVATE_IDS)) as u32;
+        let size = (2 * self.private_ids.lock().1).clamp(min_size, MAX_PRIVATE_IDS).max(count);
         let first = self.allocate_ids(size);
         first..first.saturating_add(size)
     }

@@ -1,6 +1,7 @@
 //! The components that transactions and background tasks share. They reach them through [`context::NodeContext`].
 
 pub(crate) mod catalog;
+pub(crate) mod catalog_checks;
 pub(crate) mod change_log;
 pub(crate) mod commit_order;
 pub(crate) mod context;

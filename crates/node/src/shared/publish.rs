@@ -3,13 +3,15 @@
 //! Invariant: catalogs are published in the order of their versions, before the catalog lock is released.
 
 use super::catalog::PendingPurge;
+use super::catalog_checks;
 use super::context::NodeContext;
 use super::vector_graphs;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist::{self, Purge};
 use crate::sites::groups::{DriverContext, MemberSites};
 use crate::sites::hosts::{HostContext, HostSites};
-use atoll_model::{Catalog, Result, Tag};
+use atoll_model::{Catalog, Result, Tag, probes, runs_costly_checks};
+use atoll_ports::task::delay_point;
 use std::sync::{Arc, Weak};
 
 /// Applies the catalog that the node opened with.
@@ -26,6 +28,9 @@ pub(crate) fn apply_initial(node: &NodeContext) {
 
 /// Makes a committed catalog the current one.
 pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalog>, dropped: Vec<Purge>) {
+    if runs_costly_checks() {
+        catalog_checks::check_change(&node.catalog.latest(), &definitions, &dropped);
+    }
     update_replicator(node, &definitions.catalog);
     node.sites.record_timestamped(&definitions);
     let previous = node.catalog.current.swap(definitions.clone());
@@ -77,15 +82,18 @@ pub(crate) fn apply_received(node: &NodeContext, catalog: Catalog, dropped: Vec<
 /// Any error from decoding the delta or reading the metadata.
 pub(crate) async fn apply_received_delta(node: &NodeContext, delta: &[u8], dropped: Vec<Purge>) -> Result<()> {
     let delta = persist::decode_catalog_delta(delta)?;
+    delay_point("catalog: before a received change is applied").await;
     let latest = {
         let _receiving = node.catalog.receiving.lock();
         node.catalog.latest()
     };
     if delta.version() <= latest.version() {
+        probes::rare("catalog: a change arrives twice");
         return Ok(());
     }
     let mut next = delta.apply(Catalog::clone(&latest));
     if next.is_none() {
+        probes::rare("catalog: a node has missed a change");
         next = persist::catalog(&*node.home.branch().await?)?;
     }
     if let Some(next) = next {

@@ -8,7 +8,7 @@ use super::savepoints::Savepoints;
 use super::unique_search::UniqueSearch;
 use crate::rows::references;
 use crate::sites::route;
-use atoll_model::{ColumnMask, EntryTable, IndexId, Result, Row, Table, Value};
+use atoll_model::{ColumnMask, EntryTable, IndexId, Result, Row, Table, Value, probes};
 use atoll_ports::cluster::UniqueLookup;
 use atoll_ports::site::{LockMode, Replica, StepAction};
 use std::collections::BTreeMap;
@@ -144,7 +144,10 @@ impl Placement<'_> {
             }
         }
         phase.include_in(held).await?;
-        let Some(results) = phase.try_run().await? else { return Ok(None) };
+        let Some(results) = phase.try_run().await? else {
+            probes::rare("global index: an entry of a batch is locked");
+            return Ok(None);
+        };
         let mut results = results.into_iter();
         for EntrySearch { entries, search, numbers } in searches.into_values() {
             let found = search.finish(&mut results)?;

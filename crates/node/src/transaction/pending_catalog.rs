@@ -12,9 +12,10 @@ use crate::sites::groups::{decisions, log_fragment};
 use crate::snapshots::definitions;
 use atoll_model::{
     Catalog, CatalogVersion, DdlLock, DdlScope, Error, ErrorKind, Footprint, Fragment, RelationId, Result, SiteId,
-    Table,
+    Table, costly_invariant,
 };
 use atoll_ports::site::Branch;
+use atoll_ports::task::delay_point;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -250,7 +251,12 @@ impl CatalogOverlay {
         for sequence in sequences_only_in(&self.base, &self.shared) {
             node.sequences.remove_counter(sequence.id);
         }
+        costly_invariant!(
+            self.base.version() == node.catalog.latest().version(),
+            "a catalog change commits on top of the latest catalog"
+        );
         publish::apply_committed(node, self.shared.clone(), dropped.clone());
+        delay_point("catalog: between the publication and the broadcast").await;
         node.catalog.broadcast_change(&self.base, &self.shared, dropped).await;
         // A client's transaction replaces a layout only to create a co-located table, which it may have dropped again.
         let may_have_written = self.spreads_parent() || !self.discarded.is_empty();

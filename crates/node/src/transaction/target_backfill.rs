@@ -9,7 +9,7 @@ use super::write::repartition::{self, TargetWriter, TargetWrites, replicas_of, t
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
 use crate::sites::route;
-use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Table, Value};
+use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Table, Value, invariant, probes};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
 use std::sync::Arc;
@@ -40,6 +40,7 @@ impl TargetFiller<'_> {
         // A change that no one has asked for must not wait for the writers of rows that only refer to this one.
         let mode = if table.yields_to_clients() { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let locked = self.branches.branch_at(source.site).await?.lock(&source, &keys, mode, wait).await?;
+        invariant!(locked.len() == keys.len(), "a lock request has a result for each key");
         let mut skipped = vec![];
         let mut changes = TargetWrites::default();
         for (locked, key) in locked.into_iter().zip(keys) {
@@ -49,7 +50,7 @@ impl TargetFiller<'_> {
                     changes.add(fragment_index, target_for_row(table, fragment_index, &row)?, RowChange::Insert(row));
                 }
                 // The transaction that deleted the row has also deleted it from the targets.
-                (true, None) => {}
+                (true, None) => probes::rare("repartition: a row is deleted before it is copied"),
             }
         }
         self.targets.write_targets(table, changes).await?;
@@ -71,6 +72,7 @@ impl TargetFiller<'_> {
         let unversioned =
             table.leaderless().map(|_| Arc::new(Table { replication: Replication::All, ..(**table).clone() }));
         let table = unversioned.as_ref().unwrap_or(table);
+        let batch_rows = probes::threshold("repartition: rows of a batch under the table lock", 1, SCAN_BATCH_ROWS);
         for fragment_index in table.source_positions() {
             let source = route::first_replica(table, fragment_index)?;
             self.node.coordinator.wait_for_acknowledged_commits(self.node.sites.participant(source.site)?).await?;
@@ -78,7 +80,7 @@ impl TargetFiller<'_> {
             branch.begin_statement();
             let mut after = None;
             loop {
-                let batch = rows::read_run(&*branch, &source, after, SCAN_BATCH_ROWS).await;
+                let batch = rows::read_run(&*branch, &source, after, batch_rows).await;
                 let batch = batch.map_err(|error| self.branches.avoid_damage(source.site, error))?;
                 after = batch.rows.last().map(|row| table.key_of(row));
                 progress(batch.rows.len());
@@ -163,6 +165,7 @@ impl TargetFiller<'_> {
         if replicas_agree && source_digest == target_digest {
             return Ok(());
         }
+        probes::rare("unexpected: repartition: the targets differ from the sources");
         let message = format!("the new fragments of table \"{}\" do not match the old ones", table.name);
         Err(Error::new(ErrorKind::DataCorrupted, message)
             .detail(format!(

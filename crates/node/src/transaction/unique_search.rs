@@ -1,7 +1,7 @@
 //! Looks up many unique values of one table within a [phase](super::phase).
 
 use super::phase::Phase;
-use atoll_model::{ColumnMask, IndexId, Result, Table, Value};
+use atoll_model::{ColumnMask, IndexId, Result, Table, Value, probes};
 use atoll_ports::cluster::FoundRow;
 use atoll_ports::site::{LockMode, StepAction, StepResult};
 use std::collections::BTreeMap;
@@ -9,6 +9,10 @@ use std::sync::Arc;
 
 /// The maximum number of values in the steps of one search. A value counts once for each fragment.
 const MAX_PROBES: usize = 16 << 10;
+
+fn max_probes() -> usize {
+    probes::threshold("unique search: values of one phase", 1, MAX_PROBES)
+}
 
 /// The lookups of one step: their numbers and their values.
 #[derive(Default)]
@@ -28,7 +32,7 @@ pub(super) struct UniqueSearch {
 impl UniqueSearch {
     /// Adds a lookup in some fragments.
     pub(super) fn add(&mut self, index: Option<IndexId>, values: &[Value], fragments: impl Iterator<Item = usize>) {
-        for position in fragments.take((MAX_PROBES + 1).saturating_sub(self.probes)) {
+        for position in fragments.take((max_probes() + 1).saturating_sub(self.probes)) {
             let probes = self.steps.entry((position, index)).or_default();
             probes.numbers.push(self.lookups);
             probes.values.push(values.to_vec());
@@ -45,7 +49,7 @@ impl UniqueSearch {
         mode: LockMode,
         needed: ColumnMask,
     ) -> Result<bool> {
-        if self.probes > MAX_PROBES || !self.steps.keys().all(|(position, _)| phase.accepts(table, *position)) {
+        if self.probes > max_probes() || !self.steps.keys().all(|(position, _)| phase.accepts(table, *position)) {
             return Ok(false);
         }
         for ((position, index), probes) in &mut self.steps {

@@ -8,11 +8,12 @@ use super::plan::{BindOptions, RowPlan};
 use crate::access::Identity;
 use crate::rows;
 use crate::schema::{Definitions, is_embedded};
-use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value};
+use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value, probes};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
+use atoll_ports::task::delay_point;
 use atoll_sql::syntax::tree::{Query, Select};
 use datafusion::arrow::array::Array as _;
 use futures::TryStreamExt;
@@ -115,6 +116,7 @@ impl<'a> IndexBuild<'a> {
     pub async fn update_chunk(&self, position: usize, after: Option<Key>) -> Result<(Option<Key>, u64, Vec<Key>)> {
         self.cx.txn.lock_table(self.table, TableLock::Write).await?;
         let mut rows = self.chunk(position, after).await?;
+        delay_point("index build: between the read of a chunk and its locks").await;
         let last = rows.last().map(|row| self.table.key_of(row));
         let count = rows.len() as u64;
         if self.index.invalid {
@@ -183,7 +185,8 @@ impl<'a> IndexBuild<'a> {
     async fn chunk(&self, position: usize, after: Option<Key>) -> Result<Vec<Row>> {
         let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), ..KeyRange::ALL };
         let types: Vec<SqlType> = self.table.columns.iter().map(|column| column.ty.clone()).collect();
-        let request = ScanRequest { range, limit: Some(CHUNK_ROWS), ..request((0..types.len()).collect()) };
+        let limit = probes::threshold("index build: rows of a chunk", 1, CHUNK_ROWS);
+        let request = ScanRequest { range, limit: Some(limit), ..request((0..types.len()).collect()) };
         let mut batches = self.cx.txn.scan(&self.fragment(position), request)?.1;
         let mut chunk = Vec::new();
         while let Some(batch) = batches.try_next().await? {

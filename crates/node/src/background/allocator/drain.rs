@@ -7,7 +7,7 @@ use super::{POLL_INTERVAL, embedded_sites_of};
 use crate::background::chunking::is_transient;
 use crate::background::replicas::{ReplicaManager, apply_replica_change, backfill_error};
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragment, NodeId, Result, Site, Table};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragment, NodeId, Result, Site, Table, probes};
 use atoll_ports::cluster::NodeInfo;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,6 +102,7 @@ pub(super) async fn mark_lost_if_down(node: &Arc<NodeContext>, leaving: NodeId) 
     if catalog.tables().values().any(|table| table.leaderless().is_some() && is_on_node(table)) {
         return Err(down);
     }
+    probes::rare("removal: the node fails while it is drained");
     mark_node_lost(node, leaving).await?;
     Ok(true)
 }

@@ -12,11 +12,12 @@ use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_model::{
     CatalogCommand, EntryTable, Error, ErrorKind, FragmentId, GlobalIndexState, RelationId, Result, Row, RowPlacement,
-    Table, TableChange,
+    Table, TableChange, costly_invariant, invariant, probes,
 };
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction as _};
 use atoll_ports::join::join_all;
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange};
+use atoll_ports::task::delay_point;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -108,15 +109,19 @@ impl Build {
         txn.lock_table(&entries.indexed, TableLock::Write).await?;
         let chunk = Chunk { txn: &txn, entries: &entries, fragment: FragmentRef { table: table.clone(), position } };
         if let Some(key) = self.pass.skipped.last().cloned() {
-            chunk.process(is_clearing, vec![key], LockWait::Wait).await?;
+            probes::rare("global index: the build waits for a row that it has skipped");
+            let skipped = chunk.process(is_clearing, vec![key], LockWait::Wait).await?;
+            costly_invariant!(skipped.is_empty(), "a lock request that waits skips no row");
             self.pass.skipped.pop();
             return Ok(());
         }
         let after = self.pass.current.as_ref().and_then(|(_, after)| after.clone());
         let replica = route::first_replica(table, position)?;
         let branch = txn.branches().branch_at(replica.site).await?;
-        let run = rows::read_run(&*branch, &replica, after, CHUNK_ROWS).await?;
+        let limit = probes::threshold("global index: rows of a chunk", 1, CHUNK_ROWS);
+        let run = rows::read_run(&*branch, &replica, after, limit).await?;
         drop(branch);
+        delay_point("global index: between the read of a chunk and its locks").await;
         let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
         let last = keys.last().cloned();
         self.pass.skipped = chunk.process(is_clearing, keys, LockWait::SkipLocked).await?;
@@ -133,12 +138,14 @@ impl Build {
             self.enter(Phase::Complete);
             return Ok(());
         };
+        probes::rare("unexpected: global index: the entries differ from the rows after the build");
         self.enter(Phase::Clear);
         let message = format!("could not build global index \"{}\": {difference}", entries.name());
         Err(Error::new(ErrorKind::DataCorrupted, message).table(&entries.indexed.name))
     }
 
     async fn complete(&self, node: &Arc<NodeContext>) -> Result<()> {
+        delay_point("global index: between the comparison and the completion").await;
         let txn = Txn::begin_yielding(node);
         txn.lock_definitions(&[]).await?;
         let entries = self.entries(&txn)?;
@@ -170,6 +177,7 @@ impl Chunk<'_> {
         }
         let mode = if is_clearing { LockMode::Exclusive } else { LockMode::Shared };
         let locked = self.txn.lock(&self.fragment, &keys, mode, wait).await?;
+        invariant!(locked.len() == keys.len(), "a lock request has a result for each key");
         let mut skipped = vec![];
         let mut found = vec![];
         for (key, row) in keys.into_iter().zip(locked) {
@@ -184,6 +192,8 @@ impl Chunk<'_> {
         } else {
             self.missing_entries(&found, wait, &mut skipped).await?
         };
+        invariant!(!self.entries.state.is_complete, "a build changes no complete index");
+        delay_point("global index: between the locks of a chunk and its entries").await;
         let written = self.txn.apply_entries(self.entries, changes).await;
         written.map_err(|error| error.while_building_index(self.entries.name(), &self.entries.indexed.name))?;
         self.txn.commit().await?;

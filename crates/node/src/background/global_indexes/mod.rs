@@ -13,7 +13,7 @@ pub(super) mod compare;
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
-use atoll_model::{EntryTable, RelationId, Result, SiteId, Table};
+use atoll_model::{EntryTable, RelationId, Result, SiteId, Table, probes};
 use atoll_ports::cluster::Transaction as _;
 use atoll_ports::pacing::Pacer;
 use atoll_ports::supervisor::JobHandle;
@@ -30,11 +30,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs the job until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
     let mut builds = BTreeMap::new();
-    let mut delay = CHECK_INTERVAL;
+    let interval = probes::threshold("global index: interval of checks", Duration::from_millis(100), CHECK_INTERVAL);
+    let mut delay = interval;
     loop {
         ticks::pause(delay).await;
         let Some(node) = node.upgrade() else { return };
-        delay = job.record_round(advance_all(&node, &mut builds).await, CHECK_INTERVAL);
+        delay = job.record_round(advance_all(&node, &mut builds).await, interval);
     }
 }
 
@@ -63,6 +64,7 @@ async fn advance_all(node: &Arc<NodeContext>, builds: &mut BTreeMap<RelationId, 
             if let Err(error) = result
                 && node.catalog.latest().global_index_states().get(id) == Some(&build.state)
             {
+                probes::rare("global index: a step of the build is repeated");
                 failed.insert(*id);
                 outcome = Err(error);
             }

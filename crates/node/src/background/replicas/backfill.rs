@@ -14,10 +14,10 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Error, Fragmentation, PendingReplica, Result, Table, Tag, clock};
+use atoll_model::{Catalog, CatalogCommand, Error, Fragmentation, PendingReplica, Result, Table, Tag, clock, probes};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +74,7 @@ impl Backfill<ReplicaManager> for ReplicaTask {
             record_error(manager, replica, error, false);
             return Duration::ZERO;
         }
+        probes::rare("unexpected: backfill: stops after a permanent error");
         tracing::error!(fragment = %replica.0, site = %replica.1, %error, "could not backfill replica");
         record_error(manager, replica, error, true);
         // Notify the sessions that wait for the move. This task starts its own wait later, so it does not wake itself.
@@ -124,6 +125,7 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) 
             return match outcome {
                 ChunkOutcome::Done(progress) => {
                     let duration = started_at.elapsed();
+                    delay_point("backfill: between a chunk and its checkpoint").await;
                     checkpoint.advance(progress);
                     save_checkpoint(manager, member.target, checkpoint).await?;
                     Ok(StepOutcome::Chunk(duration))
@@ -145,6 +147,7 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) 
             };
         }
     }
+    delay_point("backfill: before the promotion").await;
     promote(&manager.node, &members).await?;
     Ok(StepOutcome::Continue)
 }
@@ -190,6 +193,7 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
     if !is_same_attempt(&node.catalog.current.load(), members) {
         return Ok(());
     }
+    delay_point("backfill: before the commit of the promotion").await;
     super::commit_replica_change(node, txn).await?;
     let is_move = members.iter().any(|m| m.pending.replaces.is_some());
     tracing::info!(fragment, site, moved = is_move, "new replica is now serving");
@@ -291,6 +295,9 @@ async fn load_checkpoint(manager: &ReplicaManager, member: &BackfillMember) -> R
     let stored = persist::read::<BackfillCheckpoint>(&*branch, "backfill checkpoint", &key, checkpoint::FORMAT)?
         .filter(is_current);
     branch.rollback();
+    if stored.is_some() {
+        probes::rare("backfill: resumes from a stored checkpoint");
+    }
     let checkpoint = stored.unwrap_or_else(|| initial_checkpoint(member));
     let status = BackfillStatus { checkpoint: checkpoint.clone(), error: None, failed: false };
     manager.backfill_status.lock().insert(replica, status);

@@ -8,7 +8,7 @@
 //!   started.
 
 use crate::rows::Key;
-use atoll_model::CatalogVersion;
+use atoll_model::{CatalogVersion, invariant};
 use serde::{Deserialize, Serialize};
 
 /// Version of the stored checkpoint format.
@@ -61,6 +61,7 @@ impl BackfillCheckpoint {
 
     /// Records a committed chunk.
     pub(crate) fn advance(&mut self, progress: ChunkProgress) {
+        invariant!(self.pass != Pass::Done, "no chunk follows the verification");
         self.rows += progress.rows;
         self.written += progress.written;
         self.last_key = progress.end;

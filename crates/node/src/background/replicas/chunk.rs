@@ -8,14 +8,17 @@
 use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
 use super::compare::{ChunkDiff, compare};
 use crate::background::chunking::BatchSizer;
-use crate::rows::{Describe, Key, read_run, row_change};
+use crate::rows::{Describe, Key, compare_keys, read_run, row_change};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::sites::route;
 use crate::transaction::Txn;
-use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, Row, Table, Value};
+use atoll_model::{
+    Error, ErrorKind, FragmentId, RelationId, Result, Row, Table, Value, costly_invariant, invariant, probes,
+};
 use atoll_ports::cluster::{TableLock, Transaction as _};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
+use atoll_ports::task::delay_point;
 use std::sync::Arc;
 
 /// The replica being backfilled.
@@ -73,27 +76,37 @@ async fn process_chunk(
         return Ok(ChunkOutcome::Cancelled);
     };
     if pending.since != checkpoint.start_version {
+        probes::rare("backfill: the attempt has been restarted");
         return Ok(ChunkOutcome::Cancelled);
     }
     let source = route::first_replica(&table, fragment_index)?;
     let target_replica = route::replica(&table, fragment_index, target.site)?;
+    invariant!(source.site != target.site, "a joining replica does not serve");
     let source_branch = txn.branches().branch_at(source.site).await?;
     let target_branch = txn.branches().branch_at(target.site).await?;
     let from = checkpoint.last_key.clone();
     let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
     let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await.map_err(avoid_damage)?;
+    delay_point("backfill: between the reads of the two replicas").await;
     let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;
     let mut chunk = compare(&table, &source_run, &target_run)?;
+    costly_invariant!(
+        chunk.end.iter().zip(&checkpoint.last_key).all(|(end, start)| compare_keys(end, start).is_gt()),
+        "a chunk ends after the previous one"
+    );
     if chunk.differing.is_empty() {
         return Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written: 0 }));
     }
+    delay_point("backfill: between the comparison and the row locks").await;
     // The two reads may differ only because a commit is partially applied.
     txn.backfill().wait_for_partial_commits(&target_replica).await?;
     let source_rows = lock_source_rows(&*source_branch, &source, &mut chunk, sizer).await.map_err(avoid_damage)?;
     if source_rows.is_empty() {
+        probes::rare("backfill: the first row of a chunk is locked");
         return Ok(ChunkOutcome::Locked);
     }
     let target_rows = txn.backfill().lock_backfill_rows(&target_replica, &*target_branch, &chunk.differing).await?;
+    invariant!(source_rows.len() == chunk.differing.len(), "each differing key is locked on the serving replica");
     let keyed = chunk.differing.iter().zip(target_rows.into_iter().zip(source_rows));
     let changes: Vec<(&Key, RowChange)> =
         keyed.filter_map(|(key, (current, desired))| Some((key, row_change(current, desired)?))).collect();
@@ -101,6 +114,7 @@ async fn process_chunk(
     if checkpoint.pass != Pass::Copy
         && let Some((key, change)) = changes.first()
     {
+        probes::rare("unexpected: backfill: the replicas differ after the copy");
         return Ok(ChunkOutcome::Differs(mismatch_error(&table, fragment_index, key, change)));
     }
     // Check that the source site was not restored from a backup since it was last checked, because rows from a backup
@@ -125,6 +139,7 @@ async fn lock_source_rows(
     let wait = if sizer.may_wait_for_lock() { LockWait::Wait } else { LockWait::SkipLocked };
     let locked = branch.lock(source, &chunk.differing, LockMode::Exclusive, wait).await?;
     if let Some(first_locked) = locked.iter().position(|row| !row.locked) {
+        costly_invariant!(wait == LockWait::SkipLocked, "a lock request that waits skips no row");
         chunk.differing.truncate(first_locked);
         chunk.end = chunk.differing.last().cloned();
         // Later rows are counted with their own chunk.
@@ -156,6 +171,7 @@ async fn check_still_absent(
     if keys.is_empty() {
         return Ok(());
     }
+    probes::rare("backfill: deletes rows that the replica has kept while it was stale");
     txn.backfill().wait_for_partial_commits(target_replica).await?;
     let locked_rows = branch.lock(source, &keys, LockMode::Exclusive, LockWait::Wait).await?;
     if locked_rows.iter().all(|locked| locked.row.is_none()) {

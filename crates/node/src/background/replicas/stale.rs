@@ -10,9 +10,9 @@ use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
-use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag, probes};
 use atoll_ports::cluster::{NodeInfo, Transaction as _};
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,6 +72,7 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
         return Ok(());
     }
     apply_replica_change(node, CatalogCommand::MarkSiteStale { site: name.clone(), lost: false }).await?;
+    probes::rare("replicas: the replicas of a site are marked stale");
     if has_left(node, definitions.sites().get(&site).and_then(|site| site.node())) {
         tracing::info!(site = name, "a site's node has left; its replicas were marked stale");
     } else {
@@ -119,6 +120,7 @@ pub(crate) async fn commit_replica_change(node: &Arc<NodeContext>, txn: Arc<Txn>
     let node = node.clone();
     let task = task::spawn(async move {
         let _serving = node.serving.lock_serving_exclusive().await?;
+        delay_point("replicas: before the commit of a new set of serving replicas").await;
         txn.commit().await.map(drop)
     });
     task.write_result().await

@@ -20,9 +20,13 @@ use crate::shared::serving::maintenance_options;
 use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, clock};
+use atoll_model::{
+    Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, clock, costly_invariant, invariant,
+    probes,
+};
 use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
+use atoll_ports::task::delay_point;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -94,6 +98,12 @@ enum TaskStep {
     Abort(Error),
 }
 
+impl TaskStep {
+    fn is_copy(&self) -> bool {
+        matches!(self, TaskStep::Copy { .. } | TaskStep::CopyLocked { .. })
+    }
+}
+
 /// Returns the steps that follow the copy.
 fn final_steps(catalog: &Catalog, root: &Table) -> VecDeque<TaskStep> {
     let verify = catalog.placement().changing_tables(root.id).into_iter().map(|table| TaskStep::Verify(table.id));
@@ -138,6 +148,7 @@ impl Backfill<SplitManager> for RepartitionTask {
             _ => !is_transient(&error),
         };
         if gives_up {
+            probes::rare("repartition: gives up after an error");
             self.steps = [TaskStep::Abort(error)].into();
         } else {
             self.repeat_verification(&manager.node.catalog.latest());
@@ -187,6 +198,7 @@ impl RepartitionTask {
         if matches!(self.steps.front(), Some(TaskStep::Verify(_) | TaskStep::Switch))
             && sites.any(|site| catalog.sites().is_group(*site))
         {
+            probes::rare("repartition: repeats the verification");
             self.steps = final_steps(catalog, &self.root);
         }
     }
@@ -224,14 +236,19 @@ impl RepartitionTask {
             }
             Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
                 let (first, rest) = keys.split_at(1);
-                self.copy_keys(&manager.node, *table, *fragment_index, first.to_vec(), LockWait::Wait).await?;
+                probes::rare("repartition: waits for a row that it has skipped");
+                let skipped =
+                    self.copy_keys(&manager.node, *table, *fragment_index, first.to_vec(), LockWait::Wait).await?;
+                costly_invariant!(skipped.is_none(), "a lock request that waits skips no row");
                 self.copy_keys(&manager.node, *table, *fragment_index, rest.to_vec(), LockWait::SkipLocked)
                     .await?
                     .into_iter()
                     .collect()
             }
             Some(TaskStep::Verify(table)) => {
+                invariant!(!self.steps.iter().any(TaskStep::is_copy), "all rows are copied before the verification");
                 self.set_phase(manager, "verifying");
+                delay_point("repartition: before the verification").await;
                 let isolation = Isolation::RepeatableRead;
                 let txn =
                     Txn::begin(&manager.node, BranchOptions { isolation, read_only: true, ..maintenance_options() });
@@ -243,7 +260,9 @@ impl RepartitionTask {
                 return Box::pin(layout::fill_and_switch(manager, &self.root, self.id)).await;
             }
             Some(TaskStep::Switch) | None => {
+                invariant!(self.steps.len() == 1, "the switch is the last step of a repartition");
                 self.set_phase(manager, "switching");
+                delay_point("repartition: between the verification and the switch").await;
                 if self.root.yields_to_clients() {
                     return self.try_switch_between_clients(&manager.node).await;
                 }
@@ -276,17 +295,20 @@ impl RepartitionTask {
         txn.lock_table(&table, TableLock::Write).await?;
         let source = route::first_replica(&table, fragment_index)?;
         let branch = txn.branches().branch_at(source.site).await?;
-        let min_rows = if self.root.yields_to_clients() { MIN_SPREAD_CHUNK_ROWS } else { 1 };
+        let spread_rows = probes::threshold("spreading: rows of a chunk", 1, MIN_SPREAD_CHUNK_ROWS);
+        let min_rows = if self.root.yields_to_clients() { spread_rows } else { 1 };
         let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
         let run =
             rows::read_run_in(&*branch, &source, &range, sizer.rows().max(min_rows)).await.map_err(avoid_damage)?;
         if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
+            delay_point("repartition: between the first chunk and the read of the last key").await;
             // Writers copy the rows that they append from now on. The task might never catch up with them.
             let last_key = rows::last_key(&*branch, &source).await.map_err(avoid_damage)?;
             range.upper = last_key.map_or(Bound::Unbounded, Bound::Included);
         }
         drop(branch);
         txn.rollback();
+        delay_point("repartition: between the read of a chunk and its copy").await;
         let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
         range.lower = keys.last().cloned().map_or(Bound::Unbounded, Bound::Excluded);
         let rest = (!run.reaches_end).then_some(TaskStep::Copy { table: id, fragment_index, range });
@@ -339,6 +361,7 @@ impl RepartitionTask {
             if drain.try_run(node, &tables, Box::pin(self.switch(node))).await? {
                 return Ok(());
             }
+            probes::rare("spreading: writers delay the switch");
             self.drain = drain;
         }
         tokio::time::sleep(drain::CHECK_INTERVAL).await;

@@ -13,10 +13,11 @@ use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationName, RepartitionOp, RepartitionStep, Result,
-    SiteId, Table,
+    SiteId, Table, probes,
 };
 use atoll_ports::cluster::{SiteInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task::delay_point;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +81,7 @@ pub(super) fn step_command(table: &RelationName, step: RepartitionStep) -> Catal
 /// Switches to the target fragments and commits.
 pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Arc<Txn>, table: &RelationName) -> Result<()> {
     txn.apply(step_command(table, RepartitionStep::Switch)).await?;
+    delay_point("repartition: before the commit of the switch").await;
     commit_replica_change(node, txn.clone()).await
 }
 
@@ -159,6 +161,7 @@ async fn choose_split_key(
 async fn median_row_key(node: &Arc<NodeContext>, table: &Arc<Table>, fragment_index: usize) -> Result<Option<Key>> {
     let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
     let mut rows = txn.storage().stored_columns(table, fragment_index, None, &table.fragmentation_positions()).await?;
+    let max_keys = probes::threshold("repartition: keys sampled for the median", 4, MAX_SAMPLED_KEYS);
     let mut keys = vec![];
     let mut stride = 1u64;
     let mut row_count = 0u64;
@@ -168,7 +171,7 @@ async fn median_row_key(node: &Arc<NodeContext>, table: &Arc<Table>, fragment_in
                 keys.push((key, 1.0));
             }
             row_count += 1;
-            if keys.len() == MAX_SAMPLED_KEYS {
+            if keys.len() == max_keys {
                 keys = keys.into_iter().step_by(2).collect();
                 stride *= 2;
             }
@@ -192,6 +195,7 @@ impl SplitManager {
             tracing::info!(table = %table.name, layout = catalog.placement().describe_layout(table), "new layout is now serving");
             self.record_outcome(id, "done", None);
         } else if self.abort_error(id).is_none() {
+            probes::rare("repartition: is cancelled or abandoned");
             self.record_outcome(id, "cancelled", None);
         }
         self.in_progress.lock().remove(&id);

@@ -9,10 +9,11 @@ use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, LayoutRequest, LayoutStep, RelationName, Result, SiteId,
-    Table, clock,
+    Table, clock, probes,
 };
 use atoll_ports::cluster::{MoveInfo, SiteInfo as _, TableLock, Transaction as _};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task::delay_point;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ pub(super) async fn begin(node: &Arc<NodeContext>, table: &Table, request: Layou
         let txn = Txn::begin(node, options);
         txn.lock_definitions(&[]).await?;
         if is_spreading(&txn.catalog()) {
+            probes::rare("spreading: gives way to a layout change");
             txn.apply(CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Cancel }).await?;
         }
         txn.commit().await?;
@@ -127,6 +129,7 @@ async fn fill(manager: &SplitManager, txn: &Txn, head: &Table, id: RepartitionId
     for table in &tables {
         txn.target_fill().fill_targets(table, &|rows| manager.count_copied_rows(id, table.id, rows)).await?;
     }
+    delay_point("repartition: after a copy under the table lock").await;
     // Waiting for other DDL blocks the writers for less time than a second copy would.
     loop {
         match txn.lock_definitions(&[]).await {

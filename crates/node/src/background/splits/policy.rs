@@ -9,7 +9,7 @@
 
 use super::load::Load;
 use crate::rows::Key;
-use atoll_model::{FragmentBounds, FragmentId, Table, compare_bounds};
+use atoll_model::{FragmentBounds, FragmentId, Table, compare_bounds, probes};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -111,12 +111,16 @@ impl Policy {
     pub(super) fn step(&mut self, now: Duration, table: &Table, loads: &[Load]) -> Option<Decision> {
         let rates: Vec<f64> = loads.iter().map(|load| load.per_second).collect();
         let total = rates.iter().sum();
+        let min_hot_rate =
+            probes::threshold("splits: operations per second of a hot fragment", 1, MIN_HOT_RATE as u64) as f64;
+        let split_delay = probes::threshold("splits: delay before a split", Duration::ZERO, SPLIT_DELAY);
+        let merge_delay = probes::threshold("splits: delay before a merge", Duration::from_secs(1), MERGE_DELAY);
         let id = |fragment_index: usize| table.fragments[fragment_index].id;
         let is_cold = |(a, b): &(usize, usize)| {
             let both = rates[*a] + rates[*b];
-            both < COLD_FRACTION * threshold(both, total, rates.len() - 2, MIN_HOT_RATE)
+            both < COLD_FRACTION * threshold(both, total, rates.len() - 2, min_hot_rate)
         };
-        let hot = hot_fragments(&rates, MIN_HOT_RATE);
+        let hot = hot_fragments(&rates, min_hot_rate);
         let cold: Vec<_> = siblings(table).into_iter().filter(is_cold).collect();
         self.hot_fragments =
             update_since(&self.hot_fragments, hot.iter().map(|fragment_index| id(*fragment_index)), now);
@@ -137,9 +141,9 @@ impl Policy {
             !is_ascending && split_obstacle(table, fragment_index, &loads[fragment_index]).is_none()
         };
         let split = hot.into_iter().find(|fragment_index| {
-            now >= self.hot_fragments[&id(*fragment_index)] + SPLIT_DELAY && is_worth_splitting(*fragment_index)
+            now >= self.hot_fragments[&id(*fragment_index)] + split_delay && is_worth_splitting(*fragment_index)
         });
-        let merge = || cold.into_iter().find(|(a, b)| now >= self.cold_since[&(id(*a), id(*b))] + MERGE_DELAY);
+        let merge = || cold.into_iter().find(|(a, b)| now >= self.cold_since[&(id(*a), id(*b))] + merge_delay);
         let decision = split.map(Decision::Split).or_else(|| merge().map(|(a, b)| Decision::Merge(a, b)))?;
         self.paused_until = now + RETRY_DELAY;
         Some(decision)

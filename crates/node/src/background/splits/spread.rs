@@ -19,7 +19,7 @@ use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{
     Catalog, CatalogVersion, Error, ErrorKind, Fragment, LayoutRequest, NodeId, RelationId, Result, SiteId,
-    SpreadCause, SpreadPlan, SpreadThreshold, Table, clock,
+    SpreadCause, SpreadPlan, SpreadThreshold, Table, clock, probes,
 };
 use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
 use atoll_ports::site::{FragmentStatistics, Isolation};
@@ -96,7 +96,8 @@ pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
     loop {
         ticks::pause(delay).await;
         let Some(manager) = manager.upgrade() else { return };
-        if spreader.measured_at.is_none_or(|time| time.elapsed() >= MEASUREMENT_INTERVAL) {
+        let interval = probes::threshold("spreading: interval of measurements", CHECK_INTERVAL, MEASUREMENT_INTERVAL);
+        if spreader.measured_at.is_none_or(|time| time.elapsed() >= interval) {
             spreader.find_large_tables(&manager.node);
             spreader.plan_relief(&manager.node).await;
             spreader.measured_at = Some(Instant::now());

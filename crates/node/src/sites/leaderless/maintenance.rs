@@ -7,7 +7,7 @@ use super::Replicator;
 use super::layout::{Layout, LeaderlessFragment, LocalReplica, MaintenanceState};
 use super::links::BATCH_DELAY;
 use atoll_model::leaderless::{ReplicaRole, TransferRequest};
-use atoll_model::{ErrorKind, Result};
+use atoll_model::{ErrorKind, Result, probes};
 use atoll_ports::site::Replica;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
@@ -180,6 +180,7 @@ impl Replicator {
     pub(super) async fn mark_void(&self, replica: &Replica) -> Result<()> {
         let table = &replica.table.name;
         let fragment = replica.fragment;
+        probes::rare("unexpected: leaderless: a replica has lost writes that others have");
         tracing::warn!(%table, %fragment, "a replica has lost writes that others have, possibly after a restore; rebuilding it");
         self.store.mark_invalid(replica).await
     }

@@ -16,9 +16,9 @@ use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, unavailable
 use super::transfer::incomplete_replica_error;
 use super::wire::{CatchUp, LeaderlessRequest};
 use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
-use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result, SiteId, costly_invariant, invariant, probes};
 use atoll_ports::leaderless::AckCount;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_ports::work::{fork, try_join_all};
 use atoll_protocol::leaderless::{Acks, AllocationStatus, SyncAction};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -163,6 +163,7 @@ impl Replicator {
         if required.is_empty() {
             return Ok(None);
         }
+        delay_point("leaderless: between a read quorum and the catch-up").await;
         self.advance_replica(CatchUp { replica, required, sources, is_stand_in: false }).await.map(Some)
     }
 
@@ -227,7 +228,12 @@ impl Replicator {
             let request =
                 CatchUp { replica: (fragment, site), required: required.clone(), sources: vec![origin], is_stand_in };
             fork(async move {
+                delay_point("leaderless: between a write and its replication").await;
                 let response = self.advance_replica(request).await;
+                costly_invariant!(
+                    response.iter().all(|progress| progress.clock.covers(required)),
+                    "a replica acknowledges only the writes that it has"
+                );
                 let record = |error: &Error| self.damaged.record_merge_error((fragment, site), required, error);
                 (site, response.inspect_err(record).is_ok())
             })
@@ -242,8 +248,16 @@ impl Replicator {
         }
         let (natural, hinted) = acks.acknowledged();
         if acks.is_met() {
+            invariant!(
+                natural.len() + hinted.len() >= fragment_info.options.write_quorum as usize,
+                "a write is acknowledged only by its quorum"
+            );
+            if !hinted.is_empty() {
+                probes::rare("leaderless: a stand-in completes a write quorum");
+            }
             return Ok(AckCount { natural: natural.len() as u32, hinted: hinted.len() as u32 });
         }
+        probes::rare("leaderless: a committed write misses its quorum");
         let stored_on = layout.site_names(natural.iter().chain(hinted).copied());
         let unresponsive = layout.site_names(acks.missing());
         let message =

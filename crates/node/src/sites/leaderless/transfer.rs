@@ -14,8 +14,9 @@ use super::Replicator;
 use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, LocalReplica, unavailable};
 use super::wire::{FirstResponse, TransferOpenRequest, decode, encode};
 use atoll_model::leaderless::{ReplicaRole, TransferChunk, TransferHeader, TransferItemKind, TransferRequest};
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId, probes};
 use atoll_ports::leaderless::TransferChunks;
+use atoll_ports::task::delay_point;
 use atoll_ports::transport::{Incoming, Outgoing, RpcStream};
 use atoll_protocol::leaderless::AllocationStatus;
 use bytes::Bytes;
@@ -117,6 +118,7 @@ impl Replicator {
         };
         if !matches!(request, TransferRequest::Since(_)) {
             self.store.clear(&replica, &header.progress.clock).await?;
+            probes::rare("leaderless: a replica is cleared for a transfer");
         } else if fragment_info.allocation_status(local.site) == AllocationStatus::Serving
             && !is_stand_in
             && header.progress.role != ReplicaRole::StandIn
@@ -131,6 +133,7 @@ impl Replicator {
             local.received_rows.fetch_add(rows, Ordering::Relaxed);
             local.received_bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
             let is_last = chunk.is_last;
+            delay_point("leaderless: before a chunk is merged").await;
             self.store.merge(&replica, request, &header, chunk).await?;
             if is_last {
                 return Ok(());

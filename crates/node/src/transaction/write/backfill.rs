@@ -7,8 +7,9 @@ use crate::rows::{self, AfterImage};
 use crate::shared::context::NodeContext;
 use crate::sites::route;
 use crate::transaction::branches::Branches;
-use atoll_model::{Error, ErrorKind, Result, Row, SiteId, Table, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SiteId, Table, Value, invariant, probes};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, LockWait, Replica, RowChange};
+use atoll_ports::task::delay_point;
 use std::sync::Arc;
 
 /// Writes row images to a replica that does not serve reads yet.
@@ -28,6 +29,7 @@ impl BackfillWriter<'_> {
         images: &[AfterImage],
     ) -> Result<()> {
         let replica = route::replica(table, fragment_index, site)?;
+        delay_point("backfill: between the writes to a serving and to a joining replica").await;
         self.wait_for_partial_commits(&replica).await?;
         self.write_images(&replica, stale, images).await
     }
@@ -70,6 +72,7 @@ impl BackfillWriter<'_> {
         keys: &[Vec<Value>],
     ) -> Result<Vec<Option<Row>>> {
         let locked = branch.lock(replica, keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
+        invariant!(locked.len() == keys.len(), "a lock request has a result for each key");
         let mut rows = Vec::with_capacity(keys.len());
         for (locked, key) in locked.into_iter().zip(keys) {
             rows.push(match locked.row {
@@ -150,6 +153,7 @@ impl BackfillWriter<'_> {
                 if touched.iter().any(|touched_key| rows::same_values(touched_key, &key)) {
                     continue;
                 }
+                probes::rare("backfill: a stale row has the unique values of another row");
                 let keys = std::slice::from_ref(&key);
                 let locked = branch.lock(replica, keys, LockMode::Exclusive, LockWait::Wait).await?;
                 outdated.extend(locked.into_iter().filter_map(|locked| locked.row));

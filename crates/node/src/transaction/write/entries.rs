@@ -10,9 +10,12 @@ use super::Writer;
 use super::repartition::target_writes;
 use crate::rows;
 use crate::transaction::placement::PlacedChange;
-use atoll_model::{Catalog, ColumnMask, EntryTable, Error, ErrorKind, Result, Row, RowPlacement, Table};
+use atoll_model::{
+    Catalog, ColumnMask, EntryTable, Error, ErrorKind, Result, Row, RowPlacement, Table, costly_invariant, probes,
+};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{LockMode, RowChange};
+use atoll_ports::task::delay_point;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -30,6 +33,11 @@ impl EntryChanges {
             RowChange::Update { old, new } => (self.entries.entry_of(old), self.entries.entry_of(new)),
             RowChange::Delete(old) => (self.entries.entry_of(old), None),
         };
+        costly_invariant!(
+            new.clone().and_then(|entry| self.entries.locate(entry)).is_none_or(|(to, _)| Some(to) == placed.to),
+            "an entry of index {} names the fragment of its row",
+            self.entries.name()
+        );
         // A row that follows its parent may move to a fragment that the build has already read.
         let may_lack_entry = !self.entries.state.is_complete && placed.from != placed.to;
         let is_unchanged = old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| rows::identical_rows(old, new));
@@ -82,10 +90,17 @@ impl Writer<'_> {
             self.locks.acquire_table_lock(entries.stored.id, TableLock::Write).await?;
             self.catalog.check_current(&entries.stored)?;
             let replaced = if entries.state.is_complete { &[][..] } else { added.as_slice() };
+            delay_point("global index: between a row and its entries").await;
             let stored = self.lock_entries(&entries.stored, &removed, replaced).await?;
+            let had_all_entries = stored.len() == removed.len();
             let changes = stored.into_iter().map(RowChange::Delete).chain(added.into_iter().map(RowChange::Insert));
             self.apply_entries(&entries, changes.collect()).await?;
             self.check_entries_valid(&entries)?;
+            if entries.state.is_complete {
+                costly_invariant!(had_all_entries, "complete index {} has the entry of each row", entries.name());
+            } else {
+                probes::rare("global index: a writer changes entries during the build");
+            }
         }
         Ok(())
     }
@@ -148,6 +163,11 @@ impl Writer<'_> {
             };
             placed.push(PlacedChange { change, from, to });
         }
+        costly_invariant!(
+            placed.iter().all(|placed| is_found_by_lookups(entries, placed)),
+            "an entry of index {} is stored where lookups search for it",
+            entries.name()
+        );
         let target_changes = target_writes(&entries.stored, &placed)?;
         self.apply_placed(&entries.stored, placed).await.map_err(|error| as_violation_of(entries, error))?;
         match target_changes {
@@ -162,6 +182,12 @@ fn fragment_of(stored: &Table, entry: &Row) -> Result<usize> {
         RowPlacement::Fragment(position) => Ok(position),
         _ => Err(Error::internal(format!("table \"{}\" has no fragment for an entry", stored.name))),
     }
+}
+
+/// Returns false if a new entry of a unique index goes to another fragment than a lookup of its values reads.
+fn is_found_by_lookups(entries: &EntryTable, placed: &PlacedChange) -> bool {
+    let RowChange::Insert(entry) = &placed.change else { return true };
+    !entries.is_unique() || entries.fragment_with(&entries.stored.key_of(entry)) == placed.to
 }
 
 /// Returns the error that the local index would have raised for a duplicate. Any other error is unchanged.

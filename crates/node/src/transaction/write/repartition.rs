@@ -10,8 +10,9 @@ use crate::shared::context::NodeContext;
 use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::placement::PlacedChange;
-use atoll_model::{Error, ErrorKind, Fragment, ParticipantId, Result, SiteId, Table, Value};
+use atoll_model::{Error, ErrorKind, Fragment, ParticipantId, Result, SiteId, Table, Value, probes};
 use atoll_ports::site::{Replica, RowChange};
+use atoll_ports::task::delay_point;
 use atoll_ports::work::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,6 +76,7 @@ pub(crate) fn misplaced_row_error(table: &Table) -> Error {
             .hint("A DEFAULT partition accepts all other rows, including those whose partition key is NULL.")
             .table(&table.name);
     }
+    probes::rare("unexpected: repartition: a row is in the wrong fragment");
     Error::new(ErrorKind::DataCorrupted, format!("a row of table \"{}\" is stored in the wrong fragment", table.name))
         .hint("Run VERIFY to find it.")
         .table(&table.name)
@@ -96,6 +98,7 @@ impl TargetWriter<'_> {
     pub(crate) async fn write_targets(&self, table: &Arc<Table>, writes: TargetWrites) -> Result<()> {
         let targets = table.target_fragments();
         let written: Vec<_> = writes.changes.into_iter().map(|(target, changes)| (&targets[target], changes)).collect();
+        delay_point("repartition: between the writes to a source and to its targets").await;
         let mut sites: Vec<SiteId> = written.iter().flat_map(|(target, _)| target.replicas.clone()).collect();
         for fragment_index in writes.sources {
             sites.push(route::first_replica(table, fragment_index)?.site);

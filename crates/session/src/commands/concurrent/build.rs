@@ -8,9 +8,11 @@ use crate::commands::{index_progress, phase};
 use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, FragmentId, Index, IndexId, RelationId, Result, Table, TableChange,
+    probes,
 };
 use atoll_ports::progress::{IndexPhase, Progress};
 use atoll_ports::site::LockWait;
+use atoll_ports::task::delay_point;
 use std::sync::Arc;
 
 /// An index. Each transaction looks up its current definition.
@@ -44,6 +46,7 @@ impl Target {
             enter(IndexPhase::WaitingToBuild);
             self.advance(cx, false).await?;
             enter(IndexPhase::Building);
+            delay_point("index build: after all rows have become pending").await;
         }
         let has_pending_rows = |cx: StatementContext| async move {
             let (table, index) = self.resolve(&cx.catalog())?;
@@ -55,6 +58,7 @@ impl Target {
             enter(IndexPhase::Validating);
         }
         enter(IndexPhase::WaitingToValidate);
+        delay_point("index build: before the index becomes valid").await;
         self.advance(cx, true).await
     }
 
@@ -97,6 +101,7 @@ impl Target {
             let (last, count, skipped) = phase::shared(cx, update_chunk).await?;
             // A transaction that waits for a row holds no other, so it causes no deadlock.
             for key in &skipped {
+                probes::rare("index build: waits for a row that it has skipped");
                 let update_row = |cx: StatementContext| async move {
                     let (table, index) = self.resolve(&cx.catalog())?;
                     let Some(position) = table.fragment_position(fragment) else { return Ok(vec![]) };
