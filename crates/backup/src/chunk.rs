@@ -6,7 +6,7 @@
 use crate::envelope::{corrupted, decompress};
 use crate::values;
 use arrow_array::RecordBatch;
-use atoll_model::{Error, Result, Row, Table};
+use atoll_model::{Error, Result, Row, Table, probes};
 use atoll_ports::rows::value_at;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -51,6 +51,7 @@ impl ChunkEncoder {
         if batch.num_columns() != self.columns.len() {
             return Err(Error::internal("a scan for a backup has the wrong number of columns"));
         }
+        let max_memory = probes::threshold("backup: memory of a chunk", 1024, MAX_MEMORY);
         let mut complete = vec![];
         for row in 0..batch.num_rows() {
             let mut memory = size_of::<Row>() as u64;
@@ -66,7 +67,7 @@ impl ChunkEncoder {
             }
             self.rows += 1;
             self.memory += memory;
-            if self.memory >= MAX_MEMORY || (self.memory >= MIN_MEMORY && hash % BOUNDARY_DISTANCE < memory) {
+            if self.memory >= max_memory || (self.memory >= MIN_MEMORY && hash % BOUNDARY_DISTANCE < memory) {
                 complete.extend(self.finish());
             }
         }

@@ -6,7 +6,7 @@
 
 use crate::log::{LogArchive, LogEnd, LogEvent, LogReader};
 use crate::{Chunk, RepositoryStore};
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Row, Table, Value};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Row, Table, Value, costly_invariant, probes};
 use atoll_ports::change_log::{LoggedAction, LoggedChange, Stamp};
 use atoll_ports::changefeed::{ChangeEvent, FeedPhase, FeedPosition};
 use atoll_ports::site::RowChange;
@@ -90,12 +90,17 @@ impl FeedReader {
     /// # Errors
     /// `NotInPrerequisiteState` at a gap or if the log has expired, or the repository's error.
     pub async fn next_batch(&mut self, archived: Stamp) -> Result<Vec<ChangeEvent>> {
+        let max_bytes = probes::threshold("changefeed: most bytes of a batch", 2048, MAX_BATCH_BYTES);
+        let target_bytes = probes::threshold("changefeed: usual bytes of a batch", 2048, TARGET_BATCH_BYTES);
         let mut events = vec![];
         let mut bytes = 0;
         let mut transactions = 0;
-        while bytes < MAX_BATCH_BYTES {
+        while bytes < max_bytes {
             if let Some(event) = self.unit.pending.pop_front() {
-                if event.number >= self.position.offset {
+                if event.number < self.position.offset {
+                    probes::rare("changefeed: a reader resumes within a transaction or snapshot");
+                } else {
+                    costly_invariant!(event.number == self.position.offset, "a changefeed skips no event");
                     bytes +=
                         EVENT_BYTES + event.before.iter().chain(&event.after).flatten().map(Value::size).sum::<usize>();
                     self.position.offset = event.number + 1;
@@ -113,7 +118,7 @@ impl FeedReader {
                 }
             };
             transactions += usize::from(step == Step::Boundary);
-            let is_full = bytes >= TARGET_BATCH_BYTES || transactions >= MAX_BATCH_TRANSACTIONS;
+            let is_full = bytes >= target_bytes || transactions >= MAX_BATCH_TRANSACTIONS;
             if step == Step::End || (step == Step::Boundary && is_full) {
                 break;
             }
@@ -173,6 +178,7 @@ impl FeedReader {
         let log = self.log.get_or_insert_with(|| self.archive.read(after, LogEnd::Stamp(archived)));
         Ok(match log.next().await.map_err(suggest_restart)? {
             Some(LogEvent::Begin { stamp, catalog }) => {
+                costly_invariant!(after < stamp, "a changefeed reads no transaction twice");
                 let logged = match self.logged_catalog.take().filter(|(loaded, _)| *loaded == catalog) {
                     Some(logged) => logged,
                     None => (catalog, Arc::new(self.archive.catalog(catalog).await?)),

@@ -6,11 +6,12 @@
 
 use super::catalogs::CatalogWriter;
 use super::{LogArchive, Segment, segment};
-use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, RelationId, Result, Row};
+use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, RelationId, Result, Row, costly_invariant, probes};
 use atoll_ports::change_log::{
     CapturedSegment, ChangeCapture, LogEvent, LogStatus, LoggedChange, SequencePositions, Span, SpanKind, Stamp,
 };
 use atoll_ports::objects::ObjectStore;
+use atoll_ports::task::delay_point;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::sync::Arc;
@@ -58,6 +59,11 @@ impl Archiver {
         }
         let captured = capture.read(status).await?;
         let span = captured.span;
+        costly_invariant!(span.after == status.archived.stamp, "a segment begins where the archive ends");
+        costly_invariant!(
+            status.pending.is_none_or(|pending| pending == span || span.kind == SpanKind::Lost),
+            "a pending segment keeps its span"
+        );
         if !captured.is_idle || captured.sequences != self.sequences {
             (self.sequences, self.last_change) = (captured.sequences.clone(), span.through.time);
         }
@@ -69,7 +75,9 @@ impl Archiver {
         if status.pending != Some(span) {
             begin(capture, status, span).await?;
         }
+        delay_point("backup: before a segment is written").await;
         self.write(capture, status, &archive, captured, copy_blob).await?;
+        delay_point("backup: after a segment is written").await;
         (status.archived.stamp, status.pending, status.error) = (span.through, None, None);
         capture.store(status).await?;
         self.confirmed = Some(span);
@@ -159,7 +167,10 @@ async fn recover(archive: &LogArchive, status: &mut LogStatus) -> Result<Option<
         None => false,
     };
     if let Some(span) = status.pending.take_if(|_| is_written) {
+        probes::rare("backup: an interrupted archiver has written its segment");
         status.archived.stamp = span.through;
+    } else if status.pending.is_some() {
+        probes::rare("backup: an interrupted archiver has not written its segment");
     }
     let end = status.archived.stamp;
     let find_last = |segments: &[Segment]| segments.iter().map(|segment| segment.span).find(|span| span.through == end);
@@ -170,6 +181,7 @@ async fn recover(archive: &LogArchive, status: &mut LogStatus) -> Result<Option<
     check_own_segments(&segments, status)?;
     let last = find_last(&segments);
     if last.is_none() && status.last_gap < end {
+        probes::rare("unexpected: backup: the repository has lost the end of the log");
         status.last_gap = end;
         metrics::counter!("atoll_change_log_gaps_total").increment(1);
         tracing::error!(

@@ -5,7 +5,7 @@
 use super::segment::SegmentReader;
 use super::times::{self, MAX_STEP_MICROS, time_text};
 use super::{LogArchive, Segment};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::change_log::{LogEvent, SequencePositions, SpanKind, Stamp};
 use atoll_ports::join::join_all;
 use std::collections::VecDeque;
@@ -139,7 +139,8 @@ impl LogReader {
     fn next_batch(&self, first: Segment) -> Vec<SegmentReader> {
         let following = self.listed.iter().flatten().skip_while(|segment| **segment != first);
         let mut bytes = 0;
-        let batch = following.take(MAX_PREFETCHED_SEGMENTS).take_while(|segment| {
+        let most = probes::threshold("backup: prefetched segments", 1, MAX_PREFETCHED_SEGMENTS);
+        let batch = following.take(most).take_while(|segment| {
             bytes += segment.bytes;
             bytes <= MAX_PREFETCHED_BYTES && !self.excludes(segment.span.after)
         });

@@ -8,7 +8,7 @@
 
 use super::{LogArchive, Segment, damaged, open_envelope};
 use crate::{blocking, envelope};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, probes};
 use atoll_ports::change_log::{LogEvent, SequencePositions, Span, Stamp};
 use atoll_ports::objects::ObjectBytes;
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -48,7 +48,8 @@ async fn next_frame(state: (FrameHeader, EncodedEvents)) -> Result<Option<(Bytes
     if header.is_last {
         return Ok(None);
     }
-    while body.len() < FRAME_BYTES && !header.is_last {
+    let frame_bytes = probes::threshold("backup: bytes of a frame", 128, FRAME_BYTES);
+    while body.len() < frame_bytes && !header.is_last {
         match events.try_next().await? {
             Some(LogEvent::Change(encoded)) => {
                 body = append(&LogEvent::Change(()), body)?;

@@ -5,7 +5,7 @@
 //! of the key, recursively, as in a Grace hash join. Partitioning preserves the order of each key's changes.
 
 use super::spool::{Spool, SpoolFile};
-use atoll_model::{ColumnId, Error, ErrorKind, RelationId, Result, Row, Table, Value, hash_values};
+use atoll_model::{ColumnId, Error, ErrorKind, RelationId, Result, Row, Table, Value, hash_values, probes};
 use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows};
 use atoll_ports::site::RowChange;
 use std::cmp::Ordering;
@@ -52,7 +52,7 @@ impl LogSpool {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.buffered > BUFFER_BYTES
+        self.buffered > probes::threshold("restore: buffered bytes", 1024, BUFFER_BYTES)
     }
 
     pub(super) fn flush(&mut self) -> Result<()> {

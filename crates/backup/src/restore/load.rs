@@ -8,8 +8,9 @@ use super::object_ids::NameConversion;
 use super::source::TableInput;
 use super::spool::Spool;
 use super::target::RestoreTarget;
+use crate::job::task_error;
 use crate::{Chunk, blobs, blocking};
-use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value};
+use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value, probes};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::task::{TaskScope, TaskSet};
 use std::collections::BTreeMap;
@@ -53,7 +54,8 @@ impl TableLoader {
         let mut tasks = Tasks { loader: loader.clone(), running: TaskSet::default(), rows: 0 };
         let mut images = LastImages::default();
         if let Some(log) = log {
-            match blocking(move || Ok((LastImages::of_log(&table, &log, IMAGE_BYTES)?, log))).await? {
+            let limit = probes::threshold("restore: bytes of images", 1024, IMAGE_BYTES);
+            match blocking(move || Ok((LastImages::of_log(&table, &log, limit)?, log))).await? {
                 (None, log) => return loader.run_partitioned(log, tasks).await,
                 (Some(reduced), _) => images = reduced,
             }
@@ -67,6 +69,7 @@ impl TableLoader {
     }
 
     async fn run_partitioned(&self, log: Spool, mut tasks: Tasks) -> Result<u64> {
+        probes::rare("restore: the changes of a table are partitioned");
         let mut parts = Partitions::new(self.input.table.clone(), &log.new_file()?, 0);
         for chunk in &self.input.chunks {
             let rows = self.input.rows(chunk).await?;
@@ -151,7 +154,7 @@ impl TableLoader {
                 table.fragments.iter().any(|own| own.replicas.iter().any(|site| catalog.sites().is_group(*site)));
             let remaining = match has_group {
                 _ if table.leaderless().is_some() => LEADERLESS_TRANSACTION_BYTES,
-                true => GROUP_TRANSACTION_BYTES,
+                true => probes::threshold("restore: bytes of a transaction", 1024, GROUP_TRANSACTION_BYTES),
                 false => TRANSACTION_BYTES / table.fragments.iter().fold(1, |most, own| own.replicas.len().max(most)),
             };
             return Ok(OpenTransaction { txn, table, remaining });
@@ -179,7 +182,7 @@ impl Tasks {
         while self.running.len() > count
             && let Some(result) = self.running.join_next().await
         {
-            self.rows += result.map_err(|error| Error::internal(format!("loading task failed: {error}")))??;
+            self.rows += result.map_err(task_error)??;
         }
         Ok(self.rows)
     }

@@ -16,12 +16,16 @@ use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, FragmentId, Result, SiteEngine, SiteId, Table, clock};
+use atoll_model::{
+    Catalog, ClusterId, Column, Error, ErrorKind, FragmentId, Result, SiteEngine, SiteId, Table, clock,
+    costly_invariant,
+};
 use atoll_ports::backup::{BackupMoment, BackupSnapshot, BackupSource, has_backed_up_rows};
 use atoll_ports::cluster::{SequenceAllocator, SiteInfo as _, Transaction as _};
 use atoll_ports::digest::whole_rows;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica};
+use atoll_ports::task::delay_point;
 use atoll_protocol::locks::Mode;
 use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
@@ -123,6 +127,11 @@ impl BackupSource for BackupService {
         } else {
             (open.await?, None, Duration::ZERO)
         };
+        costly_invariant!(
+            log.is_none_or(|position| position.log < position.stamp),
+            "a backup follows the start of its log"
+        );
+        delay_point("backup: after the snapshot").await;
         let mut sequences = BTreeMap::new();
         for id in catalog.sequences().keys() {
             sequences.insert(*id, self.sequences.sequence_position(*id).await?);

@@ -10,7 +10,7 @@
 use crate::rows;
 use atoll_model::{
     Catalog, Column, ColumnId, CommitTime, Error, ErrorKind, FragmentId, OUTBOX_NAME, RelationId, RelationName, Result,
-    Row, SiteEngine, SiteId, SqlType, Table, Value,
+    Row, SiteEngine, SiteId, SqlType, Table, Value, costly_invariant, probes,
 };
 use atoll_ports::change_log::Stamp;
 use atoll_ports::digest::whole_rows;
@@ -23,7 +23,7 @@ use std::ops::Bound;
 use std::sync::{Arc, LazyLock};
 
 /// The size of a piece, well within the packet limits of servers.
-pub(crate) const PIECE_BYTES: usize = 256 << 10;
+const PIECE_BYTES: usize = 256 << 10;
 
 /// The limits of a page of commit records.
 const PAGE_ROWS: usize = 512;
@@ -38,6 +38,11 @@ const TABLE_ID: RelationId = RelationId(2);
 // An external database rejects duplicate keys anyway. There, a declared key would only cost a value lock.
 static DECLARED_KEY_TABLE: LazyLock<Arc<Table>> = LazyLock::new(|| table(Some("change_log_pkey".to_owned())));
 static HIDDEN_KEY_TABLE: LazyLock<Arc<Table>> = LazyLock::new(|| table(None));
+
+/// Returns the size from which a stream is written in pieces.
+pub(crate) fn piece_bytes() -> usize {
+    probes::threshold("capture: bytes of a piece", 256, PIECE_BYTES)
+}
 
 fn table(primary_key: Option<String>) -> Arc<Table> {
     let columns =
@@ -68,7 +73,7 @@ pub(crate) struct CommitRecord {
 impl CommitRecord {
     /// Returns an upper bound on the length of the stream, which is zero for a seal.
     pub(crate) fn bytes(&self) -> u64 {
-        u64::from(self.pieces.count) * PIECE_BYTES as u64 + self.tail.len() as u64
+        u64::from(self.pieces.count) * piece_bytes() as u64 + self.tail.len() as u64
     }
 
     fn body(&self) -> Result<Vec<u8>> {
@@ -203,7 +208,7 @@ impl Outbox {
     pub(crate) async fn page(&self, site: &dyn Site, after: Stamp, through: Stamp) -> Result<Vec<CommitRecord>> {
         // An embedded site never yields, and callers read many pages in a row.
         tokio::task::yield_now().await;
-        self.scan(site, after, through, PAGE_ROWS).await
+        self.scan(site, after, through, probes::threshold("capture: records of a page", 1, PAGE_ROWS)).await
     }
 
     async fn scan(&self, site: &dyn Site, after: Stamp, through: Stamp, limit: usize) -> Result<Vec<CommitRecord>> {
@@ -218,13 +223,18 @@ impl Outbox {
         let types: Vec<&SqlType> = self.replica.table.columns.iter().map(|column| &column.ty).collect();
         let branch = site.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
         let mut batches = branch.scan(&self.replica, request)?;
-        let mut records = vec![];
+        let mut records: Vec<CommitRecord> = vec![];
         let mut bytes = 0;
         while bytes < PAGE_BYTES
             && let Some(batch) = batches.try_next().await?
         {
             for row in rows::from_batch(&batch, &types)? {
                 let record = CommitRecord::from_row(&row)?;
+                let previous = records.last().map_or(after, |previous| previous.stamp);
+                costly_invariant!(
+                    previous < record.stamp && record.stamp <= through,
+                    "the records of a page ascend within its range"
+                );
                 bytes += record.tail.len();
                 records.push(record);
             }

@@ -6,7 +6,7 @@
 use super::home::Home;
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::{ClusterLockGuard, NodeRequest, Resource};
-use atoll_model::{Result, SiteId};
+use atoll_model::{Result, SiteId, costly_invariant, invariant, probes};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::task::run_to_completion;
 use atoll_protocol::locks::Mode;
@@ -98,7 +98,9 @@ impl CommitOrder {
 
     /// Like [`CommitOrder::stamp`], for something that the change stream must pass.
     pub(crate) async fn commit_stamp(&self) -> Result<Stamp> {
+        let earlier = self.last_commit();
         let stamp = self.stamp().await?;
+        costly_invariant!(earlier < stamp, "stamp {stamp} follows the earlier stamp {earlier}");
         let mut state = self.state.lock();
         state.last_commit = stamp.max(state.last_commit);
         drop(state);
@@ -131,6 +133,7 @@ impl CommitOrder {
             if let Some(stamp) = self.issue(run) {
                 return Ok(stamp);
             }
+            probes::rare("capture: the clock of the stamps has gone back");
             let home = self.home.clone();
             run = run_to_completion(async move { home.allocate_number(epoch).await }).await?;
             tracing::warn!("the clock has gone back, so the times in the change log do not ascend");
@@ -148,20 +151,23 @@ impl CommitOrder {
     /// Records that a commit has ended, but may still take effect at `sites` until [`CommitOrder::end`] is called.
     pub(crate) fn mark_unknown(&self, ticket: u64, sites: Vec<SiteId>) {
         let mut state = self.state.lock();
-        state.running.remove(&ticket);
+        let was_running = state.running.remove(&ticket);
+        invariant!(was_running, "only a running commit can get an unknown outcome");
         state.unknown.insert(ticket, sites);
     }
 
     pub(crate) fn end(&self, ticket: u64) {
         let mut state = self.state.lock();
-        state.running.remove(&ticket);
-        state.unknown.remove(&ticket);
+        let was_running = state.running.remove(&ticket);
+        let was_unknown = state.unknown.remove(&ticket).is_some();
+        invariant!(was_running != was_unknown, "a ticket is returned exactly once");
     }
 
     /// Waits for the logged commits that are running now. Returns the sites at which some may still take effect.
     pub(crate) async fn drain(&self) -> Vec<SiteId> {
         let last = self.state.lock().next_ticket;
         while self.state.lock().running.first().is_some_and(|ticket| *ticket <= last) {
+            probes::rare("capture: a drain waits for a commit");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.state.lock().unknown.range(..=last).flat_map(|(_, sites)| sites).copied().collect()

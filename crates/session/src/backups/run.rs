@@ -8,7 +8,7 @@ use super::state::RepositoryState;
 use crate::shared::{EngineShared, MAX_CLOCK_SKEW_MICROS};
 use atoll_backup::log::check_own_log;
 use atoll_backup::{BackupOptions, BackupSummary, Progress, RepositoryStore};
-use atoll_model::{Error, ErrorKind, Repository, Result};
+use atoll_model::{Error, ErrorKind, Repository, Result, probes};
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::session::Notice;
 use std::sync::Arc;
@@ -95,6 +95,7 @@ async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) ->
     loop {
         match step().await {
             Err(error) if can_retry(error.kind()) && attempts < MAX_ATTEMPTS => {
+                probes::rare("backup: an attempt is repeated");
                 tracing::info!(%error, "restarting a backup");
             }
             result => return result,

@@ -6,7 +6,7 @@ use crate::backups::access::open_for_log;
 use crate::shared::EngineShared;
 use atoll_backup::log::{Archiver, CopyBlob};
 use atoll_backup::{RepositoryStore, blobs};
-use atoll_model::{ErrorKind, Repository, Result, Row, clock};
+use atoll_model::{ErrorKind, Repository, Result, Row, clock, probes};
 use atoll_ports::supervisor::JobHandle;
 use futures::FutureExt as _;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
@@ -23,7 +23,8 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
     describe_counter!("atoll_change_log_gaps_total", "Times that unarchived changes were lost or discarded");
     counter!("atoll_change_log_gaps_total").increment(0);
     let mut archiver = Archiver::default();
-    let mut rounds = tokio::time::interval(INTERVAL);
+    let interval = probes::threshold("backup: interval of the archiver", INTERVAL / 5, INTERVAL);
+    let mut rounds = tokio::time::interval(interval);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
@@ -38,7 +39,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
         }
         match result {
             Ok(_) => job.record_success(),
-            Err(error) => rounds.reset_after(job.record_round(Err(error), INTERVAL)),
+            Err(error) => rounds.reset_after(job.record_round(Err(error), interval)),
         }
     }
 }

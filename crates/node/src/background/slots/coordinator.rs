@@ -6,9 +6,9 @@ use super::registry::Registry;
 use super::table::{Head, StreamTable};
 use crate::cluster::term::wire::{SlotAction, SlotHolder, SlotRequest};
 use crate::shared::context::NodeContext;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, costly_invariant, runs_costly_checks};
 use atoll_ports::slots::{Invalidation, SlotDefinition, SlotTotals};
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard, watch};
@@ -63,7 +63,11 @@ impl SlotCoordinator {
     pub(super) async fn update<T>(&self, change: impl FnOnce(&mut Registry) -> Result<T>) -> Result<T> {
         let mut cached = self.registry.clone().lock_owned().await;
         let mut registry = self.load(&mut cached).await?;
+        let earlier = runs_costly_checks().then(|| registry.clone());
         let result = change(&mut registry)?;
+        if let Some(earlier) = earlier {
+            registry.check_follows(&earlier);
+        }
         self.store(cached, registry).await?;
         Ok(result)
     }
@@ -141,9 +145,11 @@ impl SlotCoordinator {
 
     async fn pin(&self, name: &str, holder: SlotHolder) -> Result<u64> {
         self.end(true).await?;
+        delay_point("slots: before a slot is pinned").await;
         // The head is read under the registry's lock, so that no trim has passed it.
         self.update(|slots| {
             let head = self.head().ok_or_else(not_merged_error)?;
+            costly_invariant!(head.lsn <= slots.reserved, "the stream stays within the reserved positions");
             slots.pin(name, holder, head.lsn)?;
             slots.position(name, holder)
         })

@@ -7,7 +7,7 @@ use super::client::SlotRef;
 use super::format::{HEADER_BYTES, Header, LENGTH_BYTES};
 use super::table::{StreamTable, damaged_error};
 use crate::cluster::term::wire::SlotAction;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use bytes::{Buf as _, Bytes, BytesMut};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -128,6 +128,7 @@ impl Cursor {
         if !is_transient || Instant::now() >= deadline {
             return Err(error);
         }
+        probes::rare("slots: a read of the stream is retried");
         sleep(RETRY_DELAY).await;
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::table::damaged_error;
 use crate::cluster::term::wire::SlotAction;
 use crate::metadata::stream_entry::StreamEntry;
 use crate::shared::change_log::records;
-use atoll_model::{Catalog, DatabaseId, RelationId, Result, Table};
+use atoll_model::{Catalog, DatabaseId, RelationId, Result, Table, costly_invariant};
 use atoll_ports::change_log::{LoggedAction, LoggedChange, Stamp};
 use atoll_ports::slots::{ChangedTable, Lsn, SlotEvent, SlotEvents, SlotTotals, SlotTransaction};
 use futures::{StreamExt as _, stream};
@@ -36,6 +36,8 @@ pub(super) struct Decoder {
     current: Option<Current>,
     /// The position of the last [`SlotEvent::Progress`].
     reported: u64,
+    /// The stamp of the last transaction that has begun.
+    last_stamp: Stamp,
     /// The last two catalogs that were needed, oldest first.
     catalogs: Vec<(Stamp, Arc<Catalog>)>,
     /// The catalog that was read last, and its chain. The next one usually takes only one delta.
@@ -53,6 +55,7 @@ impl Decoder {
             events,
             current: None,
             reported: 0,
+            last_stamp: Stamp::default(),
             catalogs: vec![],
             last_read: None,
             totals,
@@ -68,6 +71,10 @@ impl Decoder {
         let Some(mut current) = self.current.take() else { return self.begin().await };
         let lsn = self.cursor.position();
         let Some(bytes) = self.cursor.next_entry().await? else {
+            costly_invariant!(
+                self.cursor.position() == current.info.end_lsn.0,
+                "a header has its transaction's length"
+            );
             if current.has_begun {
                 self.events.push_back(SlotEvent::Commit(current.info));
                 let mut totals = self.totals.lock();
@@ -90,6 +97,12 @@ impl Decoder {
             return Ok(());
         }
         let header = self.cursor.begin().await?;
+        costly_invariant!(self.last_stamp < header.stamp, "the stream is in the order of the stamps");
+        costly_invariant!(
+            header.old_catalog <= header.new_catalog && header.new_catalog <= header.stamp,
+            "a transaction has the catalogs of its time"
+        );
+        self.last_stamp = header.stamp;
         let end = begin + header.length;
         let commit = header.commit_lsn(begin);
         if commit < self.from {

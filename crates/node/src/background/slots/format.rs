@@ -4,14 +4,20 @@
 //!
 //! Invariant: a chunk has either whole transactions or a part of only one.
 
+use atoll_model::{invariant, probes};
 use atoll_ports::change_log::Stamp;
 use bytes::{Buf, BufMut as _};
 
 /// The largest size of a chunk.
-pub(super) const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 pub(super) const HEADER_BYTES: usize = 48;
 pub(super) const LENGTH_BYTES: usize = 8;
+
+/// Returns the size at which a chunk ends. A header always fits in one.
+pub(super) fn chunk_bytes() -> usize {
+    probes::threshold("slots: bytes of a chunk", 512, CHUNK_BYTES)
+}
 
 /// The start of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,6 +93,7 @@ impl Chunker {
 
     /// Adds an entry, which must not be empty. The first one opens a transaction.
     pub(super) fn push(&mut self, entry: &[u8]) {
+        invariant!(!entry.is_empty(), "no entry can be taken for a commit");
         let begin = self.begin.unwrap_or_else(|| self.end());
         if self.begin.replace(begin).is_none() {
             self.extend(begin, &[0; HEADER_BYTES]);
@@ -102,6 +109,7 @@ impl Chunker {
         let header = Header { length: self.end() - begin, ..header };
         match self.first.take() {
             Some(mut first) => {
+                probes::rare("slots: a transaction spans several chunks");
                 header.write(&mut first.body);
                 self.ready.push(first);
                 self.flush(begin);
@@ -118,15 +126,16 @@ impl Chunker {
     }
 
     fn extend(&mut self, begin: u64, bytes: &[u8]) {
-        for part in bytes.chunks(CHUNK_BYTES) {
+        let chunk_bytes = chunk_bytes();
+        for part in bytes.chunks(chunk_bytes) {
             self.buffer.extend_from_slice(part);
-            if self.buffer.len() >= CHUNK_BYTES && begin > self.start {
+            if self.buffer.len() >= chunk_bytes && begin > self.start {
                 let earlier = self.cut((begin - self.start) as usize, self.start);
                 self.ready.push(earlier);
             }
-            if self.buffer.len() >= CHUNK_BYTES {
+            if self.buffer.len() >= chunk_bytes {
                 let has_header = begin == self.start;
-                let chunk = self.cut(CHUNK_BYTES, begin);
+                let chunk = self.cut(chunk_bytes, begin);
                 if has_header {
                     self.first = Some(chunk);
                 } else {

@@ -11,10 +11,11 @@ use super::registry::Registry;
 use super::table::{Head, StreamTable};
 use crate::metadata::stream_entry::StreamEntry;
 use crate::shared::change_log::Consumer;
-use atoll_model::{RelationId, Result};
+use atoll_model::{RelationId, Result, costly_invariant, probes};
 use atoll_ports::change_log::{CapturedSegment, LogEvent, SpanKind};
 use atoll_ports::slots::Invalidation;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::task::delay_point;
 use atoll_ports::ticks;
 use futures::TryStreamExt as _;
 use std::sync::Weak;
@@ -84,7 +85,8 @@ pub(super) async fn run(client: Weak<SlotClient>, job: JobHandle, epoch: u64) {
 
 async fn pause(head_awaited: &Notify) {
     sleep(MIN_ROUND_INTERVAL).await;
-    let _ = timeout(ROUND_INTERVAL.saturating_sub(MIN_ROUND_INTERVAL), head_awaited.notified()).await;
+    let interval = probes::threshold("slots: pause of the merger", MIN_ROUND_INTERVAL, ROUND_INTERVAL);
+    let _ = timeout(interval.saturating_sub(MIN_ROUND_INTERVAL), head_awaited.notified()).await;
 }
 
 async fn round(client: &SlotClient, coordinator: &SlotCoordinator, state: &mut State) -> Result<Outcome> {
@@ -139,7 +141,9 @@ impl Merger<'_> {
             Ok(())
         };
         self.coordinator.update(reserve).await?;
+        delay_point("slots: before the head advances").await;
         self.table.write(Some(head), next, chunker.finish()).await?;
+        delay_point("slots: before the head is announced").await;
         self.coordinator.publish(Some(next));
         Ok(next)
     }
@@ -150,7 +154,10 @@ impl Merger<'_> {
         let stored = self.table.head().await?;
         let writer = rand::random();
         let head = match stored {
-            Some(stored) => Head { writer, ..stored },
+            Some(stored) => {
+                probes::rare("slots: a merger takes over a stream");
+                Head { writer, ..stored }
+            }
             None => {
                 // A slot that has a position has seen a head, so the table has lost its rows.
                 self.coordinator.invalidate(Invalidation::LostChanges, |_, _| true).await?;
@@ -174,6 +181,10 @@ impl Merger<'_> {
         while let Some(event) = segment.events.try_next().await? {
             match event {
                 LogEvent::Begin { stamp, catalog } => {
+                    costly_invariant!(
+                        head.stamp < stamp && stamp <= segment.span.through,
+                        "each transaction enters the stream in the round that passes its stamp"
+                    );
                     header = Header { length: 0, xid: 0, stamp, old_catalog: header.new_catalog, new_catalog: catalog };
                 }
                 LogEvent::Change(bytes) => match StreamEntry::decode(&bytes)? {
@@ -190,8 +201,9 @@ impl Merger<'_> {
                 },
                 LogEvent::Commit => chunker.commit(header),
             }
-            if chunker.ready.len() >= MAX_READY_CHUNKS {
+            if chunker.ready.len() >= probes::threshold("slots: chunks of a write", 1, MAX_READY_CHUNKS) {
                 self.table.write(Some(head), head, std::mem::take(&mut chunker.ready)).await?;
+                delay_point("slots: after chunks beyond the head").await;
             }
         }
         Ok(chunker)

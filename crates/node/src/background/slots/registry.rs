@@ -7,7 +7,7 @@
 use crate::cluster::term::wire::SlotHolder;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
-use atoll_model::{Error, ErrorKind, Result, StreamScope, StreamedTables, clock};
+use atoll_model::{Error, ErrorKind, Result, StreamScope, StreamedTables, clock, invariant, probes};
 use atoll_ports::site::Branch;
 use atoll_ports::slots::{Invalidation, Lsn, MAX_SLOTS, SlotDefinition, SlotInfo, SlotTotals};
 use serde::{Deserialize, Serialize};
@@ -128,6 +128,7 @@ impl Registry {
     pub(super) fn acquire(&mut self, name: &str, holder: SlotHolder) -> Result<()> {
         let slot = self.slots.get_mut(name).ok_or_else(|| undefined_slot_error(name))?;
         if let Some(other) = slot.holder.filter(|other| *other != holder) {
+            probes::rare("slots: a slot is held by another session");
             let message = format!("replication slot \"{name}\" is active for PID {}", other.pid);
             return Err(Error::new(ErrorKind::ObjectInUse, message));
         }
@@ -216,7 +217,20 @@ impl Registry {
 
     /// Lets the stream advance to `lsn`.
     pub(super) fn reserve(&mut self, lsn: u64) {
-        self.reserved = self.reserved.max(lsn.next_multiple_of(RESERVED_BYTES));
+        let step = probes::threshold("slots: reserved bytes", 4096, RESERVED_BYTES);
+        self.reserved = self.reserved.max(lsn.next_multiple_of(step));
+    }
+
+    /// Checks the rules for a change of the registry.
+    pub(super) fn check_follows(&self, earlier: &Registry) {
+        invariant!(earlier.reserved <= self.reserved, "reserved positions stay reserved");
+        for (name, slot) in &self.slots {
+            let Some(old) = earlier.slots.get(name) else { continue };
+            invariant!(old.position <= slot.position, "the position of slot {name} never moves back");
+            invariant!(old.invalidation.is_none() || slot.invalidation.is_some(), "slot {name} stays invalid");
+            let has_moved = old.position != slot.position;
+            invariant!(!has_moved || old.holder.is_some(), "only a holder moves slot {name}");
+        }
     }
 
     fn valid(&self) -> impl Iterator<Item = &SlotRecord> {

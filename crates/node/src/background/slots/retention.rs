@@ -9,9 +9,10 @@ use super::registry::Registry;
 use super::scope;
 use super::table::{Head, StreamTable};
 use crate::shared::change_log::{Consumer, MAX_CATALOG_BYTES, Progress, records};
-use atoll_model::{CatalogVersion, Result};
+use atoll_model::{CatalogVersion, Result, costly_invariant, probes};
 use atoll_ports::slots::Invalidation;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::task::delay_point;
 use atoll_ports::ticks;
 use metrics::{describe_gauge, gauge};
 use std::sync::Weak;
@@ -53,14 +54,15 @@ impl Drop for Retention {
 /// Runs until the node is dropped or steps down.
 pub(super) async fn run(client: Weak<SlotClient>, job: JobHandle, epoch: u64) {
     let mut retention = Retention::default();
-    ticks::pause(INTERVAL).await;
+    let interval = probes::threshold("slots: interval of retention", INTERVAL / 4, INTERVAL);
+    ticks::pause(interval).await;
     loop {
         let Some(client) = client.upgrade() else { return };
         let Ok(coordinator) = client.coordinator(epoch) else { return };
         let slot_ended = coordinator.slot_ended.clone();
         let result = Box::pin(retention.round(&client, &coordinator)).await;
         drop((client, coordinator));
-        let delay = job.record_round(result, INTERVAL);
+        let delay = job.record_round(result, interval);
         tokio::select! {
             () = slot_ended.notified() => {}
             () = ticks::pause(delay) => {}
@@ -101,9 +103,14 @@ impl Retention {
         };
         let table = StreamTable { node, id: head.table };
         let needed = table.first(oldest, head.lsn).await?;
+        costly_invariant!(
+            needed.as_ref().is_none_or(|chunk| chunk.restart <= oldest),
+            "the stream is kept from the oldest position of a slot"
+        );
         let (restart, catalogs) = needed.map_or((head.lsn, head.stamp), |chunk| (chunk.restart, chunk.after));
         let progress = Progress { changes: head.stamp, catalogs };
         let is_complete = client.change_log.current().advance(Consumer::Stream, log, progress).await?;
+        delay_point("slots: before the stream is trimmed").await;
         table.delete(self.deleted, restart, None).await?;
         self.deleted = self.deleted.max(restart);
         if self.measured != Some(catalog.version()) {

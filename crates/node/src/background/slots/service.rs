@@ -13,13 +13,14 @@ use crate::shared::change_log::{ChangeLog, await_writers, pause_at_stamp};
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
-use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId};
+use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId, costly_invariant, probes};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::slots::{
     LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo, SlotTotals,
 };
+use atoll_ports::task::delay_point;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ impl SlotService {
         let node = &*self.client.node;
         await_writers(node).await?;
         let pinned = slot.call(SlotAction::Pin).await?;
+        delay_point("slots: after a slot is pinned").await;
         let Some(reader) = reader else { return Ok(pinned) };
         let catalog_lock = node.catalog.lock().await?;
         let sites = streamed_sites(node, database);
@@ -68,7 +70,9 @@ impl SlotService {
         drop(catalog_lock);
         let stamp = stamp.ok_or_else(|| Error::internal("commits were paused without a stamp"))?;
         let Lsn(end) = self.end(true).await?;
-        first_after(slot, stamp, pinned, end).await
+        let start = first_after(slot, stamp, pinned, end).await?;
+        costly_invariant!(pinned <= start, "a slot starts within the part of the stream that it has kept");
+        Ok(start)
     }
 }
 
@@ -91,6 +95,7 @@ async fn first_after(slot: &SlotRef, stamp: Stamp, from: u64, end: u64) -> Resul
         let begin = cursor.position();
         let header = cursor.begin().await?;
         if header.stamp > stamp {
+            probes::rare("slots: a transaction follows the snapshot of a new slot");
             return Ok(begin);
         }
         cursor.skip_to(begin + header.length);
@@ -121,6 +126,7 @@ impl ReplicationSlots for SlotService {
                 Err(error) if error.kind() == ErrorKind::LockTimeout && !has_snapshot() => {}
                 start => break start?,
             }
+            probes::rare("slots: the start of a slot is retried");
             tokio::time::sleep(RETRY_DELAY).await;
         };
         let confirmed = AtomicU64::new(hold.slot.call(SlotAction::Confirm(start, SlotTotals::default())).await?);

@@ -5,20 +5,17 @@
 //! Invariant: a transaction that changes anything beyond the head locks the head and checks its writer. A deposed
 //! merger therefore cannot mix its chunks with those of its successor.
 
-use super::format::{CHUNK_BYTES, Chunk};
+use super::format::{Chunk, chunk_bytes};
 use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SqlType, Value};
+use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SqlType, Value, costly_invariant, invariant, probes};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{FragmentRef, Transaction as _};
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use futures::TryStreamExt as _;
 use std::ops::Bound;
 use std::sync::Arc;
-
-/// The range of LSNs that one transaction reads or deletes. It has the end of at least one chunk.
-const PAGE_BYTES: u64 = 4 * CHUNK_BYTES as u64;
 
 const HEAD_KEY: u64 = 0;
 
@@ -47,6 +44,11 @@ impl Head {
         let writer = u64::from_be_bytes(body.try_into().map_err(|_| damaged_error())?);
         Ok(Head { table, lsn: restart, stamp: after, writer })
     }
+}
+
+/// Returns the range of LSNs that one transaction reads or deletes. It has the end of at least one chunk.
+fn page_bytes() -> u64 {
+    4 * chunk_bytes() as u64
 }
 
 fn number(lsn: u64) -> Value {
@@ -98,7 +100,7 @@ impl<'a> StreamTable<'a> {
 
     /// Returns the first chunks that end after one LSN and at or before another.
     pub(super) async fn page(self, after: u64, through: u64) -> Result<Vec<Chunk>> {
-        self.begin(true).await?.scan(after, through.min(after + PAGE_BYTES), None, TYPES.len()).await
+        self.begin(true).await?.scan(after, through.min(after + page_bytes()), None, TYPES.len()).await
     }
 
     /// Like [`StreamTable::page`], but returns only one chunk, without its body.
@@ -119,6 +121,10 @@ impl<'a> StreamTable<'a> {
     pub(super) async fn write(self, old: Option<Head>, new: Head, chunks: Vec<Chunk>) -> Result<()> {
         let access = self.begin(false).await?;
         access.check_head(old).await?;
+        if let Some(old) = old {
+            invariant!(chunks.iter().all(|chunk| chunk.restart >= old.lsn), "the bytes up to the head never change");
+            costly_invariant!(old.lsn <= new.lsn && old.stamp <= new.stamp, "the head never moves back");
+        }
         let mut changes: Vec<RowChange> = chunks.into_iter().map(to_row).map(RowChange::Insert).collect();
         changes.push(match old {
             Some(old) => RowChange::Update { old: old.to_row(), new: new.to_row() },
@@ -135,9 +141,10 @@ impl<'a> StreamTable<'a> {
     /// Deletes the chunks that end in a range. With `head`, it checks that this is still the head.
     pub(super) async fn delete(self, mut after: u64, through: u64, head: Option<Head>) -> Result<()> {
         while let Some(first) = self.first(after, through).await? {
-            let last = through.min(first.end + PAGE_BYTES);
+            let last = through.min(first.end + page_bytes());
             let access = self.begin(false).await?;
             if head.is_some() {
+                probes::rare("slots: an interrupted round has left chunks beyond the head");
                 access.check_head(head).await?;
             }
             let chunks = access.scan(after, last, None, BODY_COLUMN).await?;

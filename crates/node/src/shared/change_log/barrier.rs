@@ -7,9 +7,10 @@ use super::orphans::{self, Unsettled};
 use super::records;
 use crate::cluster::term::{NodeRequest, View, term_ended};
 use crate::shared::context::NodeContext;
-use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId};
+use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, probes};
 use atoll_ports::change_log::{LogPosition, Stamp};
 use atoll_ports::join::try_join_all;
+use atoll_ports::task::delay_point;
 use futures::future::try_join;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -59,6 +60,7 @@ pub(crate) async fn drain_local(node: &NodeContext) -> Result<(u32, Vec<SiteId>)
 /// may still take effect.
 pub(super) async fn drain(node: &NodeContext) -> Result<Unsettled> {
     let (view, unknown) = drain_members(node).await?;
+    delay_point("capture: between drain and orphans").await;
     let mut unsettled = orphans::settle(node, view.as_ref(), ORPHANS_TIMEOUT).await;
     unsettled.extend(unknown.into_iter().map(|site| (site, orphans::unknown_outcome())));
     Ok(unsettled)
@@ -73,6 +75,7 @@ async fn drain_members(node: &NodeContext) -> Result<(Option<View>, Vec<SiteId>)
     let view = node.role.term.as_ref().map(|term| term.watch_view().borrow().clone());
     let mut members = view.iter().flat_map(|view| &view.members);
     if !members.all(|member| all.iter().any(|(number, _)| *number == member.number)) {
+        probes::rare("capture: a node has entered during a drain");
         return Err(Error::new(ErrorKind::LockTimeout, "a node entered the cluster while waiting for commits"));
     }
     // COMMIT PREPARED has no ticket if it has failed after its decision.
@@ -114,6 +117,7 @@ pub(super) async fn check_writers(node: &NodeContext) -> Result<()> {
     let others = call_others::<bool>(node, &NodeRequest::UncapturedWriters(log)).await?;
     // A transaction stays open until its prepared record is stored, so the records come last.
     if others.contains(&true) || has_uncaptured_writers(node, log) || has_uncaptured_prepared(node).await? {
+        probes::rare("capture: an open transaction bypasses the log");
         let message = "a transaction that began to write before the change log was turned on is still open";
         return Err(Error::new(ErrorKind::LockTimeout, message).hint("Find it in pg_stat_activity, and end it."));
     }
@@ -173,10 +177,12 @@ pub(crate) async fn pause_at_stamp<T>(
         let mut stamp = None;
         if needs_stamp {
             if !drain_for_snapshots(node).await? {
+                probes::rare("capture: an unsettled commit prevents a snapshot");
                 return Err(busy());
             }
             stamp = Some(node.commits.stamp().await?);
         }
+        delay_point("capture: while commits are paused").await;
         open.await.map(|opened| (opened, stamp))
     };
     let opened = timeout(PAUSE_TIMEOUT, paused).await.map_err(|_| busy())??;

@@ -5,7 +5,7 @@
 
 use super::keys::{FORMAT, key};
 use crate::metadata::persist::{self, MIN_DELTA_ALLOWANCE_BYTES};
-use atoll_model::{CATALOG_FORMAT, Catalog, CatalogVersion, Error, RelationId, Result};
+use atoll_model::{CATALOG_FORMAT, Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result, costly_invariant};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
@@ -69,7 +69,8 @@ pub(super) fn read(
     position: Option<ChainPosition>,
     last: &mut Option<(Stamp, Catalog)>,
 ) -> Result<Catalog> {
-    let missing = || Error::internal(format!("the change log has no catalog with stamp {stamp}"));
+    // The catalogs vanish under a reader whose slot is invalidated, or whose node is no longer the coordinator.
+    let missing = || Error::new(ErrorKind::DataCorrupted, format!("the change log has no catalog with stamp {stamp}"));
     let (chain, version) = position.map_or((stamp, CatalogVersion(0)), |own| (own.chain, own.version));
     let mut catalog: Catalog = match last.take() {
         Some((own, catalog)) if own == chain && catalog.version() <= version => catalog,
@@ -79,6 +80,7 @@ pub(super) fn read(
         let delta = persist::meta(branch)?.get(&delta_key(log, chain, catalog.version()))?.ok_or_else(missing)?;
         catalog = persist::decode_catalog_delta(&delta)?.apply(catalog).ok_or_else(missing)?;
     }
+    costly_invariant!(position.is_none() || catalog.version() == version, "the deltas lead to the record's catalog");
     // Copies then share the catalog's lookup tables, instead of building them again.
     let _ = catalog.written_format();
     *last = Some((chain, catalog.clone()));

@@ -3,9 +3,10 @@
 //! Invariant: transactions are ordered by stamp, and their entries by number. An entry that several replicas have
 //! recorded appears once. Memory is bounded by one page, one piece and one entry for each site.
 
+use super::audit::ReadAudit;
 use super::records::CatalogRecord;
 use crate::metadata::outbox::{self, CommitRecord, Outbox};
-use atoll_model::Result;
+use atoll_model::{Result, costly_invariant, invariant};
 use atoll_ports::change_log::{LogEvent, Span, Stamp};
 use atoll_ports::site::Site;
 use std::collections::VecDeque;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 pub(super) struct OutboxCursor {
     pub(super) outbox: Outbox,
     site: Arc<dyn Site>,
+    audit: Arc<ReadAudit>,
     /// The stamps that have not been fetched.
     unread: Span,
     page: VecDeque<CommitRecord>,
@@ -27,16 +29,18 @@ pub(super) struct OutboxCursor {
 }
 
 impl OutboxCursor {
-    pub(super) fn new(outbox: Outbox, site: Arc<dyn Site>, unread: Span) -> Self {
+    pub(super) fn new(outbox: Outbox, site: Arc<dyn Site>, audit: Arc<ReadAudit>, unread: Span) -> Self {
         let (page, current, buffer, offset, entry) = Default::default();
-        OutboxCursor { outbox, site, unread, page, current, buffer, offset, entry }
+        OutboxCursor { outbox, site, audit, unread, page, current, buffer, offset, entry }
     }
 
     /// Returns the stamp of the next transaction.
     async fn peek(&mut self) -> Result<Option<Stamp>> {
         while self.page.is_empty() && self.unread.after < self.unread.through {
             let page = self.outbox.page(&*self.site, self.unread.after, self.unread.through).await?;
-            self.unread.after = page.last().map_or(self.unread.through, |record| record.stamp);
+            let end = page.last().map_or(self.unread.through, |record| record.stamp);
+            self.audit.record_read(&self.outbox, self.unread.after, end, &page);
+            self.unread.after = end;
             self.page.extend(page.into_iter().filter(|record| record.bytes() > 0));
         }
         Ok(self.page.front().map(|record| record.stamp))
@@ -44,6 +48,8 @@ impl OutboxCursor {
 
     /// Starts a transaction, which need not have written at this site.
     async fn enter(&mut self, stamp: Stamp) -> Result<()> {
+        let is_exhausted = self.current.is_none() && self.entry.is_none() && self.buffer.is_empty();
+        invariant!(is_exhausted, "a transaction begins only after all entries of the previous one");
         if self.page.front().is_some_and(|record| record.stamp == stamp) {
             self.current = self.page.pop_front().map(|record| (record, 0));
         }
@@ -78,6 +84,8 @@ pub(super) struct Merge {
     pub(super) cursors: Vec<OutboxCursor>,
     records: VecDeque<CatalogRecord>,
     catalog: Stamp,
+    /// The stamp of the last transaction that has begun.
+    last_stamp: Option<Stamp>,
     /// The remaining DDL entries of the current transaction, or `None` between transactions.
     schema_changes: Option<VecDeque<(u64, Vec<u8>)>>,
 }
@@ -85,7 +93,7 @@ pub(super) struct Merge {
 impl Merge {
     /// `catalog` is in force at the start of the span, and `records` are the catalog changes within it.
     pub(super) fn new(cursors: Vec<OutboxCursor>, catalog: Stamp, records: Vec<CatalogRecord>) -> Self {
-        Merge { cursors, records: records.into(), catalog, schema_changes: None }
+        Merge { cursors, records: records.into(), catalog, last_stamp: None, schema_changes: None }
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<LogEvent<Vec<u8>>>> {
@@ -96,11 +104,18 @@ impl Merge {
         {
             return Ok(Some(LogEvent::Change(entry)));
         }
-        let mut event = LogEvent::Commit;
+        let mut event = LogEvent::<Vec<u8>>::Commit;
         for cursor in &mut self.cursors {
             if let Some((_, bytes)) = cursor.entry.take_if(|(number, _)| Some(*number) == lowest) {
+                if let LogEvent::Change(other) = &event {
+                    costly_invariant!(*other == bytes, "all replicas record the same entry under one number");
+                }
                 event = LogEvent::Change(bytes);
                 cursor.advance().await?;
+                costly_invariant!(
+                    cursor.entry.as_ref().is_none_or(|(number, _)| Some(*number) > lowest),
+                    "the numbers of a transaction's entries ascend"
+                );
             }
         }
         if lowest.is_none() {
@@ -116,6 +131,8 @@ impl Merge {
             lowest = cursor.peek().await?.into_iter().chain(lowest).min();
         }
         let Some(stamp) = lowest else { return Ok(None) };
+        costly_invariant!(self.last_stamp < Some(stamp), "transactions are merged in the order of their stamps");
+        self.last_stamp = Some(stamp);
         for cursor in &mut self.cursors {
             cursor.enter(stamp).await?;
         }

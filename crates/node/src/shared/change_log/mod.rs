@@ -9,11 +9,13 @@
 //! | `records` | catalog changes and the archiver's state, on the home site |
 //! | `plan` | decides what the next segment covers |
 //! | `merge` | merges the outboxes into one sequence of transactions |
+//! | `audit` | checks the invariant below in tests |
 //! | `service` | reads and trims the outboxes for both consumers, and implements the archiver's port |
 //!
 //! Invariant: outboxes are read only up to a stamp below which no commit can still take effect. Such a range never
 //! changes, so it needs no snapshot and can be read again after a crash.
 
+mod audit;
 mod barrier;
 mod catalogs;
 mod keys;

@@ -11,7 +11,7 @@ use crate::cluster::term::record::TermRecord;
 use crate::cluster::term::{Term, View};
 use crate::metadata::outbox::Outbox;
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, Error, ErrorKind, Result, SiteEngine, SiteId};
+use atoll_model::{Catalog, Error, ErrorKind, Result, SiteEngine, SiteId, probes};
 use atoll_ports::cluster::Release;
 use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::join::join_all;
@@ -42,7 +42,10 @@ pub(super) async fn settle(node: &NodeContext, view: Option<&View>, limit: Durat
     for (outbox, result) in outboxes.iter().zip(results) {
         match result.unwrap_or_else(|_| Err(unknown_outcome())) {
             Ok(()) => _ = node.commits.settled_sites.lock().insert(outbox.site(), ended_count),
-            Err(error) => _ = unsettled.insert(outbox.site(), error),
+            Err(error) => {
+                probes::rare("capture: a site may have orphans");
+                unsettled.insert(outbox.site(), error);
+            }
         }
     }
     unsettled
@@ -78,6 +81,7 @@ async fn settle_site(node: &NodeContext, catalog: &Catalog, view: Option<&View>,
 
 async fn settle_group(term: &Term, view: &View, group: &dyn Site, outbox: &Outbox) -> Result<()> {
     while group_origins(term, group, outbox).await?.into_iter().any(|number| view.has_number_ended(number)) {
+        probes::rare("capture: a group has a branch of an ended incarnation");
         sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -4,11 +4,12 @@
 //! each of its catalogs, every logged fragment had a replica on a site that is read and has not lost its outbox since.
 
 use super::records::CatalogRecord;
-use atoll_model::SiteId;
+use atoll_model::{SiteId, probes};
 use atoll_ports::change_log::{Span, SpanKind, Stamp};
+use std::time::Duration;
 
-/// The longest time from a segment's first transaction to its end, in microseconds.
-const MAX_SEGMENT_MICROS: i64 = 30_000_000;
+/// The longest time from a segment's first transaction to its end.
+const MAX_SEGMENT_TIME: Duration = Duration::from_secs(30);
 
 /// Whether the readable sites have all changes.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +40,10 @@ pub(super) fn coverage(records: &[CatalogRecord], through: Stamp, is_readable: i
 
 /// Returns the span that follows `after` and ends at `limit` or earlier. `first` is its first transaction.
 pub(super) fn next_span(records: &[CatalogRecord], after: Stamp, first: Option<Stamp>, limit: Stamp) -> Span {
-    let through = first.map_or(limit, |first| limit.min(Stamp { time: first.time + MAX_SEGMENT_MICROS, ..first }));
+    // A segment must span more than a round of the archiver, which would otherwise never catch up.
+    let longest = probes::threshold("capture: time of a segment", Duration::from_secs(3), MAX_SEGMENT_TIME);
+    let through =
+        first.map_or(limit, |first| limit.min(Stamp { time: first.time + longest.as_micros() as i64, ..first }));
     // A span must not end at a time that its coordinator may never have reached.
     let through = if through.run == limit.run { through } else { limit };
     match records.iter().find(|record| after < record.stamp && record.stamp <= through && record.has_gap()) {

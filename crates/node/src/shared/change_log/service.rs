@@ -5,6 +5,7 @@
 //!   outboxes and the catalog records read.
 //! - A change is deleted only after each consumer in the catalog has passed it.
 
+use super::audit::ReadAudit;
 use super::barrier;
 use super::merge::{Merge, OutboxCursor};
 use super::orphans::Unsettled;
@@ -15,12 +16,13 @@ use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::stream_entry;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId, clock};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId, clock, costly_invariant, probes};
 use atoll_ports::change_log::{
     CapturedSegment, ChangeCapture, LogEvent, LogPosition, LogStatus, SequencePositions, Span, SpanKind, Stamp,
 };
 use atoll_ports::join::join_all;
 use atoll_ports::site::Site;
+use atoll_ports::task::delay_point;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -83,6 +85,7 @@ pub(crate) struct CaptureService {
     backlog: Mutex<BTreeMap<(Consumer, FragmentId), (Stamp, u64)>>,
     /// The catalog that was read last, and its chain. The next one usually takes only one delta.
     last_catalog: Mutex<Option<(Stamp, Catalog)>>,
+    audit: Arc<ReadAudit>,
 }
 
 impl CaptureService {
@@ -95,6 +98,7 @@ impl CaptureService {
             trimmed: Mutex::default(),
             backlog: Mutex::default(),
             last_catalog: Mutex::default(),
+            audit: Arc::default(),
         })
     }
 
@@ -131,6 +135,7 @@ impl CaptureService {
     /// Returns a stamp below which all commits have ended, and the sites at which some may still take effect.
     async fn close_stamp(&self) -> Result<(Stamp, Unsettled)> {
         let stamp = self.node.commits.stamp().await?;
+        delay_point("capture: between stamp and drain").await;
         Ok((stamp, barrier::drain(&self.node).await?))
     }
 
@@ -146,8 +151,9 @@ impl CaptureService {
         let open = async {
             let site = self.settled_site(outbox).await?;
             let first = outbox.first(&*site, after, limit).await?;
-            if first.is_some() {
-                outbox.seal(&*site, limit).await?;
+            match first {
+                Some(_) => outbox.seal(&*site, limit).await?,
+                None => self.audit.record_read(outbox, after, limit, &[]),
             }
             Ok::<_, Error>(first)
         };
@@ -159,10 +165,11 @@ impl CaptureService {
         let mut after = self.trimmed.lock().get(&outbox.replica.fragment).copied().unwrap_or_default();
         while after < through {
             let page = outbox.page(&*site, after, through).await?;
+            after = page.last().map_or(through, |record| record.stamp);
+            self.audit.record_trim(outbox, after, &page);
             if !page.is_empty() {
                 outbox.delete(&*site, &page).await?;
             }
-            after = page.last().map_or(through, |record| record.stamp);
             self.trimmed.lock().insert(outbox.replica.fragment, after);
         }
         Ok(())
@@ -192,6 +199,7 @@ impl CaptureService {
     ) -> Result<CapturedSegment> {
         let node = &*self.node;
         let epoch = self.epoch()?;
+        let is_retained = self.trimmed.lock().values().all(|trimmed| *trimmed <= after);
         let _planning = self.planning.lock().await;
         let (limit, unsettled) = self.close_stamp().await?;
         let catalog = node.catalog.latest();
@@ -199,8 +207,10 @@ impl CaptureService {
         outboxes.retain(|outbox| !unsettled.contains_key(&outbox.site()));
         let opened = join_all(outboxes.iter().map(|outbox| self.open(outbox, after, limit))).await;
         let opened: BTreeMap<SiteId, Result<Option<Stamp>>> = outboxes.iter().map(Outbox::site).zip(opened).collect();
+        delay_point("capture: after the outboxes are opened").await;
         // A later coordinator may have emptied the outboxes.
         node.role.confirm_coordinator(epoch).await?;
+        costly_invariant!(after < limit, "the new stamp {limit} follows the consumer's position {after}");
         check_not_purged(node, outboxes.iter())?;
         // A sequence that is dropped from now on has its position in a record.
         let mut sequences = SequencePositions::new();
@@ -217,17 +227,23 @@ impl CaptureService {
         if records::last_loss(&*home, log)? > after {
             return Ok(lost_segment(after, limit));
         }
+        costly_invariant!(is_retained, "no change is deleted before each consumer has passed it");
         let first = opened.values().flatten().flatten().min().copied();
         let span = pending.unwrap_or_else(|| plan::next_span(&records, after, first, limit));
+        costly_invariant!(span.after == after && span.through <= limit, "a segment covers only drained stamps");
         match plan::coverage(&records, span.through, |site| opened.get(&site).is_some_and(Result::is_ok)) {
             Coverage::Lost => Ok(lost_segment(after, limit)),
             Coverage::Needs(site) => {
+                probes::rare("capture: a segment waits for an unreadable site");
                 let cause = opened.get(&site).and_then(|opened| opened.as_ref().err());
                 let cause = cause.or(unsettled.get(&site)).map_or("it has no outbox", Error::message);
                 let message = format!("cannot read the changes at site \"{}\": {cause}", catalog.sites().name_of(site));
                 Err(Error::new(ErrorKind::SiteUnavailable, message))
             }
             Coverage::Complete => {
+                if !unsettled.is_empty() || opened.values().any(Result::is_err) {
+                    probes::rare("capture: a segment skips an unreadable site");
+                }
                 outboxes.retain(|outbox| matches!(opened.get(&outbox.site()), Some(Ok(Some(_)))));
                 self.segment(span, outboxes, records, sequences)
             }
@@ -279,6 +295,7 @@ impl CaptureService {
         }
         records::trim(&*home, log, passed.catalogs, passed.changes)?;
         home.commit().await?;
+        delay_point("capture: before the outboxes are trimmed").await;
         let outboxes = Outbox::all(&catalog);
         self.trimmed.lock().retain(|fragment, _| outboxes.iter().any(|outbox| outbox.replica.fragment == *fragment));
         let trimmed = outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.trim_outbox(outbox, passed.changes)));
@@ -306,7 +323,7 @@ impl CaptureService {
         let mut cursors = vec![];
         for outbox in outboxes {
             let site = self.node.sites.get(outbox.site())?.site;
-            cursors.push(OutboxCursor::new(outbox, site, span));
+            cursors.push(OutboxCursor::new(outbox, site, self.audit.clone(), span));
         }
         let state = Box::new((self.node.clone(), self.epoch()?, Merge::new(cursors, catalog, records)));
         Ok(CapturedSegment {

@@ -8,9 +8,9 @@
 
 use crate::metadata::outbox::Outbox;
 use crate::shared::context::NodeContext;
-use atoll_model::{CommitTime, ErrorKind, Outcome, Result};
+use atoll_model::{CommitTime, ErrorKind, Outcome, Result, probes};
 use atoll_ports::change_log::Stamp;
-use atoll_ports::task::TaskScope;
+use atoll_ports::task::{TaskScope, delay_point};
 use atoll_ports::work;
 use futures::future::try_join;
 use std::sync::{Arc, Weak};
@@ -40,6 +40,7 @@ impl CommitTicket {
         drop(lock);
         let mut ticket =
             CommitTicket { node: node.clone(), number, stamp: Stamp::default(), floor: None, outboxes: vec![] };
+        delay_point("capture: between ticket and stamp").await;
         match node.role.follower_term().filter(|_| needs_floor) {
             Some(term) => {
                 let (stamp, floor) = try_join(work::fork(node.commits.commit_stamp()), work::fork(term.now())).await?;
@@ -48,6 +49,7 @@ impl CommitTicket {
             }
             None => ticket.stamp = node.commits.commit_stamp().await?,
         }
+        delay_point("capture: after the stamp of a commit").await;
         Ok(ticket)
     }
 
@@ -71,6 +73,7 @@ impl Drop for CommitTicket {
         if outboxes.is_empty() {
             return self.node.commits.end(self.number);
         }
+        probes::rare("capture: a logged commit has an unknown outcome");
         self.node.commits.mark_unknown(self.number, outboxes.iter().map(Outbox::site).collect());
         if let Some(tasks) = TaskScope::try_current() {
             tasks.spawn(seal(Arc::downgrade(&self.node), self.number, self.stamp, outboxes));
@@ -79,12 +82,14 @@ impl Drop for CommitTicket {
 }
 
 async fn seal(node: Weak<NodeContext>, ticket: u64, stamp: Stamp, mut outboxes: Vec<Outbox>) {
+    delay_point("capture: before a stamp is sealed").await;
     while let Some(node) = node.upgrade().filter(|node| !node.coordinator.has_ended()) {
         let Some(outbox) = outboxes.last().cloned() else { return node.commits.end(ticket) };
         let sealed = async { outbox.seal(&*node.sites.get(outbox.site())?.site, stamp).await };
         if !outbox.is_in(&node.catalog.latest()) || sealed.await.is_ok() {
             outboxes.pop();
         } else {
+            probes::rare("capture: a seal is retried");
             drop(node);
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -3,7 +3,7 @@
 //! The archive gets a write's deletes first, and an update of a key as a delete and an insert. The stream gets what
 //! PostgreSQL would send. Where the two agree, as they do for most writes, they share the entries.
 
-use super::entries::{ChangeRef, Entry, EntryEncoder, MAX_ENTRY_ROWS};
+use super::entries::{ChangeRef, Entry, EntryEncoder, max_entry_rows};
 use super::order;
 use crate::rows;
 use crate::transaction::placement::PlacedChange;
@@ -38,7 +38,7 @@ impl Audience {
         }
         let visible = placed.iter().filter(|change| !is_relocation(change));
         let changes = visible.map(|own| (own.to.or(own.from).unwrap_or_default(), ChangeRef::of(&own.change)));
-        for run in order::applicable(table, changes.collect()).chunks(MAX_ENTRY_ROWS) {
+        for run in order::applicable(table, changes.collect()).chunks(max_entry_rows()) {
             // The commit is atomic, so any fragment that it writes to can record the changes of the others.
             let (fragment, _) = run[0];
             let entry = encoder.encode(fragment, run.iter().map(|(_, change)| *change).collect())?;
@@ -65,7 +65,7 @@ fn for_archive(encoder: &EntryEncoder, table: &Table, placed: &[PlacedChange]) -
     }
     ordered.sort_by_key(|(group, _)| *group);
     let mut entries = vec![];
-    for group in ordered.chunk_by(|a, b| a.0 == b.0).flat_map(|group| group.chunks(MAX_ENTRY_ROWS)) {
+    for group in ordered.chunk_by(|a, b| a.0 == b.0).flat_map(|group| group.chunks(max_entry_rows())) {
         let ((_, fragment), _) = group[0];
         entries.push(encoder.encode(fragment, group.iter().map(|(_, change)| *change).collect())?);
     }
@@ -77,7 +77,7 @@ fn can_share(table: &Table, placed: &[PlacedChange], archived: &[Entry]) -> bool
     let keys = if placed.len() == 1 { vec![table.key_positions()] } else { order::unique_keys(table) };
     let updates_key = |own: &PlacedChange| keys.iter().any(|key| ChangeRef::of(&own.change).updates_key(key));
     let differs = |own: &PlacedChange| updates_key(own) || is_relocation(own);
-    (archived.len() == 1 || placed.len() > MAX_ENTRY_ROWS) && !placed.iter().any(differs)
+    (archived.len() == 1 || placed.len() > max_entry_rows()) && !placed.iter().any(differs)
 }
 
 /// Returns true if a row only follows its parent to another fragment.

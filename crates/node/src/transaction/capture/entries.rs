@@ -4,11 +4,16 @@
 
 use crate::metadata::outbox;
 use crate::metadata::stream_entry::StreamEntry;
-use atoll_model::{ColumnId, DatabaseId, RelationId, Result, Row, Table};
+use atoll_model::{ColumnId, DatabaseId, RelationId, Result, Row, Table, probes};
 use atoll_ports::site::RowChange;
 use serde::Serialize;
 
-pub(super) const MAX_ENTRY_ROWS: usize = 128;
+const MAX_ENTRY_ROWS: usize = 128;
+
+/// Returns the most changes that one entry may have.
+pub(super) fn max_entry_rows() -> usize {
+    probes::threshold("capture: rows of an entry", 1, MAX_ENTRY_ROWS)
+}
 
 /// Encoded changes, and the fragment at whose sites they are recorded.
 pub(in crate::transaction) struct Entry {

@@ -15,15 +15,19 @@ use super::branches::{BranchList, Branches};
 use super::pending_catalog::CatalogOverlay;
 use super::placement::PlacedChange;
 use super::publication_gates;
-use crate::metadata::outbox::{self, CommitRecord, Outbox, PIECE_BYTES, Pieces};
+use crate::metadata::outbox::{self, CommitRecord, Outbox, Pieces};
 use crate::metadata::stream_entry::{Omissions, StreamEntry};
 use crate::shared::change_log::CommitTicket;
 use crate::shared::change_log::records::{self, SchemaEffects};
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table, costly_invariant,
+    probes,
+};
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
 use atoll_ports::group::Blob;
 use atoll_ports::slots::LogicalMessage;
+use atoll_ports::task::delay_point;
 use entries::Entry;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -131,6 +135,7 @@ type Piece = (Outbox, Pieces, Vec<u8>);
 impl SiteStream {
     fn extend_tail(&mut self, number: u64, entry: &[u8]) -> Result<()> {
         let mut tail = self.tail.lock();
+        costly_invariant!(self.length <= tail.len(), "a shared buffer keeps the entries before each savepoint");
         tail.truncate(self.length);
         tail.reserve(entry.len() + 20);
         *tail = outbox::encode(&(number, entry.len()), std::mem::take(&mut *tail))?;
@@ -141,10 +146,11 @@ impl SiteStream {
 
     fn append(&mut self, number: u64, entry: &[u8], complete: &mut Vec<Piece>) -> Result<()> {
         self.extend_tail(number, entry)?;
-        if self.length >= PIECE_BYTES {
+        let piece_bytes = outbox::piece_bytes();
+        if self.length >= piece_bytes {
             let tail = self.tail.lock();
-            self.length %= PIECE_BYTES;
-            for piece in tail.chunks_exact(PIECE_BYTES) {
+            self.length %= piece_bytes;
+            for piece in tail.chunks_exact(piece_bytes) {
                 complete.push((self.outbox.clone(), self.pieces, piece.to_vec()));
                 self.pieces.count += 1;
             }
@@ -476,6 +482,7 @@ impl Capture<'_> {
         let mut ticket = CommitTicket::acquire(self.node, needs_floor).await?;
         let writes = streams.iter().map(|stream| self.write_record(branches, stream, &ticket));
         join_all(writes).await.into_iter().collect::<Result<()>>()?;
+        delay_point("capture: after the commit records").await;
         ticket.outboxes = streams.into_iter().map(|stream| stream.outbox).collect();
         Ok(ticket)
     }
@@ -486,7 +493,11 @@ impl Capture<'_> {
         let branch = branches.iter().find(|(other, _)| *other == participant);
         let (_, branch) = branch.ok_or_else(|| Error::internal(format!("site {site} has changes but no branch")))?;
         let mut tail = std::mem::take(&mut *stream.tail.lock());
+        costly_invariant!(stream.length <= tail.len(), "a commit record has all entries after the pieces");
         tail.truncate(stream.length);
+        if stream.pieces.count > 0 {
+            probes::rare("capture: a commit record follows pieces");
+        }
         let record = CommitRecord { stamp: ticket.stamp, pieces: stream.pieces, tail };
         let outcome = if self.node.role.term.is_some() && self.node.sites.is_timestamped_group(participant) {
             stream.outbox.buffer_record(&**branch, record).await

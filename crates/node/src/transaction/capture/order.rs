@@ -5,7 +5,7 @@
 
 use super::entries::ChangeRef;
 use crate::rows::{self, Key};
-use atoll_model::{Row, Table};
+use atoll_model::{Row, Table, invariant, probes};
 
 /// A change, and the position of a fragment that it writes to.
 pub(super) type Placed<'a> = (usize, ChangeRef<'a>);
@@ -49,7 +49,8 @@ pub(super) fn applicable<'a>(table: &Table, changes: Vec<Placed<'a>>) -> Vec<Pla
     if !changes.iter().any(frees_key) || !changes.iter().any(takes_key) {
         return changes;
     }
-    let mut ordered = Vec::with_capacity(changes.len());
+    let count = changes.len();
+    let mut ordered = Vec::with_capacity(count);
     let mut key_updates = vec![];
     let mut others = vec![];
     for (fragment, change) in changes {
@@ -61,6 +62,7 @@ pub(super) fn applicable<'a>(table: &Table, changes: Vec<Placed<'a>>) -> Vec<Pla
     }
     add_key_updates(&key_updates, find_blockers(&keys, &key_updates), &mut ordered);
     ordered.extend(others);
+    invariant!(ordered.len() >= count, "reordering drops no change");
     ordered
 }
 
@@ -105,6 +107,7 @@ fn add_key_updates<'a>(updates: &[KeyUpdate<'a>], mut blockers: Vec<Vec<usize>>,
                     stack.push(index);
                 }
                 Some((index, State::Waiting)) => {
+                    probes::rare("capture: updates of keys form a cycle");
                     states[index] = State::Deleted;
                     ordered.push((updates[index].fragment, ChangeRef::Delete(updates[index].old)));
                 }

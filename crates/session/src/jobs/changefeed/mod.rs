@@ -17,6 +17,7 @@ use atoll_backup::feed::FeedReader;
 use atoll_model::{Changefeed, Error, ErrorKind, RelationId, Result, clock};
 use atoll_ports::changefeed::{FeedMetrics, FeedPhase, FeedPosition, FeedProgress};
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::task::delay_point;
 use atoll_query::broker::feeds;
 use publish::publish;
 use std::sync::{Arc, Weak};
@@ -119,6 +120,7 @@ impl Worker {
         }
         let source = feed.clone();
         let envelopes = atoll_backup::blocking(move || envelope::encode(&source.name, events)).await?;
+        delay_point("changefeed: before a batch is published").await;
         publish(engine, feed, old, new, envelopes).await.map(|()| true)
     }
 

@@ -4,7 +4,7 @@
 
 use crate::statement::slots;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, clock};
+use atoll_model::{Error, Result, clock, probes};
 use atoll_ports::replication::{Feedback, OutputBatch, Sender, SenderState};
 use atoll_ports::session::Canceller;
 use atoll_ports::slots::{Lsn, Slot, SlotEvent, SlotEvents};
@@ -126,7 +126,8 @@ impl Reader {
         let mut sample = None;
         let mut has_caught_up = false;
         let mut event = slots::next_event(&mut self.events).await?;
-        for count in 1..=BATCH_EVENTS {
+        let most_events = probes::threshold("slots: events of a batch", 1, BATCH_EVENTS);
+        for count in 1..=most_events {
             let known = batch.messages.len();
             self.decoder.decode(&event, &mut batch.messages)?;
             bytes += batch.messages[known..].iter().map(|message| message.data.len()).sum::<usize>();
@@ -135,7 +136,7 @@ impl Reader {
             if let SlotEvent::Commit(transaction) = &event {
                 sample = Some((transaction.end_lsn, transaction.committed_at));
             }
-            if bytes >= BATCH_BYTES || count == BATCH_EVENTS {
+            if bytes >= BATCH_BYTES || count == most_events {
                 break;
             }
             let Some(ready) = slots::next_event(&mut self.events).now_or_never() else { break };
