@@ -56,16 +56,19 @@ fn uses_tiny_segments() -> bool {
     std::env::var_os("ATOLL_TEST_TINY_SEGMENTS").is_some()
 }
 
-pub(crate) async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
+pub(crate) fn store_options(config: &ServeConfig) -> StoreOptions {
     let sizes = MemorySizes::of(config);
-    let options = StoreOptions {
+    StoreOptions {
         cache_bytes: sizes.blocks.0,
         group_bytes: sizes.commit_round().as_usize(),
         memtable_bytes: (config.cache.write_buffer.0 / 2).max(1 << 20),
         transaction_bytes: usize::try_from(config.cache.transaction.0).unwrap_or(usize::MAX),
         segments: if uses_tiny_segments() { SegmentOptions::tiny() } else { SegmentOptions::default() },
         ..StoreOptions::default()
-    };
+    }
+}
+
+pub(crate) async fn open_store(config: &ServeConfig, options: StoreOptions) -> Result<Arc<Store>, StartError> {
     let data = config.data.clone();
     let store = tokio::task::spawn_blocking(move || Store::open(data, options))
         .await

@@ -19,8 +19,8 @@ use atoll_storage::Store;
 use tokio::sync::watch;
 
 use crate::clock::Clock;
-use crate::components::open_store;
 pub use crate::components::{StartError, front, initial_password, peer_tls, sites, sql_engine, workspace};
+use crate::components::{open_store, store_options};
 use crate::config::ServeConfig;
 use crate::gauges::{self, TransactionCounter};
 use crate::memory::MemorySizes;
@@ -111,7 +111,7 @@ impl RunningServer {
     /// Stops accepting connections, lets running statements finish, and closes the storage.
     pub async fn shutdown(self) {
         if let Backend::Clustered(member) = &self.backend {
-            member.drain(&self.front).await;
+            member.drain(self.front.drain()).await;
         }
         self.front.shutdown().await;
         // The handle keeps the SQL engine alive, which must not outlive the node.
@@ -197,6 +197,33 @@ impl Process for StandaloneProcess {
     }
 }
 
+/// A standalone server without its listeners.
+pub(crate) struct Standalone {
+    pub(crate) node: Arc<Node>,
+    pub(crate) database: watch::Receiver<Availability>,
+    /// The disk is measured until this is dropped.
+    pub(crate) disk: Arc<DiskProbe>,
+}
+
+impl Standalone {
+    pub(crate) async fn open(config: &ServeConfig, store: &Arc<Store>) -> atoll_model::Result<Standalone> {
+        let embedded = EmbeddedEngine::new(store.clone(), LOCAL_PARTICIPANT, MemorySizes::of(config).columns.0)?;
+        gauges::watch_segments(Arc::downgrade(&embedded));
+        let directory = crate::directory::identity(&config.data);
+        let engine = Arc::downgrade(&embedded);
+        let environment = StandaloneEnvironment(embedded.clone(), Replicator::new(embedded, None), directory);
+        let node = Node::open(Box::new(environment)).await?;
+        let scrubbed = Arc::downgrade(&node);
+        scrub::start(config, engine, move || scrubbed.upgrade());
+        let database = atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
+        let disk = Arc::new(DiskProbe::default());
+        let open_transactions = Backend::Standalone(node.clone()).transaction_counter();
+        // An idle server leaves its disk alone.
+        disk.start(store, config.data.clone(), move || open_transactions() > 0)?;
+        Ok(Standalone { node, database, disk })
+    }
+}
+
 /// Starts a standalone server, or a cluster node if `node_id` is set.
 pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     // Files that the server creates must be private to its user.
@@ -212,8 +239,8 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
         atoll_backup::KeyFile::read(path).await?;
     }
     let store = match config.node_id {
-        Some(id) => cluster::open_store(config, NodeId(id)).await?,
-        None => open_store(config).await?,
+        Some(id) => cluster::open_store(config, NodeId(id), cluster::OpenOptions::of(config)).await?,
+        None => open_store(config, store_options(config)).await?,
     };
     crate::reclaim::start(Arc::downgrade(&store), MemorySizes::of(config));
     let (backend, front) = match config.node_id {
@@ -224,24 +251,11 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             (Backend::Clustered(member), front)
         }
         None => {
-            let embedded = EmbeddedEngine::new(store.clone(), LOCAL_PARTICIPANT, columns.0)?;
-            gauges::watch_segments(Arc::downgrade(&embedded));
-            let directory = crate::directory::identity(&config.data);
-            let engine = Arc::downgrade(&embedded);
-            let environment = StandaloneEnvironment(embedded.clone(), Replicator::new(embedded, None), directory);
-            let node = Node::open(Box::new(environment)).await?;
-            let weak_node = Arc::downgrade(&node);
-            scrub::start(config, engine, move || weak_node.upgrade());
-            let database =
-                atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
+            let Standalone { node, database, disk } = Standalone::open(config, &store).await?;
             let first_password = initial_password(config)?;
             let front = front(config)?;
             let password_pending = password::set_in_background(database.clone(), first_password);
             let backend = Backend::Standalone(node.clone());
-            let disk = Arc::new(DiskProbe::default());
-            let open_transactions = backend.transaction_counter();
-            // An idle server leaves its disk alone.
-            disk.start(&store, config.data.clone(), move || open_transactions() > 0)?;
             let process = Arc::new(StandaloneProcess { node, clock: Clock::new(store.clone()), disk });
             let front = atoll_front::serve(FrontConfig { password_pending, ..front }, database, process).await?;
             (backend, front)

@@ -6,7 +6,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::STACK_BYTES;
 use atoll_ports::task;
 use std::io;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 /// An event loop thread. Dropping this stops the thread and all of its tasks.
@@ -22,12 +22,18 @@ impl EventLoop {
     /// # Errors
     /// `Io` if the operating system cannot create the thread or its event queue.
     pub fn start(name: &str) -> Result<Self> {
-        Self::spawn_thread(name)
+        Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .and_then(|runtime| Self::drive(name, runtime))
             .map_err(|error| Error::new(ErrorKind::Io, format!("could not start thread \"{name}\": {error}")))
     }
 
-    fn spawn_thread(name: &str) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+    /// Starts a thread that runs a single-threaded `runtime`.
+    ///
+    /// # Errors
+    /// If the operating system cannot create the thread.
+    pub fn drive(name: &str, runtime: Runtime) -> io::Result<Self> {
         let handle = runtime.handle().clone();
         let (running, dropped) = oneshot::channel::<()>();
         // The thread ends when the sender is dropped.

@@ -36,7 +36,7 @@ thread_local! {
     static WOKEN: RefCell<Option<VecDeque<Arc<SharedTask>>>> = const { RefCell::new(None) };
 }
 
-/// Declares that the calling thread runs the node's event loop, and nothing else. A simulated node has no such thread.
+/// Declares that the calling thread runs the node's event loop, and nothing else.
 pub fn mark_event_loop() {
     EVENT_LOOP.set(Some(thread::current().id()));
 }

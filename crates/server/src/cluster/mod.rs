@@ -58,11 +58,12 @@ use crate::gauges::TransactionCounter;
 use crate::memory::MemorySizes;
 use crate::{components, password};
 use healing::{DataDirectory, Healer};
-pub(crate) use healing::{explain_failed_start, open_store};
+pub(crate) use healing::{OpenOptions, explain_failed_start, open_store};
 use process::ThisNode;
 use services::Services;
 use site_host::participant;
 use startup::Startup;
+use statement_runtime::Runtimes;
 
 impl RunningNode {
     /// Returns a function that counts this node's open transactions in the current term.
@@ -80,8 +81,8 @@ pub struct RunningNode {
     rpc_server: RpcServer,
     process: Arc<ThisNode>,
     startup_task: Task<()>,
-    /// The task that watches the store, unless the node is simulated.
-    healer_task: Option<Task<()>>,
+    /// The task that watches the store.
+    healer_task: Task<()>,
     /// Becomes true when the process must start again to replace a damaged store.
     must_restart: watch::Receiver<bool>,
     /// Receives the outcome of the startup. `None` once it has been received.
@@ -102,9 +103,9 @@ pub async fn start(
     store: Arc<Store>,
 ) -> Result<(RunningNode, FrontHandle), StartError> {
     let initial_password = components::initial_password(config)?;
-    let event_loop = EventLoop::start("atoll-nodes")?;
-    let (mut member, availability) =
-        start_without_listeners(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
+    let runtimes = Runtimes::start()?;
+    let statements = TaskScope::on(runtimes.statements.clone());
+    let (mut member, availability) = start_without_listeners(config, me, store, Arc::new(Tcp), runtimes).await?;
     tokio::select! {
         biased;
         started = member.until_started() => started?,
@@ -118,7 +119,6 @@ pub async fn start(
     };
     let password_pending = password::set_in_background(availability.clone(), initial_password);
     let front = FrontConfig { has_password: has_initial_password, password_pending, ..components::front(config)? };
-    let statements = TaskScope::on(statement_runtime::handle()?);
     let listeners = statements.spawn(atoll_front::serve(front, availability, member.process.clone()));
     let front =
         listeners.await.map_err(|error| Error::internal(format!("could not start the listeners: {error}")))??;
@@ -151,28 +151,27 @@ fn has_password(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
     membership::catalog(value).is_ok_and(|catalog| catalog.is_some_and(|catalog| catalog.roles().has_password()))
 }
 
-/// Starts a node without its client listeners, and returns once it listens for other nodes. `event_loop` is an optional
-/// dedicated thread that serves their requests. Without it, the whole node runs on the current runtime.
+/// Starts a node without its client listeners, and returns once it listens for other nodes.
 async fn start_without_listeners(
     config: &ServeConfig,
     me: NodeId,
     store: Arc<Store>,
     sockets: Arc<dyn Sockets>,
-    event_loop: Option<EventLoop>,
+    runtimes: Runtimes,
 ) -> Result<(RunningNode, AvailabilityWatch), StartError> {
     let address = config.cluster.advertised();
     let listen_address =
         config.cluster.addr.resolve().map_err(|reason| Error::new(ErrorKind::InvalidParameterValue, reason))?;
     let tls = components::peer_tls(config)?;
-    let statements = if event_loop.is_some() { statement_runtime::handle()? } else { Handle::current() };
-    let background = if event_loop.is_some() { statement_runtime::background()? } else { Handle::current() };
+    let Runtimes { statements, background, event_loop } = runtimes;
+    let event_loop_handle = event_loop.as_ref().map(|event_loop| event_loop.handle().clone());
     let create_engine = || EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0);
     let engine = statement_runtime::create_on(&statements, create_engine)?;
     crate::gauges::watch_segments(Arc::downgrade(&engine));
     let options = tcp::Options {
         tls,
         sockets,
-        event_loop: event_loop.as_ref().map(|event_loop| event_loop.handle().clone()),
+        event_loop: event_loop_handle.clone(),
         compress: config.cluster.compress,
         ..tcp::Options::new(me, address.clone())
     };
@@ -184,15 +183,10 @@ async fn start_without_listeners(
     let marks = HighWaterMarks::open(me, &store, &stored, stage, transport.clone(), config.join.clone())?;
     let services = Services::new();
     let disk = Arc::new(DiskMonitor::default());
-    // A node without threads of its own is simulated, and must not depend on real time.
-    if event_loop.is_some() {
-        disk.probe().start_on_node(&store, config.data.clone())?;
-    }
+    disk.probe().start_on_node(&store, config.data.clone())?;
     let process = Arc::new(ThisNode { me, marks: marks.clone(), terms: OnceLock::new() });
-    if event_loop.is_some() {
-        let process = Arc::downgrade(&process);
-        crate::scrub::start(config, Arc::downgrade(&engine), move || Some(process.upgrade()?.current()?.node()));
-    }
+    let scrubbed = Arc::downgrade(&process);
+    crate::scrub::start(config, Arc::downgrade(&engine), move || Some(scrubbed.upgrade()?.current()?.node()));
     let this_node = Arc::downgrade(&process);
     let needs_password = config.password_file.is_some();
     let is_ready = move || this_node.upgrade().is_some_and(|node| node.is_set_up(needs_password));
@@ -217,13 +211,11 @@ async fn start_without_listeners(
     let had_password = has_password(|key| stored.value(key));
     let (availability, availability_watch) = watch::channel(Err(term::no_coordinator()));
     let (request_restart, must_restart) = watch::channel(false);
-    let healer_task = event_loop.is_some().then(|| {
-        let directory = DataDirectory::new(&config.data);
-        let healer = Healer { directory, store, process: process.clone(), transport: transport.clone() };
-        spawn_essential(async move {
-            healer.run().await;
-            request_restart.send_replace(true);
-        })
+    let directory = DataDirectory::new(&config.data);
+    let healer = Healer { directory, store, process: process.clone(), transport: transport.clone() };
+    let healer_task = spawn_essential(async move {
+        healer.run().await;
+        request_restart.send_replace(true);
     });
     let startup = Startup {
         config: config.clone(),
@@ -240,10 +232,9 @@ async fn start_without_listeners(
         availability,
         statements,
         background,
-        event_loop: event_loop.as_ref().map_or_else(Handle::current, |event_loop| event_loop.handle().clone()),
+        event_loop: event_loop_handle.unwrap_or_else(Handle::current),
         consensus: OnceLock::new(),
         started_at: tokio::time::Instant::now(),
-        heals_itself: event_loop.is_some(),
     };
     let (started, outcome) = oneshot::channel();
     let startup_task = task::spawn(startup.run(stored, started));
@@ -282,10 +273,10 @@ impl RunningNode {
         self.must_restart.clone()
     }
 
-    /// Lets the open transactions finish, and hands this node's replica groups and the coordinator role to other
-    /// nodes.
-    pub async fn drain(&self, front: &FrontHandle) {
-        self.healer_task.iter().for_each(Task::abort);
+    /// Hands this node's replica groups and the coordinator role to other nodes. `clients` lets the open transactions
+    /// finish meanwhile.
+    pub async fn drain(&self, clients: impl Future<Output = ()>) {
+        self.healer_task.abort();
         let Some(terms) = self.process.terms.get() else { return };
         terms.is_shutting_down.store(true, Ordering::Relaxed);
         let node = terms.sessions.lock().as_ref().map(|(current, _)| current.node());
@@ -294,7 +285,7 @@ impl RunningNode {
                 node.hand_over_groups(terms.config.shutdown_grace.0).await;
             }
         };
-        tokio::join!(front.drain(), groups);
+        tokio::join!(clients, groups);
         // This comes last, because groups cannot move while the coordinator changes.
         terms.coordination.resign().await;
     }

@@ -24,7 +24,6 @@ use atoll_peers::timestamps::{self, ClusterTimestamps};
 use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::transport::Transport;
 use atoll_query::LoweredFunctions;
-use futures::FutureExt as _;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -67,8 +66,6 @@ pub(super) struct Startup {
     pub(super) availability: watch::Sender<Availability>,
     pub(super) consensus: OnceLock<Arc<Consensus>>,
     pub(super) started_at: Instant,
-    /// False for a simulated node, which must not wait for a real disk.
-    pub(super) heals_itself: bool,
 }
 
 impl Startup {
@@ -141,14 +138,10 @@ impl Startup {
         self.engine.store().allow_large_values();
         consensus::complete_upgrade(&consensus);
 
-        let identity_updates = if self.heals_itself {
-            let handler = ReportHandler { consensus: consensus.clone(), examiner: self.process.clone() };
-            self.services.resets.set(Arc::new(handler));
-            let directory = DataDirectory::new(&self.config.data);
-            healing::keep_identity(directory, self.me, cluster, &consensus).await.left_future()
-        } else {
-            std::future::pending().right_future()
-        };
+        let handler = ReportHandler { consensus: consensus.clone(), examiner: self.process.clone() };
+        self.services.resets.set(Arc::new(handler));
+        let directory = DataDirectory::new(&self.config.data);
+        let identity_updates = healing::keep_identity(directory, self.me, cluster, &consensus).await;
         consensus::record_zone(&consensus, self.me, self.config.zone.clone()).await;
         let terms = self.start_components(cluster, consensus).await?;
         self.process.terms.get_or_init(|| terms.clone());

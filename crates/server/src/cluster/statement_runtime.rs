@@ -3,6 +3,7 @@
 //! Invariant: heartbeats, Raft and elections run on other threads. A statement can occupy its thread for longer than a
 //! lease lasts, for example while it is bound, and would otherwise cause a failover. So can a background job.
 
+use atoll_adapters::transport::EventLoop;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::STACK_BYTES;
 use std::io;
@@ -13,14 +14,24 @@ use tokio::runtime::{Builder, Handle, Runtime};
 static STATEMENTS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("atoll-statements"));
 static BACKGROUND: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("atoll-background"));
 
-/// Returns the runtime for statements, and starts it if necessary.
-pub(super) fn handle() -> Result<Handle> {
-    handle_of(&STATEMENTS)
+/// The runtimes of a node, besides the one on which it is started.
+pub(super) struct Runtimes {
+    pub(super) statements: Handle,
+    /// The runtime for background jobs that handle rows.
+    pub(super) background: Handle,
+    /// The thread that serves the requests of other nodes. Without it, the current runtime serves them.
+    pub(super) event_loop: Option<EventLoop>,
 }
 
-/// Returns the runtime for background jobs that handle rows, and starts it if necessary.
-pub(super) fn background() -> Result<Handle> {
-    handle_of(&BACKGROUND)
+impl Runtimes {
+    /// Starts an event loop, and the other runtimes if necessary.
+    pub(super) fn start() -> Result<Runtimes> {
+        Ok(Runtimes {
+            event_loop: Some(EventLoop::start("atoll-nodes")?),
+            statements: handle_of(&STATEMENTS)?,
+            background: handle_of(&BACKGROUND)?,
+        })
+    }
 }
 
 fn start(name: &str) -> io::Result<Runtime> {

@@ -33,4 +33,4 @@ mod stopped;
 
 pub(super) use directory::DataDirectory;
 pub(super) use running::{Healer, keep_identity};
-pub(crate) use stopped::{explain_failed_start, open_store};
+pub(crate) use stopped::{OpenOptions, explain_failed_start, open_store};

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use atoll_adapters::transport::sockets::{Sockets, Tcp};
 use atoll_adapters::transport::tcp::{self, TcpTransport};
 use atoll_front::{Availability, FrontConfig, Process, Unavailable};
 use atoll_macros::dyn_async;
@@ -14,7 +15,7 @@ use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_peers::marks::FormerCluster;
 use atoll_peers::resets::Reporter;
 use atoll_protocol::reset::{Obstacle, Situation, Verdict};
-use atoll_storage::Store;
+use atoll_storage::{Store, StoreOptions};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -34,17 +35,36 @@ const MIN_NODES: usize = 3;
 
 const WAIT_HINT: &str = "Start the other nodes of the cluster. If their data is lost too, run atoll salvage.";
 
+/// The options for [`open_store`].
+pub(crate) struct OpenOptions {
+    pub(crate) store: StoreOptions,
+    /// The network through which the node asks for a reset.
+    pub(crate) sockets: Arc<dyn Sockets>,
+    /// True if the node opens its client listeners while it waits for the answer.
+    pub(crate) has_listeners: bool,
+}
+
+impl OpenOptions {
+    pub(crate) fn of(config: &ServeConfig) -> OpenOptions {
+        OpenOptions { store: components::store_options(config), sockets: Arc::new(Tcp), has_listeners: true }
+    }
+}
+
 /// Opens the store of node `me`.
 ///
 /// # Errors
 /// `DataCorrupted` if the store cannot be used and must not be replaced, and the errors of opening it.
-pub(crate) async fn open_store(config: &ServeConfig, me: NodeId) -> Result<Arc<Store>, StartError> {
-    let reset = Reset { config, me, directory: DataDirectory::new(&config.data) };
+pub(crate) async fn open_store(
+    config: &ServeConfig,
+    me: NodeId,
+    options: OpenOptions,
+) -> Result<Arc<Store>, StartError> {
+    let reset = Reset { config, me, options: &options, directory: DataDirectory::new(&config.data) };
     reset.resume().await?;
-    let store = match components::open_store(config).await {
+    let store = match components::open_store(config, options.store.clone()).await {
         Err(StartError::Engine(damage)) if damage.kind() == ErrorKind::DataCorrupted => {
             reset.run(&damage, None).await?;
-            components::open_store(config).await?
+            components::open_store(config, options.store.clone()).await?
         }
         opened => opened?,
     };
@@ -69,6 +89,7 @@ pub(crate) fn explain_failed_start(data: &Path, store: &Store, error: StartError
 struct Reset<'a> {
     config: &'a ServeConfig,
     me: NodeId,
+    options: &'a OpenOptions,
     directory: DataDirectory,
 }
 
@@ -120,7 +141,8 @@ impl Reset<'_> {
         tokio::pin!(permission);
         match tokio::time::timeout(LISTEN_DELAY, &mut permission).await {
             Ok(permitted) => permitted?,
-            Err(_) => self.listen_during(permission).await?,
+            Err(_) if self.options.has_listeners => self.listen_during(permission).await?,
+            Err(_) => permission.await?,
         }
         self.directory.run(DataDirectory::set_store_aside).await?;
         let directory = self.directory.old_store();
@@ -135,7 +157,8 @@ impl Reset<'_> {
         deadline: Option<Instant>,
     ) -> Result<(), StartError> {
         let tls = components::peer_tls(self.config)?;
-        let options = tcp::Options { tls, ..tcp::Options::new(self.me, self.config.cluster.advertised()) };
+        let sockets = self.options.sockets.clone();
+        let options = tcp::Options { tls, sockets, ..tcp::Options::new(self.me, self.config.cluster.advertised()) };
         let transport = TcpTransport::new(options);
         transport.set_cluster(cluster.id);
         let mut reporter = Reporter::new(self.me, Arc::new(transport), damage);

@@ -10,10 +10,12 @@ use atoll_adapters::transport::sockets::{Connection, Listener, Sockets};
 use atoll_macros::dyn_async;
 use atoll_model::NodeId;
 use atoll_storage::{Store, StoreOptions};
+use tokio::runtime::Handle;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::traffic::CountedStream;
 use crate::cluster::process::ThisNode;
+use crate::cluster::statement_runtime::Runtimes;
 use crate::cluster::{self, AvailabilityWatch, RunningNode};
 use crate::config::{ClusterConfig, ServeConfig};
 use crate::units::Span;
@@ -136,8 +138,9 @@ async fn start(node: u16) -> Result<(RunningNode, AvailabilityWatch, Weak<Store>
         ..ServeConfig::default()
     };
     let sockets = Arc::new(SimulatedSockets { node });
+    let runtimes = Runtimes { statements: Handle::current(), background: Handle::current(), event_loop: None };
     let (mut member, availability) =
-        cluster::start_without_listeners(&config, NodeId(node), store, sockets, None).await?;
+        cluster::start_without_listeners(&config, NodeId(node), store, sockets, runtimes).await?;
     member.until_started().await?;
     Ok((member, availability, weak_store))
 }
