@@ -6,6 +6,7 @@
 //! stores the logs of replica groups, and [`vectors`] keeps the graphs of vector indexes.
 
 pub mod columns;
+mod delay;
 mod end_record;
 mod error;
 pub mod kv;

@@ -26,6 +26,7 @@ use super::shared::Shared;
 use super::site_writes::SiteWriteSet;
 use super::space::keyspace_name;
 use super::writes::WriteSet;
+use atoll_model::probes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -178,6 +179,7 @@ pub(crate) fn recover(db: &Database, metadata: &Keyspace) -> fjall::Result<()> {
     let intents = metadata.prefix(INTENT_PREFIX).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
     for (key, value) in intents {
         if let Some((timestamp, name, first, last)) = parse(&key, &value) {
+            probes::rare("store: an interrupted load is undone");
             tracing::warn!(site = name, "undoing a load that was interrupted by a crash");
             let keyspace = db.keyspace(&keyspace_name(name), KeyspaceCreateOptions::default)?;
             undo(db, metadata, &keyspace, timestamp, first, last)?;

@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::space::Space;
 use super::stamped::RESERVED_KEY;
 use super::writes::{KeyState, WriteSet};
-use atoll_model::Result;
+use atoll_model::{Result, probes};
 use fjall::{AnyTree, Keyspace};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -86,7 +86,8 @@ impl CleanerState {
     fn is_due(&self, shared: &Shared, space: &Space) -> bool {
         let excess = space.skips.excess();
         let keyspace = &space.keyspace;
-        if excess < MIN_SKIPS && shared.sizes.garbage(space.index).bytes < MIN_GARBAGE_BYTES {
+        let min_skips = probes::threshold("store: skipped entries before a compaction", 100, MIN_SKIPS);
+        if excess < min_skips && shared.sizes.garbage(space.index).bytes < MIN_GARBAGE_BYTES {
             return false;
         }
         let bytes = keyspace.disk_space();
@@ -94,7 +95,7 @@ impl CleanerState {
         // A compaction keeps every version that is newer than the oldest snapshot, so repeating it would be futile.
         let has_old_snapshot = |started_at: &u64| shared.snapshots.in_use().iter().any(|seqno| seqno < started_at);
         let needed_bytes = shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
-        let is_slow = excess >= MIN_SKIPS.max(SKIPS_PER_ENTRY * cost) && can_compact_whole(keyspace);
+        let is_slow = excess >= min_skips.max(SKIPS_PER_ENTRY * cost) && can_compact_whole(keyspace);
         let is_bloated = freeable_bytes(shared, space) >= MIN_GARBAGE_BYTES.max(bytes / 4)
             && can_compact_to(keyspace, bytes.min(shared.sizes.row_bytes(space.index)));
         (is_slow || is_bloated)

@@ -37,7 +37,8 @@ use super::undo::{Recorder, RecorderContext};
 use super::value::stamped;
 use super::versioning::Timing;
 use super::writes::WriteSet;
-use atoll_model::{Error, ErrorKind, Result, clock, invariant};
+use crate::delay::delay_point;
+use atoll_model::{CommitTime, Error, ErrorKind, Result, clock, costly_invariant, invariant, probes};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -178,6 +179,7 @@ impl Committer {
         let mut group = Vec::with_capacity(queue.waiting.len().min(MAX_ROUND_REQUESTS));
         let mut bytes = 0;
         let mut names = HashSet::new();
+        let max_requests = probes::threshold("store: requests in a round", 1, MAX_ROUND_REQUESTS);
         while let Some(next) = queue.waiting.front() {
             bytes += next.writes.bytes();
             if let Some(name) = next.name() {
@@ -189,7 +191,7 @@ impl Committer {
                 }
             }
             // A request that exceeds the size limit forms a group of its own.
-            if !group.is_empty() && (bytes > shared.options.group_bytes || group.len() == MAX_ROUND_REQUESTS) {
+            if !group.is_empty() && (bytes > shared.options.group_bytes || group.len() == max_requests) {
                 break;
             }
             queue.has_oversized_round = bytes > shared.options.group_bytes;
@@ -204,6 +206,7 @@ impl Committer {
         let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], finished: vec![] };
         for mut request in group {
             if self.awaits_flush(shared, &request) {
+                probes::rare("store: an oversized commit waits for a flush");
                 self.oversized.push(request);
                 continue;
             }
@@ -216,10 +219,14 @@ impl Committer {
         if round.accepted.is_empty() {
             return;
         }
+        invariant!(self.epoch >= shared.locks.epoch(), "the committer fences an epoch before the locks do");
         let new_epoch = self.epoch > shared.locks.epoch();
+        delay_point("store: before a round is written");
         if let Err((nothing_committed, error)) = self.write(shared, &round, new_epoch) {
             return fail(shared, round.accepted, nothing_committed, &error);
         }
+        invariant!(!new_epoch || shared.journal.is_synced(), "an epoch is durable before it begins");
+        delay_point("store: before a round is published");
         // Update fragment versions before publishing, so that a reader whose snapshot is not older than a fragment's
         // version always reads that version.
         shared.sizes.apply(round.accepted.iter().map(|(timestamp, request)| (*timestamp, request.writes.deltas())));
@@ -240,6 +247,7 @@ impl Committer {
         if new_epoch {
             shared.locks.admit(self.epoch, &self.prepared.owners());
         }
+        delay_point("store: before a round is acknowledged");
         // Pairs with the fence in `Txn::new`. Either that transaction's snapshot includes this round, or the
         // transaction is counted here.
         fence(Ordering::SeqCst);
@@ -278,6 +286,9 @@ impl Committer {
             invariant!(is_asynchronous || is_synced, "a commit is durable before it is visible");
             previous = *timestamp;
         }
+        let has_records = !(round.prepared.is_empty() && round.finished.is_empty());
+        invariant!(!has_records || is_synced, "a prepare and its outcome are durable before they are acknowledged");
+        invariant!(previous <= self.clock, "a snapshot contains all commits of its round");
         self.refresh_trees(shared, round);
         shared.published.store(shared.snapshots.take(&shared.db, self.clock, self.trees.clone()));
     }
@@ -304,6 +315,7 @@ impl Committer {
         }
         let epoch = request.locks.epoch();
         if is_superseded(epoch, self.epoch) {
+            probes::rare("store: a request of an old epoch is rejected");
             return Err(coordinator_changed(epoch, self.epoch));
         }
         self.check_disk_space(shared, request)?;
@@ -325,6 +337,7 @@ impl Committer {
                 self.validate(round, request)?;
                 let reads = request.reads.take().map(|(_, reads)| reads);
                 if reads.as_ref().is_some_and(|reads| self.prepared.conflicts_with_reads(reads)) {
+                    probes::rare("store: a prepare has read what a prepared transaction writes");
                     return Err(serialization_failure());
                 }
                 let writes = std::mem::take(&mut request.writes);
@@ -348,6 +361,7 @@ impl Committer {
                     return Ok(false);
                 }
                 let prepared = self.prepared.remove(name).ok_or_else(|| {
+                    probes::rare("store: a transaction that is not prepared is finished");
                     Error::new(
                         ErrorKind::UndefinedObject,
                         format!("prepared transaction with identifier \"{name}\" does not exist"),
@@ -356,6 +370,10 @@ impl Committer {
                 round.finished.push((name.clone(), prepared.pieces));
                 request.locks = prepared.locks;
                 if *commit {
+                    costly_invariant!(
+                        time.is_none_or(|time| follows_reads(shared, name, time)),
+                        "transaction {name} commits at {time:?}, after every read that has not waited for it"
+                    );
                     request.writes = prepared.writes;
                     request.writes.versioning.timing = time.map(Timing::At);
                 }
@@ -377,6 +395,7 @@ impl Committer {
 
     fn validate_sets(&self, round: &Round, writes: &WriteSet, reads: Option<(u64, &ReadSet)>) -> Result<()> {
         if self.prepared.conflicts_with_writes(writes) {
+            probes::rare("store: a commit writes what a prepared or staged transaction has read");
             return Err(serialization_failure());
         }
         let Some((snapshot, reads)) = reads else { return Ok(()) };
@@ -417,6 +436,7 @@ impl Committer {
         if self.space_left >= needed {
             return Ok(());
         }
+        probes::rare("store: a commit is rejected for lack of disk space");
         Err(disk_full_error(shared, needed))
     }
 
@@ -433,6 +453,7 @@ impl Committer {
         }
         let summarize = |name: &Arc<str>| Some((name.clone(), PreparedSummary::of(self.prepared.get(name)?, clock)));
         summaries.extend(round.prepared.iter().filter_map(summarize));
+        invariant!(summaries.len() == self.prepared.len(), "readers know exactly the prepared transactions");
     }
 
     /// Writes a round. On failure, the flag is true if it is certain that nothing was committed.
@@ -457,6 +478,7 @@ impl Committer {
         // write itself.
         shared.journal.commit(batch, durable).map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
         if let Some(generation) = first_kept {
+            invariant!(shared.journal.is_synced(), "undo records are dropped only below a durable horizon");
             shared.undo.release_before(generation);
         }
         if durable {
@@ -528,6 +550,7 @@ impl Committer {
         self.renew_lease(shared, &mut intents);
         shared.journal.commit(intents, true)?;
         bulk::ingest(&large)?;
+        delay_point("store: after a load is ingested");
         bulk::end(shared, &large, batch);
         Ok(())
     }
@@ -599,6 +622,11 @@ impl Committer {
     }
 }
 
+/// Returns true if `time` exceeds those of all reads and commits before a transaction was prepared.
+fn follows_reads(shared: &Shared, name: &str, time: CommitTime) -> bool {
+    shared.prepared.lock().get(name).is_none_or(|summary| summary.fragments.is_empty() || summary.clock < time)
+}
+
 /// Adds the clock lease to a batch.
 fn add_lease(shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
     batch.insert(&shared.metadata, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
@@ -648,6 +676,7 @@ fn reject_writes(shared: &Shared, error: Error) {
 /// Fails the requests of a round whose write failed. `nothing_committed` is true if the round is certainly not
 /// committed.
 fn fail(shared: &Shared, round: Vec<(u64, Request)>, nothing_committed: bool, error: &fjall::Error) {
+    probes::rare("store: a round could not be written");
     let cause = lsm_error("writing the journal in", &shared.dir, error);
     let client_error = if nothing_committed {
         cause.clone()

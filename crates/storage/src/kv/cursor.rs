@@ -14,7 +14,7 @@ use super::range_cache::Entry;
 use super::snapshots::Published;
 use super::space::Space;
 use super::tree_version::{RawEntries, Source};
-use atoll_model::Result;
+use atoll_model::{Result, probes};
 use fjall::{Readable as _, Slice};
 use lsm_tree::{InternalValue, SeqNo};
 use std::collections::VecDeque;
@@ -180,7 +180,7 @@ impl Cursor {
             }
         };
         let cost = self.passed - passed_before;
-        if cost >= MIN_GAP_ENTRIES {
+        if cost >= probes::threshold("store: skipped entries that form a gap", 2, MIN_GAP_ENTRIES) {
             let keys: Range<Slice> = if self.reverse {
                 gap_end.unwrap_or(last)..successor(&first)
             } else {

@@ -37,7 +37,7 @@ pub(crate) use ranges::LockedRange;
 
 use super::hashing::PrehashedMap;
 use super::sorted::SortedMap;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, costly_invariant, invariant, probes};
 use fjall::Slice;
 use ids::{Holder, LockKey};
 use parking_lot::{Mutex, RwLock};
@@ -165,7 +165,8 @@ impl LockTable {
     /// Begins a new epoch. Owners of older epochs lose their locks unless their IDs are in `prepared`.
     pub(crate) fn admit(&self, epoch: u64, prepared: &HashSet<u64>) {
         let mut implicit = self.implicit.write();
-        self.epoch.store(epoch, Ordering::Relaxed);
+        let previous = self.epoch.swap(epoch, Ordering::Relaxed);
+        invariant!(previous <= epoch, "epochs never decrease, but {epoch} follows {previous}");
         let is_fenced = |owner: Holder| is_superseded(owner.epoch, epoch) && !prepared.contains(&owner.id);
         implicit.release(is_fenced);
         for shard in &self.shards {
@@ -188,6 +189,7 @@ impl LockTable {
         let mut shard = self.shard(key).lock();
         let queue = shard.entry(key.clone()).or_default();
         if queue.mode(run.owner).is_none() {
+            probes::rare("locks: a key of another transaction's run is requested");
             queue.hold(run.owner, LockMode::Exclusive);
             run.held.lock().record_at(key.clone(), decode_level(run.keys.get(&key.key).flatten()));
         }
@@ -382,6 +384,7 @@ impl LockOwner {
             waits.entry(self.holder.id).or_default().push(guard.key.clone());
             if self.table.closes_cycle(&waits, self.holder.id) {
                 drop(waits);
+                probes::rare("locks: a store detects a deadlock");
                 return Err(Error::new(ErrorKind::Deadlock, "deadlock detected")
                     .detail("This transaction and others are waiting for each other's row locks.")
                     .hint("Retry the transaction."));
@@ -408,6 +411,7 @@ impl LockOwner {
     /// # Errors
     /// As [`LockOwner::lock`].
     pub(crate) async fn lock_run(&self, space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
+        costly_invariant!(keys.is_sorted_by(|a, b| a < b), "the keys of a run are sorted and distinct");
         let contended = {
             let ImplicitLocks { runs, ranges } = &mut *self.table.implicit.write();
             self.check_can_lock()?;
@@ -479,6 +483,7 @@ impl LockOwner {
         }
         let newest = self.table.epoch();
         if is_superseded(self.holder.epoch, newest) {
+            probes::rare("locks: a transaction of an old epoch requests a lock");
             Err(coordinator_changed(self.holder.epoch, newest))
         } else {
             Ok(())

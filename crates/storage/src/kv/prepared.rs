@@ -14,7 +14,7 @@
 use super::locks::LockOwner;
 use super::reads::ReadSet;
 use super::writes::WriteSet;
-use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
@@ -93,6 +93,10 @@ impl PreparedSet {
         self.by_name.iter()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
     /// Returns the total size of the prepared transactions in bytes, in memory and in temporary files.
     pub(crate) fn size(&self) -> u64 {
         self.bytes as u64 + self.spilled
@@ -131,6 +135,11 @@ transactions.",
         self.serializable -= usize::from(prepared.reads.is_some());
         self.bytes -= prepared.bytes;
         self.spilled -= prepared.writes.spilled();
+        invariant!(
+            self.serializable <= self.by_name.len(),
+            "each protected read set belongs to a prepared transaction"
+        );
+        invariant!(self.bytes == 0 || !self.by_name.is_empty(), "only prepared transactions count toward the limit");
         Some(prepared)
     }
 

@@ -19,7 +19,7 @@ use super::space::Space;
 use super::store::Store;
 use super::txn::{Txn, TxnOptions};
 use super::undo::fragment_of;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, probes};
 use fjall::util::prefix_to_range;
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Readable as _, Slice};
 use std::ops::Bound;
@@ -81,9 +81,9 @@ impl Store {
     ) -> Result<()> {
         let mut purge = Purge::new(self, space, prefix, epoch);
         let rows = fragment_of(prefix).map_or(0, |fragment| self.fragment_size(space, fragment).rows);
-        if rows >= MIN_LARGE_ROWS
+        if rows >= min_large_rows()
             && let (_, Bound::Excluded(end)) = prefix_to_range(prefix)
-            && purge.next_keys().await?.len() == CHUNK_KEYS
+            && purge.next_keys().await?.len() == chunk_keys()
         {
             purge.drop_files(end).await?;
         }
@@ -119,7 +119,7 @@ impl Store {
         let prefix = fragment.to_be_bytes();
         let mut purge = Purge::new(self, space, &prefix, epoch);
         let size = self.fragment_size(space, fragment);
-        let is_large = size.rows >= MIN_LARGE_ROWS || size.bytes > self.options().memtable_bytes;
+        let is_large = size.rows >= min_large_rows() || size.bytes > self.options().memtable_bytes;
         // The first keys must never reappear, because in a group's log they say whether the member is valid.
         if is_large
             && let Some(next) = fragment.checked_add(1)
@@ -139,6 +139,14 @@ impl Store {
         }
         Ok(deleted)
     }
+}
+
+fn chunk_keys() -> usize {
+    probes::threshold("store: keys that a purge deletes in a commit", 8, CHUNK_KEYS)
+}
+
+fn min_large_rows() -> u64 {
+    probes::threshold("store: rows for which a purge drops files", 8, MIN_LARGE_ROWS)
 }
 
 impl<'a> Purge<'a> {
@@ -168,7 +176,7 @@ impl<'a> Purge<'a> {
         let read = move || -> Result<Vec<Slice>> {
             let mut keys = Vec::new();
             let mut yielder = Yielder::start();
-            for key in txn.keys_from(&space, from).take(CHUNK_KEYS) {
+            for key in txn.keys_from(&space, from).take(chunk_keys()) {
                 let key = key?;
                 if !key.starts_with(&prefix) {
                     break;
@@ -302,7 +310,8 @@ impl FilePurge {
         let published = self.shared.published.load_full();
         let mut yielder = Yielder::start();
         let remaining = published.snapshot.range(&self.keyspace, self.keys.clone());
-        remaining.inspect(|_| yielder.step(&self.priority)).nth(MIN_COMPACTED_KEYS.max(entries / DELETE_COST)).is_some()
+        let min_keys = probes::threshold("store: keys for which a purge compacts", 4, MIN_COMPACTED_KEYS);
+        remaining.inspect(|_| yielder.step(&self.priority)).nth(min_keys.max(entries / DELETE_COST)).is_some()
     }
 }
 

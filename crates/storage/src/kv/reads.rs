@@ -37,7 +37,7 @@
 use super::site_writes::SiteWriteSet;
 use super::space::Space;
 use super::writes::WriteSet;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, invariant, probes};
 use fjall::Slice;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Bound;
@@ -113,7 +113,8 @@ impl ReadSet {
 
 impl SpaceReads {
     fn enforce_limits(&mut self) {
-        if self.keys.len() > MAX_KEYS || self.ranges.len() > MAX_RANGES {
+        let max_keys = probes::threshold("store: keys in a read set", 256, MAX_KEYS);
+        if self.keys.len() > max_keys || self.ranges.len() > MAX_RANGES {
             *self = SpaceReads { whole_site: true, ..SpaceReads::default() };
         }
     }
@@ -153,9 +154,11 @@ impl History {
             part.buffered_keys().map(|key| (part.space.index, Slice::new(key))).collect::<Vec<_>>()
         };
         let keys: Vec<(u32, Slice)> = writes.parts().iter().flat_map(keys).collect();
+        let previous = self.commits.back().map_or(self.floor, |(previous, _)| *previous);
+        invariant!(previous < timestamp, "the history is in commit order, but {timestamp} follows {previous}");
         self.keys += keys.len();
         self.commits.push_back((timestamp, keys));
-        while self.keys > MAX_HISTORY {
+        while self.keys > probes::threshold("store: keys in the commit history", 256, MAX_HISTORY) {
             let Some((timestamp, keys)) = self.commits.pop_front() else { break };
             self.keys -= keys.len();
             self.floor = timestamp;

@@ -20,7 +20,7 @@ use super::sorted::SortedMap;
 use super::space::Space;
 use super::stats::Delta;
 use super::writes::{KeyState, WriteSet};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashMap;
 use std::ops::Bound;
@@ -116,7 +116,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn add(&mut self, tag: u8, number: u64, key: &[u8], payload: &[u8]) -> fjall::Result<()> {
-        if self.piece.len() >= PIECE_BYTES {
+        if self.piece.len() >= probes::threshold("store: bytes in a piece of a prepare record", 64, PIECE_BYTES) {
             self.pieces += 1;
             let piece = self.close();
             let records = &self.shared.records;
@@ -265,6 +265,7 @@ pub(crate) fn load(shared: &Shared) -> Result<PreparedSet> {
             }
         };
         if number == LAST_PIECE {
+            probes::rare("store: a prepared transaction is recovered");
             let (name, prepared) = reader.read_last_piece(&piece)?;
             prepared_set.insert(&name, prepared, usize::MAX)?;
         } else {

@@ -25,7 +25,7 @@ use super::space::Space;
 use super::value::StoredValue;
 use super::view::View;
 use super::writes::{KeyState, MIN_SHARE_BYTES, WriteSet};
-use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, probes};
 use fjall::{Readable, Slice};
 use parking_lot::{Mutex, MutexGuard};
 use std::ops::Bound;
@@ -471,6 +471,7 @@ impl Txn {
             self.shared.execute(|reply| Request { task, writes, reads, durability, uses_reserve, locks, reply }).await;
         let mut state = self.state.lock();
         if result.is_err() && self.locks.is_protected() {
+            probes::rare("store: a decided commit fails and keeps its locks");
             state.awaits_rollback = true;
         } else {
             state.staged = None;
@@ -500,6 +501,11 @@ pub struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// Returns the transaction's own write of a key, if it has one. Its payload is `None` for a deletion.
+    pub(crate) fn written(&self, key: &[u8]) -> Result<Option<Option<Slice>>> {
+        self.state.writes.get(self.space, key)
+    }
+
     /// See [`Txn::put`].
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use super::file::{self, ActiveFile, Position, corruption_error, damage_error, fi
 use super::format::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Tail, read_frame_number, read_payload, read_salt};
 use super::index::LogIndex;
 use crate::error::io_error;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, probes};
 use std::fs;
 use std::path::Path;
 
@@ -35,6 +35,7 @@ pub(super) fn recover(dir: &Path) -> Result<Recovered> {
     if let Some(error) = lost_end_error(dir, position, recorded.as_ref()) {
         tracing::error!(%error, "the node log has lost its end; its members must catch up from their groups");
     } else if !is_complete {
+        probes::rare("log: recovery finds no valid end");
         tracing::warn!(
             file = %file_path(dir, position.file).display(),
             offset = position.offset,

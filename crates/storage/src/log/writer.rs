@@ -10,8 +10,9 @@ use super::end::{self, Marks, RecordedEnd};
 use super::file::{self, ActiveFile, WriteFailure};
 use super::format::{FILE_HEADER_BYTES, Frame, LogId, StoredLog};
 use super::index::LogIndex;
+use crate::delay::delay_point;
 use crate::end_record::EndRecord;
-use atoll_model::{Error, ErrorKind, Result, invariant};
+use atoll_model::{Error, ErrorKind, Result, costly_invariant, invariant, probes};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -57,7 +58,7 @@ pub(crate) struct LogOptions {
 
 impl LogOptions {
     pub(crate) fn new(disk_reserve: u64) -> LogOptions {
-        LogOptions { file_bytes: 16 << 20, disk_reserve }
+        LogOptions { file_bytes: probes::threshold("log: bytes in a file", 32 << 10, 16 << 20), disk_reserve }
     }
 }
 
@@ -186,12 +187,18 @@ impl Writer {
     fn reclaim(&mut self, file: u64, frame: &mut Frame) -> Result<()> {
         let (names, locations) = self.shared.index.lock().batches_in(file, self.last_round_bytes.max(MIN_COPY_BYTES));
         if locations.is_empty() {
+            let active = self.active.as_ref().map(|active| active.position.file);
+            invariant!(
+                active.is_some_and(|active| file < active),
+                "log file {file} is deleted only after the next began"
+            );
             self.shared.index.lock().remove_file(file);
             self.obsolete_file = Some(file);
             file::delete(&self.shared.dir, file)?;
             (self.obsolete_file, self.space_checked) = (None, None);
         }
         for ((id, index), batch) in names.into_iter().zip(file::read_batches(&self.shared.dir, &locations)?) {
+            probes::rare("log: a batch is copied out of the oldest file");
             frame.push_batch(id, index, &batch);
         }
         Ok(())
@@ -204,12 +211,14 @@ impl Writer {
         for Request { id, decide, reply } in requests {
             replies.push((reply, self.accept(&mut round, id, decide)));
             self.last_round_bytes = round.frame.payload().len() - copied_bytes;
-            if self.last_round_bytes >= MAX_ROUND_BYTES {
+            if self.last_round_bytes >= probes::threshold("log: bytes in a round", 1, MAX_ROUND_BYTES) {
                 break;
             }
         }
+        delay_point("log: before a round is written");
         let written = self.write(&mut round.frame).map_err(|failure| match failure {
             WriteFailure::Unchanged(error) => {
+                probes::rare("log: a round fails and leaves the log unchanged");
                 // The copies may be what does not fit on the disk.
                 if copied_bytes > 0 {
                     self.reclaim_at = Instant::now() + RETRY_DELAY;
@@ -217,13 +226,19 @@ impl Writer {
                 error
             }
             WriteFailure::Unknown(error) => {
+                probes::rare("log: a round fails with an unknown outcome");
                 self.shared.reject_writes(&error);
                 error
             }
         });
         if written.is_ok() {
+            costly_invariant!(
+                round.states.iter().all(|(id, state)| self.shared.index.lock().state(*id) == *state),
+                "the frame of a round leads to the states that its callers are told"
+            );
             self.clear_marks(&round.confirmed);
         }
+        delay_point("log: before a round is acknowledged");
         // No lock may be held here, because a reply can run the caller's next step.
         for (reply, outcome) in replies {
             // The receiver is gone if the caller was cancelled.
@@ -290,6 +305,7 @@ impl Writer {
         let active = self.active.as_mut().expect("a file was just started if there was none");
         let position = active.position;
         active.append(frame)?;
+        invariant!(active.position.frame == position.frame + 1, "the frames of the log are numbered consecutively");
         self.publish(position.file, position.offset, frame);
         self.record_end(false);
         Ok(())

@@ -10,7 +10,7 @@ use super::row::{Cell, RowReader, corrupt, encode_cell};
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
 use atoll_model::memory::BUDGET;
-use atoll_model::{Error, Result, SqlType, Value};
+use atoll_model::{Error, Result, SqlType, Value, probes};
 use std::sync::Arc;
 
 /// The row count of the first batch. It is small so that a query that needs few rows returns quickly and allocates
@@ -57,7 +57,7 @@ pub(crate) struct BatchBuilder {
 
 impl BatchBuilder {
     pub(crate) fn new(codec: &TableCodec, positions: &[usize], capacity: usize) -> Result<Self> {
-        let row_limit = capacity.min(FIRST_ROWS);
+        let row_limit = capacity.min(probes::threshold("rows: rows in the first batch of a scan", 1, FIRST_ROWS));
         let mut slots = Vec::with_capacity(positions.len());
         let mut columns = Vec::with_capacity(positions.len());
         for position in positions {

@@ -23,6 +23,7 @@ mod row;
 mod terms;
 mod value_check;
 mod write;
+mod write_check;
 
 pub(crate) use batch::BatchBuilder;
 pub use codec::TableCodec;

@@ -14,7 +14,7 @@ use super::write::KEY_PREFIX_LEN;
 use crate::kv::{KeySpan, Lookups, PREFETCH_KEYS, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
 use atoll_model::term_search::TermSearch;
-use atoll_model::{Column, ColumnMask, Error, Result, Row, SqlType, Value, effort};
+use atoll_model::{Column, ColumnMask, Error, Result, Row, SqlType, Value, effort, probes};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -307,7 +307,7 @@ impl TableCodec {
         let max_rows = plan.max_batch_rows();
         let entries = source.entry_decoder(&plan.columns);
         let values = self.large_values(view, &plan.columns);
-        let row_limit = max_rows.min(FIRST_ROWS);
+        let row_limit = max_rows.min(probes::threshold("rows: rows in the first batch of a scan", 1, FIRST_ROWS));
         Ok(DecodedRows { source, columns, entries, values, needed: ColumnMask::ALL, row_limit, max_rows })
     }
 

@@ -13,7 +13,7 @@ use super::context::WriteContext;
 use super::index_build::IndexBuild;
 use super::row::{RowEncoder, corrupt};
 use crate::kv::{Isolation, LockMode, Writer};
-use atoll_model::{ColumnMask, Error, ErrorKind, IndexId, Result, Row, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, IndexId, Result, Row, Value, probes, runs_costly_checks};
 use std::ops::Bound;
 
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
@@ -222,7 +222,7 @@ impl TableCodec {
             self.lock_and_check_unique(context, None, &new_keys).await?;
         }
         let is_plain_insert = |pending: &PendingRow<'_>| pending.old.is_none() && !self.has_large_values(pending.row);
-        if pending_rows.len() >= BULK_KEY_THRESHOLD && pending_rows.iter().all(is_plain_insert) {
+        if pending_rows.len() >= min_bulk_keys() && pending_rows.iter().all(is_plain_insert) {
             bytes += self.insert_rows(context, &pending_rows)?;
         } else {
             let mut writer = txn.writer(space)?;
@@ -262,6 +262,9 @@ impl TableCodec {
             self.add_entries(context, index, &entries).await?;
         }
         txn.record_size_change(space, fragment, rows, bytes);
+        if runs_costly_checks() {
+            self.check_writes(context, changes)?;
+        }
         Ok(())
     }
 
@@ -350,7 +353,7 @@ impl TableCodec {
                 return Err(self.unique_violation(index, new_keys[pair[1]].1));
             }
         }
-        if sorted.len() >= BULK_KEY_THRESHOLD {
+        if sorted.len() >= min_bulk_keys() {
             let keys: Vec<&[u8]> = sorted.iter().map(|i| &new_keys[*i].0[KEY_PREFIX_LEN..]).collect();
             if !context.txn.lock_run(self.lock_namespace(index_id), &keys, context.wait).await? {
                 return Err(self.lock_not_available());
@@ -379,6 +382,10 @@ impl TableCodec {
     }
 }
 
+fn min_bulk_keys() -> usize {
+    probes::threshold("rows: new keys that are locked and written together", 2, BULK_KEY_THRESHOLD)
+}
+
 /// Takes keys and deletes them. The write set appends ascending keys, and must search and move entries for others.
 fn delete_in_order(context: WriteContext<'_>, keys: &mut Vec<Vec<u8>>) -> Result<()> {
     if keys.is_empty() {
@@ -395,7 +402,7 @@ fn find_existing_key(context: WriteContext<'_>, new_keys: &[(&[u8], &Row)], sort
     let mut remaining = sorted;
     // A serializable transaction uses point reads, so that each key is recorded in its read set.
     if let [first, .., last] = sorted
-        && sorted.len() >= BULK_KEY_THRESHOLD
+        && sorted.len() >= min_bulk_keys()
         && context.txn.options().isolation != Isolation::Serializable
     {
         // New keys are often greater than all existing keys, as in a load in key order. Few entries then fall between

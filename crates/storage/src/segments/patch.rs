@@ -12,7 +12,7 @@ use crate::rows::large::SplitRow;
 use crate::rows::{BatchBuilder, TableCodec};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
-use atoll_model::{ColumnId, Error, Result, SqlType};
+use atoll_model::{ColumnId, Error, Result, SqlType, probes};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -85,7 +85,7 @@ pub(super) struct Patch {
 impl Patch {
     /// Returns the patch with the rows that `view` shows for the sorted `keys`, or `None` if it would be too large.
     fn updated(&self, segment: &TrackedSegment, view: &View, keys: Vec<Slice>) -> Result<Option<Arc<Patch>>> {
-        if keys.len() > MAX_LOOKUPS {
+        if keys.len() > probes::threshold("segments: keys of a patch", 2, MAX_LOOKUPS) {
             return Ok(None);
         }
         let changes = Vec::with_capacity(self.changes.len() + keys.len());

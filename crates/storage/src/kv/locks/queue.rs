@@ -6,6 +6,7 @@
 
 use super::LockMode;
 use super::ids::Holder;
+use atoll_model::costly_invariant;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
@@ -81,6 +82,11 @@ impl Queue {
     }
 
     pub(super) fn hold(&mut self, owner: Holder, mode: LockMode) {
+        costly_invariant!(
+            self.holders().all(|(other, held)| *other == owner || !mode.conflicts(*held)),
+            "no two holders of a row lock conflict, but transaction {} gets {mode:?}",
+            owner.id
+        );
         if let Some((_, held)) = self.first.iter_mut().chain(&mut self.others).find(|(o, _)| *o == owner) {
             *held = (*held).max(mode);
         } else if self.first.is_none() {

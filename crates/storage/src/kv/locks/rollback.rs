@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use atoll_model::costly_invariant;
+
 use super::LockOwner;
 use super::savepoints::{LogEntry, decode_level};
 
@@ -18,6 +20,7 @@ impl LockOwner {
 
     /// Undoes the locks and upgrades since `savepoint`, which remains valid, and wakes their waiters.
     pub(crate) fn rollback_to(&self, savepoint: u32) {
+        costly_invariant!(!self.sealed.load(Ordering::Relaxed), "a prepared transaction keeps all of its locks");
         // Shrink the runs first. Until then, other transactions can add the keys of a run to the log.
         let has_newer_runs = self.held.lock().run_level > savepoint;
         if has_newer_runs {

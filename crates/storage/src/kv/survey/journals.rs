@@ -11,7 +11,7 @@ use crate::kv::inventory::Inventory;
 use crate::kv::journal_end::JournalEnd;
 use crate::kv::journal_file::{Batch, JournalFile, journal_path, list_journals};
 use crate::paced_reader::PacedReader;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, probes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -115,6 +115,9 @@ impl Journals {
         if is_short || (is_torn && (!is_newest || lacks_synced_batch() || tail.was_synced(self.last_batch))) {
             let offset = tail.offset;
             return Err(damage_error(&file.path, format_args!("is damaged at byte {offset}, in a durable commit")));
+        }
+        if is_torn {
+            probes::rare("store: the journal has a torn tail");
         }
         self.torn_tail = is_torn.then(|| (file.path.clone(), tail.offset));
         Ok(())

@@ -21,7 +21,7 @@ use super::keys::KeySpan;
 use super::site_writes::SiteWriteSet;
 use super::space::{CLOCK_KEY, Space};
 use super::writes::WriteSet;
-use atoll_model::Result;
+use atoll_model::{Result, probes};
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use parking_lot::Mutex;
 use range::Entry;
@@ -114,7 +114,9 @@ impl Registry {
 
     fn log_part(&mut self, part: &SiteWriteSet) {
         let space = part.space.index;
-        if part.map.len() <= FEW_KEYS && part.bulk_load.is_empty() {
+        if part.map.len() <= probes::threshold("store: keys that are tracked one by one", 1, FEW_KEYS)
+            && part.bulk_load.is_empty()
+        {
             for (key, _) in part.map.iter() {
                 let position = self.position(space, key);
                 for entry in self.installed.get_mut(position).into_iter().chain(&mut self.pending) {
@@ -125,7 +127,7 @@ impl Registry {
             }
             return;
         }
-        let mut budget = MAX_COMMIT_KEYS;
+        let mut budget = probes::threshold("store: tracked keys of a commit", 4, MAX_COMMIT_KEYS);
         for entry in self.installed.iter_mut().chain(&mut self.pending).filter(|entry| entry.space == space) {
             let limit = entry.max_keys.min(budget);
             let keys = part.keys_in(&entry.span, limit);

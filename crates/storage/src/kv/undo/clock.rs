@@ -4,7 +4,7 @@
 //! Invariant: after [`Clock::await_commits`] for time T, no commit that gets its time here, or was prepared here,
 //! appears in the fragment at or before T. Test: `read_waits_only_for_commits_that_it_may_contain`.
 
-use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, costly_invariant, probes};
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,6 +52,7 @@ impl Clock {
             Timing::At(time) => time,
             Timing::After(floor) => {
                 let time = floor.max(state.now).next();
+                costly_invariant!(state.now < time, "a commit follows every read that the store has served");
                 state.unpublished.get_or_insert(time);
                 time
             }
@@ -86,6 +87,7 @@ impl Clock {
         if !must_wait() {
             return Ok(());
         }
+        probes::rare("undo: a read waits for a commit in progress");
         let finished = async {
             while write_error.get().is_none() {
                 let round_ended = self.round_ended.notified();

@@ -7,7 +7,7 @@
 //! - The horizon is at least the time of everything discarded. Test: `retention_discards_only_unneeded_versions`.
 
 use crate::kv::options::StoreOptions;
-use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, costly_invariant, probes};
 use fjall::Slice;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -167,6 +167,10 @@ impl Generations {
             self.bytes -= oldest.bytes;
             self.horizon = self.horizon.max(oldest.latest);
         }
+        costly_invariant!(
+            self.bytes == self.list.iter().map(|generation| generation.bytes).sum::<u64>(),
+            "the size of the undo log is that of its generations"
+        );
         self.list.len() < count
     }
 
@@ -174,7 +178,12 @@ impl Generations {
     pub(super) fn writable(&self, options: &StoreOptions, limit: u64) -> Option<u64> {
         let newest = self.list.back()?;
         let (opened_at, first_time) = newest.opened?;
-        let has_room = newest.bytes < (limit / MIN_GENERATIONS).min(MAX_GENERATION_BYTES);
+        let has_room = newest.bytes
+            < (limit / MIN_GENERATIONS).min(probes::threshold(
+                "undo: bytes in a generation",
+                16 << 10,
+                MAX_GENERATION_BYTES,
+            ));
         (has_room && !self.has_expired(options, opened_at, first_time)).then_some(newest.number)
     }
 
@@ -183,6 +192,7 @@ impl Generations {
         let Additions { bytes, latest, records, events, keys, unlisted } = additions;
         let now = Instant::now();
         if self.list.back().is_none_or(|newest| newest.number != number) {
+            costly_invariant!(self.list.back().is_none_or(|newest| newest.number < number), "generations ascend");
             self.list.push_back(Generation { opened: Some((now, latest)), ..Generation::restored(number, latest, 0) });
             self.saved_through = CommitTime::default();
         }
@@ -198,9 +208,11 @@ impl Generations {
         self.bytes += bytes;
         self.latest = self.latest.max(latest);
         self.unlisted = self.unlisted.max(unlisted);
+        let max_recent_bytes = probes::threshold("undo: bytes of recent keys", 256, MAX_RECENT_BYTES);
         for key in keys {
+            costly_invariant!(self.is_in_time_order(&key), "the commits of a key arrive in the order of their times");
             self.recent_bytes += key.bytes();
-            while self.recent_bytes > MAX_RECENT_BYTES
+            while self.recent_bytes > max_recent_bytes
                 && let Some((_, evicted)) = self.recent.pop_front()
             {
                 self.recent_bytes -= evicted.bytes();
@@ -208,6 +220,15 @@ impl Generations {
             }
             self.recent.push_back((self.latest, key));
         }
+    }
+
+    /// Returns false if a read can still see a record of the same key with a later time.
+    fn is_in_time_order(&self, new: &RecentKey) -> bool {
+        let events = self.list.iter().flat_map(|generation| generation.events_of(new.replica));
+        let replacements = events.filter(|(_, event)| matches!(event, Event::Replaced)).map(|(time, _)| *time);
+        let since = replacements.fold(self.horizon.max(new.time), Ord::max);
+        let mut candidates = self.recent.iter().rev().take_while(|(bound, _)| *bound > since);
+        !candidates.any(|(_, old)| old.time > since && old.replica == new.replica && old.key == new.key)
     }
 
     pub(super) fn last_change(&self, replica: ReplicaId) -> CommitTime {
@@ -235,6 +256,7 @@ impl Generations {
     /// `SnapshotTooOld` or `SerializationFailure` if they cannot be undone.
     pub(super) fn changes_after(&self, replica: ReplicaId, at: CommitTime) -> Result<Option<Changes>> {
         if at < self.horizon {
+            probes::rare("undo: a read is below the horizon");
             return Err(too_old("The row versions of the snapshot have been discarded."));
         }
         if self.has_local_times && at.micros < self.start {
@@ -260,7 +282,11 @@ impl Generations {
         if changes.generations.is_empty() && changes.loads.is_empty() {
             return Ok(None);
         }
-        let are_few = self.recent.iter().nth_back(SEARCHED_KEYS).is_none_or(|(bound, _)| *bound <= at);
+        let are_few = self
+            .recent
+            .iter()
+            .nth_back(probes::threshold("undo: recent keys that a read searches", 1, SEARCHED_KEYS))
+            .is_none_or(|(bound, _)| *bound <= at);
         if are_few && let Some((keys, first_stamp)) = self.recent_keys(replica, at, |_| true, usize::MAX) {
             (changes.keys, changes.first_stamp) = (Some(keys), first_stamp);
         }
@@ -305,6 +331,7 @@ fn too_old(detail: &'static str) -> Error {
 }
 
 fn replaced() -> Error {
+    probes::rare("undo: a read meets a replica that was replaced");
     let message = "could not serialize access: a replica was rebuilt or removed after the snapshot was taken";
     Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried.")
 }

@@ -9,7 +9,7 @@ use super::format;
 use super::past::Past;
 use crate::kv::keys::{is_empty, lower_bound, upper_bound};
 use crate::kv::reads::{Range, contains};
-use atoll_model::{CommitTime, Result};
+use atoll_model::{CommitTime, Result, probes};
 use fjall::{Readable as _, Slice};
 use std::cmp::Ordering;
 use std::iter::{self, Peekable};
@@ -76,7 +76,8 @@ impl Walk {
         let undone = self.merge.next_key()?;
         let Some((key, None)) = &undone else { return Ok(undone) };
         self.unchanged_keys += 1;
-        if self.unchanged_keys >= MIN_UNCHANGED_KEYS && self.unchanged_keys.is_power_of_two() {
+        let min_keys = probes::threshold("undo: unchanged keys before a scan lists the others", 1, MIN_UNCHANGED_KEYS);
+        if self.unchanged_keys >= min_keys && self.unchanged_keys.is_power_of_two() {
             let reverse = self.merge.reverse;
             let start = if reverse { &mut self.range.1 } else { &mut self.range.0 };
             *start = Bound::Excluded(key.clone());
@@ -144,7 +145,7 @@ impl Cursor {
         let at = format::encode_time(self.past.at);
         let key = format::key_of(&self.past.space, head);
         let mut oldest = (time > at.as_slice()).then_some(value);
-        for _ in 0..MAX_STEPS {
+        for _ in 0..probes::threshold("undo: records of a key before a seek", 2, MAX_STEPS) {
             self.lookahead = self.next_record()?;
             let Some((record, value)) = self.lookahead.take_if(|entry| format::split(&entry.0).0 == head) else {
                 return Ok(Some((key, oldest)));

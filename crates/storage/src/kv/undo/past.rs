@@ -10,7 +10,7 @@ use crate::kv::keys::MAX_KEY;
 use crate::kv::reads::{Range, contains};
 use crate::kv::snapshots::Published;
 use crate::kv::space::Space;
-use atoll_model::{CommitTime, Error, Result};
+use atoll_model::{CommitTime, Error, Result, costly_invariant};
 use fjall::{Keyspace, Readable as _, Slice};
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -77,7 +77,16 @@ impl Past {
     /// Like [`Past::record`], but avoids the search where possible.
     fn record_for(&self, key: &[u8], current: Option<&[u8]>) -> Result<Option<Slice>> {
         let is_old = current.and_then(stamp_of).is_some_and(|stamp| stamp < self.changes.first_stamp);
-        if is_old || self.is_unlisted(key) { Ok(None) } else { self.record(key) }
+        if !is_old && !self.is_unlisted(key) {
+            return self.record(key);
+        }
+        // A round that has failed can leave a record of the value that is still current.
+        costly_invariant!(
+            self.record(key).ok().flatten().is_none_or(|previous| previous[..] == *current.unwrap_or_default()),
+            "a key that counts as unchanged since {:?} has no undo record of another value",
+            self.at
+        );
+        Ok(None)
     }
 
     /// Returns true if the keys with records are known, and this is not one of them.

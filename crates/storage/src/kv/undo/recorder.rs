@@ -20,7 +20,7 @@ use crate::kv::space::Space;
 use crate::kv::value::stamped;
 use crate::kv::versioning::{ImportedWrite, Versioning};
 use crate::kv::writes::WriteSet;
-use atoll_model::CommitTime;
+use atoll_model::{CommitTime, probes};
 use fjall::{Database, Keyspace, OwnedWriteBatch, Slice};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -147,7 +147,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     ) -> fjall::Result<()> {
         let space = &part.space;
         let is_ingested = part.is_large(self.context.options) || !part.bulk_load.is_empty();
-        if is_ingested || (part.fresh && part.map.len() >= MIN_LOAD_KEYS * writes.deltas().len()) {
+        let min_load_keys = probes::threshold("undo: keys of a load", 2, MIN_LOAD_KEYS);
+        if is_ingested || (part.fresh && part.map.len() >= min_load_keys * writes.deltas().len()) {
             let load = writes.ingestion.get().filter(|_| is_ingested).map_or(stamp, Ingestion::stamp);
             for (_, fragment) in writes.deltas().keys().filter(|(index, _)| *index == space.index) {
                 self.add_event(Source { space, fragment: *fragment, time, stamp }, Event::Loaded(load))?;
@@ -161,7 +162,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         while let Some(key) = keys.next() {
             let Some(fragment) = fragment_of(key) else { continue };
             run.push(key);
-            if run.len() == SCAN_KEYS || keys.peek().is_none_or(|next| fragment_of(next) != Some(fragment)) {
+            if run.len() == scan_keys() || keys.peek().is_none_or(|next| fragment_of(next) != Some(fragment)) {
                 if writes.deltas().contains_key(&(space.index, fragment)) {
                     let is_new =
                         |key: &[u8]| part.fresh || writes.versioning.inserted.contains(&(space.index, Slice::new(key)));
@@ -178,8 +179,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         let mut remaining = keys.iter().copied().peekable();
         let mut are_absent = false;
         // A large commit often writes adjacent keys, which a scan reads much faster than lookups do.
-        if keys.len() == SCAN_KEYS && self.skipped != Some((source.replica(), source.time)) {
-            let range = (Bound::Included(Slice::new(keys[0])), Bound::Included(Slice::new(keys[SCAN_KEYS - 1])));
+        if keys.len() == scan_keys() && self.skipped != Some((source.replica(), source.time)) {
+            let range = (Bound::Included(Slice::new(keys[0])), Bound::Included(Slice::new(keys[keys.len() - 1])));
             let mut entries = cursor::open(source.space, &self.before, range, false);
             let mut budget = FREE_SCAN_ENTRIES;
             while budget > 0 {
@@ -217,7 +218,9 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         if additions.records.last().is_none_or(|(last, extent)| (*last, extent.latest) != (replica, time)) {
             additions.records.push((replica, Extent { latest: time, first_stamp: stamp }));
         }
-        if additions.keys.len() < MAX_ROUND_KEYS && key.len() <= MAX_RECENT_KEY_BYTES {
+        if additions.keys.len() < probes::threshold("undo: listed keys of a round", 2, MAX_ROUND_KEYS)
+            && key.len() <= MAX_RECENT_KEY_BYTES
+        {
             additions.keys.push(RecentKey { replica, key: Slice::new(key), time, stamp });
         } else {
             additions.unlisted = additions.unlisted.max(time);
@@ -244,7 +247,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     fn count(&mut self, time: CommitTime, bytes: u64) -> fjall::Result<()> {
         self.additions.latest = self.additions.latest.max(time);
         self.additions.bytes += bytes;
-        if self.additions.bytes < CHUNK_BYTES {
+        if self.additions.bytes < probes::threshold("undo: bytes that are written ahead", 256, CHUNK_BYTES) {
             return Ok(());
         }
         self.complete_batch(true)?;
@@ -273,6 +276,10 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         }
         Ok((self.batch, self.first_kept))
     }
+}
+
+fn scan_keys() -> usize {
+    probes::threshold("undo: keys that one scan reads", 2, SCAN_KEYS)
 }
 
 fn new_batch(db: &Database) -> OwnedWriteBatch {

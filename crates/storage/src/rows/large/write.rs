@@ -1,11 +1,11 @@
 //! Writes and deletes the rows that have large values, or had them.
 
 use super::format::{CHUNK_BYTES, MAX_KEY_BYTES, Reference, SplitRow, chunk_key, inline_part};
-use crate::kv::StoredValue;
+use crate::kv::{StoredValue, Writer};
 use crate::rows::codec::TableCodec;
 use crate::rows::context::WriteContext;
 use crate::rows::row::{RowReader, corrupt, encode_cell, encode_row};
-use atoll_model::{MAX_INLINE_BYTES, Result, Value};
+use atoll_model::{MAX_INLINE_BYTES, Result, Value, invariant};
 use std::borrow::Cow;
 
 impl TableCodec {
@@ -94,6 +94,23 @@ impl TableCodec {
             write_chunks(context, key, *slot, &cell, existing)?;
         }
         Ok(Some(reference))
+    }
+
+    /// Checks that the transaction's own writes of chunks agree with the row that it has written, or deleted.
+    pub(in crate::rows) fn check_chunks(&self, writer: &Writer<'_>, key: &[u8], payload: Option<&[u8]>) -> Result<()> {
+        let references = self.live_references(payload.unwrap_or_default())?;
+        for slot in self.large.iter().map(|position| self.slots[*position].0) {
+            let count = references.iter().find(|own| own.slot == slot).map_or(0, |own| own.chunks());
+            for number in 0..=count {
+                let Some(chunk) = writer.written(&chunk_key(key, slot, number))? else { continue };
+                invariant!(
+                    chunk.is_some() == (number < count),
+                    "a value in table \"{}\" has exactly the {count} chunks of its reference",
+                    self.table.name
+                );
+            }
+        }
+        Ok(())
     }
 
     fn inline_value(&self, payload: Option<&[u8]>, position: usize) -> Result<Value> {

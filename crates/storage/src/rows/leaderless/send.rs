@@ -10,7 +10,7 @@ use atoll_model::leaderless::{
     Clock, ReplicaRole, SchemaFingerprint, TransferChunk, TransferHeader, TransferItem, TransferItemKind,
     TransferRequest,
 };
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId, probes};
 use std::collections::BTreeMap;
 
 /// Limits on the bytes and on the number of items in one chunk.
@@ -158,7 +158,8 @@ impl Transfer {
     fn next_transfer_chunk(&mut self) -> Result<TransferChunk> {
         let mut chunk = TransferChunk::default();
         let mut bytes = 0;
-        while bytes < MAX_CHUNK_BYTES && chunk.items.len() < MAX_CHUNK_ITEMS {
+        let max_items = probes::threshold("rows: items in a chunk of a leaderless transfer", 2, MAX_CHUNK_ITEMS);
+        while bytes < MAX_CHUNK_BYTES && chunk.items.len() < max_items {
             if self.buffered.is_empty() {
                 self.buffer_keys()?;
             }

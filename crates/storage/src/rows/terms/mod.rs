@@ -17,7 +17,7 @@ use super::row::corrupt;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{Lookups, StoredValue, View};
 use atoll_model::term_search::{TermClause, TermSearch};
-use atoll_model::{Result, SqlType, packed};
+use atoll_model::{Result, SqlType, packed, probes};
 use clause_scan::ClauseScan;
 use cursor::TermEntries;
 use fjall::Slice;
@@ -114,7 +114,7 @@ impl TermScan {
 fn intersect_short(sources: Vec<Source>) -> Result<Option<Vec<Vec<u8>>>> {
     let mut unfinished: Vec<(Source, Vec<Vec<u8>>)> = sources.into_iter().map(|source| (source, Vec::new())).collect();
     let mut common: Option<Vec<Vec<u8>>> = None;
-    let mut limit = MAX_LISTED_KEYS;
+    let mut limit = probes::threshold("rows: listed keys of a term", 2, MAX_LISTED_KEYS);
     let mut position = 0;
     while let Some((source, keys)) = unfinished.get_mut(position).filter(|(_, keys)| keys.len() < limit) {
         if let Some(key) = source.next_key()? {

@@ -10,8 +10,9 @@
 use super::progress::Progress;
 use super::step::Step;
 use super::{Applier, Member, blocking, mismatch_error};
-use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant, probes};
 use atoll_ports::group::{Applied, Blob, LogHeader, LoggedCommit, Pieces};
+use atoll_ports::task::delay_point;
 use atoll_storage::Txn;
 use atoll_storage::kv::{Priority, Timing};
 use atoll_storage::log::{LogChange, StoredLog};
@@ -46,6 +47,7 @@ async fn apply_continually(member: Weak<Member>, mut receiver: Receiver<Progress
             continue;
         }
         let outcome = applier.apply(&member, progress.position(), progress.committed).await;
+        delay_point("member: after a step is applied").await;
         let last_logged = if progress.is_catching_up { member.log().last } else { u64::MAX };
         member.progress.send_modify(|current| match outcome {
             Ok(applied) => {
@@ -55,7 +57,10 @@ async fn apply_continually(member: Weak<Member>, mut receiver: Receiver<Progress
                 current.requested = current.requested.max(progress.committed).min(current.committed);
             }
             Err(_) if current.is_stopped => {}
-            Err(error) => current.error = Some(error),
+            Err(error) => {
+                probes::rare("member: a step of the applier fails");
+                current.error = Some(error);
+            }
         });
     }
 }
@@ -95,6 +100,7 @@ impl Applier {
             txn.require_durable();
         }
         keys.set_applied(&txn, Some(end))?;
+        delay_point("member: before a step commits").await;
         if !is_large {
             return txn.commit().await.map(|_| end);
         }
@@ -156,6 +162,7 @@ async fn commit_separately(member: &Arc<Member>, step: &Txn, commits: Vec<(Logge
     for (commit, pieces) in commits {
         let txn = Arc::new(member.begin());
         if keys.take_marker(&txn, commit.marker).await? {
+            probes::rare("member: a large commit is already applied");
             txn.rollback();
         } else {
             import_alone(member, &txn, commit, pieces).await?;
@@ -201,7 +208,7 @@ async fn import(
 
 async fn trim_continually(member: Weak<Member>, mut receiver: Receiver<Progress>) {
     while receiver.wait_for(|progress| progress.released > 0).await.is_ok() {
-        sleep(TRIM_DELAY).await;
+        sleep(probes::threshold("member: delay before a trim", Duration::from_millis(200), TRIM_DELAY)).await;
         let Some(member) = member.upgrade() else { return };
         // The store and the log report their own failures.
         if let Err(error) = trim(&member).await {
@@ -217,6 +224,7 @@ pub(super) async fn trim(member: &Member) -> Result<()> {
     if released > member.log().trimmed {
         invariant!(applied.is_some_and(|at| released <= at.index), "batch {released} is applied");
         member.store.sync().await?;
+        delay_point("member: before the log is trimmed").await;
         let trimmed = member.store.log().write(member.id, move |log| {
             let log = log.ok_or_else(|| mismatch_error("it is missing"))?;
             Ok(LogChange::Set(StoredLog { trimmed: released, ..log.clone() }))

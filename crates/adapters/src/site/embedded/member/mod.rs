@@ -19,7 +19,7 @@ use self::promise::Promise;
 pub(super) use self::registry::Members;
 use super::member_keys::MemberKeys;
 use super::storage::SiteStorage;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::group::{
     Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES, UNSURE_BIT,
 };
@@ -174,6 +174,9 @@ impl Member {
             if last < needed || last > log.last {
                 let reason = format!("it is committed up to batch {needed} of {}, and cannot end at {last}", log.last);
                 return Err(mismatch_error(&reason));
+            }
+            if last < log.last {
+                probes::rare("member: uncommitted batches are removed");
             }
             let metadata = Promise { epoch: fence.epoch, metadata: &metadata.0 }.encode();
             Ok(LogChange::Set(StoredLog { trimmed: log.trimmed, last, metadata }))

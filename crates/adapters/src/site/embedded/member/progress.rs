@@ -3,7 +3,7 @@
 //! Invariant: batches are released only up to the checkpoint of the applied position. Checked in `release`.
 
 use super::promise::Promise;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::group::{Applied, Fence};
 use atoll_storage::log::StoredLog;
 
@@ -51,6 +51,7 @@ impl Progress {
         if self.fence == Some(fence) && promise.epoch == fence.epoch {
             return Ok(());
         }
+        probes::rare("member: a command arrives after a restart or a new seal");
         Err(Error::new(ErrorKind::SiteUnavailable, "the member has restarted or was sealed again"))
     }
 
