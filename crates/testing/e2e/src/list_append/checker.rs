@@ -15,7 +15,7 @@ pub enum Anomaly {
     ExtraWrite,
     /// A read returned something other than a committed version plus the reader's own appends (G1a, G1b).
     InvalidRead,
-    /// A read has missed a commit that was acknowledged before the reader began.
+    /// A read has missed a commit that a client had learned of before the reader began.
     StaleRead,
     /// Transactions have seen or overwritten each other's writes in a cycle (G0, G1c).
     CircularFlow,
@@ -31,12 +31,23 @@ pub enum Anomaly {
     Cycle,
 }
 
+/// An isolation level with the anomalies that it allows.
+pub type Level = (&'static str, &'static [Anomaly]);
+
+/// The isolation levels, from the weakest to the strongest.
+pub const LEVELS: [Level; 3] = [
+    ("read committed", &[Anomaly::FracturedTransaction, Anomaly::SnapshotCycle, Anomaly::WriterCycle, Anomaly::Cycle]),
+    ("repeatable read", &[Anomaly::WriterCycle, Anomaly::Cycle]),
+    ("serializable", &[]),
+];
+
 /// Returns one example of each kind of anomaly in a history.
 pub fn check(history: &History) -> BTreeMap<Anomaly, String> {
     let mut checker = Checker { history, writers: HashMap::new(), found: BTreeMap::new() };
     let committed = checker.check_writes();
     if checker.found.is_empty() {
         let dependencies: Vec<_> = committed.into_iter().map(|id| checker.check_reads(id)).collect();
+        checker.check_freshness(&dependencies);
         checker.check_cycles(&dependencies);
     }
     checker.found
@@ -92,7 +103,7 @@ impl Checker<'_> {
 
     fn check_reads(&mut self, id: usize) -> Dependencies {
         let history = self.history;
-        let Transaction { operations, statements, began_at, .. } = &history.transactions[id];
+        let Transaction { operations, statements, .. } = &history.transactions[id];
         let mut seen = BTreeSet::new();
         let mut missed = BTreeSet::new();
         let mut own_last = HashMap::new();
@@ -123,17 +134,35 @@ impl Checker<'_> {
         }
         seen.remove(&id);
         missed.remove(&id);
-        let is_earlier =
-            |other: &usize| history.transactions[*other].acknowledged_at().is_some_and(|at| at < *began_at);
-        if let Some(other) = missed.iter().copied().find(is_earlier) {
-            self.report(Anomaly::StaleRead, [id, other]);
-        }
         if let Some(other) = seen.intersection(&missed).next() {
             let anomaly =
                 if statements.len() == 1 { Anomaly::FracturedStatement } else { Anomaly::FracturedTransaction };
             self.report(anomaly, [id, *other]);
         }
         Dependencies { id, seen, missed }
+    }
+
+    /// Finds the reads that have missed an earlier commit. A commit is earlier if it was acknowledged before the reader
+    /// began, or if a transaction that has seen it was.
+    fn check_freshness(&mut self, all: &[Dependencies]) {
+        let transactions = &self.history.transactions;
+        let mut first_witnesses: HashMap<usize, (usize, usize)> = HashMap::new();
+        for own in all {
+            let Some(at) = transactions[own.id].acknowledged_at() else { continue };
+            for writer in own.seen.iter().chain([&own.id]) {
+                let first = first_witnesses.entry(*writer).or_insert((at, own.id));
+                *first = (at, own.id).min(*first);
+            }
+        }
+        for own in all {
+            for writer in &own.missed {
+                if let Some((at, witness)) = first_witnesses.get(writer)
+                    && *at < transactions[own.id].began_at
+                {
+                    self.report(Anomaly::StaleRead, BTreeSet::from([own.id, *writer, *witness]));
+                }
+            }
+        }
     }
 
     fn check_cycles(&mut self, all: &[Dependencies]) {
@@ -239,6 +268,15 @@ mod tests {
         assert_eq!(in_sequence(Outcome::Committed, reversed), [SnapshotCycle, Cycle]);
         let skewed: [&[Operation]; 3] = [&[Append(0, 1)], &[Read(1, vec![])], &[Read(0, vec![]), Append(1, 2)]];
         assert_eq!(in_sequence(Outcome::Committed, skewed), [Cycle]);
+    }
+
+    #[test]
+    fn commit_that_was_seen_stays_visible() {
+        let transactions: [&[Operation]; 3] = [&[Append(0, 1)], &[Read(0, vec![1])], &[Read(0, vec![])]];
+        let mut history = history(Outcome::Unknown, &transactions, [&[1], &[]]);
+        assert!(check(&history).is_empty());
+        history.transactions[2].began_at = 1;
+        assert!(check(&history).contains_key(&StaleRead));
     }
 
     #[test]

@@ -7,41 +7,52 @@
 
 mod archive;
 mod checker;
+pub mod forms;
 mod tokens;
 mod workload;
 
 pub use archive::Archive;
-pub use checker::{Anomaly, check};
+pub use checker::{Anomaly, LEVELS, Level, check};
 pub use workload::Workload;
 
 use std::collections::BTreeMap;
 
 /// An access to the list with a key. A missing row is an empty list.
 #[derive(Clone, Debug)]
-enum Operation {
+pub enum Operation {
+    /// A key, and the element that was appended to its list.
     Append(usize, usize),
+    /// A key, and the list that was returned for it.
     Read(usize, Vec<usize>),
 }
 
 /// What the client was told about a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Outcome {
+pub enum Outcome {
+    /// The commit was acknowledged.
     Committed,
+    /// An error has ruled out a commit.
     Aborted,
+    /// The transaction may have committed, or may still do so.
     #[default]
     Unknown,
 }
 
+/// A client's record of one transaction.
 #[derive(Clone, Debug, Default)]
-struct Transaction {
-    statements: Vec<String>,
-    operations: Vec<Operation>,
-    outcome: Outcome,
-    /// The positions of the first request and the last response among those of all clients.
-    began_at: usize,
-    ended_at: usize,
+pub struct Transaction {
+    /// The text of its statements.
+    pub statements: Vec<String>,
+    /// Its accesses, in order.
+    pub operations: Vec<Operation>,
+    /// What the client was told.
+    pub outcome: Outcome,
+    /// The position of the first request among the requests and responses of all clients.
+    pub began_at: usize,
+    /// The position of the last response.
+    pub ended_at: usize,
     /// The message of error 40001.
-    conflict: Option<String>,
+    pub conflict: Option<String>,
 }
 
 impl Transaction {
@@ -50,7 +61,8 @@ impl Transaction {
         (self.outcome == Outcome::Committed).then_some(self.ended_at)
     }
 
-    fn appends(&self) -> impl Iterator<Item = (usize, usize)> {
+    /// Returns the key and the element of each append.
+    pub fn appends(&self) -> impl Iterator<Item = (usize, usize)> {
         self.operations.iter().filter_map(|operation| match operation {
             Operation::Append(key, element) => Some((*key, *element)),
             Operation::Read(..) => None,
@@ -61,8 +73,10 @@ impl Transaction {
 /// All transactions of a run, and the lists after it.
 #[derive(Debug)]
 pub struct History {
-    transactions: Vec<Transaction>,
-    lists: BTreeMap<usize, Vec<usize>>,
+    /// The transactions, in any order.
+    pub transactions: Vec<Transaction>,
+    /// The final list of each key.
+    pub lists: BTreeMap<usize, Vec<usize>>,
 }
 
 impl History {

@@ -3,6 +3,7 @@
 //!
 //! Invariant: only error 40003 and a lost connection leave an outcome unknown.
 
+use super::forms::{self, APPENDS, READS};
 use super::{History, Operation, Outcome, Transaction, tokens};
 use crate::cluster::Cluster;
 use crate::rng::Rng;
@@ -30,49 +31,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The errors of conflicts, interrupts and node failures. MERGE can lose the race for a new key with 23505.
 const EXPECTED_ERRORS: [&str; 8] = ["40001", "40P01", "55P03", "57014", "23505", "08006", "57R01", "57P03"];
 
-const ROUTINES: &str = "
-    CREATE FUNCTION read_list(key int) RETURNS text STABLE LANGUAGE sql AS 'SELECT v FROM lists WHERE k = key';
-    CREATE FUNCTION append_to(key int, element text) RETURNS SETOF lists LANGUAGE plpgsql AS $$
-    DECLARE rows CURSOR FOR SELECT v FROM lists WHERE k = key FOR UPDATE;
-    BEGIN
-        FOR old IN rows LOOP
-            UPDATE lists SET v = old.v || element WHERE CURRENT OF rows;
-            RETURN QUERY SELECT * FROM lists WHERE k = key;
-        END LOOP;
-    END $$";
-
-/// Statements that append `:e` to the list `:k`. Their row count is zero if they have found no list.
-const APPENDS: [&str; 12] = [
-    "UPDATE lists SET v = v || :e WHERE k = :k",
-    "UPDATE lists SET v = v || :e WHERE k = :k RETURNING k, v",
-    "UPDATE lists SET v = v || :e WHERE unique_k = :k",
-    "UPDATE lists SET v = v || :e WHERE indexed_k = :k RETURNING k, v",
-    "UPDATE lists SET v = v || :e WHERE k >= :k AND k < :k + 1",
-    "UPDATE lists SET v = v || s.e FROM (VALUES (:k, :e)) s (key, e) WHERE k = s.key",
-    "WITH changed AS (UPDATE lists SET v = v || :e WHERE k = :k RETURNING k, v) TABLE changed",
-    "INSERT INTO lists VALUES (:k, :k, :k, :e) ON CONFLICT (k) DO UPDATE SET v = lists.v || excluded.v",
-    "INSERT INTO lists VALUES (:k, :k, :k, :e) ON CONFLICT (k) DO UPDATE SET v = lists.v || :e RETURNING k, v",
-    "INSERT INTO lists VALUES (:k, :k, :k, :e) ON CONFLICT (unique_k) DO UPDATE SET v = lists.v || :e",
-    "MERGE INTO lists USING (VALUES (:k)) s (key) ON k = s.key \
-     WHEN MATCHED THEN UPDATE SET v = v || :e WHEN NOT MATCHED THEN INSERT VALUES (:k, :k, :k, :e)",
-    "SELECT k, v FROM append_to(:k, :e)",
-];
-
-/// Queries, each with the number of consecutive lists that it reads. Only the first locks a row.
-const READS: [(&str, usize); 11] = [
-    ("SELECT k, v FROM lists WHERE k = :k FOR SHARE", 1),
-    ("SELECT k, v FROM lists WHERE k = :k", 1),
-    ("SELECT k, v FROM lists WHERE unique_k = :k", 1),
-    ("SELECT k, v FROM lists WHERE indexed_k = :k", 1),
-    ("SELECT k, v FROM lists WHERE k IN (:k, :k + 1)", 2),
-    ("SELECT k, v FROM lists WHERE unique_k IN (:k, :k + 1)", 2),
-    ("SELECT k, v FROM generate_series(:k, :k + 1) key JOIN lists ON unique_k = key", 2),
-    ("SELECT k, v FROM lists WHERE k BETWEEN :k AND :k + 3", 4),
-    ("SELECT k, max(v) FROM lists WHERE k - :k IN (0, 1, 2) GROUP BY k", 3),
-    ("SELECT k, v FROM generate_series(:k, :k + 1) key JOIN lists ON k = key", 2),
-    ("SELECT key, read_list(key) FROM generate_series(:k, :k + 1) key", 2),
-];
-
 /// Concurrent clients that use one isolation level.
 #[derive(Debug)]
 pub struct Workload {
@@ -98,10 +56,8 @@ impl Workload {
     /// If a statement fails.
     pub fn new(server: &dyn Server, addresses: &[SocketAddr], placement: &str, isolation: &'static str) -> Self {
         let client = &mut connect(server);
-        let columns = "k int PRIMARY KEY, unique_k int UNIQUE, indexed_k int, v text";
-        run(client, "DROP FUNCTION IF EXISTS read_list, append_to; DROP TABLE IF EXISTS lists, tokens");
-        run(client, &format!("CREATE TABLE lists ({columns}) {placement}; CREATE INDEX ON lists (indexed_k)"));
-        run(client, ROUTINES);
+        run(client, "DROP FUNCTION IF EXISTS lists_read, lists_append; DROP TABLE IF EXISTS lists, tokens");
+        forms::setup(placement).iter().for_each(|sql| run(client, sql));
         tokens::setup(placement).iter().for_each(|sql| run(client, sql));
         Workload {
             addresses: addresses.to_vec(),
@@ -313,10 +269,11 @@ impl Attempt<'_> {
         let key = self.workload.next_element.load(Relaxed) / APPENDS_PER_KEY + self.rng.below(ACTIVE_KEYS);
         let (reply, lists_read) = if is_read_only || self.rng.chance(50) {
             let (sql, count) = *self.rng.pick(&READS[usize::from(is_read_only)..]);
-            (self.send(&sql.replace(":k", &key.to_string()))?, count)
+            (self.send(&forms::read(sql, key))?, count)
         } else {
             let element = self.workload.next_element.fetch_add(1, Relaxed);
-            let sql = self.rng.pick(&APPENDS).replace(":k", &key.to_string()).replace(":e", &format!("' {element}'"));
+            let form = *self.rng.pick(&APPENDS);
+            let sql = forms::append(form, key, element);
             self.record.operations.push(Operation::Append(key, element));
             let reply = self.send(&sql)?;
             let is_missing = reply.tag.ends_with(" 0");
@@ -349,9 +306,7 @@ impl Attempt<'_> {
 }
 
 fn parse_lists(reply: &Reply) -> BTreeMap<usize, Vec<usize>> {
-    let numbers = |text: &Option<String>| -> Vec<usize> {
-        text.iter().flat_map(|text| text.split_whitespace()).map(|n| n.parse().expect("should be a number")).collect()
-    };
+    let numbers = |text: &Option<String>| forms::parse_list(text.as_deref().unwrap_or("")).expect("should be numbers");
     let lists: BTreeMap<_, _> = reply.rows.iter().map(|row| (numbers(&row[0])[0], numbers(&row[1]))).collect();
     assert_eq!(lists.len(), reply.rows.len(), "a key is not unique: {reply:?}");
     lists

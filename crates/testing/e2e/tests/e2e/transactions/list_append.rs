@@ -4,8 +4,7 @@
 
 use super::snapshots::move_fragment_of;
 use atoll_e2e::cluster::{Cluster, SHARDED, clock_offset_in};
-use atoll_e2e::list_append::Anomaly::{self, Cycle, FracturedTransaction, SnapshotCycle, WriterCycle};
-use atoll_e2e::list_append::{Archive, History, Workload, check};
+use atoll_e2e::list_append::{Anomaly, Archive, History, LEVELS, Level, Workload, check};
 use atoll_e2e::network::Network;
 use atoll_e2e::prerequisite::NAMESPACES;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -16,15 +15,6 @@ use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
-
-/// An isolation level with the anomalies that it allows.
-type Level = (&'static str, &'static [Anomaly]);
-
-const LEVELS: [Level; 3] = [
-    ("read committed", &[FracturedTransaction, SnapshotCycle, WriterCycle, Cycle]),
-    ("repeatable read", &[WriterCycle, Cycle]),
-    ("serializable", &[]),
-];
 
 /// The time in which the other nodes take over from one that does not respond.
 const FAILOVER_TIME: Duration = Duration::from_secs(3);
