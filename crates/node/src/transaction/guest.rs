@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use atoll_model::{Error, RelationId, Result};
+use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::calls::CallScope;
 use atoll_ports::cluster::TableLock;
 use parking_lot::Mutex;
@@ -19,7 +19,8 @@ impl Guest {
     /// Returns an error that ends the statement. It is indeterminate, so that no routine catches it.
     pub(super) fn decline(&self) -> Error {
         self.is_declined.store(true, Ordering::Relaxed);
-        Error::internal("the statement must run on the node of its session").indeterminate()
+        Error::new(ErrorKind::NotInPrerequisiteState, "the statement must run on the node of its session")
+            .indeterminate()
     }
 
     pub(super) fn use_lock(&self, relation: RelationId, lock: TableLock) -> Result<()> {

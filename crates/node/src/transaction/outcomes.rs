@@ -11,7 +11,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::recent_transactions::{Ending, PendingCommit};
 use crate::shared::transaction_status::{FIRST_ID, Purpose, Status, write_marker};
 use crate::sites::groups::decisions::commit_time;
-use atoll_model::{CommitTime, Error, Outcome, Result, Timestamp};
+use atoll_model::{CommitTime, Outcome, Result, Timestamp};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::{self, JobHandle};
@@ -63,7 +63,7 @@ pub(super) async fn reserve_after(node: &Arc<NodeContext>, after: u64) -> Result
         // Constant folding drops a call that waits. The task keeps its locks until its commits have ended.
         let context = Arc::clone(node);
         let task = task::spawn(async move { store_and_reserve(&context, after).await });
-        task.await.map_err(|error| Error::internal(format!("could not reserve transaction IDs: {error}")))??;
+        task.result().await?;
     }
     Ok(())
 }

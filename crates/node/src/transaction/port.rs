@@ -786,7 +786,7 @@ impl Txn {
                 let cluster = txn.node.role.term.as_deref().map(|term| (term, txn.node.coordinator.me()));
                 txn.node.notifications.commit(txn.committer().commit_branches(branches, ddl), commands, cluster).await
             });
-            task.await.map_err(|error| Error::internal(format!("commit task failed: {error}")).indeterminate())?
+            task.write_result().await
         };
         match pending {
             // In a cluster, the commit of the home site returns no timestamp of the service.
