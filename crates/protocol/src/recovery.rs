@@ -31,7 +31,7 @@
 use crate::decision::Decision;
 use crate::gid::{Gid, Incarnation, TransactionId};
 use crate::time::{Backoff, Time};
-use atoll_model::{ClusterId, NodeId, ParticipantId, invariant};
+use atoll_model::{ClusterId, NodeId, ParticipantId, invariant, probes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -444,11 +444,14 @@ impl Recovery {
         let branches: Vec<(Gid, Verdict)> = in_doubt.iter().map(|gid| (*gid, self.verdict(gid, is_active))).collect();
         let mut actionable = branches.iter().filter(|(_, verdict)| *verdict != Verdict::Leave);
         let mut remaining = BTreeSet::new();
-        for (gid, verdict) in actionable.by_ref().take(MAX_BRANCHES_PER_ROUND) {
+        let max_branches = probes::threshold("recovery: branches in a round", 1, MAX_BRANCHES_PER_ROUND);
+        for (gid, verdict) in actionable.by_ref().take(max_branches) {
             remaining.insert(*gid);
             invariant!(gid.transaction.cluster == self.options.cluster, "branch {gid} belongs to this cluster");
             let is_committed = self.pending_decisions.contains_key(&gid.transaction);
             invariant!(is_committed == (*verdict == Verdict::Commit), "branch {gid} follows its decision");
+            let is_running = gid.transaction.coordinator == self.options.me && is_active(gid.transaction);
+            invariant!(!is_running, "branch {gid} is left to its running coordinator");
             out.extend(Effect::of(*verdict, *gid));
         }
         let outcome = if actionable.next().is_some() { RoundOutcome::Partial } else { RoundOutcome::Complete };

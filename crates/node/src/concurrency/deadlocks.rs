@@ -22,7 +22,7 @@ use crate::cluster::term::wire::DirectoryRequest;
 use crate::cluster::term::{NodeRequest, Resource, Term};
 use crate::coordinator::Coordinator;
 use crate::metadata::prepared_registry;
-use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, RelationId, Result};
+use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, RelationId, Result, probes};
 use atoll_ports::join::join_all;
 use atoll_ports::site::{COMMIT_IN_PROGRESS, Site};
 use futures::join;
@@ -143,6 +143,7 @@ impl DeadlockDetector<'_> {
             let query_sites = started_at.elapsed() >= SITE_QUERY_DELAY;
             let check = || Box::pin(self.is_deadlock_victim(txn, query_sites));
             if check().await && check().await {
+                probes::rare("deadlock: a cycle across participants has a victim");
                 return Error::new(ErrorKind::Deadlock, "deadlock detected")
                     .detail("This transaction and others are waiting for each other's locks on several sites or nodes.")
                     .hint("Retry the transaction.");

@@ -9,7 +9,7 @@
 //! - Every wait is registered, so that waiters can detect longer cycles, including those through row locks
 //!   (`deadlocks.rs`). The waiter that finds itself in a cycle aborts.
 
-use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result, Value, hash_values};
+use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result, Value, hash_values, invariant};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::monitor::{LockInfo, LockTarget};
 use parking_lot::{Mutex, RwLock};
@@ -89,6 +89,16 @@ struct LockState {
 struct LockEntry {
     state: Mutex<LockState>,
     changed: Notify,
+}
+
+impl LockEntry {
+    /// Returns true if `try_acquire` has taken the lock.
+    fn try_grant(&self, try_acquire: impl FnOnce(&mut LockState) -> bool) -> bool {
+        let mut state = self.state.lock();
+        let is_granted = try_acquire(&mut state);
+        invariant!(state.exclusive.is_none() || state.writers.is_empty(), "an exclusive lock excludes all writers");
+        is_granted
+    }
 }
 
 /// The lock that a transaction is waiting for.
@@ -262,7 +272,7 @@ impl TableLockManager {
         request: &TableLockRequest<'_>,
         mut try_acquire: impl FnMut(&mut LockState) -> bool,
     ) -> Result<()> {
-        if try_acquire(&mut entry.state.lock()) {
+        if entry.try_grant(&mut try_acquire) {
             return Ok(());
         }
         let _registered = self.register(request.owner, Wait::Table(entry.clone(), lock));
@@ -272,7 +282,7 @@ impl TableLockManager {
                 tokio::pin!(changed);
                 // Register for the notification before checking, so that no change is missed.
                 changed.as_mut().enable();
-                if try_acquire(&mut entry.state.lock()) {
+                if entry.try_grant(&mut try_acquire) {
                     return;
                 }
                 changed.await;
@@ -415,7 +425,10 @@ impl Drop for TableLockGuard {
                         state.writers.swap_remove(position);
                     }
                 }
-                TableLock::Exclusive => state.exclusive = None,
+                TableLock::Exclusive => {
+                    let holder = state.exclusive.take();
+                    invariant!(holder == Some(self.owner), "only its holder releases the lock of table {}", self.table);
+                }
             }
             !state.exclusive_waiters.is_empty() || self.lock == TableLock::Exclusive
         };

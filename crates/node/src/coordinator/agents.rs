@@ -16,7 +16,7 @@ use crate::sites::groups::request_status;
 use crate::sites::registry::Sites;
 use atoll_model::{
     Catalog, ClusterId, CommitOutcome, CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp,
-    VoteStatus,
+    VoteStatus, probes,
 };
 use atoll_ports::group::{ResolveRequest, ResolveResponse, VoteRequest};
 use atoll_ports::site::{Branch, Site};
@@ -111,6 +111,7 @@ impl Agents {
             Err(error) if !is_rejection(&error) => error,
             result => return result.map(|at| Timestamp(at.micros)),
         };
+        probes::rare("last agent: the response to its commit is lost");
         branch.rollback();
         tokio::select! {
             outcome = Box::pin(self.wait_for_outcome(agent, transaction)) => outcome,

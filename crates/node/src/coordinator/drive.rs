@@ -14,9 +14,9 @@ use super::{Coordinator, TransactionOptions, log};
 use crate::cluster::term::{NodeRequest, Term};
 use crate::sites::groups::decisions;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp, invariant, probes};
 use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Site};
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_protocol::commit::{BranchAccess, Commit, Committed, DecisionStorage, Effect, Input, Options, Participant};
 use atoll_protocol::{Decision, TransactionId, recovery, snapshot};
 use futures::FutureExt as _;
@@ -184,6 +184,7 @@ impl CommitDriver {
     async fn acknowledge_if_down(&mut self, p: ParticipantId) {
         let is_down = self.branches.get(&p).is_some_and(|commit_branch| commit_branch.site.is_down());
         if is_down && self.client.is_some() && self.commit_timestamp().is_some() {
+            probes::rare("two-phase commit: acknowledged while a participant is down");
             let pending = self.coordinator.pending_participants(self.id);
             self.reply_to_client(Ok(Committed { pending })).await;
         }
@@ -191,6 +192,7 @@ impl CommitDriver {
 
     /// Abandons the commit after this node has left its term. The cluster's coordinator resolves the prepared branches.
     async fn abandon(mut self) {
+        probes::rare("two-phase commit: the term has ended during the commit");
         self.run_outcome_hook().await;
         if let Some(client) = self.client.take() {
             let _ = client.send(abandon::result(&self.coordinator, self.decision_write.take()).await);
@@ -278,6 +280,7 @@ impl CommitDriver {
                 Ok(name) => name,
                 Err(error) => return Vote::No(error),
             };
+            delay_point("two-phase commit: before a prepare").await;
             match branch.prepare(&name).await {
                 Ok(()) => Vote::Yes,
                 // After an unclassified error, the state of the branch is unknown.
@@ -325,6 +328,13 @@ impl CommitDriver {
 
     /// Writes the decision record, atomically with the last agent's branch if there is one.
     fn log_decision(&mut self, decision: &Decision, last_agent: Option<ParticipantId>) {
+        let is_prepared = |vote: &Shared<BoxFuture<'static, Vote>>| matches!(vote.peek(), Some(Vote::Yes));
+        invariant!(
+            self.votes.values().all(is_prepared),
+            "all branches of {} are prepared before its decision",
+            self.id
+        );
+        invariant!(self.decision_write.is_none(), "the decision of {} is written only once", self.id);
         let branch = last_agent.and_then(|p| self.branch(p));
         let home = self.coordinator.home.clone();
         let mut decision = decision.clone();
@@ -333,6 +343,7 @@ impl CommitDriver {
         let coordinator = self.coordinator.clone();
         let timestamp_source = self.timestamp_source.clone();
         let decision_write = async move {
+            delay_point("two-phase commit: after the prepares").await;
             let floor = match timestamp_source {
                 Some(term) => Some(term.now().await.inspect_err(|_| branch.iter().for_each(|agent| agent.rollback()))?),
                 None => None,
@@ -345,6 +356,7 @@ impl CommitDriver {
                 None => floor.map(|floor| Timestamp(floor.micros)),
             };
             coordinator.record_timestamp(id, decision.timestamp);
+            delay_point("two-phase commit: between the timestamp and the decision").await;
             let branch = match branch {
                 Some(branch) => branch,
                 None => home.begin(BranchOptions::default()).await?,
@@ -379,6 +391,7 @@ impl CommitDriver {
     }
 
     fn finish_prepared(&mut self, p: ParticipantId, commit: bool) {
+        invariant!(commit == self.commit_timestamp().is_some(), "the branches of {} follow its decision", self.id);
         let Some(commit_branch) = self.branches.get(&p) else { return };
         // The site's connection options may have changed since the transaction began.
         let site = self.coordinator.site(p).unwrap_or_else(|| commit_branch.site.clone());
@@ -386,6 +399,7 @@ impl CommitDriver {
         let at = self.timestamp_source.as_ref().and(self.commit_timestamp()).map(decisions::commit_time);
         // Use a separate task so that the decision is applied even while the driver waits for something else.
         let task = task::spawn_unboxed(async move {
+            delay_point("two-phase commit: between the decision and a participant's commit").await;
             let result = match name {
                 Ok(name) => finish_branch(&*site, &name, commit, at).await,
                 Err(error) => Err(error),
@@ -404,6 +418,7 @@ impl CommitDriver {
     }
 
     fn abort(&mut self, p: ParticipantId) {
+        invariant!(self.commit_timestamp().is_none(), "{} is rolled back only without a decision", self.id);
         let Some(commit_branch) = self.branches.get(&p) else {
             return self.start_request(std::future::ready(Input::Aborted(p)));
         };
@@ -421,6 +436,7 @@ impl CommitDriver {
                 return Input::Aborted(p);
             }
             let Ok(name) = name else { return Input::Lost(p) };
+            delay_point("two-phase commit: before the rollback of a prepared branch").await;
             match site.finish(&name, false).await {
                 Ok(FinishOutcome::Resolved) => Input::Aborted(p),
                 Ok(FinishOutcome::Missing) => Input::Missing(p),

@@ -8,7 +8,7 @@
 //! Invariant: memory and the store each hold at most [`MAX_ENTRIES`] entries.
 
 use crate::metadata::persist;
-use atoll_model::{ParticipantId, Result, Timestamp};
+use atoll_model::{ParticipantId, Result, Timestamp, probes};
 use atoll_ports::site::Branch;
 use atoll_protocol::TransactionId;
 use serde::{Deserialize, Serialize};
@@ -78,7 +78,7 @@ impl History {
     }
 
     fn evict_excess(&mut self) {
-        while self.entries.len() > MAX_ENTRIES
+        while self.entries.len() > probes::threshold("decision log: entries in the history", 2, MAX_ENTRIES)
             && let Some(oldest) = self.entries.pop_front()
         {
             if self.stored_count > 0 {

@@ -5,7 +5,7 @@
 
 use super::history::{Entry, History};
 use crate::metadata::persist;
-use atoll_model::{ErrorKind, Result};
+use atoll_model::{ErrorKind, Result, probes};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks;
@@ -97,7 +97,8 @@ async fn run(queue: Weak<CleanupQueue>, home: Arc<dyn Site>, job: JobHandle) {
 async fn delete_batch(queue: &CleanupQueue, home: &Arc<dyn Site>) -> Result<bool> {
     let batch: Vec<Decision> = {
         let mut decisions = queue.decisions.lock();
-        let from = decisions.len().saturating_sub(DELETE_BATCH_SIZE);
+        let batch_size = probes::threshold("decision log: deletions in a write", 4, DELETE_BATCH_SIZE);
+        let from = decisions.len().saturating_sub(batch_size);
         decisions.split_off(from)
     };
     // Take the history changes after the decisions, so that they include the entries for those decisions.

@@ -15,11 +15,13 @@ use crate::metadata::prepared_registry;
 use crate::sites::groups::decisions::{Lookup, commit_time};
 use crate::sites::groups::request_status;
 use crate::sites::registry::Sites;
-use atoll_model::{Catalog, CommitTime, ErrorKind, ParticipantId, Result, Timestamp, VoteStatus};
+use atoll_model::{
+    Catalog, CommitTime, ErrorKind, ParticipantId, Result, Timestamp, VoteStatus, costly_invariant, probes,
+};
 use atoll_ports::group::ResolveRequest;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};
 use atoll_ports::supervisor;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_protocol::Incarnation;
 use atoll_protocol::Time;
 use atoll_protocol::recovery::{self, Effect, Input, Recovery};
@@ -142,6 +144,12 @@ impl Coordinator {
     }
 
     fn finish(self: &Arc<Self>, gid: Gid, commit: bool, at: Option<CommitTime>) {
+        costly_invariant!(!self.active.lock().contains_key(&gid.transaction), "recovery leaves {gid} to its driver");
+        if commit {
+            probes::rare("recovery: commits a prepared branch");
+        } else {
+            probes::rare("recovery: rolls back a prepared branch");
+        }
         match self.site(gid.participant) {
             Some(site) => drop(task::spawn(finish(Arc::downgrade(self), site, gid, commit, at))),
             None => self.recover(Input::Failed(gid)),
@@ -272,6 +280,7 @@ impl Coordinator {
 async fn list_prepared(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
     let participant = site.participant();
     let result = site.in_doubt().await;
+    delay_point("recovery: after listing the prepared branches").await;
     let agents = coordinator.upgrade().and_then(|this| this.agents.clone());
     let leftovers = match agents.filter(|_| result.is_ok()) {
         // The list only serves to delete decisions, so after an error it can wait for the next round.
@@ -306,6 +315,7 @@ pub(super) async fn recover_in_group(group: &dyn Site, gid: Gid) -> Result<VoteS
 }
 
 async fn query_group(coordinator: Weak<Coordinator>, gid: Gid) {
+    probes::rare("recovery: finds a branch of a parallel commit");
     let Some(site) = coordinator.upgrade().and_then(|this| this.site(gid.participant)) else { return };
     let result = recover_in_group(&*site, gid).await;
     let Some(this) = coordinator.upgrade() else { return };
@@ -321,6 +331,7 @@ async fn query_group(coordinator: Weak<Coordinator>, gid: Gid) {
 }
 
 async fn query_agent(coordinator: Weak<Coordinator>, gid: Gid) {
+    probes::rare("recovery: asks a last agent for the decision");
     let agents = coordinator.upgrade().and_then(|this| this.agents.clone());
     let result = match agents.zip(gid.ledger) {
         Some((agents, agent)) => agents.find(agent, gid.transaction).await,
@@ -348,6 +359,7 @@ async fn query_agent(coordinator: Weak<Coordinator>, gid: Gid) {
 }
 
 async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, commit: bool, at: Option<CommitTime>) {
+    delay_point("recovery: before resolving a branch").await;
     let result = match prepared_name(gid) {
         Ok(name) => finish_branch(&*site, &name, commit, at).await,
         Err(error) => Err(error),

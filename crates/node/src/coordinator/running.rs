@@ -8,7 +8,9 @@ use super::recover::{finish_branch, recover_in_group};
 use super::{Coordinator, RunningCommit};
 use crate::metadata::prepared_registry;
 use crate::sites::groups::decisions::Lookup;
-use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp, VoteStatus, clock};
+use atoll_model::{
+    CommitTime, Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp, VoteStatus, clock, invariant,
+};
 use atoll_ports::cluster::{EndedTransaction, InDoubt, TransactionInfo, TransactionState};
 use atoll_ports::site::{PreparedBranch, Site};
 use atoll_protocol::recovery::{Input, Verdict};
@@ -38,7 +40,10 @@ impl Coordinator {
     /// Records that the decision is being sent to a participant.
     pub(super) fn record_decision_sent(&self, id: TransactionId, participant: ParticipantId, commit: bool) {
         if let Some(running) = self.active.lock().get_mut(&id) {
-            running.state = if commit { TransactionState::Committed } else { TransactionState::RollingBack };
+            let state = if commit { TransactionState::Committed } else { TransactionState::RollingBack };
+            let is_first = running.state == TransactionState::Preparing;
+            invariant!(is_first || running.state == state, "all participants of {id} get the same decision");
+            running.state = state;
             running.pending.insert(participant);
         }
     }

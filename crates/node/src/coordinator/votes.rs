@@ -9,11 +9,14 @@ use super::agents::is_rejection;
 use super::recover::prepared_name;
 use crate::cluster::term::{Term, term_ended};
 use crate::sites::groups::Inquiry;
-use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp, VoteStatus};
+use atoll_model::{
+    CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp, VoteStatus, costly_invariant,
+    invariant, probes,
+};
 use atoll_ports::calls::CallCommit;
 use atoll_ports::group::VoteRequest;
 use atoll_ports::site::Branch;
-use atoll_ports::task::{Completion, run_to_completion};
+use atoll_ports::task::{Completion, delay_point, run_to_completion};
 use atoll_protocol::commit::outcome_unknown;
 use atoll_protocol::parallel::{OUTCOME_RETENTION, Tally, VERDICT_DELAY, Verdict};
 use atoll_protocol::{Gid, TransactionId, recovery};
@@ -88,6 +91,7 @@ impl Coordinator {
         let sent_at = Instant::now();
         match branch.commit_next_call(vote, terms).await {
             Err(error) if !is_rejection(&error) => {
+                probes::rare("shipped call: the response to its vote is lost");
                 Box::pin(commit.inquire(Tally::new([group]), sent_at)).await.map(Some)
             }
             result => result,
@@ -147,6 +151,7 @@ impl GroupCommit {
                 return Err(error);
             }
         };
+        delay_point("group commit: between the floor and the votes").await;
         let started_at = Instant::now();
         let result = self.decide(floor).await;
         let mut verdicts = None;
@@ -179,19 +184,31 @@ impl GroupCommit {
         for (group, branch) in &self.branches {
             let mut peers = self.groups();
             peers.retain(|peer| peer != group);
-            votes.push(branch.vote(VoteRequest { id, floor, peers, is_parallel, finished_through, allowance }));
+            votes.push(async move {
+                if is_parallel {
+                    delay_point("parallel commit: before one vote").await;
+                }
+                branch.vote(VoteRequest { id, floor, peers, is_parallel, finished_through, allowance }).await
+            });
         }
         let votes = join_all(votes).await;
         let mut tally = Tally::new(self.groups());
-        for ((group, _), vote) in self.branches.iter().zip(votes) {
+        for ((group, _), vote) in self.branches.iter().zip(&votes) {
             match vote {
-                Ok(proposal) => tally.record(*group, VoteStatus::Prepared(proposal)),
-                Err(error) if is_rejection(&error) => return Err(error),
+                Ok(proposal) => {
+                    costly_invariant!(*proposal >= floor, "proposal {proposal} is not below its floor {floor}");
+                    tally.record(*group, VoteStatus::Prepared(*proposal));
+                }
+                Err(error) if is_rejection(error) => return Err(error.clone()),
                 Err(error) => tracing::debug!(transaction = %self.id, %error, "the result of a vote is unknown"),
             }
         }
         match tally.verdict() {
-            Some(Verdict::Commit(at)) => Ok(at),
+            Some(Verdict::Commit(at)) => {
+                let allows_commit = |vote: &Result<CommitTime>| vote.as_ref().is_ok_and(|proposal| *proposal <= at);
+                invariant!(votes.iter().all(allows_commit), "all votes allow the commit at {at}: {votes:?}");
+                Ok(at)
+            }
             _ => Box::pin(self.inquire(tally, sent_at)).await,
         }
     }
@@ -208,12 +225,14 @@ impl GroupCommit {
             () = self.term.ended() => Err(term_ended()),
         };
         if let Verdict::Commit(at) = verdict.map_err(|error| outcome_unknown().detail(error.message().to_owned()))? {
+            probes::rare("group commit: an inquiry has found the commit");
             return Ok(at);
         }
         // The groups may have forgotten a commit by now. The lease shows that this machine was not suspended.
         if sent_at.elapsed() > OUTCOME_RETENTION / 2 || self.term.confirm_lease().await.is_err() {
             return Err(outcome_unknown());
         }
+        probes::rare("group commit: an inquiry has found no vote");
         let message = "the transaction was rolled back because a replica group lost its commit request";
         Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."))
     }
@@ -222,7 +241,10 @@ impl GroupCommit {
     async fn finish(&self, result: &Result<CommitTime>) {
         let (at, limit, reason) = match result {
             Ok(at) => (Some(*at), self.timeout(), None),
-            Err(error) if error.outcome() == Outcome::Indeterminate => return,
+            Err(error) if error.outcome() == Outcome::Indeterminate => {
+                probes::rare("parallel commit: the verdict is left to the groups");
+                return;
+            }
             Err(error) => (None, ABORT_TIMEOUT, Some(format!("{}: {}", error.kind().sqlstate(), error.message()))),
         };
         let mut requests = vec![];
@@ -233,12 +255,14 @@ impl GroupCommit {
         self.coordinator.record_outcome(self.id, at.is_some(), reason, true);
         let _ = timeout(limit, join_all(requests)).await;
         for group in self.coordinator.pending_participants(self.id) {
+            probes::rare("parallel commit: a group has not acknowledged the verdict");
             self.coordinator.recover(recovery::Input::Sweep(group));
         }
     }
 
     async fn finish_branch(&self, group: ParticipantId, at: Option<CommitTime>) -> Result<()> {
         let name = prepared_name(self.id.branch(group, Gid::PARALLEL))?;
+        delay_point("parallel commit: before one verdict").await;
         let site = self.coordinator.sites.get(SiteId(group.0))?.site;
         match at {
             Some(at) => site.finish_at(&name, at).await?,
@@ -251,7 +275,8 @@ impl GroupCommit {
 
 impl Drop for GroupCommit {
     fn drop(&mut self) {
-        self.coordinator.voting.lock().remove(&self.id.sequence);
+        let was_listed = self.coordinator.voting.lock().remove(&self.id.sequence);
+        invariant!(was_listed, "the groups keep the outcome of {} until its commit ends", self.id);
         if self.is_parallel() {
             self.coordinator.active.lock().remove(&self.id);
         }

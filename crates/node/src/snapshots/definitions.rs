@@ -11,6 +11,7 @@ use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogVersion, Column, CommitTime, Error, ErrorKind, Fragment, RelationId, Result, Table};
 use atoll_ports::site::{Branch, BranchOptions};
+use atoll_ports::task::delay_point;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -145,6 +146,7 @@ pub(crate) async fn confirm_change(
     if parts.is_empty() || !super::are_available(node) {
         return Ok(());
     }
+    delay_point("snapshot: before confirming the time of a definition").await;
     let since = super::now(node).await?;
     // Without a lease, the locks may no longer have excluded writers at that time.
     node.role.confirm_term().await?;

@@ -14,7 +14,7 @@ use super::retention;
 use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};
 use crate::metadata::persist::{self, Purge};
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogVersion, CommitTime, Fragment, RelationId, Result, SiteId, Table};
+use atoll_model::{Catalog, CatalogVersion, CommitTime, Fragment, RelationId, Result, SiteId, Table, probes};
 use atoll_ports::cluster::SiteInfo as _;
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
@@ -150,6 +150,7 @@ pub(crate) async fn attach(node: &NodeContext, snapshot: &mut Snapshot) -> Resul
     layouts.retain(|own| (own.since..own.until).contains(&at) && latest.tables().contains_key(&own.table.id));
     for layout in &layouts {
         let table = snapshot.later_catalog.tables().get(&layout.table.id).and_then(|current| layout.apply_to(current));
+        probes::rare("snapshot: reads a layout that has been replaced");
         snapshot.earlier_tables.extend(table.map(|table| (table.id, Arc::new(table))));
     }
     Ok(layouts.iter().map(|own| own.version).min())

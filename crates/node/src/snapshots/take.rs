@@ -1,6 +1,7 @@
 //! Takes a snapshot at the current time or at a past time.
 
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use atoll_ports::task::delay_point;
 
 use super::{definitions, now, retention};
 use crate::concurrency::snapshot_registry::{Origin, Snapshot};
@@ -9,6 +10,7 @@ use crate::shared::context::NodeContext;
 /// Takes a snapshot that has all acknowledged commits.
 pub(crate) async fn take(node: &NodeContext) -> Result<Snapshot> {
     let at = now(node).await?;
+    delay_point("snapshot: between the timestamp and the catalog").await;
     // Without a lease, the node may have missed a catalog.
     node.role.confirm_term().await?;
     let last_incarnation = node.role.term.as_ref().map_or(0, |term| term.last_incarnation());

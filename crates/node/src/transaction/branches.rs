@@ -12,7 +12,9 @@ use crate::concurrency::snapshot_registry::Origin;
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::sites::damage;
-use atoll_model::{Catalog, Cause, CommitTime, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
+use atoll_model::{
+    Catalog, Cause, CommitTime, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId, costly_invariant, invariant,
+};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -189,7 +191,9 @@ impl BranchSet {
         state.savepoints.truncate(savepoint + 1);
         let Some(branch_savepoints) = state.savepoints.get(savepoint) else { return };
         for (participant, branch) in &state.branches {
-            if let Some((_, branch_savepoint)) = branch_savepoints.iter().find(|(other, _)| other == participant) {
+            let found = branch_savepoints.iter().find(|(other, _)| other == participant);
+            invariant!(found.is_some(), "a savepoint covers the branch at participant {participant}");
+            if let Some((_, branch_savepoint)) = found {
                 branch.rollback_to(*branch_savepoint);
             }
         }
@@ -285,6 +289,11 @@ impl Branches<'_> {
         }
         if at.is_none() {
             self.record_store_snapshot(participant, &*branch);
+        } else if self.options.isolation != Isolation::ReadCommitted {
+            costly_invariant!(
+                self.snapshot_state.current().map(|current| current.at) == at,
+                "all branches of a transaction read at its timestamp"
+            );
         }
         state.branches.push((participant, branch.clone()));
         Ok(branch)
@@ -347,9 +356,9 @@ impl Branches<'_> {
     /// Waits until all commits that were acknowledged to clients are visible at `participant`.
     pub(super) async fn wait_for_acknowledged_commits(&self, participant: ParticipantId) -> Result<()> {
         let result = self.await_commits_at(participant).await;
-        match self.site_of(participant) {
-            Ok(site) => self.detect_site_failure(site, result),
-            Err(_) => result,
+        match self.node.sites.of_participant(participant) {
+            Some(site) => self.detect_site_failure(site.id(), result),
+            None => result,
         }
     }
 
@@ -371,7 +380,7 @@ impl Branches<'_> {
 
     pub(super) fn site_of(&self, participant: ParticipantId) -> Result<SiteId> {
         let site = self.node.sites.of_participant(participant);
-        site.map(|site| site.id()).ok_or_else(|| Error::internal(format!("participant {participant} has no site")))
+        site.map(|site| site.id()).ok_or_else(|| dropped_site_error(participant))
     }
 
     /// Returns true if the transaction reads from group followers. Only a read-only transaction with a single snapshot
@@ -465,6 +474,11 @@ impl Branches<'_> {
         self.branch_set.state.lock().failed_site = Some(site);
         damage::retry_error(&error)
     }
+}
+
+/// Returns the error for a participant whose sites have been closed since the transaction began to use it.
+pub(super) fn dropped_site_error(participant: ParticipantId) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, format!("site {participant} has been dropped"))
 }
 
 /// Adds the names of the site and its node to a connection error, which only has the node's address.

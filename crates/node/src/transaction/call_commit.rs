@@ -11,7 +11,7 @@ use super::{Txn, commit_metrics, outcomes};
 use crate::shared::context::NodeContext;
 use crate::shared::recent_transactions::{Ending, PendingCommit};
 use crate::shared::transaction_status::Status;
-use atoll_model::{CommitTime, Error, ErrorKind, Outcome, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Outcome, Result, probes};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::cluster::Transaction as _;
 use atoll_ports::interrupt::uninterruptible;
@@ -104,6 +104,7 @@ fn record_vote(txn: &Txn, pending: PendingCommit<'_>, vote: &Result<Option<Commi
 }
 
 fn lost_result_error() -> Error {
+    probes::rare("shipped call: has committed, but its result is lost");
     Error::new(ErrorKind::StatementCompletionUnknown, "the result of the statement was lost")
         .detail("The statement has committed, but the node that ran it failed before its result arrived.")
         .hint("Do not run the statement again.")

@@ -12,7 +12,7 @@
 //! Invariant: locks are released once the outcome is known and any committed catalog is published, even if the session
 //! has stopped waiting. After a parallel commit, the client may get its response first.
 
-use super::branches::BranchList;
+use super::branches::{BranchList, dropped_site_error};
 use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::pending_catalog::CatalogOverlay;
@@ -24,9 +24,9 @@ use crate::shared::change_log::{CommitTicket, records};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::ServingGuard;
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, Result, SiteId, Timestamp};
+use atoll_model::{CommitTime, Error, Result, SiteId, Timestamp, costly_invariant};
 use atoll_ports::site::{Branch, BranchOptions, CommitTiming, Isolation, ParticipantId};
-use atoll_ports::task::{self, Completion};
+use atoll_ports::task::{self, Completion, delay_point};
 use atoll_protocol::commit::BranchAccess;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -151,6 +151,7 @@ impl Committer<'_> {
         let (voters, readers): (BranchList, BranchList) =
             branches.into_iter().partition(|(_, branch)| branch.has_locks());
         for (_, reader) in readers {
+            costly_invariant!(!reader.has_writes(), "a branch that has written votes");
             if self.options.isolation == Isolation::Serializable {
                 reader.commit().await?;
             } else {
@@ -189,6 +190,7 @@ impl Committer<'_> {
         let writer = branches.iter().find(|(p, branch)| branch.has_writes() && self.node.sites.is_timestamped(*p));
         if let Some((_, branch)) = writer.filter(|_| !self.writes_only_unversioned_tables()) {
             branch.set_commit_timing(CommitTiming::After(Box::pin(term.now()).await?));
+            delay_point("one-phase commit: after the floor").await;
         }
         Ok(())
     }
@@ -227,6 +229,7 @@ impl Committer<'_> {
             let _lock = self.node.commits.lock_shared().await?;
             None
         };
+        delay_point("commit: before the check of the lease").await;
         self.node.role.confirm_term().await?;
         Ok((serving, ticket))
     }
@@ -297,6 +300,7 @@ impl Committer<'_> {
             } else {
                 BranchAccess::Read
             };
+            costly_invariant!(access == BranchAccess::Wrote || !branch.has_writes(), "the writer at {p} prepares");
             if access == BranchAccess::Wrote && !recoverable.contains(&p) {
                 // After a crash, recovery would not find a branch prepared on a site that is not in the committed
                 // catalog.
@@ -306,7 +310,7 @@ impl Committer<'_> {
                 .hint("Commit the creation of the site first."));
             }
             let site = self.node.coordinator.site(p);
-            let site = site.ok_or_else(|| Error::internal(format!("participant {p} has no site")))?;
+            let site = site.ok_or_else(|| dropped_site_error(p))?;
             commit_branches.insert(p, CommitBranch { site, branch, access });
         }
         Ok(commit_branches)
@@ -318,6 +322,8 @@ impl Committer<'_> {
 async fn commit_one_phase(branches: BranchList, is_voter: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
     let mut timestamp = Timestamp(0);
     let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| is_voter(branch));
+    costly_invariant!(writers.len() <= 1, "a one-phase commit has at most one voter");
+    costly_invariant!(readers.iter().all(|(_, reader)| !reader.has_writes()), "only the voter has written");
     for (_, branch) in readers.into_iter().chain(writers) {
         timestamp = branch.commit().await?;
     }
@@ -339,6 +345,7 @@ impl OutcomeHook for CommitFinalizer {
         match ddl {
             Some(ddl) if committed => {
                 if ddl.has_changes() {
+                    delay_point("commit: before publishing the catalog").await;
                     ddl.publish(&txn.node, dropped).await;
                 }
                 txn.release(None);

@@ -13,9 +13,10 @@ use super::row_locks::RowLocker;
 use super::savepoints::Savepoints;
 use super::unique_search::UniqueSearch;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{ColumnMask, IndexId, Result, Row, Table, Value};
+use atoll_model::{ColumnMask, IndexId, Result, Row, Table, Value, probes};
 use atoll_ports::cluster::{FoundRow, UniqueLookup};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica};
+use atoll_ports::task::delay_point;
 use atoll_ports::work::try_join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,12 +46,16 @@ impl RowLocker<'_> {
     pub(super) async fn find_conflict(&self, lookup: ConflictLookup<'_>) -> Result<FoundRow> {
         // The lock on a value of the primary key is that of its row.
         let has_several_locks = lookup.index.is_some() || lookup.table.global_index(None).is_some();
-        for restarts in 0..=MAX_RESTARTS {
-            let may_release = has_several_locks && restarts < MAX_RESTARTS;
+        let max_restarts = probes::threshold("upsert: restarts of a lookup", 1, MAX_RESTARTS);
+        for restarts in 0..=max_restarts {
+            let may_release = has_several_locks && restarts < max_restarts;
             let mut held = if may_release { self.branches.savepoints_for(1) } else { Savepoints::new(false) };
             match self.attempt(lookup, &mut held).await? {
                 Attempt::Final(found) => return Ok(found),
-                Attempt::Outdated if held.is_enabled() => held.undo(),
+                Attempt::Outdated if held.is_enabled() => {
+                    probes::rare("upsert: the row has lost its values during the lookup");
+                    held.undo();
+                }
                 Attempt::Outdated => break,
             }
         }
@@ -66,6 +71,7 @@ impl RowLocker<'_> {
         let has_entry = located.as_ref().is_some_and(|fragments| !fragments.is_empty());
         if has_entry {
             held.undo();
+            delay_point("upsert: between the entry and its row").await;
         }
         let fragments = match located {
             Some(fragments) => fragments.collect(),

@@ -1,6 +1,6 @@
 //! Finds the rows on either side of a foreign key, and reports a missing parent.
 
-use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, IndexId, Result, SqlType, Table, Value};
+use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, IndexId, Result, SqlType, Table, Value, probes};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::site::{Branch, KeyRange, Replica, ScanRequest};
 use futures::TryStreamExt;
@@ -131,7 +131,7 @@ pub(super) async fn scan_keys(
         range,
         reverse: false,
         limit: None,
-        batch_size: SCAN_BATCH_ROWS,
+        batch_size: probes::threshold("foreign key: rows in a batch of children", 1, SCAN_BATCH_ROWS),
     };
     let mut batches = branch.scan(replica, request)?;
     let mut keys = vec![];

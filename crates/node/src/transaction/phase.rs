@@ -11,7 +11,7 @@ use super::branches::Branches;
 use super::early_floor::EarlyFloor;
 use super::savepoints::Savepoints;
 use crate::sites::route::{self, Route};
-use atoll_model::{ColumnMask, Error, ErrorKind, Result, SiteId, Table};
+use atoll_model::{ColumnMask, Error, ErrorKind, Result, SiteId, Table, probes};
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, Isolation, NO_LOCK_WAIT, ParticipantId, Replica, Step, StepAction, StepResult};
 use futures::future::join;
@@ -24,6 +24,10 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(1), Duration::from_mi
 /// The number of rows after which a transaction's phases wait for their locks. Trying needs a savepoint, which keeps
 /// the following writes in memory.
 const MAX_TRIED_ROWS: usize = 10_000;
+
+fn max_tried_rows() -> usize {
+    probes::threshold("phase: rows whose locks are only tried", 2, MAX_TRIED_ROWS)
+}
 
 /// The steps at one participant.
 struct Batch {
@@ -111,7 +115,7 @@ impl<'a> Phase<'a> {
 
     /// Returns false if the transaction has become so large that [`Phase::try_run`] waits for its locks.
     pub(super) fn can_be_tried(&self) -> bool {
-        self.branches.branch_set.count_phase_rows(0) < MAX_TRIED_ROWS
+        self.branches.branch_set.count_phase_rows(0) < max_tried_rows()
     }
 
     /// Like [`Phase::run`], but undoes the phase and returns `None` if a lock is not free. It does the same after a
@@ -138,6 +142,7 @@ impl<'a> Phase<'a> {
                     _ => return Err(error),
                 }
             }
+            probes::rare("phase: undone after a conflict");
             attempt.undo();
             let Some(delay) = delays.next().filter(|_| !has_duplicate) else { return Ok(None) };
             tokio::time::sleep(delay).await;
@@ -235,7 +240,7 @@ impl Branches<'_> {
 
     /// Returns savepoints for the locks of `rows` more rows. They are disabled once the transaction has become large.
     pub(super) fn savepoints_for(&self, rows: usize) -> Savepoints {
-        Savepoints::new(self.branch_set.count_phase_rows(rows) < MAX_TRIED_ROWS)
+        Savepoints::new(self.branch_set.count_phase_rows(rows) < max_tried_rows())
     }
 
     /// Returns true if a phase on this table's fragments may save round trips.

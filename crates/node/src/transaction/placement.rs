@@ -13,7 +13,7 @@ use crate::rows::references;
 use crate::sites::route;
 use atoll_model::{
     ColumnId, ColumnMask, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value,
-    hash_values,
+    hash_values, probes,
 };
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{LockMode, RowChange};
@@ -57,7 +57,7 @@ impl LockedParents {
     }
 
     pub(super) fn put(&mut self, table: RelationId, index: Option<IndexId>, values: &[&Value], fragment_index: usize) {
-        if self.rows.len() >= MAX_CACHED_PARENTS {
+        if self.rows.len() >= probes::threshold("foreign key: cached parents", 2, MAX_CACHED_PARENTS) {
             self.rows.clear();
         }
         let key = (table, index, hash_values(values));
@@ -186,7 +186,8 @@ impl Placement<'_> {
         let is_concurrent = self.branches.node.role.term.is_some()
             && table.leaderless().is_none()
             && sites.all(|site| definitions.sites().is_stored_embedded(*site));
-        if is_concurrent { (MAX_CONCURRENT_LOOKUPS / values.max(1)).max(1) } else { 1 }
+        let max_lookups = probes::threshold("unique search: concurrent lookups", 2, MAX_CONCURRENT_LOOKUPS);
+        if is_concurrent { (max_lookups / values.max(1)).max(1) } else { 1 }
     }
 
     /// Returns the fragments that can contain a row with the given unique values, the most likely first.

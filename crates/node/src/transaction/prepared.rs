@@ -21,14 +21,15 @@ use crate::shared::recent_transactions::Ending;
 use crate::shared::transaction_status::{self, FIRST_ID, Status};
 use crate::sites::groups::decisions::commit_time;
 use atoll_model::{
-    CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock,
+    CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock, invariant,
+    probes,
 };
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{PreparedTransaction, TableLock, Transaction as _};
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::site::{BranchOptions, Isolation, PreparedName};
 use atoll_ports::supervisor::JobHandle;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_ports::ticks;
 use futures::future::{BoxFuture, join_all};
 use std::sync::atomic::Ordering;
@@ -194,6 +195,7 @@ async fn store_or_abort(
     name: &PreparedName,
     votes: Result<()>,
 ) -> Result<()> {
+    delay_point("prepared transaction: between the prepares and the record").await;
     let error = match votes {
         Ok(()) => match registry::store(&*node.home.site, record).await {
             Err(error) if error.outcome() == Outcome::Determinate => error,
@@ -250,6 +252,7 @@ pub(crate) async fn finish(
             return commit_record(&holder, &mut record).await;
         }
         delete_record(&holder.node, &record, Status::Aborted).await?;
+        delay_point("prepared transaction: between the record and the rollback").await;
         abort(&holder.node, &record, &record.name).await;
         Ok(())
     };
@@ -268,6 +271,7 @@ async fn commit_record(holder: &Txn, record: &mut PreparedRecord) -> Result<()> 
     let node = &holder.node;
     let pending = outcomes::begin_prepared_commit(node, record.info.transaction);
     let _ticket = if record.decision.is_none() { decide(holder, record).await? } else { None };
+    delay_point("prepared transaction: between the decision and the commits").await;
     record.apply(|participant| node.coordinator.site(participant)).await?;
     if let Some(pending) = pending {
         outcomes::end_by_now(node, pending).await;
@@ -277,6 +281,8 @@ async fn commit_record(holder: &Txn, record: &mut PreparedRecord) -> Result<()> 
 
 /// Deletes a record, and stores its outcome for `pg_xact_status`.
 async fn delete_record(node: &NodeContext, record: &PreparedRecord, outcome: Status) -> Result<()> {
+    let is_committed = matches!(outcome, Status::Committed);
+    invariant!(is_committed == record.decision.is_some(), "a prepared transaction ends as it was decided");
     let branch = node.home.site.begin(BranchOptions::default()).await?;
     if transaction_status::has_block(&*branch, record.info.transaction)? {
         transaction_status::write_marker(&*branch, record.info.transaction, outcome)?;
@@ -374,6 +380,7 @@ async fn complete_commits(node: &Arc<NodeContext>) -> Result<()> {
             let holder = lock_record(node, prepared_lock_id(&listed.info.gid)).await?;
             let record = registry::read(&*node.home.branch().await?, &listed.info.gid)?;
             if let Some(mut record) = record.filter(|record| record.decision.is_some()) {
+                probes::rare("prepared transaction: recovery completes its commit");
                 result = commit_record(&holder, &mut record).await.and(result);
             }
         }
@@ -402,6 +409,7 @@ async fn abort_orphans(node: &Arc<NodeContext>, participant: ParticipantId) -> R
         let _holder = lock_record(node, lock).await?;
         let records = registry::list(&*node.home.branch().await?)?;
         if !records.iter().any(|record| record.has_branch(&name)) {
+            probes::rare("prepared transaction: recovery rolls back an orphaned branch");
             site.finish(&name, false).await?;
         }
     }

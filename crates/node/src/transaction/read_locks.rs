@@ -12,6 +12,7 @@ use crate::concurrency::table_locks::{TableLockRequest, access_lock_id, ddl_lock
 use crate::shared::context::NodeContext;
 use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::{SharedLock, TableLock};
+use atoll_ports::task::delay_point;
 use atoll_ports::work::join_all;
 use atoll_protocol::locks::Mode;
 use futures::future::BoxFuture;
@@ -137,6 +138,7 @@ impl Locker<'_> {
         let attempt = self.node.active.boundary();
         let gate = Gate { access, node: self.node.coordinator.me(), transaction: self.id, attempt };
         let (ticket, guard) = self.node.reader_gates.close(gate);
+        delay_point("table lock: after closing the local gate").await;
         let drained = async {
             while self.has_predecessors(gate, ticket).await? {
                 if no_wait {

@@ -10,9 +10,10 @@ use super::snapshots::Snapshots;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{ColumnMask, Result, SiteId, Table, Value};
+use atoll_model::{ColumnMask, Result, SiteId, Table, Value, costly_invariant};
 use atoll_ports::cluster::FragmentKeys;
 use atoll_ports::site::{LockMode, LockWait, LockedRow, StepAction};
+use atoll_ports::task::delay_point;
 use std::sync::Arc;
 
 /// Provides a [`RowLocker`] on demand, for handlers that rarely need one.
@@ -51,6 +52,7 @@ impl RowLocker<'_> {
         let locked =
             self.snapshots.branch_for_locking(first.site, replicas).await?.lock(&first, keys, mode, wait).await;
         let mut locked = self.branches.detect_site_failure(first.site, locked)?;
+        costly_invariant!(locked.len() == keys.len(), "a lock request has one result for each key");
         self.note_missing_rows(table, fragment_index, replicas, &locked).await?;
         if replicas.len() > 1 {
             let mut locked_participants = vec![self.node.sites.participant(first.site)?];
@@ -58,6 +60,7 @@ impl RowLocker<'_> {
                 let participant = self.node.sites.participant(*site)?;
                 if !locked_participants.contains(&participant) {
                     locked_participants.push(participant);
+                    delay_point("row lock: between two replicas").await;
                     let replica = route::replica(table, fragment_index, *site)?.needing(ColumnMask::NONE);
                     let replica_result = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
                     // Combine the results. The statement may have read any replica, and each replica reports only the

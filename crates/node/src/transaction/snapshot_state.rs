@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use atoll_model::{CatalogVersion, CommitTime, SiteId};
+use atoll_model::{CatalogVersion, CommitTime, SiteId, costly_invariant};
 use atoll_ports::cluster::SnapshotIds;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{Branch, ParticipantId};
@@ -33,7 +33,8 @@ impl ReadTimestamp {
     /// Sets the current snapshot, unless a concurrent task has, and returns it.
     pub(super) fn install(&mut self, snapshot: Snapshot) -> Arc<Snapshot> {
         let current = self.current.get_or_insert_with(|| Arc::new(snapshot)).clone();
-        self.oldest.get_or_insert(current.at);
+        let oldest = *self.oldest.get_or_insert(current.at);
+        costly_invariant!(oldest <= current.at, "the snapshot at {} does not precede that at {oldest}", current.at);
         current
     }
 

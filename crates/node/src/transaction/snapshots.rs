@@ -19,6 +19,7 @@ use crate::coordinator::torn_read_error;
 use crate::shared::context::NodeContext;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
+use atoll_ports::task::delay_point;
 use atoll_ports::work::{self, try_join_all};
 use std::pin::pin;
 use std::sync::Arc;
@@ -157,6 +158,7 @@ impl Snapshots<'_> {
 
     async fn read_at_timestamp(&self, participant: ParticipantId) -> Result<()> {
         let at = self.branches.ensure_timestamp().await?.at;
+        delay_point("snapshot: between the timestamp and a participant's read").await;
         let branch = self.branches.branch_at(self.branches.site_of(participant)?).await?;
         // At the other levels, every branch begins with the timestamp.
         if self.is_per_statement() {

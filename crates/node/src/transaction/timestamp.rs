@@ -8,7 +8,7 @@ use super::catalog::CatalogState;
 use crate::concurrency::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::snapshots;
-use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, SiteId, Tag};
+use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, SiteId, Tag, probes};
 use atoll_ports::cluster::{SnapshotAt, SnapshotId, Transaction as _};
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use std::sync::Arc;
@@ -104,6 +104,7 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
             if later.version() == catalog.version() {
                 break;
             }
+            probes::rare("snapshot: the catalog has changed during the request for a timestamp");
             catalog = later;
         }
     }
@@ -237,8 +238,10 @@ pub(super) async fn of_statement(txn: &Txn) -> Result<CommitTime> {
 
 /// Makes a long transaction's branch on a standalone server's store read at its timestamp.
 pub(super) fn release_store_snapshot(txn: &Txn) {
+    let max_age =
+        probes::threshold("snapshot: age at which it uses the undo log", Duration::ZERO, MAX_STORE_SNAPSHOT_AGE);
     // Leaderless tables have no undo log.
-    if txn.started_at.elapsed() < MAX_STORE_SNAPSHOT_AGE || txn.catalog().tags().any(Tag::Leaderless) {
+    if txn.started_at.elapsed() < max_age || txn.catalog().tags().any(Tag::Leaderless) {
         return;
     }
     let Ok(Some(branch)) = txn.branches().existing_branch(txn.node.home.site.participant()) else { return };

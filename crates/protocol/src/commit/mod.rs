@@ -24,6 +24,7 @@
 //!   never will. Checked in `abort`. Test: `commit_decision.txt`.
 //! - No prepared branch is committed before [`Input::Logged`]. Checked in `commit_prepared_branches`.
 //!   Test: `exploration::survives_all_faults`.
+//! - The client's response agrees with the decision. Checked in `respond`.
 //!
 //! The second phase starts with [`Effect::Enter`], which [`crate::snapshot`] must admit. This lets a read across
 //! several sites delay commits while it opens its snapshots. With a last agent, admission precedes the record, because
@@ -43,7 +44,7 @@ use crate::decision::Decision;
 use crate::gid::{Gid, TransactionId};
 use crate::names::ParticipantNames;
 use crate::time::{Backoff, Time};
-use atoll_model::{Error, ErrorKind, ParticipantId, Result, invariant};
+use atoll_model::{Error, ErrorKind, ParticipantId, Result, invariant, probes};
 use plan::Plan;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -311,6 +312,10 @@ impl Commit {
         }
     }
 
+    fn is_logged(&self) -> bool {
+        matches!(self.phase, Phase::Entering { logged: true } | Phase::Applying)
+    }
+
     fn decision(&self) -> Decision {
         let prepared = self.branches.keys().copied().filter(|p| self.decider() != Some(*p));
         Decision { transaction: self.id, prepared: prepared.collect(), ledger: self.ledger(), timestamp: None }
@@ -378,6 +383,7 @@ impl Commit {
 
     fn on_log_rejected(&mut self, now: Time, error: Error, out: &mut Vec<Effect>) {
         if matches!(self.phase, Phase::Logging | Phase::Querying(_)) {
+            probes::rare("two-phase commit: the write of the decision has failed");
             if let Some(decider) = self.decider() {
                 self.branches.insert(decider, Branch::Finished);
             }
@@ -388,6 +394,7 @@ impl Commit {
     fn on_log_lost(&mut self, now: Time, out: &mut Vec<Effect>) {
         match &mut self.phase {
             Phase::Logging => {
+                probes::rare("two-phase commit: the result of writing the decision is unknown");
                 self.phase = Phase::Querying(Attempt::sent(now, self.options.timeout));
                 out.push(Effect::QueryLog(self.decision()));
             }
@@ -461,11 +468,16 @@ impl Commit {
     fn on_lost(&mut self, now: Time, p: ParticipantId, out: &mut Vec<Effect>) {
         match (&self.phase, self.branches.get_mut(&p)) {
             (Phase::Voting, Some(Branch::Ending | Branch::Preparing)) => {
+                probes::rare("two-phase commit: a vote is lost");
                 self.abort(now, text::participant_lost(&self.options.names.of(p)), out)
             }
             (Phase::SingleWriter, Some(Branch::Deciding)) => self.finish(Err(outcome_unknown()), out),
-            (Phase::Applying, Some(Branch::Committing(attempt))) => attempt.record_failure(now, self.options.retry),
+            (Phase::Applying, Some(Branch::Committing(attempt))) => {
+                probes::rare("two-phase commit: a participant has not acknowledged the decision");
+                attempt.record_failure(now, self.options.retry);
+            }
             (Phase::Aborting { .. }, Some(branch @ Branch::Aborting { .. })) => {
+                probes::rare("two-phase commit: a rollback is left to recovery");
                 *branch = Branch::Finished;
                 out.push(Effect::Sweep(p));
                 self.finish_abort(out);
@@ -475,8 +487,7 @@ impl Commit {
     }
 
     fn abort(&mut self, now: Time, cause: Error, out: &mut Vec<Effect>) {
-        let is_logged = matches!(self.phase, Phase::Entering { logged: true } | Phase::Applying);
-        invariant!(!is_logged, "a transaction with a logged decision never aborts: {self:?}");
+        invariant!(!self.is_logged(), "a transaction with a logged decision never aborts: {self:?}");
         if let (Plan::LastAgent(..), Phase::Entering { .. } | Phase::Logging | Phase::Querying(_)) =
             (self.plan, &self.phase)
         {
@@ -519,12 +530,17 @@ impl Commit {
     }
 
     fn finish(&mut self, response: Result<Committed>, out: &mut Vec<Effect>) {
+        let has_ended = |branch: &Branch| matches!(branch, Branch::Finished | Branch::Deciding);
+        invariant!(self.branches.values().all(has_ended), "a commit outlives its prepared branches: {self:?}");
         self.respond(response, out);
         self.phase = Phase::Done;
         out.push(Effect::Done);
     }
 
     fn respond(&mut self, response: Result<Committed>, out: &mut Vec<Effect>) {
+        let needs_no_log = matches!(self.plan, Plan::ReadOnly | Plan::OnePhase(_));
+        let agrees = response.is_ok() == self.is_logged() || self.resolved_externally;
+        invariant!(needs_no_log || agrees, "the response {response:?} agrees with the decision: {self:?}");
         if !self.responded {
             self.responded = true;
             out.push(Effect::Respond(response));

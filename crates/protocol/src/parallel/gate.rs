@@ -3,7 +3,7 @@
 //! Invariant: no vote is in progress or begins after the gate has closed to its transaction.
 //! Test: `late_vote_is_rejected_even_after_eviction`.
 
-use atoll_model::{CommitId, NodeId};
+use atoll_model::{CommitId, NodeId, probes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of transactions to which the gate is closed individually.
@@ -33,7 +33,7 @@ impl VoteGate {
     /// Rejects a transaction's vote from now on. Returns false if the vote is in progress.
     pub fn close(&mut self, id: CommitId) -> bool {
         self.closed.insert(id);
-        if self.closed.len() > MAX_CLOSED
+        if self.closed.len() > probes::threshold("parallel commit: transactions with a closed gate", 1, MAX_CLOSED)
             && let Some(evicted) = self.closed.pop_first()
         {
             let through = self.closed_through.entry(evicted.coordinator.0).or_insert(evicted);

@@ -7,7 +7,7 @@
 //! [`OUTCOME_RETENTION`] has passed. Test: `outcome_outlives_everyone_who_can_ask`.
 
 use crate::time::Time;
-use atoll_model::{CommitId, CommitOutcome, CommitTime, NodeId, ParticipantId};
+use atoll_model::{CommitId, CommitOutcome, CommitTime, NodeId, ParticipantId, costly_invariant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ impl Outcomes {
     /// Adds an outcome, or replaces an earlier record of it.
     pub fn insert(&mut self, now: Time, outcome: CommitOutcome) {
         let id = outcome.id;
+        // Two-phase commit passes on only the value of the timestamp service.
+        costly_invariant!(self.get(id).is_none_or(|at| at.micros == outcome.at.micros), "{id:?} has one timestamp");
         if !outcome.peers.is_empty() {
             self.unsettled.insert(id, outcome);
             return;

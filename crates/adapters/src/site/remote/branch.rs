@@ -10,7 +10,7 @@ use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
 use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, probes};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
@@ -186,14 +186,14 @@ impl RemoteBranch {
         let table = self.numbered_definition(replica);
         let peer = &self.node.peer;
         let mut state = self.state.lock();
-        if state.written_bytes <= buffering::MAX_BRANCH_BYTES {
+        if state.written_bytes <= buffering::max_branch_bytes() {
             state.written_bytes += changes.iter().map(buffering::size).sum::<usize>();
         }
         // A branch with locks takes part in the commit, and already depends on its node. After a savepoint, the
         // transaction must be able to recover from any failed write.
         let can_buffer = state.status.locks
             && state.oldest_savepoint.is_none()
-            && state.written_bytes <= buffering::MAX_BRANCH_BYTES
+            && state.written_bytes <= buffering::max_branch_bytes()
             && self.stream.close_reason().is_none()
             && (when == Buffering::EvenIfFallible
                 || changes.iter().all(|change| buffering::cannot_fail(replica, change, &state.locked_rows)));
@@ -369,6 +369,7 @@ impl Branch for RemoteBranch {
             Ok(outcome) => return outcome.inspect(|committed| self.node.peer.clock.observe(*committed)),
             Err(stream_error) => stream_error,
         };
+        probes::rare("remote branch: the response to its commit is lost");
         let process_id = self.stream.greeting().map(|greeting| greeting.process_id);
         match self.node.query_commit_outcome(process_id, commit_id).await {
             Outcome::Completed(outcome) => outcome,

@@ -4,14 +4,18 @@
 //! of keys and transactions. Only a failure of the site, or its lack of disk space or memory, can make the write fail.
 
 use super::locked_rows::LockedRowCache;
-use atoll_model::{ColumnId, Row, Table, Value};
+use atoll_model::{ColumnId, Row, Table, Value, probes};
 use atoll_ports::site::{LockMode, Replica, RowChange};
 
 /// The size of a branch's changes beyond which it buffers no more of them.
-pub(super) const MAX_BRANCH_BYTES: usize = 128 << 10;
+const MAX_BRANCH_BYTES: usize = 128 << 10;
 
 /// The maximum size of the values in one index entry of a buffered row.
 const MAX_ENTRY_BYTES: usize = 4 << 10;
+
+pub(super) fn max_branch_bytes() -> usize {
+    probes::threshold("remote branch: buffered bytes", 16, MAX_BRANCH_BYTES)
+}
 
 /// Returns the approximate size of a change.
 pub(super) fn size(change: &RowChange) -> usize {

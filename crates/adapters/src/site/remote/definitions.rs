@@ -8,7 +8,7 @@
 //! writes, and a buffered write to any other table carries its definition.
 
 use super::wire::{ReplicaRef, Request};
-use atoll_model::{Cause, Error, RelationId, Result, Table};
+use atoll_model::{Cause, Error, RelationId, Result, Table, probes};
 use atoll_ports::site::Replica;
 use parking_lot::RwLock;
 use std::collections::hash_map::Entry;
@@ -51,7 +51,7 @@ impl DefinitionNumbers {
             return entry.clone();
         }
         let mut entries = self.0.write();
-        if entries.len() >= MAX_DEFINITIONS {
+        if entries.len() >= probes::threshold("remote branch: numbered definitions", 4, MAX_DEFINITIONS) {
             entries.clear();
         }
         let new_entry = || {

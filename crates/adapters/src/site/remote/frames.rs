@@ -4,7 +4,7 @@
 //! little-endian `u32` length followed by that many bytes. A request of any size is therefore received completely or
 //! not at all.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::transport::MAX_MESSAGE_BYTES;
 use bytes::{Buf as _, Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -73,8 +73,9 @@ impl Outbox {
     /// Splits the buffered frames into messages.
     fn split_into_messages(&mut self) {
         let mut buffered = Bytes::from(std::mem::take(&mut self.buffer));
-        while buffered.len() > MESSAGE_BYTES {
-            self.messages.push_back(buffered.split_to(MESSAGE_BYTES));
+        let message_bytes = probes::threshold("remote branch: bytes in a message", 1024, MESSAGE_BYTES);
+        while buffered.len() > message_bytes {
+            self.messages.push_back(buffered.split_to(message_bytes));
         }
         if !buffered.is_empty() {
             self.messages.push_back(buffered);

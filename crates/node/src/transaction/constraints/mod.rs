@@ -16,7 +16,7 @@ use crate::rows::Describe;
 use crate::shared::context::NodeContext;
 use crate::sites::route;
 use atoll_model::{
-    ColumnId, ColumnMask, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, Table, Value,
+    ColumnId, ColumnMask, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, Table, Value, probes,
 };
 use atoll_ports::site::{Branch, LockMode, Replica};
 use atoll_ports::work::{join_all, try_join_all};
@@ -167,7 +167,8 @@ impl ConstraintChecker<'_> {
 
     /// Checks that every new foreign key value has a parent row, and locks that row.
     pub(super) async fn check_foreign_keys(&self, checks: &PendingChecks<'_>) -> Result<()> {
-        for parent_keys in checks.parent_keys.chunks(MAX_PARENTS_IN_PHASE) {
+        let max_parents = probes::threshold("foreign key: parents in a phase", 2, MAX_PARENTS_IN_PHASE);
+        for parent_keys in checks.parent_keys.chunks(max_parents) {
             if parent_keys.len() > 1
                 && checks.references.iter().any(|own| self.branches.has_remote_fragment(&own.parent))
             {

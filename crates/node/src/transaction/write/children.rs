@@ -13,13 +13,14 @@ use crate::sites::route::{self, Route};
 use crate::transaction::foreign_keys::{self, CoveringIndex};
 use crate::transaction::phase::Phase;
 use crate::transaction::row_locks::RowLocker;
-use atoll_model::{ColumnId, ColumnMask, EntryTable, Result, Row, SiteId, SqlType, Table, Value, hash_values};
+use atoll_model::{ColumnId, ColumnMask, EntryTable, Result, Row, SiteId, SqlType, Table, Value, hash_values, probes};
 use atoll_ports::cluster::{FragmentKeys, TableLock};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::join::try_join_all;
 use atoll_ports::site::{
     Branch, BranchOptions, Isolation, KeyRange, LockMode, ParticipantId, Replica, StepAction, StepResult,
 };
+use atoll_ports::task::delay_point;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -121,7 +122,8 @@ impl<'a> ParentSet<'a> {
 /// Returns the number of children at which the search of one of several fragments gives up. Most have about their
 /// share of the children.
 fn step_limit(fragments: usize) -> usize {
-    (4 * MAX_SET_ROWS / fragments.max(1)).clamp(MAX_SET_PARENTS, MAX_SET_ROWS)
+    let limit = (4 * MAX_SET_ROWS / fragments.max(1)).clamp(MAX_SET_PARENTS, MAX_SET_ROWS);
+    limit.min(probes::threshold("foreign key: children in a step", 2, MAX_SET_ROWS))
 }
 
 /// Returns true if all values of type `ty` that equal `value` have one hash, and an index finds them all.
@@ -146,7 +148,8 @@ pub(super) struct ChildSearch<'a> {
 
 impl<'a> ChildSearch<'a> {
     pub(super) fn new(row_locks: &'a RowLocker<'a>, parent: &'a Arc<Table>) -> Self {
-        ChildSearch { row_locks, parent, set_size: MAX_SET_PARENTS }
+        let set_size = probes::threshold("foreign key: parents in a set", 1, MAX_SET_PARENTS);
+        ChildSearch { row_locks, parent, set_size }
     }
 
     /// Returns and locks the children of all parents.
@@ -174,6 +177,7 @@ impl<'a> ChildSearch<'a> {
         loop {
             let set = ParentSet::new(query, &parents[..parents.len().min(self.set_size)]);
             if let Some(keys) = self.keys(&set).await? {
+                delay_point("foreign key: between finding and locking the children").await;
                 return self.lock(&set, &keys, mode).await;
             }
             self.set_size = (set.parents.len() / 8).max(1);

@@ -4,7 +4,7 @@
 
 use super::batches::{by_fragment, non_empty_batches, takes_new_locks};
 use super::entries::EntryChanges;
-use super::{PARALLEL_WRITE_ROWS, Writer};
+use super::{Writer, parallel_write_rows};
 use crate::transaction::constraints::PendingChecks;
 use crate::transaction::phase::Phase;
 use crate::transaction::placement::PlacedChange;
@@ -17,7 +17,7 @@ impl Writer<'_> {
     pub(super) fn prefers_phase(&self, table: &Table, placed: &[PlacedChange], has_other_steps: bool) -> bool {
         let is_scattered = || placed.len() > 1 && table.fragments.len() > 1 && takes_new_locks(table, placed);
         self.node.role.term.is_some()
-            && placed.len() < PARALLEL_WRITE_ROWS
+            && placed.len() < parallel_write_rows()
             && (has_other_steps || is_scattered())
             && self.branches.has_remote_fragment(table)
     }

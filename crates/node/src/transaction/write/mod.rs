@@ -30,7 +30,7 @@ use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
-use atoll_model::{ColumnMask, Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value, probes};
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
@@ -53,6 +53,10 @@ const MAX_CASCADE_DEPTH: usize = 200;
 /// Minimum number of rows for which all fragments are written concurrently. At this size, throughput matters more than
 /// avoiding deadlocks through ordering.
 const PARALLEL_WRITE_ROWS: usize = 1000;
+
+fn parallel_write_rows() -> usize {
+    probes::threshold("write: rows from which fragments are written concurrently", 2, PARALLEL_WRITE_ROWS)
+}
 
 fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> [(Event, u64); 3] {
     let mut inserts = 0;
@@ -422,7 +426,7 @@ impl<'w> Writer<'w> {
         let needs_no_order = has_round_trips && !takes_new_locks(table, &placed);
         let (removed, added) = by_fragment(table, placed)?;
         self.apply_batches(table, removed, has_round_trips).await?;
-        let is_large = added.iter().map(Vec::len).sum::<usize>() >= PARALLEL_WRITE_ROWS;
+        let is_large = added.iter().map(Vec::len).sum::<usize>() >= parallel_write_rows();
         self.apply_batches(table, added, needs_no_order || is_large).await
     }
 

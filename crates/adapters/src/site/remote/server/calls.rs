@@ -12,7 +12,7 @@ use atoll_model::Result;
 use atoll_ports::calls::{CallCommit, ShippedCall};
 use atoll_ports::group::VoteRequest;
 use atoll_ports::site::Branch;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -55,6 +55,7 @@ pub(super) async fn commit(
     if !is_admitted || Instant::now() > deadline {
         return Ok(ResponseBody::Vote(None));
     }
+    delay_point("shipped call: before its vote").await;
     // A vote must not be interrupted, so it has its own task.
     let task = task::spawn_unboxed(async move { branch.vote(vote).await });
     Ok(ResponseBody::Vote(Some(task.write_result().await?)))

@@ -8,7 +8,7 @@
 //! have been evicted, so its outcome is unknown and it is not executed.
 
 use crate::site::remote::wire::Outcome;
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, Result, Timestamp, costly_invariant};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use tokio::sync::Notify;
@@ -59,6 +59,8 @@ impl CommitOutcomes {
         if let Some(state) =
             self.by_incarnation.lock().get_mut(&incarnation).and_then(|history| history.states.get_mut(&number))
         {
+            let was_rejected = matches!(state, CommitState::Rejected);
+            costly_invariant!(!(was_rejected && outcome.is_ok()), "a commit that was reported as not received fails");
             *state = CommitState::Completed(outcome.clone());
         }
         self.completed.notify_waiters();

@@ -6,7 +6,7 @@
 use super::state::SharedState;
 use crate::site::clock::Clock;
 use crate::site::remote::wire::{Command, Request};
-use atoll_model::{CommitTime, effort};
+use atoll_model::{CommitTime, effort, probes};
 use atoll_ports::site::StepAction;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -62,7 +62,7 @@ impl InlinePermit {
         }
         let is_recent = |at: CommitTime| Clock::default().now().0.saturating_sub(at.micros) <= MAX_SNAPSHOT_AGE_MICROS;
         let is_call = matches!(command, Command::Request(_, Request::Call(_) | Request::CommitNextCall(..)));
-        self.bytes <= MAX_BYTES
+        self.bytes <= probes::threshold("remote branch: bytes on the event loop", 64, MAX_BYTES)
             && ((is_call && self.has_short_call) || is_short(server, command))
             && self.read_time.is_none_or(is_recent)
             && server.now() >= server.offload_branches_until.load(Ordering::Relaxed)

@@ -17,7 +17,7 @@ use crate::site::remote::frames::{Inbox, Outbox};
 use crate::site::remote::wire::{
     self, BranchStatus, Command, Greeting, NO_BRANCH, Notification, ReplicaRef, Request, SenderHeader, StreamHeader,
 };
-use atoll_model::{Error, Result, SiteEngine};
+use atoll_model::{Error, Result, SiteEngine, probes};
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::site::{Branch, BranchOptions, RangeScan, Replica, RowStream};
 use atoll_ports::transport::{Outgoing, RpcStream};
@@ -210,6 +210,7 @@ impl StreamSession {
                 };
                 if let Err(error) = outcome {
                     branch.rollback();
+                    probes::rare("remote branch: a buffered write has failed");
                     self.write_failure = Some(error);
                 }
             }
@@ -468,7 +469,10 @@ impl SharedState {
             biased;
             // This cannot fail, because `self` owns the sender.
             _ = closed_receiver.wait_for(|closed| *closed) => Err(closed()),
-            () = self.wait_until_fenced(sender) => Err(coordinator_changed_error()),
+            () = self.wait_until_fenced(sender) => {
+                probes::rare("remote branch: its node is fenced");
+                Err(coordinator_changed_error())
+            }
             outcome = session.serve(opening, stream) => outcome,
         }
     }

@@ -10,7 +10,7 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{Branch, Replica, Site};
-use atoll_ports::task::TaskScope;
+use atoll_ports::task::{TaskScope, delay_point};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -135,6 +135,7 @@ impl SharedState {
             if self.incarnations.borrow().has_ended(incarnation) {
                 return Err(coordinator_changed_error());
             }
+            delay_point("remote branch: between the fence check and the commit").await;
             branch.commit().await
         };
         self.commits.run_commit(incarnation, number, commit).await

@@ -4,7 +4,7 @@
 //! therefore give the same results and overflow errors here as in the executor.
 
 use crate::site::remote::wire::malformed_message;
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value, probes};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 
@@ -36,7 +36,8 @@ pub(super) async fn update_row<T>(
 /// Returns the updated row, unless it is large.
 pub(super) fn small_new_row(change: &RowChange) -> Option<Row> {
     let RowChange::Update { new, .. } = change else { return None };
-    (new.iter().map(Value::size).sum::<usize>() <= MAX_RETURNED_BYTES).then(|| new.clone())
+    let max_bytes = probes::threshold("remote branch: bytes of a returned row", 1, MAX_RETURNED_BYTES);
+    (new.iter().map(Value::size).sum::<usize>() <= max_bytes).then(|| new.clone())
 }
 
 fn evaluate(row: &[Value], expr: &SiteExpr) -> Result<Value> {
