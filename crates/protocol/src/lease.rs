@@ -26,7 +26,7 @@
 //! nothing until it has learned the commit index, which is at least the index of every revocation that it forgot.
 
 use crate::time::Time;
-use atoll_model::NodeId;
+use atoll_model::{NodeId, probes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -74,6 +74,8 @@ impl Grantor {
         if is_granted {
             self.all.last_granted_at = now;
             self.grants(Some(node)).last_granted_at = now;
+        } else if self.is_caught_up {
+            probes::rare("leases: a renewal by an outdated node was rejected");
         }
         is_granted
     }

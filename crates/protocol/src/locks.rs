@@ -21,7 +21,7 @@
 //! - Requests are granted in FIFO order. Test: `request_does_not_pass_an_earlier_one`.
 
 use crate::gid::Incarnation;
-use atoll_model::invariant;
+use atoll_model::{costly_invariant, invariant};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
@@ -98,6 +98,10 @@ impl<R: Copy + Ord> LockServer<R> {
             let lock = self.locks.entry(resource).or_default();
             lock.value = lock.value.max(value);
             lock.holders.extend(held.map(|mode| (node, Holder { mode, recalled: None })));
+            costly_invariant!(
+                lock.holders.len() <= 1 || lock.holders.values().all(|holder| holder.mode == Mode::Shared),
+                "the report of node {node} conflicts with no holder of {lock:?}"
+            );
         }
         self.grant_all_waiters()
     }
@@ -298,6 +302,7 @@ impl<R: Copy + Eq + Hash> LockCache<R> {
         let entry = self.locks.get_mut(&resource)?;
         invariant!(entry.users.strongest_mode() <= entry.held, "a node keeps a lock while it is in use: {entry:?}");
         let users = entry.users.count_mut(mode);
+        costly_invariant!(*users > 0, "a lock is released once for each acquisition");
         *users = users.saturating_sub(1);
         self.try_complete_recall(resource)
     }

@@ -16,6 +16,7 @@
 
 use crate::gid::Incarnation;
 use crate::time::Time;
+use atoll_model::probes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -123,6 +124,7 @@ impl ViewManager {
                 let earlier =
                     self.nodes.keys().filter(|existing| existing.node == incarnation.node && **existing != incarnation);
                 for earlier in earlier.copied().collect::<Vec<_>>() {
+                    probes::rare("view: a node has joined before its last incarnation was removed");
                     self.mark_lost(earlier, &mut out);
                 }
                 self.version += 1;
@@ -158,6 +160,7 @@ impl ViewManager {
             .filter(|(_, node)| node.is_expired(self.options, now))
             .map(|(incarnation, _)| *incarnation);
         for incarnation in expired.collect::<Vec<_>>() {
+            probes::rare("view: a member was silent for too long");
             self.mark_lost(incarnation, &mut out);
         }
         self.complete_acknowledged_changes(&mut out);

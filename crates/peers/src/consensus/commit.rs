@@ -9,7 +9,7 @@ use super::entry::{self, Command, Commit, check_size};
 use super::record::Value;
 use super::retry::{RETRY_DELAY, RetryLogger};
 use super::state::CommitOutcome;
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, Result, Timestamp, probes};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -57,6 +57,7 @@ impl Consensus {
                 submitted = self.writes.write(command.clone()) => submitted,
             };
             if let Err(error) = &submitted {
+                probes::rare("raft: the submission of a commit has failed");
                 self.peer.check_running().map_err(outcome_unknown)?;
                 retry.warn_periodically(error);
             }

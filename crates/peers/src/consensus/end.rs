@@ -10,7 +10,7 @@
 
 use super::entry::LogId;
 use super::record;
-use atoll_model::{Error, Result};
+use atoll_model::Result;
 use atoll_storage::{EndRecord, Store};
 use openraft::Vote;
 use parking_lot::Mutex;
@@ -78,7 +78,8 @@ impl RecordedEnd {
 async fn access(file: &Arc<Mutex<EndRecord>>, work: impl FnOnce(&mut EndRecord) -> Result<()> + Send + 'static) {
     let file = file.clone();
     let result = tokio::task::spawn_blocking(move || work(&mut file.lock())).await;
-    if let Err(error) = result.unwrap_or_else(|error| Err(Error::internal(error.to_string()))) {
+    // A panic has been reported, and a cancellation means that the process is ending.
+    if let Ok(Err(error)) = result {
         tracing::debug!(%error, "could not record the end of the cluster's log");
     }
 }

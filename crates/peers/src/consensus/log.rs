@@ -14,7 +14,8 @@ use super::disk::Disk;
 use super::end::{End, RecordedEnd};
 use super::entry::{Batch, Command, LogId, StorageError, Types};
 use super::record;
-use atoll_model::{Error, ErrorKind, Result, invariant};
+use atoll_model::{Error, ErrorKind, Result, invariant, probes};
+use atoll_ports::task::delay_point;
 use atoll_storage::{Space, Txn, TxnOptions};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
@@ -106,7 +107,7 @@ impl StoredIndex {
         match stored.wait_for(|stored| stored.is_none_or(|stored| stored >= index)).await.map(|stored| stored.is_some())
         {
             Ok(true) => Ok(()),
-            _ => Err(Error::internal("could not write the state that replaces the purged log entries")),
+            _ => Err(Error::new(ErrorKind::Io, "could not write the state that replaces the purged log entries")),
         }
     }
 }
@@ -245,6 +246,7 @@ impl Log {
         let stored = stored.collect::<Result<Vec<_>>>()?;
         let put = |txn: &Txn| stored.iter().try_for_each(|(key, entry)| txn.put(&self.space, key, entry));
         self.disk.commit(true, put).await?;
+        delay_point("raft: after entries are flushed").await;
         self.recorded_end.write(self.end_at(Some(last))?).await;
         let changes = entries.iter().filter(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
         self.membership_changes.lock().extend(changes.map(|entry| entry.log_id.index));
@@ -256,6 +258,7 @@ impl Log {
     }
 
     async fn remove_from(&self, index: u64) -> Result<()> {
+        probes::rare("raft: uncommitted entries were dropped");
         let bounds = *self.bounds.lock();
         let before = index.checked_sub(1).filter(|before| *before >= bounds.first());
         let last = match before {
@@ -263,6 +266,7 @@ impl Log {
             None => bounds.purged,
         };
         self.recorded_end.write_durably(self.end_at(last)?).await;
+        delay_point("raft: before entries are dropped").await;
         let removed = |txn: &Txn| (index..bounds.next()).try_for_each(|index| txn.delete(&self.space, &key(index)));
         self.disk.commit(true, removed).await?;
         self.bounds.lock().last = last;
@@ -272,6 +276,7 @@ impl Log {
 
     async fn remove_up_to(&self, last_purged: LogId) -> Result<()> {
         self.stored.wait_for(last_purged.index).await?;
+        delay_point("raft: before entries are purged").await;
         let bounds = *self.bounds.lock();
         let removed = bounds.first()..bounds.next().min(last_purged.index + 1);
         let purged = record::encode(&last_purged)?;
@@ -300,7 +305,8 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<Types>>, StorageError> {
-        let entries = self.entries(start..end, MAX_APPEND_BYTES).map_err(|error| self.record_read_error(error))?;
+        let max_bytes = probes::threshold("raft: bytes of an append", 1024, MAX_APPEND_BYTES);
+        let entries = self.entries(start..end, max_bytes).map_err(|error| self.record_read_error(error))?;
         // These entries are sent to a follower, which would inherit a gap.
         let is_consecutive = entries.is_sorted_by(|a, b| a.log_id.index + 1 == b.log_id.index);
         invariant!(is_consecutive, "the cluster's log has no gap between entries {start} and {end}");

@@ -91,6 +91,7 @@ use log::Log;
 use message::{ConsensusRequest, LeaderReply, LeaderRequest};
 use network::Network;
 use openraft::BasicNode;
+use openraft::error::RaftError;
 use parking_lot::Mutex;
 use peer::{Peer, stopped, unavailable};
 use replica::Replica;
@@ -213,11 +214,10 @@ impl Consensus {
         if self.peer.is_blank() {
             self.peer.is_participating.store(true, Ordering::Release);
             let initial_members = BTreeMap::from([(self.peer.node_id, BasicNode::new(&*self.peer.address))]);
-            self.peer
-                .raft
-                .initialize(initial_members)
-                .await
-                .map_err(|e| Error::internal(format!("could not create the cluster: {e}")))?;
+            self.peer.raft.initialize(initial_members).await.map_err(|error| match error {
+                RaftError::Fatal(fatal) => stopped(&fatal),
+                RaftError::APIError(error) => Error::internal(format!("could not create the cluster: {error}")),
+            })?;
         }
         self.writes.write(command).await?;
         self.wait_until(|| self.cluster().is_some()).await

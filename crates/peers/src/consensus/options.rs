@@ -1,6 +1,6 @@
 //! The settings of a Raft replica.
 
-use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_model::{Error, ErrorKind, NodeId, Result, probes};
 use openraft::{Config, SnapshotPolicy};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl Options {
             address: address.into(),
             heartbeat: Duration::from_millis(100),
             election: (Duration::from_millis(200), Duration::from_millis(400)),
-            snapshot_every: 5000,
+            snapshot_every: probes::threshold("raft: entries between snapshots", 20, 5000),
         }
     }
 

@@ -15,7 +15,7 @@ use super::entry::{Batch, Command, CommitId, LogId, Membership, StorageError, Ty
 use super::log::{ArrivalTimes, StoredIndex, to_storage_error};
 use super::record::{self, Value};
 use super::state::{CommitOutcome, Head, State};
-use atoll_model::{Error, Result, Timestamp, invariant};
+use atoll_model::{Error, Result, Timestamp, invariant, probes};
 use atoll_protocol::election::holder::Register;
 use atoll_storage::{Space, Txn, TxnOptions};
 use openraft::storage::RaftStateMachine;
@@ -331,6 +331,7 @@ impl RaftStateMachine<Types> for Replica {
     ) -> Result<(), StorageError> {
         let installed = async {
             let state = record::decode("cluster state snapshot", snapshot.get_ref())?;
+            probes::rare("raft: a snapshot was installed");
             let position = Position { last: meta.last_log_id, membership: meta.last_membership.clone() };
             // The write must be durable, because the leader treats these entries as stored here once this returns.
             self.store(self.replace(position, state), true).await

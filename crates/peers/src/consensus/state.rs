@@ -19,7 +19,7 @@ use super::entry::{Command, Commit, CommitId, InitialState};
 use super::message::LEASE_VERSION;
 use super::record::Value;
 use crate::wire;
-use atoll_model::{ClusterId, NodeId};
+use atoll_model::{ClusterId, NodeId, probes};
 use atoll_protocol::election::holder::Register;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -186,11 +186,13 @@ impl Head {
     fn admit_commit(&mut self, commit: &Commit) -> bool {
         let id = commit.id;
         if self.is_fenced(id.epoch, id.incarnation_id) {
+            probes::rare("raft: the commit of a fenced incarnation was rejected");
             return false;
         }
         let Some(incarnations) = self.epochs.get_mut(&id.epoch) else { return false };
         let applied = incarnations.entry(id.incarnation_id).or_default();
         if id.number < applied.completed_below || !applied.numbers.insert(id.number) {
+            probes::rare("raft: a repeated commit was ignored");
             return false;
         }
         if commit.completed_below > applied.completed_below {

@@ -6,7 +6,7 @@
 use super::entry::{Batch, Command};
 use super::message::LeaderRequest;
 use super::peer::{LEADER_REQUEST_TIMEOUT, Peer};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::task::spawn_essential;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
@@ -81,11 +81,12 @@ fn collect_batch(
     next: &mut Option<QueuedCommand>,
     receiver: &mut mpsc::Receiver<QueuedCommand>,
 ) -> Vec<QueuedCommand> {
+    let max_bytes = probes::threshold("raft: bytes of an entry", 64, MAX_ENTRY_BYTES);
     let mut bytes = first.command.size();
     let mut all = vec![first];
     while let Ok(queued) = receiver.try_recv() {
         bytes += queued.command.size();
-        if bytes > MAX_ENTRY_BYTES {
+        if bytes > max_bytes {
             *next = Some(queued);
             break;
         }

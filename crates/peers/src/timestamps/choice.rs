@@ -25,8 +25,9 @@ use crate::consensus::{Consensus, Registry};
 use crate::coordinator::Coordination;
 use crate::membership::Members;
 use crate::wire;
-use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp, probes};
 use atoll_ports::site::{Branch, BranchOptions, Meta};
+use atoll_ports::task::delay_point;
 use atoll_ports::transport::Transport;
 use atoll_protocol::timestamp::lease;
 use atoll_storage::Store;
@@ -248,7 +249,10 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         };
         let remaining = self.remaining_servers(&old.servers, &stores)?;
         self.store_plan(number, &servers, epoch).await?;
+        delay_point("timestamps: after the plan is stored").await;
         let floor = self.seal(old, &remaining).await?;
+        probes::rare("timestamps: a generation was sealed");
+        delay_point("timestamps: after a generation is sealed").await;
         Ok(ServerChoice { generation: Generation { number, floor }, servers })
     }
 

@@ -6,8 +6,8 @@
 use super::server_list::{Generation, ServerList};
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
-use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::task::TaskScope;
+use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp, probes};
+use atoll_ports::task::{TaskScope, delay_point};
 use atoll_protocol::Time;
 use atoll_protocol::timestamp::lease::{Claim, Promise, Release};
 use atoll_protocol::timestamp::server::{Effect, Input, Options};
@@ -115,9 +115,16 @@ impl Server {
         };
         let limit = stored_limit.unwrap_or_else(|| servers.clock_at(generation.floor));
         let alarm = Alarm::new();
-        let options = Options { reserve: RESERVE_VALUES, ..Options::default() };
+        let usual = Options::default();
+        let offer_delay = probes::threshold(
+            "timestamps: demand before a lease is offered",
+            usual.offer_delay / 10,
+            usual.offer_delay,
+        );
+        let options = Options { reserve: RESERVE_VALUES, offer_delay, ..usual };
         let (mut machine, effects) = timestamp::Server::open(alarm.now(), servers, id, limit, options);
         if stored_limit.is_some() {
+            probes::rare("timestamps: a server has restarted from its stored limit");
             machine.await_earlier_lease(alarm.now(), uptime);
         }
         let server = Arc::new_cyclic(|this| Server {
@@ -285,6 +292,7 @@ fn just_started() -> Error {
 }
 
 async fn persist(server: Weak<Server>, limit: u64) {
+    delay_point("timestamps: before the limit is stored").await;
     let Some(server) = server.upgrade() else { return };
     let stored = StoredLimit { server_list: server.server_list.clone(), limit };
     let write_result = server.records.write(&limit_record(server.generation), &stored).await;

@@ -39,7 +39,7 @@
 use super::nomination::Nomination;
 use crate::gid::Incarnation;
 use crate::time::Time;
-use atoll_model::NodeId;
+use atoll_model::{NodeId, costly_invariant, invariant, probes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -476,6 +476,8 @@ impl Holder {
             if self.lease.is_none() {
                 out.push(Effect::Begin { epoch });
             }
+            invariant!(self.abandoned_epoch != Some(epoch), "abandoned epoch {epoch} is not resumed");
+            costly_invariant!(self.is_registered_holder(), "only the holder of epoch {epoch} has a lease");
             self.lease = self.lease.max(Some(expiry));
         }
     }
@@ -517,6 +519,8 @@ impl Holder {
     }
 
     fn propose(&mut self, now: Time, value: Register, out: &mut Vec<Effect>) {
+        let is_later = self.register.is_none_or(|register| value.is_later_than(&register));
+        invariant!(is_later, "the register only advances, from {:?} to {value:?}", self.register);
         let proposal = Proposal { expected: self.register, value };
         self.pending = Some(PendingProposal { proposal, first_sent_at: now, retry_at: now + self.options.retry });
         out.push(Effect::Propose(proposal));
@@ -538,6 +542,7 @@ impl Holder {
     }
 
     fn abandon_epoch(&mut self, out: &mut Vec<Effect>) {
+        probes::rare("election: a holder has abandoned its epoch");
         self.abandoned_epoch = self.register.map(|register| register.epoch);
         self.stop(self.register, out);
     }

@@ -19,7 +19,7 @@
 
 use super::{Epoch, History, Index, MemberLog, MemberRole, QuorumConfig};
 use crate::election::nomination::Position;
-use atoll_model::{SiteId, invariant};
+use atoll_model::{SiteId, costly_invariant, invariant, probes};
 use std::collections::BTreeMap;
 
 /// A request to a member. The member rejects every request except `Seal` unless it has promised exactly the driver's
@@ -336,9 +336,10 @@ impl Driver {
             (progress.matched < log.last).then_some(Request::Append { first: progress.matched + 1, last: log.last });
         let trimmable = self.trimmable_index().min(progress.checkpoint).min(progress.matched);
         invariant!(trimmable <= log.committed, "only committed batches are trimmed, not batch {trimmable}");
+        let trim_threshold = probes::threshold("group log: batches before a trim", 1, Self::TRIM_THRESHOLD);
         // Trim periodically even if the member always has batches to append.
         let trim_is_due =
-            trimmable > progress.trimmed && (append.is_none() || trimmable - progress.trimmed >= Self::TRIM_THRESHOLD);
+            trimmable > progress.trimmed && (append.is_none() || trimmable - progress.trimmed >= trim_threshold);
         if trim_is_due { Some(Request::Trim(trimmable)) } else { append }
     }
 
@@ -349,7 +350,10 @@ impl Driver {
     pub fn handle_response(&mut self, member: SiteId, request: &Request, response: MemberResponse) {
         let Some(progress) = self.members.get_mut(&member) else { return };
         match (request, response) {
-            (_, MemberResponse::Fenced) => self.is_terminated = true,
+            (_, MemberResponse::Fenced) => {
+                probes::rare("group log: a later driver has fenced this one");
+                self.is_terminated = true;
+            }
             (Request::Seal, MemberResponse::Sealed(member_log)) => {
                 // A member that has lost the write of its admission reports the role that it had before.
                 let has_lost_writes = member_log.role.is_unsure()
@@ -365,7 +369,10 @@ impl Driver {
             (_, MemberResponse::Failed) => progress.stage = Stage::Failed,
             // A rebuild was scheduled while the request was in flight.
             (Request::Align { .. } | Request::Append { .. } | Request::Trim(_) | Request::Admit, _)
-                if progress.is_rebuilding() => {}
+                if progress.is_rebuilding() =>
+            {
+                probes::rare("group log: a response has arrived during a rebuild");
+            }
             (Request::Align { keep, .. }, MemberResponse::Done) => {
                 let admission = self.log.as_ref().map_or(0, |log| log.admission(progress.role));
                 (progress.matched, progress.stage) = (*keep, Stage::Aligned { admission });
@@ -378,6 +385,7 @@ impl Driver {
             (Request::Admit, MemberResponse::Done) => {
                 let is_behind = matches!(progress.stage, Stage::Aligned { admission } if progress.matched < admission);
                 invariant!(!is_behind, "member {member} has caught up before it votes: {progress:?}");
+                probes::rare("group log: a member was admitted as a voter");
                 progress.role = MemberRole::Voter;
             }
             (Request::Rebuild(_), MemberResponse::Done) => {
@@ -455,6 +463,8 @@ impl Driver {
     /// are not part of it.
     pub fn mark_config_stored(&mut self) {
         let Some(change) = self.change.take() else { return };
+        let is_committed = change.joint_from.is_some_and(|from| from <= self.committed());
+        costly_invariant!(is_committed, "the log is committed under a configuration before that is stored: {change:?}");
         self.members.retain(|member, _| change.next.members.contains(member));
         self.config = change.next;
         self.advance();
@@ -474,6 +484,7 @@ impl Driver {
         }
         let quorum_index =
             self.quorum_index(|progress| if progress.role == MemberRole::Voter { progress.matched } else { 0 });
+        costly_invariant!(self.is_replicated(quorum_index), "batch {quorum_index} survives the tolerated failures");
         if let Some(log) = self.log.as_mut().filter(|_| quorum_index >= first_in_epoch) {
             let is_proposed = quorum_index <= last && log.history.epoch_of(quorum_index) == Some(self.epoch);
             invariant!(is_proposed, "a driver counts only its own batches, not batch {quorum_index} of {log:?}");
@@ -486,6 +497,13 @@ impl Driver {
         let source = self.members.get(&adopted_from);
         let source_is_lost = source.is_some_and(|progress| !progress.is_sealed_voter() && !progress.is_unsure());
         self.is_terminated |= self.committed() == 0 && source_is_lost && self.can_seal_without(adopted_from);
+    }
+
+    /// Returns true if, in every active configuration, more voters have stored a batch than may fail.
+    fn is_replicated(&self, index: Index) -> bool {
+        let has_stored = |progress: &Progress| progress.role == MemberRole::Voter && progress.matched >= index;
+        let is_copy = |member: SiteId| self.members.get(&member).is_some_and(has_stored);
+        index == 0 || self.active_configs().all(|config| config.count(is_copy) > config.failures)
     }
 
     /// Returns true if the joint phase can start. Starting earlier would stall commits, or store a configuration under
@@ -568,6 +586,13 @@ impl Driver {
         let has_all = reported.filter(|(_, other)| other.is_covered_by(log)).count() == self.config.members.len();
         if !has_survivor && !has_quorum && !has_all {
             return None;
+        }
+        costly_invariant!(
+            sealed.clone().all(|(_, other)| other.position() <= log.position()),
+            "no sealed voter has a later log than the adopted one, {log:?}"
+        );
+        if !has_quorum && !has_survivor {
+            probes::rare("group log: adopted with too few sure voters");
         }
         // The history must cover the oldest batch that any of these members still has.
         let trimmed = sealed.map(|(_, log)| log.trimmed).min()?;

@@ -12,7 +12,7 @@ pub use super::session::{Options, WaiterId};
 use super::{Reply, Request, ServerCount, ServerId, SessionId};
 use crate::gid::Incarnation;
 use crate::time::Time;
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, Result, Timestamp, probes};
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -143,6 +143,7 @@ impl Client {
 
     fn expire(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.earliest_deadline().is_some_and(|deadline| deadline <= now) {
+            probes::rare("timestamps: a request has timed out");
             let error = self.timeout_error();
             let timed_out = self.remove_waiters(|waiter| waiter.deadline <= now);
             out.extend(timed_out.into_iter().map(|waiter| Effect::Respond(waiter, Err(error.clone()))));

@@ -14,7 +14,7 @@
 use super::lease::{Claim, Grantor, MAX_WAIT, Promise, Release};
 use super::{Reply, Request, ServerCount, ServerId, SessionId};
 use crate::time::{Backoff, Time};
-use atoll_model::{Error, ErrorKind, NodeId, invariant};
+use atoll_model::{Error, ErrorKind, NodeId, invariant, probes};
 use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
@@ -178,6 +178,7 @@ impl Server {
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         if let Some(ceiling) = self.grantor.expire(now) {
+            probes::rare("timestamps: a lease has expired without a release");
             self.resume_above(now, ceiling, &mut out);
         }
         match input {
@@ -200,6 +201,7 @@ impl Server {
             Input::Persisted(limit) if self.write == Write::InFlight(limit) => {
                 self.write = Write::Idle;
                 self.failures = 0;
+                invariant!(limit > self.durable_limit, "the stored limit only rises, from {}", self.durable_limit);
                 self.durable_limit = limit;
                 self.send_durable_replies(&mut out);
             }
@@ -240,6 +242,7 @@ impl Server {
     }
 
     fn defer(&mut self, request: Request) {
+        probes::rare("timestamps: a request waits for the end of a lease");
         self.grantor.recall();
         if self.deferred.len() < self.options.max_waiting {
             self.deferred.push_back(request);
@@ -273,6 +276,8 @@ impl Server {
         if is_durable {
             out.push(Effect::Reply(reply));
         } else {
+            let is_ordered = self.pending_replies.back().is_none_or(|last| last.clock < clock);
+            invariant!(is_ordered, "the clock of timestamp server {} only advances", self.id);
             self.pending_replies.push_back(reply);
         }
     }

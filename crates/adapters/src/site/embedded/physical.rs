@@ -4,8 +4,9 @@
 
 use super::member_keys::MemberKeys;
 use super::{EmbeddedBranch, ExportState};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, probes};
 use atoll_ports::group::{MemberId, PIECE_BYTES, PhysicalRequest, PhysicalResponse};
+use atoll_ports::task::join_error;
 use atoll_storage::kv::Export;
 
 impl EmbeddedBranch {
@@ -56,11 +57,12 @@ impl EmbeddedBranch {
     }
 
     async fn next_piece(&self, export: Export) -> Result<PhysicalResponse> {
+        let piece_bytes = probes::threshold("member: bytes of a piece", 1024, PIECE_BYTES);
         let (piece, rest) = if export.has_load() {
-            let task = tokio::task::spawn_blocking(move || export.split_piece(PIECE_BYTES));
-            task.await.map_err(|error| Error::internal(format!("could not export a transaction: {error}")))??
+            let task = tokio::task::spawn_blocking(move || export.split_piece(piece_bytes));
+            task.await.map_err(join_error)??
         } else {
-            export.split_piece(PIECE_BYTES)?
+            export.split_piece(piece_bytes)?
         };
         let is_last = rest.is_none();
         *self.export.lock() = rest.map_or(ExportState::Ended, ExportState::Open);

@@ -15,9 +15,9 @@ use crate::coordinator::decisions;
 use crate::metadata::persist::{self, Purge};
 use crate::shared::context::NodeContext;
 use crate::shared::publish;
-use atoll_model::Result;
+use atoll_model::{Result, costly_invariant, probes};
 use atoll_ports::site::{BranchOptions, FenceTarget};
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
 use atoll_protocol::view::Input;
@@ -49,6 +49,7 @@ fn remove(coordinator: Arc<ClusterCoordinator>, member: MemberRecord) -> BoxFutu
 async fn fence_and_recover(coordinator: &Arc<ClusterCoordinator>, node: &NodeContext, member: MemberRecord) {
     let failed = member.incarnation;
     if coordinator.while_current(fence(coordinator, node, member)).await.is_none() {
+        probes::rare("removal: the coordinator was replaced during a fence");
         return;
     }
     // Do this before other nodes are notified of the removal, because from then on they consult this node instead of
@@ -58,10 +59,12 @@ async fn fence_and_recover(coordinator: &Arc<ClusterCoordinator>, node: &NodeCon
     coordinator.while_current(publish_removal(coordinator, node, failed)).await;
     let is_not_later = |other: &Incarnation| other.node == failed.node && other.number <= failed.number;
     coordinator.term.wait_for_view(|view| !view.members.iter().any(is_not_later)).await;
+    delay_point("removal: after the view without the member").await;
     node.sites.fence_nodes(FenceTarget::Incarnation(failed.number), failed.node).await;
     while let Err(error) = take_over_decisions(node, failed).await {
         back_off("read the decisions of a failed node", error).await;
     }
+    delay_point("removal: after the decisions are taken over").await;
     coordinator.while_current(release_locks(coordinator, node, failed)).await;
 }
 
@@ -73,9 +76,11 @@ async fn fence(coordinator: &ClusterCoordinator, node: &NodeContext, member: Mem
         record.members.iter_mut().for_each(|member| member.is_lost |= member.incarnation == failed);
     };
     coordinator.update_record(mark_lost).await;
+    delay_point("removal: after a member is marked as lost").await;
     while let Err(error) = links.fence(member.writer).await {
         back_off("fence a failed node", error).await;
     }
+    delay_point("removal: before a lease is revoked").await;
     let has_left = coordinator.state.lock().members.get(&failed).is_some_and(|member| member.has_left);
     while !has_left && let Err(error) = links.revoke_lease(failed.node).await {
         back_off("revoke the lease of a failed node", error).await;
@@ -93,6 +98,7 @@ async fn publish_removal(coordinator: &ClusterCoordinator, node: &NodeContext, f
     // The takeover covers a member whose locks are unknown.
     coordinator.term.role.wait_until_active(coordinator.epoch).await;
     if coordinator.state.lock().locks.holders(Resource::Catalog).contains(&(failed, Mode::Exclusive)) {
+        probes::rare("removal: a failed node held the catalog lock");
         distribute_stored_catalog(coordinator, node).await;
     }
 }
@@ -104,6 +110,10 @@ async fn take_over_decisions(node: &NodeContext, failed: Incarnation) -> Result<
 }
 
 async fn release_locks(coordinator: &ClusterCoordinator, node: &NodeContext, failed: Incarnation) {
+    costly_invariant!(
+        coordinator.state.lock().has_reached(failed, Phase::Removed),
+        "all members reject {failed} before its locks are released"
+    );
     coordinator.update(|state| state.advance(failed, Phase::Recovering));
     while !node.coordinator.is_recovery_complete() {
         sleep(POLL_INTERVAL).await;
@@ -112,6 +122,7 @@ async fn release_locks(coordinator: &ClusterCoordinator, node: &NodeContext, fai
         state.update_locks(|locks| locks.remove_node(failed));
         state.members.remove(&failed);
     });
+    delay_point("removal: after the locks are released").await;
     coordinator.update_record(|record| record.members.retain(|member| member.incarnation != failed)).await;
 }
 

@@ -16,9 +16,9 @@ use crate::cluster::term::{ElectedCoordinator, NodeRequest, Resource, Term, term
 use crate::coordinator::decisions;
 use crate::shared::context::NodeContext;
 use crate::sites::registry::Sites;
-use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_model::{Error, ErrorKind, NodeId, Result, costly_invariant, probes};
 use atoll_ports::site::{BranchOptions, FenceTarget};
-use atoll_ports::task::{self, TaskScope};
+use atoll_ports::task::{self, TaskScope, delay_point};
 use atoll_ports::transport::RpcStream;
 use atoll_protocol::locks::Mode;
 use atoll_protocol::view::{Input, Options, ViewManager};
@@ -90,6 +90,7 @@ impl CoordinatorService {
                 Ok(coordinator) => drop(self.0.send_replace(Some(coordinator))),
                 Err(_) if term.links().coordinator().epoch > epoch => {}
                 Err(error) => {
+                    probes::rare("takeover: an elected member has ended the term");
                     tracing::info!(%error, "could not continue the term as its coordinator; beginning a new one");
                     return term.end();
                 }
@@ -107,6 +108,7 @@ pub(crate) async fn end_previous_term(term: &Term, sites: &Sites) -> Result<()> 
     let links = term.links();
     let me = term.me();
     let branch = links.coordinator_home(links.epoch()).begin(BranchOptions::default()).await?;
+    delay_point("terms: before the previous members are replaced").await;
     let mut record = TermRecord::read(&*branch)?;
     let members = vec![MemberRecord { incarnation: me, writer: links.writer_id(), is_lost: false }];
     for previous in std::mem::replace(&mut record.members, members) {
@@ -142,11 +144,13 @@ async fn take_over(
     if !record.members.iter().any(|member| member.incarnation == me && !member.is_lost) {
         return Err(term_ended());
     }
+    delay_point("takeover: after the record is read").await;
     let run = allocate_number(term, elected.epoch, |record, _| record.coordinator = Some(me)).await?;
     if (run - record.first_number) as usize > record.members.len() + MAX_DEPARTED {
         return Err(Error::new(ErrorKind::ProgramLimit, "too many nodes have left the term"));
     }
     let members: Vec<Incarnation> = record.members.iter().map(|member| member.incarnation).collect();
+    costly_invariant!(members.iter().all(|member| member.number < run), "run {run} follows all of {members:?}");
     node.coordinator.inherit_recovery(run, &members, decisions(&*branch)?);
 
     let others = members.into_iter().filter(|member| *member != me).map(|member| {
@@ -161,6 +165,7 @@ async fn take_over(
     let coordinator = ClusterCoordinator::start(term.clone(), Arc::downgrade(&node), elected.epoch, state);
     for member in record.members.iter().filter(|member| member.incarnation != me) {
         if member.is_lost {
+            probes::rare("takeover: a removal is repeated");
             coordinator.step(Input::Left(member.incarnation));
         } else {
             coordinator.tasks.spawn(streams::remove_if_stopped(coordinator.clone(), member.incarnation, None));
@@ -194,6 +199,8 @@ async fn keep_while_responsive(coordinator: Arc<ClusterCoordinator>, member: Inc
 
 async fn complete_takeover(coordinator: Arc<ClusterCoordinator>, node: Arc<NodeContext>, run: u32) {
     coordinator.wait_until(|state| state.has_taken_over).await;
+    probes::rare("takeover: every member has reconnected or is fenced");
+    delay_point("takeover: before the coordinator is active").await;
     // If a member has reported the catalog lock, no absent member was changing the catalog.
     if coordinator.state.lock().locks.holders(Resource::Catalog).is_empty() {
         removal::distribute_stored_catalog(&coordinator, &node).await;
@@ -202,6 +209,7 @@ async fn complete_takeover(coordinator: Arc<ClusterCoordinator>, node: Arc<NodeC
     tracing::info!(epoch = coordinator.epoch, "this node continues the term as its coordinator");
     coordinator.wait_until(|state| state.absent_members().all(|member| member.phase == Phase::Recovering)).await;
     coordinator.allow_locks(Mode::Shared);
+    delay_point("takeover: after shared locks are allowed").await;
     coordinator.wait_until(|state| state.absent_members().next().is_none()).await;
     coordinator.allow_locks(Mode::Exclusive);
 }

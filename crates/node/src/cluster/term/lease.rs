@@ -4,6 +4,7 @@
 
 use super::Links;
 use super::starvation::Starvation;
+use atoll_model::probes;
 use atoll_ports::ticks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,6 +81,7 @@ impl Lease {
 
     /// Waits until the lease is valid again. Returns false if it is lost.
     pub(super) async fn wait_for_renewal(&self) -> bool {
+        probes::rare("leases: a request waits for a renewal");
         while !self.is_surrendered() {
             let _ = timeout(CHECK_INTERVAL, self.links.wait_for_lease()).await;
             if self.is_valid() {

@@ -4,7 +4,7 @@
 
 use super::Term;
 use super::wire::{MemberMessage, Resource, term_ended};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_protocol::locks::{AcquireResult, Mode};
 use std::fmt;
 use std::sync::Arc;
@@ -67,8 +67,9 @@ impl Term {
     }
 
     fn try_lock(&self, resource: Resource, mode: Mode) -> bool {
+        let growth = probes::threshold("cluster locks: growth of the cache", 1, MAX_CACHE_GROWTH);
         let mut cache = self.locks.cache.lock();
-        for (evicted, downgrade) in cache.evict_unused(MAX_CACHE_GROWTH, |own| matches!(own, Resource::Table(_))) {
+        for (evicted, downgrade) in cache.evict_unused(growth, |own| matches!(own, Resource::Table(_))) {
             self.locks.send_release(evicted, Some(downgrade));
         }
         match cache.try_acquire(resource, mode) {

@@ -9,7 +9,7 @@ use super::lease::RETRY_DELAY;
 use super::lock_cache::ClusterLocks;
 use super::wire::{self, CoordinatorMessage, MemberMessage, Resumption, StreamRequest, term_ended};
 use super::{ElectedCoordinator, Links, Term};
-use atoll_model::Result;
+use atoll_model::{Result, probes};
 use atoll_ports::task;
 use atoll_ports::ticks;
 use atoll_ports::transport::{Incoming, Outgoing, RpcHandler, RpcStream};
@@ -113,6 +113,7 @@ fn start(
             () = member.follow_coordinators((stream, queue)) => "it has no connection to a coordinator",
             () = term.lease.wait_until_lost() => "it was fenced or its lease expired",
         };
+        probes::rare("terms: a member has lost its lease or its coordinator");
         tracing::info!(epoch = term.links.epoch(), %me, cause, "this node has left the term");
         term.end();
     });
@@ -162,6 +163,7 @@ impl Member {
 
     /// Opens a new stream, and repeats on it the state that earlier messages have conveyed.
     async fn resume(&mut self) -> Result<Connection> {
+        probes::rare("terms: a member reconnects to a coordinator");
         self.attempt += 1;
         let term = &self.term;
         let ElectedCoordinator { node, epoch, .. } = self.coordinator;

@@ -1,7 +1,7 @@
 //! A node's use of the timestamp service.
 
 use super::Term;
-use atoll_model::{CommitTime, NodeId, Result};
+use atoll_model::{CommitTime, NodeId, Result, costly_invariant};
 use atoll_protocol::Incarnation;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,7 +37,12 @@ impl Term {
     /// # Errors
     /// `SiteUnavailable`.
     pub(crate) async fn now(&self) -> Result<CommitTime> {
+        let earlier = self.timestamps.highest.load(Ordering::Relaxed);
         let micros = self.links.timestamp().await?.0;
+        costly_invariant!(
+            micros > earlier,
+            "timestamp {micros} is above {earlier}, which was issued before its request"
+        );
         self.timestamps.highest.fetch_max(micros, Ordering::Relaxed);
         Ok(CommitTime::at(micros))
     }

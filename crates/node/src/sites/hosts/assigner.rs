@@ -7,9 +7,9 @@ use super::context::{HostContext, HostView};
 use super::{GroupHosts, placement};
 use crate::cluster::term::{NodeRequest, Term, View, term_ended};
 use crate::metadata::persist;
-use atoll_model::{Catalog, Result};
+use atoll_model::{Catalog, Result, costly_invariant};
 use atoll_ports::site::BranchOptions;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_protocol::hosts::{Assignments, HostRequest, Release};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -92,7 +92,9 @@ async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) ->
     let catalog = hosts.catalog()?;
     let view = term.watch_view().borrow().clone();
     let next = plan(&stored, &catalog, &view, release);
+    costly_invariant!(is_safe_change(&stored, &next, &view, release), "no group has two hosts: {stored:?}, {next:?}");
     if next != stored {
+        delay_point("hosts: before assignments are stored").await;
         persist::write(&*branch, KEY, FORMAT, &next)?;
         branch.commit().await?;
     }
@@ -101,6 +103,16 @@ async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) ->
     }
     hosts.apply_assignments(next.clone());
     Ok(next)
+}
+
+/// Returns true if every reassigned group has a later generation, and was released or has lost its host.
+fn is_safe_change(stored: &Assignments, next: &Assignments, view: &View, release: Option<Release>) -> bool {
+    stored.groups.iter().all(|(group, old)| {
+        let is_released =
+            release.is_some_and(|release| release.group == *group && release.generation == old.generation);
+        let is_vacant = is_released || !view.members.contains(&old.host);
+        next.groups.get(group).is_none_or(|new| new == old || (is_vacant && new.generation > old.generation))
+    })
 }
 
 fn plan(current: &Assignments, catalog: &Catalog, view: &View, release: Option<Release>) -> Assignments {

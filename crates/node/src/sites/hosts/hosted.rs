@@ -9,7 +9,7 @@ use crate::cluster::term::NodeRequest;
 use crate::sites::groups::{DriverContext, GroupSite, Handover, Leadership, Postponed, Urgency};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
 use atoll_ports::site::Site as _;
-use atoll_ports::task;
+use atoll_ports::task::{self, delay_point};
 use atoll_ports::ticks;
 use atoll_protocol::Backoff;
 use atoll_protocol::affinity::Affinity;
@@ -177,6 +177,7 @@ pub(super) fn move_to_host(hosts: &Arc<impl HostView>, state: &Leadership, node:
 
 /// Reports a release to the coordinator until the group is reassigned.
 async fn report(hosts: Arc<impl HostView>, release: Release) {
+    delay_point("hosts: before a release is reported").await;
     let Some(term) = hosts.assigning_term() else { return };
     let request = NodeRequest::Hosts(HostRequest::Release(release));
     let is_pending = || {

@@ -28,7 +28,7 @@ pub(crate) use context::{HostContext, HostSites};
 
 use super::groups::{GroupSite, WriterPause};
 use crate::cluster::term::{Term, term_ended};
-use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
+use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId, costly_invariant};
 use atoll_ports::cpu;
 use atoll_ports::join::join_all;
 use atoll_ports::site::Site as _;
@@ -188,6 +188,7 @@ impl HostView for GroupHosts {
 
     fn apply_assignments(self: &Arc<Self>, stored: Assignments) {
         let adopt = |known: &mut Assignments| {
+            costly_invariant!(stored.version != known.version || stored == *known, "a version identifies {stored:?}");
             let is_newer = stored.version > known.version;
             if is_newer {
                 *known = stored;

@@ -7,7 +7,7 @@ use crate::cluster::term::term_ended;
 use crate::sites::groups::{GroupSite, LocalMember, unavailable};
 use atoll_model::{
     Catalog, CatalogVersion, Cause, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine,
-    SiteId,
+    SiteId, probes,
 };
 use atoll_ports::site::Site;
 use atoll_protocol::group::Index;
@@ -199,6 +199,7 @@ impl Router {
         if let Route::Host(previous) = self.route.send_replace(route)
             && is_failover
         {
+            probes::rare("hosts: a group has failed over");
             previous.failed.cancel();
         }
     }
@@ -262,6 +263,7 @@ impl Router {
     pub(super) async fn wait_to_retry(&self, failed: &Arc<Destination>, cause: &Error, wait: &mut Wait) -> Result<()> {
         if wait.is_over() || failed.is_down() {
             failed.has_timed_out.fetch_or(wait.limit >= HOST_TIMEOUT, Ordering::Relaxed);
+            probes::rare("hosts: a request has given up on its host");
             let reason = format!("its host, node {}, does not serve it", failed.node);
             return Err(unavailable(&self.name, reason).detail(cause.message().to_owned()));
         }
@@ -274,6 +276,7 @@ impl Router {
 
     /// Returns the error for a transaction that was rolled back because its branch's host is gone.
     pub(super) fn host_lost(&self, cause: &Error) -> Error {
+        probes::rare("hosts: a branch has lost its host");
         if matches!(self.route(), Route::TermEnded) {
             return term_ended();
         }

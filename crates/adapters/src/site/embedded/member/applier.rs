@@ -10,7 +10,7 @@
 use super::progress::Progress;
 use super::step::Step;
 use super::{Applier, Member, blocking, mismatch_error};
-use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant, probes};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, costly_invariant, invariant, probes};
 use atoll_ports::group::{Applied, Blob, LogHeader, LoggedCommit, Pieces};
 use atoll_ports::task::delay_point;
 use atoll_storage::Txn;
@@ -46,6 +46,7 @@ async fn apply_continually(member: Weak<Member>, mut receiver: Receiver<Progress
         if !progress.can_apply() {
             continue;
         }
+        costly_invariant!(progress.committed <= member.log().last, "a member keeps its committed batches");
         let outcome = applier.apply(&member, progress.position(), progress.committed).await;
         delay_point("member: after a step is applied").await;
         let last_logged = if progress.is_catching_up { member.log().last } else { u64::MAX };
@@ -72,6 +73,8 @@ impl Applier {
         let reader = member.clone();
         let Step { commits, purge, end } = blocking(move || Step::read(&reader, from.index + 1, last)).await?;
         invariant!(from.index < end.index && end.index <= last, "batch {} is committed and not applied", end.index);
+        costly_invariant!(from.epoch <= end.epoch, "the epochs of a log ascend, from {from:?} to {end:?}");
+        delay_point("member: before batches are applied").await;
         if let Some(fragment) = purge {
             let priority = Priority::low();
             let work = Box::pin(member.purge_rows(fragment.0, priority.clone()));
@@ -90,6 +93,7 @@ impl Applier {
             txn.use_reserve();
         }
         if commits.len() > 1 && commits.iter().any(|(_, pieces)| !pieces.parts.is_empty()) {
+            probes::rare("member: a batch has several commits, some with parts");
             commit_separately(member, &txn, commits).await?;
         } else {
             self.import_together(member, &txn, commits).await?;

@@ -101,7 +101,8 @@ impl Member {
 
     /// Returns at least one batch. Blocks the calling thread.
     fn read(&self, first: u64, last: u64) -> Result<Vec<Bytes>> {
-        let batches = self.store.log().read(self.id, first, last, TRANSFER_BYTES);
+        let max_bytes = probes::threshold("member: bytes of a read from the log", 64, TRANSFER_BYTES);
+        let batches = self.store.log().read(self.id, first, last, max_bytes);
         let batches = batches.map_err(|error| self.store.report_damage(error))?;
         if batches.is_empty() { Err(mismatch_error(&format!("batch {first} is missing"))) } else { Ok(batches) }
     }
@@ -158,6 +159,7 @@ impl Member {
         let is_small = batches.iter().map(|batch| batch.0.len()).sum::<usize>() <= task::MAX_ASSISTED_BYTES;
         let append = move |log: &StoredLog, _: &Progress| {
             if first != log.last + 1 {
+                probes::rare("unexpected: member: an append does not continue the log");
                 return Err(mismatch_error(&format!("batch {first} does not follow batch {}", log.last)));
             }
             Ok(LogChange::Append(batches.into_iter().map(|batch| batch.0).collect()))
@@ -172,6 +174,7 @@ impl Member {
             let last = keep.unwrap_or(log.last);
             let needed = progress.committed.max(progress.released).max(log.trimmed);
             if last < needed || last > log.last {
+                probes::rare("unexpected: member: an alignment would drop committed batches");
                 let reason = format!("it is committed up to batch {needed} of {}, and cannot end at {last}", log.last);
                 return Err(mismatch_error(&reason));
             }
@@ -241,8 +244,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
 }
 
 fn task_error(error: TaskError) -> Error {
-    let kind = if error.is_cancelled() { ErrorKind::SiteUnavailable } else { ErrorKind::Internal };
-    Error::new(kind, format!("a task of a replica group member has ended: {error}"))
+    let message = format!("a task of a replica group member has ended: {error}");
+    if error.is_cancelled() { Error::new(ErrorKind::SiteUnavailable, message) } else { Error::panicked(message) }
 }
 
 fn mismatch_error(reason: &str) -> Error {

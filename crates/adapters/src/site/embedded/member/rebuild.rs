@@ -8,6 +8,7 @@ use super::promise::Promise;
 use super::{Applier, Member, blocking, task_error};
 use atoll_model::{FragmentId, Result};
 use atoll_ports::group::{Applied, Blob, Fence};
+use atoll_ports::task::delay_point;
 use atoll_storage::kv::Priority;
 use atoll_storage::log::{LogChange, StoredLog};
 use std::sync::Arc;
@@ -51,6 +52,7 @@ impl Member {
     ) -> Result<()> {
         let _applier = self.stop_applier().await;
         self.store_position(Some(applied), &definitions).await?;
+        delay_point("member: between the new position and the new log").await;
         let metadata = Promise { epoch: fence.epoch, metadata: &metadata.0 }.encode();
         let empty = StoredLog { trimmed: applied.checkpoint, last: applied.checkpoint, metadata };
         self.write_log(fence, move |_, _| Ok(LogChange::Set(empty))).await?;

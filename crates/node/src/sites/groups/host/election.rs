@@ -21,8 +21,9 @@ use crate::sites::groups::replication::member_handle::MemberHandle;
 use crate::sites::groups::replication::tasks::apply::abort_leftover_prepared;
 use crate::sites::groups::transactions::leader::{Leader, LeaderSlot};
 use crate::sites::groups::transactions::status::describe_missing_quorum;
-use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, Table, clock, invariant};
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, Table, clock, costly_invariant, invariant, probes};
 use atoll_ports::group::{GroupElection, LogCommand};
+use atoll_ports::task::delay_point;
 use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::group::Progress;
 use atoll_protocol::membership::State as Liveness;
@@ -47,6 +48,7 @@ const SEER_MARGIN_PERCENT: u32 = 20;
 pub(crate) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconcile: bool) -> Result<()> {
     let setup = &driver.setup;
     let previous = recover_in_doubt(&driver).await?;
+    delay_point("groups: after a log is adopted").await;
     // A member that is still joining cannot lead, and one that is leaving should not.
     let mut members = setup.members.clone();
     driver.with_state(|state| members.retain(|member| state.log.config().members.contains(member)));
@@ -86,6 +88,7 @@ pub(crate) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
             biased;
             installed = install_leader(&guard.0) => installed,
             successor = wait_until_overtaken(&driver, nominee) => {
+                probes::rare("groups: a lagging nominee was abandoned");
                 tracing::info!(group = driver.name(), member = guard.0.member.name, "abandoned a lagging nominee");
                 failed.insert(nominee);
                 preferred = Some(successor);
@@ -112,6 +115,7 @@ pub(crate) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
                 }
             }
             Err(error) => {
+                probes::rare("groups: a nominee has failed");
                 tracing::debug!(group = driver.name(), member = guard.0.member.name, %error, "could not install nominee as leader");
                 failed.insert(nominee);
                 sleep(if guard.0.ended.is_cancelled() { YIELD_DELAY } else { RETRY_DELAY }).await;
@@ -257,6 +261,7 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     invariant!(!driver.is_upgrading(), "replica group {} has the node log before it serves", driver.name());
     let has_timestamps = driver.setup.node.term.as_ref().is_none_or(|term| term.uses_timestamps());
     invariant!(has_timestamps, "the cluster has commit timestamps before replica group {} serves", driver.name());
+    delay_point("groups: after a nomination").await;
     let barrier_index = handle.call(driver.barrier()).await?;
     driver.update_state(|state| {
         if let Some(leadership) = &mut state.leader_state {
@@ -265,6 +270,7 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     });
     handle.call(abort_leftover_prepared(driver, member)).await?;
     handle.call(driver.wait_for_apply(member.id(), barrier_index)).await?;
+    delay_point("groups: after a nominee has applied its barrier").await;
     let mut defined = HashMap::new();
     if let Some(log) = &member.node_log {
         if !driver.latest_setup().is_local(member.id()) {
@@ -294,8 +300,20 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     };
     for (name, (_, work)) in in_doubt {
         leader.inherit(name, work).await?;
+        delay_point("groups: after a prepare is inherited").await;
     }
+    costly_invariant!(is_caught_up(&leader) || handle.ended.is_cancelled(), "a new leader has the whole log");
     Ok(leader)
+}
+
+/// Returns true if a new leader has applied the entries of earlier leaders, and holds their prepared transactions.
+fn is_caught_up(leader: &Leader) -> bool {
+    let MemberHandle { driver, member, .. } = &leader.handle;
+    let prepared = leader.prepared.lock();
+    driver.with_state(|state| {
+        let has_prepares = state.in_doubt.keys().all(|name| prepared.contains_key(name));
+        has_prepares && state.has_applied_barrier(&state.members[&member.id()])
+    })
 }
 
 /// Evaluates a requested election. The policy `member:NAME` excludes all other members.

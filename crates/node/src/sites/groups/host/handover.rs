@@ -6,7 +6,8 @@
 use super::supervised::SupervisedGroup;
 use super::{drain, roster_store};
 use crate::sites::groups::replication::driver::{DriverState, MemberState};
-use atoll_model::SiteId;
+use atoll_model::{SiteId, probes};
+use atoll_ports::task::delay_point;
 use atoll_protocol::group::Progress;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -106,9 +107,11 @@ impl<'a> Handover<'a> {
         let Some(previous) = drain::serving_member(self.0) else { return true };
         let gate = self.drain(urgency).await;
         if gate.is_none() && urgency != Urgency::Forced {
+            probes::rare("groups: a change of the leader was abandoned");
             *self.0.requested_leader.lock() = None;
             return false;
         }
+        delay_point("groups: before a drained leader is deposed").await;
         previous.ended.cancel();
         true
     }
@@ -133,12 +136,14 @@ impl<'a> Handover<'a> {
         }
         let gate = self.drain(urgency).await;
         if gate.is_none() && is_optional {
+            probes::rare("hosts: a busy group was not released");
             return Err(Postponed::Busy);
         }
         if let Some(handle) = drain::serving_member(self.0) {
             // Otherwise the next leader has to ask the other groups for these outcomes.
             let _ = timeout(OUTCOME_TIMEOUT, handle.flush_outcomes()).await;
         }
+        delay_point("hosts: before a drained group stops").await;
         self.0.stopped.cancel();
         drop(gate);
         drop(self.0.roster_lock.lock().await);

@@ -11,8 +11,8 @@ use crate::sites::groups::replication::driver::{Driver, DriverState};
 use crate::sites::groups::replication::roster::Roster;
 use crate::sites::groups::replication::setup::DriverSetup;
 use crate::sites::groups::replication::tasks::{rebuild, replicate};
-use atoll_model::{Result, SiteId, invariant};
-use atoll_ports::task::{self, TaskError, TaskSet};
+use atoll_model::{Result, SiteId, invariant, probes};
+use atoll_ports::task::{self, TaskError, TaskSet, delay_point};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +88,7 @@ async fn begin_change(driver: &Driver, setup: Arc<DriverSetup>, sites: &BTreeSet
     driver.update_state(|state: &mut DriverState| {
         let is_rejoining = target.members.intersection(sites).any(|id| state.log.progress(*id).is_none());
         if is_rejoining || !state.log.change_to(target) {
+            probes::rare("groups: a change of members has overtaken another");
             return Err(driver.unavailable("its members were changed again before the previous change was complete"));
         }
         members.into_iter().for_each(|member| driver.add_member(state, member));
@@ -113,10 +114,13 @@ async fn change_quorum_config(group: Arc<SupervisedGroup>, driver: Arc<Driver>) 
         roster.former_members = roster.sites_to_retire(&members);
         roster.quorum_config = quorum_config.clone();
     };
+    delay_point("groups: before a configuration is stored").await;
     roster_store::store(&group, &driver.setup, change).await?;
+    delay_point("groups: after a configuration is stored").await;
     if let Some(state) = Handover(&group).leadership().filter(|state| !remaining.contains(&state.leader))
         && let Some((successor, _)) = state.candidates.first()
     {
+        probes::rare("groups: the leader leaves its group");
         Handover(&group).transfer(*successor, Urgency::Forced).await;
     }
     driver.update_state(|state| state.log.mark_config_stored());

@@ -16,7 +16,7 @@ use super::roster::Watermarks;
 use super::setup::DriverSetup;
 use crate::sites::groups::errors::{unavailable, unknown_outcome};
 use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
-use atoll_model::{Error, Result, SiteId, invariant};
+use atoll_model::{Error, Result, SiteId, costly_invariant, invariant, probes};
 use atoll_ports::{task, work};
 use atoll_protocol::group::{self, Epoch, Index};
 use futures::future::BoxFuture;
@@ -257,6 +257,7 @@ impl Driver {
         let bytes = self.encode(entry)?;
         let mut state = self.state.lock();
         if leadership.is_cancelled() {
+            probes::rare("groups: a deposed leader has tried to queue an outcome");
             return Err(self.leader_lost());
         }
         if state.pauses > 0 {
@@ -314,6 +315,7 @@ impl Driver {
             let mut state = self.state.lock();
             // Check under the lock, so that the next leader's first batch is ordered after this entry.
             if leadership.is_cancelled() {
+                probes::rare("groups: a deposed leader has tried to log an entry");
                 return Err(self.leader_lost());
             }
             state.enqueue(entry, bytes, continuation.clone());
@@ -324,9 +326,11 @@ impl Driver {
             self.send_batch(size);
         }
         let Some(index) = self.stopped.run_until_cancelled(continuation.committed()).await else {
+            probes::rare("groups: the driver has stopped with an entry in flight");
             continuation.abandon();
             return Err(self.unknown_outcome("its driver has stopped"));
         };
+        costly_invariant!(index <= self.with_state(|state| state.log.committed()), "batch {index} is committed");
         let logged = LoggedEntry { driver: self, index };
         Ok((logged, continuation.finish().await))
     }
@@ -364,7 +368,7 @@ impl Driver {
 
 /// Runs CPU-heavy work on a blocking thread.
 pub(crate) async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
+    tokio::task::spawn_blocking(work).await.map_err(task::join_error)?
 }
 
 impl Drop for LoggedEntry<'_> {

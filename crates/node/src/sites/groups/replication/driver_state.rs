@@ -16,7 +16,7 @@ use super::outcome_log::OutcomeLog;
 use crate::sites::groups::log::entry::{Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork};
 use crate::sites::groups::log::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
-use atoll_model::{Error, Result, SiteId, invariant};
+use atoll_model::{Error, Result, SiteId, costly_invariant, invariant, probes};
 use atoll_ports::group::LogEntry;
 use atoll_ports::site::PreparedName;
 use atoll_protocol::group::{self, Index, MemberRole, Progress};
@@ -246,12 +246,11 @@ impl DriverState {
 
     /// Creates a batch from the queued proposals.
     pub(crate) fn create_batch(&mut self, max_log_bytes: u64) -> Result<()> {
+        let max_bytes = probes::threshold("groups: bytes of a batch", 1, MAX_BATCH_BYTES);
         let mut count = 0;
         let mut bytes = 0;
         for (position, proposal) in self.queue.iter().enumerate() {
-            if position > 0
-                && (bytes >= MAX_BATCH_BYTES || proposal.needs_own_batch() || self.queue[0].needs_own_batch())
-            {
+            if position > 0 && (bytes >= max_bytes || proposal.needs_own_batch() || self.queue[0].needs_own_batch()) {
                 break;
             }
             (count, bytes) = (position + 1, bytes + proposal.bytes.len());
@@ -265,6 +264,11 @@ impl DriverState {
             .for_each(|entry| self.track_in_doubt(index, entry));
         self.pins.retain(|pin| pin.strong_count() > 0);
         let header = self.header(index, &proposals[0]);
+        costly_invariant!(
+            self.in_doubt.values().all(|(prepared, _)| header.checkpoint.max(header.resolved_through()) < *prepared),
+            "batch {index} keeps the prepare of every transaction that is in doubt"
+        );
+        costly_invariant!(header.checkpoint <= index, "the checkpoint of batch {index} is not ahead of it");
         let entries = proposals.iter().map(|proposal| proposal.bytes.as_slice()).chain([repeated.as_slice()]);
         let batch = if self.uses_node_log {
             Batch::physical(index, &header, entries)?
@@ -335,6 +339,7 @@ impl DriverState {
     }
 
     fn limit_log_size(&mut self, last: Index, max_log_bytes: u64) {
+        let max_log_bytes = probes::threshold("groups: bytes retained for a lagging member", 4096, max_log_bytes);
         if self.size_samples.back().is_none_or(|(bytes, _)| self.written_bytes - bytes > max_log_bytes / 16) {
             self.size_samples.push_back((self.written_bytes, last));
         }
@@ -354,11 +359,12 @@ impl DriverState {
     /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if
     /// `first` is not in memory.
     pub(crate) fn recent_batches(&self, first: Index, last: Index) -> Option<Vec<Batch>> {
+        let max_bytes = probes::threshold("groups: bytes of an append", 1, MAX_TRANSFER_BYTES);
         let mut bytes = 0;
         let fits = |batch: &&Batch| {
             let previous_bytes = bytes;
             bytes += batch.body.len();
-            batch.index <= last && previous_bytes < MAX_TRANSFER_BYTES
+            batch.index <= last && previous_bytes < max_bytes
         };
         Some(
             self.recent_batches
@@ -411,6 +417,7 @@ impl DriverState {
         let applied = self.members_where(Progress::follows).map(|member_state| member_state.applied).min().unwrap_or(0);
         let written = self.written_bytes;
         let max_cached = MAX_CACHED_BYTES.min((BUDGET.available() / 8).max(SMALL_BYTES) as u64);
+        let max_cached = probes::threshold("groups: bytes of cached batches", 1, max_cached);
         let is_evictable = |(start_offset, batch): &mut (u64, Batch)| {
             batch.index <= committed
                 && (batch.index <= applied || written - *start_offset > max_cached + batch.body.len() as u64)

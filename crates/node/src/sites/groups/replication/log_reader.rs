@@ -1,6 +1,6 @@
 //! Reads batches of a group's log from the driver's memory, or from a member that has them.
 
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId, probes};
 use atoll_protocol::group::{Index, Progress};
 use tokio::time::sleep;
 
@@ -46,6 +46,7 @@ pub(crate) async fn read_batches(driver: &Driver, first: Index, last: Index) -> 
         if let Some((source, session, matched)) = driver.with_state(source)
             && let Some(read) = session.run_until_cancelled(source.log().batches(first, last.min(matched))).await
         {
+            probes::rare("groups: batches were read from a member");
             // Check the epoch of each batch, because a later driver may have rewritten the source's log.
             let has_expected_epoch = |batch: &Batch| {
                 let epoch = driver.with_state(|state| state.log.history()?.epoch_of(batch.index));

@@ -28,10 +28,12 @@ use crate::sites::groups::log::footprint::{Footprint, InFlightGuard};
 use crate::sites::groups::replication::driver::DriverState;
 use crate::sites::groups::replication::member_handle::{BranchGuard, MemberHandle};
 use crate::sites::groups::replication::replay::{MemberReplicas, Replay};
-use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp, clock};
+use atoll_model::{
+    CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp, clock, costly_invariant, probes,
+};
 use atoll_ports::group::{LoggedCommit, Vote};
 use atoll_ports::site::{BranchOptions, CommitTiming, FinishOutcome, Isolation, PreparedName};
-use atoll_ports::task::run_to_completion;
+use atoll_ports::task::{delay_point, run_to_completion};
 use atoll_protocol::group::{Index, Progress};
 use atoll_protocol::parallel::VERDICT_DELAY;
 use futures::future::BoxFuture;
@@ -71,7 +73,10 @@ impl Leader {
         let is_large = staged.work.first_part().is_some();
         let leader = self.clone();
         let at = staged.proposal();
-        let commit = run_to_completion(async move { staged.commit(&leader, None, at, None).await });
+        let commit = run_to_completion(async move {
+            delay_point("groups: before a staged commit is logged").await;
+            staged.commit(&leader, None, at, None).await
+        });
         let result = self.handle.unless_stalled(is_large, commit).await;
         result.unwrap_or_else(|| Err(self.handle.driver.unknown_outcome("too few members responded")))
     }
@@ -92,7 +97,9 @@ impl Leader {
         run_to_completion(async move {
             let prepared = async {
                 let staged = self.stage(branch, record, options, Some(&name), vote).await?;
+                delay_point("groups: before a prepare is logged").await;
                 self.handle.log(Entry::Prepare(name.clone(), staged.work.clone())).await?;
+                delay_point("groups: after a prepare is logged").await;
                 Ok::<_, Error>(slot_guard.insert(staged.prepared_as(&name)).proposal())
             };
             let prepared = prepared.await;
@@ -124,6 +131,12 @@ impl Leader {
             let mut slot_guard = slot.unwrap_or_default().lock_owned().await;
             run_to_completion(async move {
                 let Some(staged) = slot_guard.as_mut() else { return self.handle.check(Ok(FinishOutcome::Missing)) };
+                costly_invariant!(
+                    self.handle.driver.with_state(|state| state.in_doubt.contains_key(&name))
+                        || self.handle.ended.is_cancelled(),
+                    "the log resolves prepared transaction {name} once"
+                );
+                delay_point("groups: before a prepare is resolved").await;
                 // Only accepted data loss can abort a transaction that a member has applied.
                 if resolution == Resolution::Abort && staged.origin != Origin::Applied {
                     self.handle.log(Entry::Abort(name.clone())).await?;
@@ -135,6 +148,9 @@ impl Leader {
                         Resolution::Commit(Some(at)) => Some(at),
                         _ => Some(self.now().await?.next()),
                     };
+                    if let (Resolution::Commit(Some(at)), Some(proposal)) = (resolution, staged.proposal()) {
+                        costly_invariant!(proposal <= at || is_held(&name), "{name} commits at or after its proposal");
+                    }
                     let outcome = at.and_then(|at| staged.parallel_outcome(&name, at));
                     staged.commit(&self, Some(name.clone()), at, outcome).await?;
                 }
@@ -155,6 +171,7 @@ impl Leader {
 
     /// Recreates a transaction that an earlier leader prepared.
     pub(crate) async fn inherit(&self, name: PreparedName, work: Arc<TransactionWork>) -> Result<()> {
+        probes::rare("groups: a leader has inherited a prepare");
         let MemberHandle { driver, member, is_resident, .. } = &self.handle;
         let options = BranchOptions::default();
         let branch = self.handle.begin(options).await?;
@@ -167,6 +184,7 @@ impl Leader {
             let origin = if reused.is_none() {
                 Origin::Here
             } else if self.handle.call(member.log().markers()).await?.contains(&marker) {
+                probes::rare("groups: an inherited prepare was already applied");
                 Origin::Applied
             } else {
                 Origin::Inherited
@@ -238,6 +256,7 @@ impl Leader {
             }
             work.writes.verdict_due_at = (!vote.participants.is_empty()).then(|| Instant::now() + VERDICT_DELAY);
             let (pending, proposal) = self.clock.propose(vote.floor, work.writes.clone(), is_prepare);
+            costly_invariant!(proposal > vote.floor, "a proposal is above its floor");
             work.ballot = Some(Ballot { vote: Vote { proposal, ..vote }, marker });
             pending
         });
@@ -338,6 +357,7 @@ impl MemberHandle {
         if driver.with_state(|state| state.log.has_quorum() && is_keeping_up(state)) {
             return Ok(());
         }
+        probes::rare("groups: an entry waits for a quorum or for the followers");
         let _ = timeout(THROTTLE_DELAY, driver.wait_until(|state| is_keeping_up(state).then_some(()))).await;
         let quorum = timeout(QUORUM_TIMEOUT, driver.wait_until(|state| state.log.has_quorum().then_some(()))).await;
         quorum.map_err(|_| driver.unavailable(driver.with_state(super::status::describe_missing_quorum)))
@@ -405,7 +425,9 @@ impl StagedCommit {
             (Some(logged), result)
         } else {
             handle.admit().await?;
-            (Some(driver.log(&handle.ended, Some(entry)).await?), local_commit.await)
+            let logged = driver.log(&handle.ended, Some(entry)).await?;
+            delay_point("groups: between the log and the local commit").await;
+            (Some(logged), local_commit.await)
         };
         match result {
             Some(Ok(timestamp)) => {
@@ -416,7 +438,7 @@ impl StagedCommit {
                 return Ok(timestamp);
             }
             Some(Err(error)) => self.handle.depose(&error),
-            None => {}
+            None => probes::rare("groups: a logged commit needs no local commit on this leader"),
         }
         Ok(wall_clock())
     }

@@ -21,7 +21,7 @@ use crate::sites::groups::replication::log_reader;
 use crate::sites::groups::replication::member::encode_table;
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use atoll_model::memory::BUDGET;
-use atoll_model::{FragmentId, Result};
+use atoll_model::{FragmentId, Result, probes};
 use atoll_ports::group::{Blob, LogHeader, PhysicalRequest, Pieces};
 use atoll_ports::site::{Branch, BranchOptions, LockMode};
 use atoll_ports::task::run_to_completion;
@@ -53,6 +53,7 @@ impl Leader {
             let next = handle.call(log.piece(branch, PhysicalRequest::ExportNext));
             let (index, next) = Box::pin(try_join(handle.clone().log_part(piece.0.into()), next)).await?;
             Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
+            probes::rare("groups: a transaction has logged a part");
             BUDGET.record_progress();
             (piece, is_last) = next;
         }
@@ -94,6 +95,7 @@ impl Leader {
     ) -> Result<()> {
         let Pieces { parts, last } = pieces(&work.ops, &work.last_piece);
         for index in parts {
+            probes::rare("groups: an inherited prepare has parts");
             let batches = log_reader::read_batches(&self.handle.driver, index, index).await?;
             branch.physical(log.id, PhysicalRequest::Import(LogHeader::piece(&batches[0].body)?)).await?;
         }

@@ -15,7 +15,7 @@ use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::driver::off_runtime;
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use atoll_model::memory::Reservation;
-use atoll_model::{FragmentId, Result, Value, invariant};
+use atoll_model::{FragmentId, Result, Value, invariant, probes};
 use atoll_ports::site::{LockMode, Replica, RowChange};
 use atoll_ports::task;
 use atoll_protocol::group::Index;
@@ -89,7 +89,8 @@ impl Record {
 
     /// Lists the rows that `changes` writes, unless there are too many.
     pub(crate) fn list_rows(&mut self, replica: &Replica, changes: &[RowChange]) {
-        self.has_unlisted_rows |= self.rows.len() + changes.len() > MAX_LISTED_ROWS;
+        let max_rows = probes::threshold("groups: listed rows of a commit", 1, MAX_LISTED_ROWS);
+        self.has_unlisted_rows |= self.rows.len() + changes.len() > max_rows;
         if self.has_unlisted_rows {
             return;
         }

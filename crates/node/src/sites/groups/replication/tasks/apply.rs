@@ -16,9 +16,10 @@ use crate::sites::groups::log::log_store::AppliedPosition;
 use crate::sites::groups::replication::driver::{Driver, DriverState};
 use crate::sites::groups::replication::member::{Member, REQUEST_TIMEOUT};
 use crate::sites::groups::replication::replay::{MemberReplicas, Replay};
-use atoll_model::{Cause, Error, ErrorKind, Result, invariant};
+use atoll_model::{Cause, Error, ErrorKind, Result, invariant, probes};
 use atoll_ports::group::LogCommand;
 use atoll_ports::site::Branch;
+use atoll_ports::task::delay_point;
 use atoll_protocol::group::Progress;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -52,6 +53,7 @@ pub(crate) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
         // The applier has reached the outcome of a parallel commit that the leader's busy store has yet to write.
         if error.kind() == ErrorKind::LockTimeout && driver.uses_node_log && driver.setup.leader.is_led_by(member.id())
         {
+            probes::rare("groups: the leader's applier has waited for a local commit");
             sleep(RETRY_DELAY).await;
             continue;
         }
@@ -80,6 +82,9 @@ fn record_apply_error(driver: &Driver, state: &mut DriverState, member: &Member,
         error.kind(),
         ErrorKind::DataCorrupted | ErrorKind::StoreDamaged | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn
     ) || (error.kind() == ErrorKind::OutOfMemory && member.is_embedded());
+    if error.kind() == ErrorKind::DataCorrupted {
+        probes::rare("unexpected: groups: the rows of a member do not match the log");
+    }
     // The replication task reports a node that is down.
     let is_node_down = driver.is_on_nodes && error.kind() == ErrorKind::SiteUnavailable;
     if state.member_mut(member.id()).problem.replace(error.clone()).is_none() && !is_node_down {
@@ -108,6 +113,7 @@ async fn announce_commits(driver: &Driver, member: &Member, log: &NodeLog) -> Re
             continue;
         }
         let committed = driver.with_state(limit);
+        delay_point("groups: before a commit notice").await;
         let request = log.execute(driver.epoch, LogCommand::Apply { committed, sync: false });
         let position = timeout(REQUEST_TIMEOUT, request).await.map_err(|_| no_response_error(REQUEST_TIMEOUT))??;
         driver.update_state(|state| {

@@ -17,11 +17,12 @@ use crate::sites::groups::log::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use crate::sites::groups::replication::driver::{Driver, DriverState, MemberState};
 use crate::sites::groups::replication::member::Member;
 use crate::sites::groups::replication::replay::MemberReplicas;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value, probes};
 use atoll_ports::digest::whole_rows;
 use atoll_ports::group::{LogCommand, PhysicalRequest};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
+use atoll_ports::task::delay_point;
 use atoll_protocol::group::{History, MemberRole};
 use futures::TryStreamExt as _;
 use std::cmp::Reverse;
@@ -40,8 +41,10 @@ pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> 
     loop {
         let (donor, session) = driver.wait_until(choose_donor).await?;
         tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
+        probes::rare("groups: a member is rebuilt");
         store_commit_bound(driver, member).await?;
         remove_tables(driver, member).await?;
+        delay_point("groups: after a rebuild has removed the tables").await;
         member.log().create(driver.epoch, MemberRole::Blank).await?;
         // The first bound was removed with the member's log.
         store_commit_bound(driver, member).await?;
@@ -92,6 +95,7 @@ fn check_donor<T>(driver: &Driver, donor: &Member, read: Result<T>) -> Result<T>
 pub(crate) async fn retire(driver: &Driver, member: &Member) {
     let cleanup = async {
         member.log().seal(driver.epoch).await?;
+        probes::rare("groups: a former member is retired");
         remove_tables(driver, member).await
     };
     match timeout(RETIRE_TIMEOUT, cleanup)
@@ -175,6 +179,7 @@ async fn copy_keys(
     history: &History,
 ) -> Result<()> {
     let applied = check_donor(driver, donor, from.applied_in(snapshot).await)?;
+    delay_point("groups: after the snapshot of a donor").await;
     let mut pacer = Pacer::default();
     loop {
         let started_at = Instant::now();
@@ -183,8 +188,10 @@ async fn copy_keys(
         if is_last {
             // The donor's rows must not include the entries of a later driver.
             from.execute(driver.epoch, LogCommand::Probe).await?;
+            delay_point("groups: before a rebuild is finished").await;
             return to.finish_rebuild(driver.epoch, applied, history.clone()).await;
         }
+        probes::rare("groups: a rebuild copies several pieces");
         pacer.pause_after(started_at.elapsed()).await;
     }
 }

@@ -15,8 +15,8 @@ use crate::sites::groups::replication::driver::{Driver, DriverState};
 use crate::sites::groups::replication::log_reader::read_batches;
 use crate::sites::groups::replication::member::{Member, REQUEST_TIMEOUT, RETRY_BACKOFF};
 use crate::sites::groups::replication::row_limit;
-use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
-use atoll_ports::task::{TaskError, TaskSet};
+use atoll_model::{Error, ErrorKind, Result, SiteId, costly_invariant, invariant, probes};
+use atoll_ports::task::{TaskError, TaskSet, delay_point};
 use atoll_ports::ticks;
 use atoll_protocol::group::{Index, MemberResponse, MemberRole, Progress, Request};
 use std::sync::Arc;
@@ -100,6 +100,7 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Tas
             if starts_following {
                 let member_state = state.member_mut(id);
                 if member_state.problem.take().is_some() {
+                    probes::rare("groups: a failed member follows the log again");
                     tracing::info!(group = driver.name(), member = member.name, "a member is following the log again");
                 }
                 member_state.damage = None;
@@ -195,12 +196,19 @@ async fn perform(
             }
             Request::Append { first, last } => {
                 let batches = read_batches(driver, *first, *last).await?;
+                costly_invariant!(
+                    batches.iter().zip(*first..).all(|(batch, index)| batch.index == index && index <= *last),
+                    "an append has consecutive batches from {first} to at most {last}"
+                );
+                delay_point("groups: before an append").await;
                 let limit = driver.with_state(DriverState::apply_limit);
                 *applied = store.append(epoch, &batches, limit).await?;
+                delay_point("groups: after an append").await;
                 return Ok(MemberResponse::Appended(first + batches.len() as Index - 1));
             }
             Request::Align { keep, history } => {
                 seal::check_overwrite(driver, member, history).await?;
+                delay_point("groups: before a log is aligned").await;
                 let AppliedPosition { index, checkpoint } = store.align(epoch, *keep, history.clone()).await?;
                 // Record the position before the member can be nominated. A crash may have lowered it.
                 driver.update_state(|state| {
@@ -212,7 +220,10 @@ async fn perform(
                 });
             }
             Request::Trim(through) => store.trim(epoch, *through).await?,
-            Request::Admit => store.set_role(epoch, MemberRole::Voter).await?,
+            Request::Admit => {
+                delay_point("groups: before a member is admitted").await;
+                store.set_role(epoch, MemberRole::Voter).await?;
+            }
             Request::Rebuild(history) => {
                 seal::check_overwrite(driver, member, history).await?;
                 Box::pin(rebuild::run(driver, member, history)).await?;
@@ -286,7 +297,8 @@ impl LogEnd {
     }
 
     fn is_far_beyond(self, earlier: LogEnd, max_log: u64) -> bool {
-        self.index >= earlier.index + MIN_TRIM_BATCHES || self.bytes >= earlier.bytes + MIN_TRIM_BYTES.min(max_log / 16)
+        let min_batches = probes::threshold("groups: batches before a busy log is trimmed", 1, MIN_TRIM_BATCHES);
+        self.index >= earlier.index + min_batches || self.bytes >= earlier.bytes + MIN_TRIM_BYTES.min(max_log / 16)
     }
 }
 
@@ -296,7 +308,7 @@ async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut previous_end = LogEnd::default();
     let mut end_at_report = LogEnd::default();
     loop {
-        ticks::pause(GC_INTERVAL).await;
+        ticks::pause(probes::threshold("groups: interval between trims", GC_INTERVAL / 4, GC_INTERVAL)).await;
         if driver.with_state(DriverState::has_obsolete_parts) {
             // This fails only if the driver has stopped.
             let _ = driver.barrier().await;

@@ -1,7 +1,8 @@
 //! Seals a member for a new driver, and checks that its log may be overwritten.
 //! See [`crate::sites::groups::replication::rollback`] for the rules.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
+use atoll_ports::task::delay_point;
 use atoll_protocol::group::{History, Index, MemberLog, MemberRole};
 
 use crate::sites::groups::log::entry::{CommitMarker, Entry, parallel_commit};
@@ -25,6 +26,7 @@ pub(crate) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
         }
         sealed => sealed?,
     };
+    delay_point("groups: after a seal").await;
     // An upgrade has yet to seal the member's node log, which has its own promise.
     if !driver.is_upgrading() {
         driver.epochs.record_sealed(id);
@@ -41,6 +43,7 @@ pub(crate) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     driver.update_watermarks();
     if log.role == MemberRole::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
         if log.role.is_unsure() {
+            probes::rare("groups: a sealed member is unsure of its log");
             tracing::info!(
                 group = driver.name(),
                 member = member.name,
@@ -52,6 +55,7 @@ pub(crate) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     if !driver.with_state(|state| state.lacks_data(id)) {
         tracing::warn!(group = driver.name(), member = member.name, "a member has stale data and must be rebuilt");
     }
+    probes::rare("groups: a sealed member is stale");
     Ok(MemberLog::default())
 }
 
@@ -69,6 +73,7 @@ pub(crate) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &
     {
         return Ok(());
     }
+    probes::rare("unexpected: groups: the adopted log lacks a commit of a member");
     driver.update_state(|state| state.conflict = Some(member.id()));
     Err(Error::new(ErrorKind::DataCorrupted, "member has committed transactions that are missing from the group's log"))
 }
@@ -100,6 +105,7 @@ async fn has_divergent_commit(
     let Some(mut next) = (inspection.applied.index + 1..=log.last).find(|index| is_divergent(*index)) else {
         return Ok(false);
     };
+    probes::rare("groups: a member has batches that the adopted log lacks");
     let markers = store.markers().await?;
     while !markers.is_empty() && next <= log.last {
         for batch in store.batches(next, log.last).await? {
