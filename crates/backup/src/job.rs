@@ -2,7 +2,7 @@
 //!
 //! Invariant: compression, hashing and decoding run through [`blocking`], never on a runtime's worker thread.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use atoll_ports::task::TaskError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -16,8 +16,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
 }
 
 pub(crate) fn task_error(error: TaskError) -> Error {
-    let kind = if error.is_cancelled() { ErrorKind::AdminShutdown } else { ErrorKind::Internal };
-    Error::new(kind, format!("a background task has failed: {error}"))
+    error.into_error().context("a background task has failed")
 }
 
 /// The progress of a job at one time.

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
 /// The name that identifies a prepared branch at its participant until the branch is resolved.
@@ -23,7 +23,7 @@ impl PreparedName {
     /// makes it safe to embed in SQL statements.
     ///
     /// # Errors
-    /// `Internal` if the name is invalid.
+    /// `InvalidName` if the name is invalid.
     pub fn new(name: impl Into<String>) -> Result<Self> {
         let name = name.into();
         let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"_.:-".contains(&b);
@@ -31,7 +31,7 @@ impl PreparedName {
         if is_valid {
             Ok(PreparedName(name))
         } else {
-            Err(Error::internal(format!("invalid prepared transaction name: {name:?}")))
+            Err(Error::new(ErrorKind::InvalidName, format!("invalid prepared transaction name: {name:?}")))
         }
     }
 

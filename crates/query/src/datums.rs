@@ -394,7 +394,7 @@ fn unconstrained_numeric(value: &Numeric) -> Result<Option<Value>> {
 /// Returns the value of a column of type `ty` that equals `value`, or `None` if the column cannot hold one.
 pub fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
     let is_integer = matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
-    match (is_integer.then(|| value.get::<i64>().ok()).flatten(), ty) {
+    match (is_integer.then(|| value.try_get::<i64>()).flatten(), ty) {
         _ if value.is_null() => None,
         (Some(integer), SqlType::Int2) => integer.try_into().ok().map(Value::Int2),
         (Some(integer), SqlType::Int4) => integer.try_into().ok().map(Value::Int4),

@@ -78,7 +78,7 @@ pub(crate) fn first_key(slot: u64) -> i64 {
 
 /// Returns the slot of an address. For an offset that no row has, it is the nearest slot of the block.
 pub(crate) fn slot_at(address: &Datum) -> Option<u64> {
-    let (block, offset) = address.get::<&Tid>().ok()?.position()?;
+    let (block, offset) = address.try_get::<&Tid>()?.position()?;
     Some(u64::from(block) * SLOTS_PER_BLOCK + u64::from(offset).clamp(1, SLOTS_PER_BLOCK) - 1)
 }
 
@@ -96,7 +96,7 @@ fn decode(key: &[u8]) -> Option<Vec<Datum>> {
 }
 
 fn key_of(address: &Datum) -> Option<Vec<Datum>> {
-    match (slot_at(address)?, address.get::<&Tid>().ok()?.fraction()) {
+    match (slot_at(address)?, address.try_get::<&Tid>()?.fraction()) {
         (slot, "") => Some(vec![Datum::Int8(first_key(slot))]),
         (0, digits) => {
             let bytes = (0..digits.len()).step_by(3).map(|at| digits.get(at..at + 3)?.parse::<u8>().ok());

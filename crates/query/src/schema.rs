@@ -151,21 +151,26 @@ impl Definitions {
     /// # Errors
     /// XX000 for a view.
     pub fn source(&self, table: &algebra::Table) -> Result<Source> {
+        self.find_source(table)
+            .ok_or_else(|| Error::internal(format!("relation \"{}\" has no rows of its own", table.name)))
+    }
+
+    /// Like [`Self::source`], for a relation that may be a view.
+    pub fn find_source(&self, table: &algebra::Table) -> Option<Source> {
         let Some(stored) = self.catalog.tables().get(&RelationId(table.oid)) else {
             return match catalogs::by_oid(table.oid) {
-                Some(system) => Ok(Source::System(system)),
+                Some(system) => Some(Source::System(system)),
                 None if self.catalog.sequences().contains_key(&RelationId(table.oid)) => {
-                    Ok(Source::System(&catalogs::SEQUENCE))
+                    Some(Source::System(&catalogs::SEQUENCE))
                 }
-                None if table.oid == INPUT_OID => Ok(Source::Input),
-                None => Err(Error::internal(format!("relation \"{}\" has no rows of its own", table.name))),
+                None => (table.oid == INPUT_OID).then_some(Source::Input),
             };
         };
         if self.catalog.topics().broker_topic(stored.id).is_some() {
-            return Ok(Source::Broker(stored.clone()));
+            return Some(Source::Broker(stored.clone()));
         }
         let is_fragment = table.name != stored.name.as_str() && table.schema != catalogs::ATOLL;
-        Ok(match is_fragment.then(|| self.catalog.fragment(stored.name.sibling(&table.name))).flatten() {
+        Some(match is_fragment.then(|| self.catalog.fragment(stored.name.sibling(&table.name))).flatten() {
             Some((_, position)) => Source::Fragment(stored.clone(), position),
             None => Source::Table(stored.clone()),
         })
@@ -176,8 +181,8 @@ impl Definitions {
         if table.schema == catalogs::ATOLL || table.oid == INPUT_OID {
             return None;
         }
-        match self.source(table) {
-            Ok(Source::Fragment(stored, position)) => Some(stored.fragments[position].oid()),
+        match self.find_source(table) {
+            Some(Source::Fragment(stored, position)) => Some(stored.fragments[position].oid()),
             _ => Some(table.oid),
         }
     }
@@ -474,11 +479,11 @@ impl Schema for CatalogSchema<'_> {
     }
 
     fn table_oid(&self, table: &algebra::Table) -> TableOid {
-        match self.definitions.source(table) {
-            Ok(Source::Fragment(stored, position)) if stored.fragments[position].bounds.partition_key().is_none() => {
+        match self.definitions.find_source(table) {
+            Some(Source::Fragment(stored, position)) if stored.fragments[position].bounds.partition_key().is_none() => {
                 TableOid::Fixed(stored.fragments[position].oid())
             }
-            Ok(Source::Table(stored) | Source::Fragment(stored, _))
+            Some(Source::Table(stored) | Source::Fragment(stored, _))
                 if system::definitions::has_declared_fragments(self.catalog(), &stored) =>
             {
                 TableOid::PartitionKey(PartitionKeys::new(&stored, table).inputs().collect())

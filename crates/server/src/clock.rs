@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use atoll_model::{Error, ErrorKind, Result, Timestamp, clock};
+use atoll_ports::task::join_error;
 use atoll_storage::{Space, Store, TxnOptions};
 use tokio::sync::Mutex;
 
@@ -69,7 +70,7 @@ impl Clock {
         let store = self.store.clone();
         // Opening the key space creates files the first time.
         let space = tokio::task::spawn_blocking(move || store.space(SPACE)).await;
-        let space = space.map_err(|panic| Error::internal(panic.to_string()))??;
+        let space = space.map_err(join_error)??;
         let corrupt_error = |_| Error::new(ErrorKind::DataCorrupted, "stored timestamp limit is corrupt");
         let limit = match self.store.begin(TxnOptions::default()).get(&space, LIMIT)? {
             Some(stored) => u64::from_le_bytes(stored.payload().try_into().map_err(corrupt_error)?),

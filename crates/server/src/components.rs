@@ -8,6 +8,7 @@ use atoll_adapters::transport::tcp::PeerTls;
 use atoll_front::{FrontConfig, Limits, Tls};
 use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table};
 use atoll_ports::cluster::Cluster;
+use atoll_ports::task::join_error;
 use atoll_query::{Workspace, WorkspaceOptions};
 use atoll_session::{EngineOptions, SqlEngine};
 use atoll_storage::{SegmentOptions, Store, StoreOptions};
@@ -70,9 +71,7 @@ pub(crate) fn store_options(config: &ServeConfig) -> StoreOptions {
 
 pub(crate) async fn open_store(config: &ServeConfig, options: StoreOptions) -> Result<Arc<Store>, StartError> {
     let data = config.data.clone();
-    let store = tokio::task::spawn_blocking(move || Store::open(data, options))
-        .await
-        .map_err(|e| Error::internal(format!("could not open the store: {e}")))??;
+    let store = tokio::task::spawn_blocking(move || Store::open(data, options)).await.map_err(join_error)??;
     Ok(Arc::new(store))
 }
 

@@ -9,6 +9,7 @@ use atoll_ports::cluster::Cluster as _;
 use atoll_ports::pacing::Pacer;
 use atoll_ports::scrub::{Damage, DamageState, StoreFiles};
 use atoll_ports::supervisor::{self, JobHandle};
+use atoll_ports::task::join_error;
 use atoll_ports::ticks;
 use metrics::{describe_gauge, gauge};
 use std::sync::{Arc, Weak};
@@ -93,7 +94,7 @@ impl StoreFiles for Scrubber {
         let token = Arc::new(());
         let is_wanted = Arc::downgrade(&token);
         let reader = tokio::task::spawn_blocking(move || read_files(&engine, me, &is_wanted));
-        reader.await.map_err(|error| Error::internal(format!("the scrub of the files has failed: {error}")))?
+        reader.await.map_err(join_error)?
     }
 }
 

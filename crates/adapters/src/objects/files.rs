@@ -6,6 +6,7 @@
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
+use atoll_ports::task::join_error;
 use bytes::BytesMut;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use std::fs;
@@ -146,7 +147,7 @@ impl ObjectStore for Files {
         let listing = Listing { store: self.clone(), prefix: prefix.to_owned(), pending: vec![start], current: None };
         let pages = stream::try_unfold(listing, |mut listing| async move {
             let task = tokio::task::spawn_blocking(move || (listing.next_page(), listing));
-            let (page, listing) = task.await.map_err(|e| Error::internal(format!("could not list objects: {e}")))?;
+            let (page, listing) = task.await.map_err(join_error)?;
             let page = page.map_err(|error| file_error(&listing.store.root, &error))?;
             Ok::<_, Error>((!page.is_empty()).then(|| (stream::iter(page.into_iter().map(Ok::<_, Error>)), listing)))
         });

@@ -23,7 +23,7 @@ async fn run_stream_handler(handler: Arc<dyn RpcHandler>, from: NodeId, opening:
     let outgoing = stream.outgoing.clone();
     // Unwind safety: the stream is dropped by the panic, and the handler is already shared with other callers.
     let outcome = AssertUnwindSafe(handler.handle_stream(from, opening, stream)).catch_unwind().await;
-    if let Err(error) = outcome.unwrap_or_else(|_| Err(Error::internal("stream handler panicked"))) {
+    if let Err(error) = outcome.unwrap_or_else(|_| Err(Error::panicked("stream handler panicked"))) {
         // Ignore the error if the client has stopped receiving.
         let _ = outgoing.fail(error).await;
     }

@@ -9,6 +9,7 @@ use crate::md5_password;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::scram::{Verifier, sign};
 use atoll_ports::session::{Credentials, Database};
+use atoll_ports::task::join_error;
 use axum::http::{HeaderMap, Uri, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -154,7 +155,7 @@ impl Authenticator {
             drop(permit);
             is_correct
         });
-        check.await.map_err(|e| Error::internal(format!("could not check password: {e}")))
+        check.await.map_err(join_error)
     }
 }
 

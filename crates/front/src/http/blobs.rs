@@ -95,8 +95,7 @@ pub(super) async fn add(
         }
         insert_result.map(|existing| existing.unwrap_or(blob))
     });
-    let Blob { id, bytes, media_type, .. } =
-        insert_result.await.map_err(|e| Error::internal(format!("could not store blob: {e}")))??;
+    let Blob { id, bytes, media_type, .. } = insert_result.await.map_err(task::TaskError::into_error)??;
     let location = [(header::LOCATION, format!("/blobs/{id}"))];
     Ok((StatusCode::CREATED, location, Json(BlobAnswer { id, bytes, media_type })).into_response())
 }

@@ -3,7 +3,7 @@
 //! Invariant: the response is committed in the same transaction as the request's writes. It is replayed only for the
 //! same user, endpoint and request content.
 
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::{RequestKey, Session, StoredResponse};
 use axum::http::{HeaderMap, HeaderValue};
 use ring::digest::{Context, SHA256};
@@ -117,7 +117,7 @@ impl IdempotentRequest {
         }
         let StoredResponseBody { columns, data, message, rows_affected, truncated, timestamp } =
             serde_json::from_str(&stored.response)
-                .map_err(|e| Error::internal(format!("stored response is corrupt: {e}")))?;
+                .map_err(|e| Error::new(ErrorKind::DataCorrupted, format!("stored response is corrupt: {e}")))?;
         let mut response = QueryAnswer::replayed(columns.into_owned(), data.into_owned());
         response.message = message;
         response.rows_affected = rows_affected;

@@ -182,7 +182,7 @@ impl QueryRunner {
                 }
             }
         };
-        result.map_err(|e| Error::internal(format!("query task failed: {e}")))?
+        result.map_err(task::TaskError::into_error)?
     }
 }
 

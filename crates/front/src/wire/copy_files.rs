@@ -43,7 +43,7 @@ impl Import {
         tokio::select! {
             biased;
             error = interrupted => Err(error),
-            message = results.recv() => message.map(Some).ok_or_else(|| Error::internal("COPY thread has failed")),
+            message = results.recv() => message.map(Some).ok_or_else(|| Error::panicked("COPY thread has failed")),
             Some(room) = room => {
                 room.send(Ok(pending.take().unwrap_or_default()));
                 Ok(None)

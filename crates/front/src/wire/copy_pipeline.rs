@@ -11,7 +11,7 @@ use atoll_model::memory::{BUDGET, Reservation};
 use atoll_model::{Error, Result};
 use atoll_ports::progress::Progress;
 use atoll_ports::session::RowSink;
-use atoll_ports::task::Task;
+use atoll_ports::task::{Task, TaskError};
 
 type PushOutcome = (Box<dyn RowSink>, Result<()>);
 
@@ -116,13 +116,13 @@ impl CopyPipeline {
         let Some(task) = self.task.as_mut() else { return Ok(()) };
         let joined = task.await;
         self.task = None;
-        let (sink, result) = joined.map_err(|_| task_failed())?;
+        let (sink, result) = joined.map_err(TaskError::into_error)?;
         self.sink = Some(sink);
         result.map_err(|error| Stop::Failed { error, context: Some(std::mem::take(&mut self.context)) })
     }
 }
 
-/// Builds the error for a write task that panicked.
+/// Builds the error for using the sink after its task has failed.
 fn task_failed() -> Error {
     Error::internal("COPY write task terminated unexpectedly")
 }

@@ -59,7 +59,7 @@ fn implied_prefix(condition: &Expr) -> Option<Expr> {
         return None;
     };
     name.as_column()?;
-    let prefix = regex_prefix(pattern.as_constant()?.get::<&str>().ok()?)?;
+    let prefix = regex_prefix(pattern.as_constant()?.try_get::<&str>()?)?;
     let pattern = Expr::constant(format!("{}%", prefix.replace('_', "\\_")), TypeId::TEXT);
     let like = FunctionCall::new(functions_named("namelike").first()?, vec![name.clone(), pattern]);
     Some(Expr::new(ExprKind::Call(like), TypeId::BOOL, condition.position))
@@ -79,7 +79,7 @@ fn regex_prefix(pattern: &str) -> Option<&str> {
 /// Replaces a pattern that matches only one name, such as the `^(t)$` that psql sends for `\d t`.
 fn compare_with_literal(call: &mut FunctionCall) {
     let [_, pattern] = call.arguments.as_slice() else { return };
-    let Some(pattern) = pattern.as_constant().and_then(|pattern| pattern.get::<&str>().ok()) else { return };
+    let Some(pattern) = pattern.as_constant().and_then(|pattern| pattern.try_get::<&str>()) else { return };
     let literal = match call.function.implementation {
         "nameregexeq" => regex_literal(pattern).map(str::to_owned),
         "namelike" => like_literal(pattern),

@@ -258,7 +258,7 @@ impl Finder<'_> {
         match key {
             Object | Relation | Routine | OptionalObject | Schema => {}
             SpecificName => {
-                let (_, suffix) = value.get::<&str>().ok()?.rsplit_once('_').unwrap_or_default();
+                let (_, suffix) = value.try_get::<&str>()?.rsplit_once('_').unwrap_or_default();
                 self.objects.oids.extend(suffix.parse::<u32>().ok());
             }
             Type => self.add_similar_types(as_oid(value)?, &roots)?,

@@ -36,7 +36,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 /// Returns the OID of a handler or of the validator of a language, or 0.
 fn language_function(language: &str, purpose: &str) -> u32 {
     let prefix = if language == "plpgsql" { "" } else { "fmgr_" };
-    lookup::regproc(&format!("{prefix}{language}_{purpose}")).get().unwrap_or(0)
+    lookup::regproc(&format!("{prefix}{language}_{purpose}")).try_get().unwrap_or(0)
 }
 
 fn procedures() -> Declaration {

@@ -5,6 +5,7 @@
 
 use super::registry::AGGREGATES;
 use super::values;
+use crate::read::function_error;
 use atoll_model::{Error, Result, check_value_size};
 use atoll_sql::algebra::Expr;
 use atoll_sql::catalog::TypeId;
@@ -67,7 +68,7 @@ impl Accumulator for Group {
             return Ok(if call.name == "approx_distinct" { Datum::Int8(0) } else { Datum::Null });
         };
         values::result(
-            &accumulator.evaluate().and_then(|value| value.to_array()).map_err(values::function_error)?,
+            &accumulator.evaluate().and_then(|value| value.to_array()).map_err(function_error)?,
             call.result_type,
         )
     }
@@ -87,16 +88,16 @@ impl State {
         let unknown = || Error::internal(format!("unknown aggregate {}", call.name));
         let (_, udf) = AGGREGATES.get(call.name).ok_or_else(unknown)?;
         if let Some(centroids) = self.columns.get(row_arguments(call.name) + 1) {
-            let count = centroids[0].get::<i64>().ok().and_then(|count| usize::try_from(count).ok());
+            let count = centroids[0].try_get::<i64>().and_then(|count| usize::try_from(count).ok());
             check_value_size(count.unwrap_or(0).saturating_mul(CENTROID_BYTES))?;
         }
         let columns = self.columns.iter().map(Vec::as_slice);
         let (arrays, fields) = values::arguments(udf.as_ref(), columns, call.argument_types)?;
         let mut accumulator = match self.accumulator.take() {
             Some(accumulator) if !keeps_rows(call) => accumulator,
-            _ => new_accumulator(udf, &arrays, &fields).map_err(values::function_error)?,
+            _ => new_accumulator(udf, &arrays, &fields).map_err(function_error)?,
         };
-        accumulator.update_batch(&arrays).map_err(values::function_error)?;
+        accumulator.update_batch(&arrays).map_err(function_error)?;
         if !keeps_rows(call) {
             (self.columns, self.bytes) = (Vec::new(), 0);
         }

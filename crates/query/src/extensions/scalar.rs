@@ -5,6 +5,7 @@
 use super::registry::SCALARS;
 use super::{sizes, values};
 use crate::interrupt::run_blocking;
+use crate::read::function_error;
 use atoll_model::{Error, Result};
 use atoll_sql::functions::Call;
 use atoll_sql::types::Datum;
@@ -35,7 +36,7 @@ pub(super) fn call(call: &Call<'_>) -> Result<Datum> {
     } else {
         invoke(udf, &arrays, fields)
     };
-    values::result(&result.map_err(values::function_error)?, call.result_type)
+    values::result(&result.map_err(function_error)?, call.result_type)
 }
 
 fn invoke(udf: &ScalarUDF, arrays: &[ArrayRef], arg_fields: Vec<FieldRef>) -> Result<ArrayRef, DataFusionError> {

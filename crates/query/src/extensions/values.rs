@@ -3,7 +3,7 @@
 //! Invariant: no conversion rounds. The `numeric` values of one argument get the greatest scale among them.
 
 use crate::datums::{self, MAX_PRECISION};
-use crate::read::map_error;
+use crate::read::function_error;
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
 use atoll_sql::algebra::Expr;
@@ -12,7 +12,7 @@ use atoll_sql::types::{Datum, Type};
 use datafusion::arrow::array::{Array, ArrayRef};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{DataFusionError, ScalarValue};
+use datafusion::common::ScalarValue;
 use datafusion::logical_expr::type_coercion::functions::{UDFCoercionExt, fields_with_udf};
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub(super) fn fields(types: impl IntoIterator<Item = DataType>) -> Vec<FieldRef>
 
 /// Returns the value of a string constant. The result type of some functions depends on one.
 pub(super) fn text_constant(argument: &Expr) -> Option<ScalarValue> {
-    argument.as_constant()?.get::<&str>().ok().map(ScalarValue::from)
+    argument.as_constant()?.try_get::<&str>().map(ScalarValue::from)
 }
 
 /// Converts the values of each argument to an array of the type that `udf` asks for.
@@ -106,13 +106,4 @@ pub(super) fn result(array: &ArrayRef, ty: &Type) -> Result<Datum> {
     let own = SqlType::of_arrow(array.data_type()).filter(|own| own.pg_oid() == ty.id.oid());
     let stored = own.map_or_else(|| stored_type(ty), Ok)?;
     datums::from_stored(rows::value_at(array, 0, &stored)?, &stored)
-}
-
-/// Converts the error of a function. One without a specific SQLSTATE is attributed to the arguments.
-pub(super) fn function_error(error: DataFusionError) -> Error {
-    let error = map_error(error);
-    match error.kind() {
-        ErrorKind::Internal => Error::invalid_value(error.message().to_owned()),
-        _ => error,
-    }
 }

@@ -62,7 +62,7 @@ impl Interrupt {
             "canceling statement due to statement timeout"
         } else if self.poll_deadline.as_ref().is_some_and(|own| own.lock().is_some_and(|d| now >= d)) {
             // No routine catches an indeterminate error.
-            return Err(Error::internal("the shipped call has not yielded in time").indeterminate());
+            return Err(Error::new(ErrorKind::ProgramLimit, "the shipped call has not yielded in time").indeterminate());
         } else {
             return check_time_slice(now);
         };

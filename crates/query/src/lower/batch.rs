@@ -114,7 +114,7 @@ impl<'a> Batch<'a> {
         if let ExprKind::Call(inner) = &operand.kind
             && let ("timestamptz_zone", [zone, instant]) = (inner.function.implementation, inner.arguments.as_slice())
         {
-            (resolution, operand) = (resolution.at_time_zone(zone.as_constant()?.get().ok()?)?, instant);
+            (resolution, operand) = (resolution.at_time_zone(zone.as_constant()?.try_get()?)?, instant);
         }
         let timestamps = self.column(operand.as_column()?).1[0].as_primitive_opt::<TimestampMicrosecondType>()?;
         Some(Arc::new(Int64Array::new(resolution.buckets(timestamps.values())?.into(), timestamps.nulls().cloned())))

@@ -152,7 +152,7 @@ pub(super) fn rows(scope: Scope<'_>, calls: &[FunctionCall]) -> Option<Expr> {
 
 pub(super) fn like(scope: Scope<'_>, call: &FunctionCall, negated: bool) -> Option<Expr> {
     // Arrow accepts an escape character at the end of a pattern, and `char(n)` is stored without its padding.
-    let pattern = call.arguments[1].as_constant()?.get::<&str>().ok().filter(|pattern| !pattern.ends_with('\\'))?;
+    let pattern = call.arguments[1].as_constant()?.try_get::<&str>().filter(|pattern| !pattern.ends_with('\\'))?;
     let value = scope.value(&call.arguments[0]).filter(|value| *value.form() == Form::Stored(SqlType::Text))?;
     Some(if negated { value.expr.not_like(lit(pattern)) } else { value.expr.like(lit(pattern)) })
 }

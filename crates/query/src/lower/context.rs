@@ -138,7 +138,7 @@ impl<'a> Context<'a> {
 
     /// Returns the value of a constant integer expression, unless it is NULL or negative.
     pub fn count(&self, expr: &algebra::Expr) -> Option<i64> {
-        self.fold(expr).as_constant()?.get().ok().filter(|count| *count >= 0)
+        self.fold(expr).as_constant()?.try_get().filter(|count| *count >= 0)
     }
 
     /// Returns the ID of a column that the algebra does not have.

@@ -145,13 +145,13 @@ pub(super) fn result_digits(expr: &algebra::Expr, inputs: &[&Value], functions: 
     let ExprKind::Call(call) = &expr.kind else { return None };
     let constant = |index: usize| call.arguments[index].as_constant();
     let scale = match (call.function.name, call.argument_types.as_slice()) {
-        ("extract", _) if INTEGER_FIELDS.contains(&constant(0)?.get().ok()?) => {
+        ("extract", _) if INTEGER_FIELDS.contains(&constant(0)?.try_get()?) => {
             // These fields of an infinite date are infinite, and the others are NULL.
-            let may_be_infinite = matches!(constant(0)?.get::<&str>().ok()?, "century" | "decade" | "isoyear" | "year");
+            let may_be_infinite = matches!(constant(0)?.try_get::<&str>()?, "century" | "decade" | "isoyear" | "year");
             return Digits::new(10, 0).filter(|_| functions.risks_overflow || !may_be_infinite);
         }
         ("round" | "trunc" | "floor" | "ceil" | "ceiling", [TypeId::NUMERIC]) => 0,
-        ("round" | "trunc", [TypeId::NUMERIC, _]) => constant(1)?.get().ok()?,
+        ("round" | "trunc", [TypeId::NUMERIC, _]) => constant(1)?.try_get()?,
         _ => return None,
     };
     Digits::new(MAX_PRECISION.into(), scale).filter(|_| functions.risks_overflow && is_finite(expr, inputs))

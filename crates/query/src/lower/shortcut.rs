@@ -32,7 +32,7 @@ impl Shortcut {
             }
             _ => return None,
         };
-        let count = |expr: &algebra::Expr| usize::try_from(expr.as_constant()?.get::<i64>().ok()?).ok();
+        let count = |expr: &algebra::Expr| usize::try_from(expr.as_constant()?.try_get::<i64>()?).ok();
         let (shortcut, operand) = match (call.function.implementation, call.arguments.as_slice(), &input.form, result) {
             ("extract_date", [field, date], Form::Stored(SqlType::Date), Form::Decimal(..)) => {
                 (Shortcut::Extract(part(field, false)?), date)
@@ -81,7 +81,7 @@ fn is_input(expr: &algebra::Expr) -> bool {
 }
 
 fn part(field: &algebra::Expr, has_time: bool) -> Option<DatePart> {
-    Some(match field.as_constant()?.get::<&str>().ok()? {
+    Some(match field.as_constant()?.try_get::<&str>()? {
         "year" => DatePart::Year,
         "quarter" => DatePart::Quarter,
         "month" => DatePart::Month,

@@ -38,7 +38,7 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 const MAX_PLANNING_POLLS: usize = 32;
 
 pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
-    let source = cx.inputs.definitions.source(&scan.table).ok().filter(|_| scan.sample.is_none())?;
+    let source = cx.inputs.definitions.find_source(&scan.table).filter(|_| scan.sample.is_none())?;
     let (table, fragment) = match &source {
         Source::Table(table) => (table, None),
         Source::Fragment(table, position) => (table, Some(*position)),

@@ -17,6 +17,15 @@ pub(crate) fn external(error: Error) -> DataFusionError {
 
 /// Converts a DataFusion error to the error reported to the client.
 pub(crate) fn map_error(error: DataFusionError) -> Error {
+    classify(&error, ErrorKind::Internal)
+}
+
+/// Converts the error of one of DataFusion's functions. One without a specific SQLSTATE is attributed to the arguments.
+pub(crate) fn function_error(error: DataFusionError) -> Error {
+    classify(&error, ErrorKind::InvalidParameterValue)
+}
+
+fn classify(error: &DataFusionError, otherwise: ErrorKind) -> Error {
     let root = error.find_root();
     let causes = || std::iter::successors(Some(root as &dyn std::error::Error), |cause| cause.source());
     if let Some(own) = causes().find_map(|cause| cause.downcast_ref::<Error>()) {
@@ -28,6 +37,8 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
             Error::new(ErrorKind::OutOfMemory, message.trim().to_owned())
                 .hint("Increase the query memory limit, or reduce the amount of data that the query reads.")
         }
+        (DataFusionError::ExecutionJoin(task), _) if task.is_panic() => Error::panicked(message),
+        (DataFusionError::ExecutionJoin(_), _) => Error::new(ErrorKind::AdminShutdown, message),
         (DataFusionError::IoError(_), _) | (_, Some(ArrowError::IoError(..))) => Error::new(ErrorKind::Io, message),
         (DataFusionError::NotImplemented(_), _) | (_, Some(ArrowError::NotYetImplemented(_))) => {
             Error::unsupported(message)
@@ -36,7 +47,7 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
         _ if OVERFLOW_PHRASES.iter().any(|phrase| message.to_lowercase().contains(phrase)) => {
             Error::new(ErrorKind::NumericOutOfRange, "value out of range").detail(message)
         }
-        _ => Error::internal(message),
+        _ => Error::new(otherwise, message),
     }
 }
 

@@ -54,7 +54,7 @@ pub use crate::explain::ExplainOptions;
 pub(crate) use complexity::check as check_complexity;
 pub use engine::Engine;
 pub(crate) use engine::PhysicalPlan;
-pub(crate) use error::{external, map_error};
+pub(crate) use error::{external, function_error, map_error};
 pub(crate) use estimates::{Estimates, RecordId};
 pub use exchange::DistributionMode;
 pub(crate) use exchange::codec::plan_format;

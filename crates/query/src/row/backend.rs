@@ -398,7 +398,7 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn batches_conflicts(&mut self, table: &algebra::Table) -> bool {
-        let (Some(conflicts), Ok(stored)) = (&mut self.conflicts, self.plan.table(table)) else { return false };
+        let (Some(conflicts), Some(stored)) = (&mut self.conflicts, self.plan.find_table(table)) else { return false };
         self.plan.write_timing != WriteTiming::AfterEachRow && conflicts.is_remote(&stored.table, &*self.cx.cluster)
     }
 

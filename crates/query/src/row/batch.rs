@@ -92,7 +92,7 @@ impl Parts {
         // Planning changes no rows, so the row evaluator can still run a statement on which DataFusion has panicked.
         let lowering = Parts::lower(plan, program, cx, parameters, computed_tables, is_explained);
         let planned = AssertUnwindSafe(lowering).catch_unwind().await;
-        planned.unwrap_or_else(|_| Err(Error::internal("the batch executor could not plan the statement")))
+        planned.unwrap_or_else(|_| Err(Error::panicked("the batch executor could not plan the statement")))
     }
 
     async fn lower(
@@ -208,6 +208,9 @@ impl Parts {
 
 /// Returns true if the row evaluator may succeed where the batch executor has failed. That holds for the errors that a
 /// plan or a value causes, as opposed to a site, a lock or the client.
+///
+/// It also holds for a bug in the batch executor. The second attempt does not hide it, because internal errors and
+/// panics are reported where they arise.
 pub(super) fn may_be_own_limit(plan: &RowPlan, error: &Error) -> bool {
     let sqlstate = error.kind().sqlstate();
     tracing::debug!(%error, sqlstate, "batch execution failed");

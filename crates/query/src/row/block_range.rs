@@ -225,7 +225,7 @@ impl RangeEnd {
 
 /// Returns the block and the offset of an address in PostgreSQL's format. Clients compute no others.
 fn parts(address: &Datum) -> Option<(u64, u64)> {
-    let (block, offset) = address.get::<&Tid>().ok().filter(|tid| tid.is_standard())?.position()?;
+    let (block, offset) = address.try_get::<&Tid>().filter(|tid| tid.is_standard())?.position()?;
     Some((block.into(), offset.into()))
 }
 

@@ -21,6 +21,7 @@ use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::progress::ProgressState;
 use atoll_ports::session::{BatchStream, RowSink};
 use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
+use atoll_ports::task::join_error;
 use atoll_ports::work;
 use atoll_sql::algebra::{Action, Expr, Relation};
 use atoll_sql::eval::Evaluator;
@@ -87,7 +88,7 @@ impl BulkInsert {
     #[must_use]
     pub fn within(mut self, insert: &RowPlan) -> Self {
         let mut targets = insert.accesses().iter().filter(|access| access.insert.is_some());
-        if let Some(target) = targets.find_map(|access| insert.table(&access.table).ok()) {
+        if let Some(target) = targets.find_map(|access| insert.find_table(&access.table)) {
             self.table = target.clone();
         }
         self
@@ -172,7 +173,7 @@ impl BulkInsert {
         let mut chunks = chunks.into_iter();
         let mut next = chunks.next().map(|chunk| self.convert(chunk));
         while let Some(rows) = next {
-            let rows = rows.await.map_err(|panic| Error::internal(panic.to_string()))??;
+            let rows = rows.await.map_err(join_error)??;
             // Convert the next chunk while this one is being written.
             next = chunks.next().map(|chunk| self.convert(chunk));
             self.write_chunk(rows).await?;
@@ -282,7 +283,7 @@ async fn start_on_another_thread<T: Send + 'static>(task: impl Future<Output = T
         let output = task.as_mut().now_or_never();
         output.ok_or(task)
     });
-    match started.await.map_err(|panic| Error::internal(panic.to_string()))? {
+    match started.await.map_err(join_error)? {
         Ok(output) => Ok(output),
         Err(waiting) => Ok(waiting.await),
     }

@@ -61,7 +61,7 @@ fn generated_rows(root: &Relation) -> Option<u64> {
         _ => &[],
     });
     let integer = |expr: &Expr| match &expr.kind {
-        ExprKind::Constant(value @ (Datum::Int4(_) | Datum::Int8(_))) => value.get::<i64>().ok(),
+        ExprKind::Constant(value @ (Datum::Int4(_) | Datum::Int8(_))) => value.try_get::<i64>(),
         _ => None,
     };
     functions.try_fold(1_u64, |rows, function| match &function.expr.kind {

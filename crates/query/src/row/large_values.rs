@@ -45,7 +45,7 @@ impl LargeValues {
         for operator in operators {
             match operator {
                 Relation::Scan(scan) => {
-                    let Ok(stored) = sources.stored(&scan.table) else { continue };
+                    let Some(stored) = sources.find_stored(&scan.table) else { continue };
                     let may_be_large = |position: &usize| stored.table.columns[*position].ty.may_be_large();
                     let is_skipped = |index: &usize| {
                         !needed.contains(scan.columns[*index]) && stored.visible.get(*index).is_some_and(may_be_large)
@@ -57,7 +57,7 @@ impl LargeValues {
             }
         }
         if let [modify] = changes.as_slice()
-            && let Ok(stored) = sources.stored(&modify.table)
+            && let Some(stored) = sources.find_stored(&modify.table)
             && !may_move_rows(modify, stored)
             && !catalog.logging().copies_whole_rows(&stored.table)
         {

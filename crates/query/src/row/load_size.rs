@@ -66,7 +66,7 @@ fn text_length(expr: &Expr) -> Option<u64> {
 
 fn integer(expr: &Expr) -> Option<i64> {
     match &expr.kind {
-        ExprKind::Constant(value @ (Datum::Int4(_) | Datum::Int8(_))) => value.get::<i64>().ok(),
+        ExprKind::Constant(value @ (Datum::Int4(_) | Datum::Int8(_))) => value.try_get::<i64>(),
         _ => None,
     }
 }

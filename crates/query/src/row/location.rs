@@ -44,7 +44,9 @@ pub(super) fn sites_of_run(plan: &RowPlan, cx: &RunContext, program: &Program, p
     let scans = algebra::scans(&program.algebra.root);
     for (operator, conditions) in &scans {
         let Ok(Source::Table(_) | Source::Fragment(..)) = plan.source(&operator.table) else { continue };
-        let Ok(stored) = plan.table(&operator.table) else { return plan.sources.sites.iter().copied().collect() };
+        let Some(stored) = plan.find_table(&operator.table) else {
+            return plan.sources.sites.iter().copied().collect();
+        };
         let mut restrictions = Vec::new();
         for bound in algebra::bounds(operator, conditions, &mut |_| true) {
             let kind = algebra::original_bound(&scans, bound.kind);

@@ -9,7 +9,7 @@
 use super::context::RunContext;
 use super::plan::RowPlan;
 use super::program::Program;
-use atoll_model::{Cause, Error, Result};
+use atoll_model::{Cause, Error, ErrorKind, Result};
 use atoll_sql::algebra::Command;
 use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
@@ -61,7 +61,7 @@ impl<'a> Watch<'a> {
             return Ok(());
         }
         self.program.suspend(self.spent);
-        Err(Error::internal("the statement has far exceeded its estimate").because(Cause::Overrun))
+        Err(Error::new(ErrorKind::ProgramLimit, "the statement has far exceeded its estimate").because(Cause::Overrun))
     }
 }
 

@@ -536,6 +536,11 @@ impl RowPlan {
         self.sources.stored(table)
     }
 
+    /// Like [`Self::table`], for a table whose rows may be generated.
+    pub(super) fn find_table(&self, table: &algebra::Table) -> Option<&Arc<StoredTable>> {
+        self.sources.find_stored(table)
+    }
+
     /// Returns true if `test` holds for an expression anywhere in the statement.
     pub(super) fn any_expr(&self, mut test: impl FnMut(&Expr) -> bool) -> bool {
         let mut found = false;
@@ -609,7 +614,7 @@ fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
     let is_independent = |operator: &Relation| match operator {
         Relation::Scan(scan) if plan.algebra.system_time_of(&scan.table).is_some() => true,
         // A write to a topic also changes the queues of its consumers.
-        Relation::Scan(scan) => plan.table(&scan.table).ok().is_none_or(|read| {
+        Relation::Scan(scan) => plan.find_table(&scan.table).is_none_or(|read| {
             let is_queue =
                 plan.catalog.topics().get(&target.id).is_some_and(|topic| topic.queue_tables.contains(&read.table.id));
             read.table.id != target.id && !is_queue

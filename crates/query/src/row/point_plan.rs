@@ -85,7 +85,7 @@ impl IndexLookup {
     pub(super) fn global(root: &Relation, sources: &Sources) -> Option<IndexLookup> {
         let Relation::Project(input, output) = root else { return None };
         let (scan, _) = algebra::scans(root).into_iter().next()?;
-        let table = &sources.stored(&scan.table).ok()?.table;
+        let table = &sources.find_stored(&scan.table)?.table;
         let lookup = |index| Some(IndexLookup { index, point: select(input, output, sources, index)? });
         let found = table.global_indexes.iter().find_map(|global| lookup(global.index));
         found.filter(|_| table.is_placed_by_values() && has_cheap_exprs(root))
@@ -95,7 +95,7 @@ impl IndexLookup {
     pub(super) fn local(root: &Relation, sources: &Sources) -> Option<IndexLookup> {
         let Relation::Project(input, output) = root else { return None };
         let (scan, _) = algebra::scans(root).into_iter().next()?;
-        if sources.stored(&scan.table).ok()?.table.fragments.len() != 1 || !all_exprs(root, |expr| !expr.may_wait()) {
+        if sources.find_stored(&scan.table)?.table.fragments.len() != 1 || !all_exprs(root, |expr| !expr.may_wait()) {
             return None;
         }
         let is_suitable = |index: &&algebra::Index| {
@@ -194,7 +194,7 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
     }
     if let Some(rows) = inserted_rows(input, modify) {
         let operation = Operation::Insert(rows.to_vec(), Constraints::of(modify));
-        let table = sources.stored(&modify.table).ok()?.clone();
+        let table = sources.find_stored(&modify.table)?.clone();
         return Some(Point { table, key: Vec::new(), operation, limit: None });
     }
     let (scan, table, key) = keyed_scan(input, sources, None)?;
@@ -255,7 +255,7 @@ fn keyed_scan<'a>(
 ) -> Option<(&'a Scan, Arc<StoredTable>, Vec<Expr>)> {
     let (scan, conditions) = algebra::filtered_scan(relation).filter(|(scan, _)| scan.sample.is_none())?;
     let Ok(Source::Table(_)) = sources.source(&scan.table) else { return None };
-    let table = sources.stored(&scan.table).ok().filter(|table| table.names.is_none())?;
+    let table = sources.find_stored(&scan.table).filter(|table| table.names.is_none())?;
     let positions: Vec<usize> = match index {
         Some(id) => {
             let index = table.table.index(id).filter(|index| index.unique && index.hidden.is_empty())?;

@@ -142,7 +142,7 @@ impl BranchReader {
         let site = self.group.id();
         let fragment = &table.fragments[*position];
         if !fragment.replicas.contains(&site) {
-            return Err(Error::internal("a shipped query needs a fragment of another group"));
+            return Err(Error::unsupported("a shipped query needs a fragment of another group"));
         }
         Ok(Replica::new(site, fragment.id, table.clone()))
     }

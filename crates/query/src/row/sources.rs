@@ -140,7 +140,12 @@ impl Sources {
     }
 
     pub(super) fn stored(&self, table: &algebra::Table) -> Result<&Arc<StoredTable>> {
-        self.tables.get(&address(table)).and_then(|(_, stored)| stored.as_ref()).ok_or_else(|| missing(table))
+        self.find_stored(table).ok_or_else(|| missing(table))
+    }
+
+    /// Like [`Self::stored`], for a table whose rows may be generated.
+    pub(super) fn find_stored(&self, table: &algebra::Table) -> Option<&Arc<StoredTable>> {
+        self.tables.get(&address(table)).and_then(|(_, stored)| stored.as_ref())
     }
 }
 

@@ -144,7 +144,7 @@ impl RowTrackers {
 }
 
 fn tables(plan: &RowPlan) -> Vec<Option<RelationId>> {
-    plan.row_ids.iter().map(|id| Some(plan.table(&id.table).ok()?.table.id)).collect()
+    plan.row_ids.iter().map(|id| Some(plan.find_table(&id.table)?.table.id)).collect()
 }
 
 fn skips_changed_rows(plan: &RowPlan) -> bool {

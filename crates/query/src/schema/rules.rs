@@ -50,7 +50,7 @@ pub(crate) fn triggers_read_version(catalog: &Catalog, table: RelationId) -> boo
 
 impl Rules for CatalogSchema<'_> {
     fn is_stored(&self, table: &Table) -> bool {
-        matches!(self.definitions.source(table), Ok(Source::Table(_) | Source::Fragment(..)))
+        matches!(self.definitions.find_source(table), Some(Source::Table(_) | Source::Fragment(..)))
     }
 
     fn is_partitioned(&self, table: &Table) -> bool {

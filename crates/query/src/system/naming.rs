@@ -61,9 +61,9 @@ impl<'a> Naming<'a> {
     fn array_literal(&mut self, element: &Type, text: &str) -> Option<String> {
         let settings = self.source.settings;
         let value = Datum::parse(text, &TypeId::TEXT_ARRAY.into(), settings).ok()?;
-        let array = value.get::<&Array>().ok().filter(|array| array.dimensions().len() == 1)?;
+        let array = value.try_get::<&Array>().filter(|array| array.dimensions().len() == 1)?;
         let translate = |old: &Datum| {
-            old.get::<&str>().ok().and_then(|text| self.literal(element, text)).map_or_else(|| old.clone(), Datum::from)
+            old.try_get::<&str>().and_then(|text| self.literal(element, text)).map_or_else(|| old.clone(), Datum::from)
         };
         let elements: Vec<Datum> = array.elements().iter().map(translate).collect();
         (elements != array.elements())

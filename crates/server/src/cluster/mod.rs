@@ -120,8 +120,7 @@ pub async fn start(
     let password_pending = password::set_in_background(availability.clone(), initial_password);
     let front = FrontConfig { has_password: has_initial_password, password_pending, ..components::front(config)? };
     let listeners = statements.spawn(atoll_front::serve(front, availability, member.process.clone()));
-    let front =
-        listeners.await.map_err(|error| Error::internal(format!("could not start the listeners: {error}")))??;
+    let front = listeners.await.map_err(task::TaskError::into_error)??;
     Ok((member, front))
 }
 
@@ -265,7 +264,7 @@ impl RunningNode {
         let Some(started) = &mut self.startup_result else { return Ok(()) };
         let outcome = started.await;
         self.startup_result = None;
-        outcome.map_err(|_| Error::internal("node startup task panicked"))?
+        outcome.map_err(|_| Error::panicked("node startup task panicked"))?
     }
 
     /// Returns a watch that becomes true when the process must start again to replace a damaged store.

@@ -93,7 +93,7 @@ struct Analyzer<'a> {
 impl Analyzer<'_> {
     /// Returns a user table. Views and system tables are excluded, because they can expose the consumer's own writes.
     fn user_table(&self, table: &algebra::Table) -> Option<Arc<Table>> {
-        match self.definitions.source(table).ok()? {
+        match self.definitions.find_source(table)? {
             Source::Table(table) | Source::Broker(table) if !table.name.starts_with(SYSTEM_SCHEMA) => Some(table),
             _ => None,
         }

@@ -97,7 +97,7 @@ impl<'a> Binder<'a> {
 
     /// Returns the topic that a consumer's input table stands for.
     fn input_name(&self, table: &algebra::Table) -> Option<RelationName> {
-        matches!(self.definitions.source(table), Ok(Source::Input)).then(|| RelationName::public(&table.name))
+        matches!(self.definitions.find_source(table), Some(Source::Input)).then(|| RelationName::public(&table.name))
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) use binder::Binder;
 pub(crate) use clauses::types::parameter_type;
 pub(crate) use clauses::validation::{contains_nulls, stored_path};
 pub(crate) use names::{
-    check_part_names, check_schema_create, endpoint_name, own_name, plain_name, public_name, table_name,
+    as_plain_name, check_part_names, check_schema_create, endpoint_name, own_name, plain_name, public_name, table_name,
     undefined_table,
 };
 pub(crate) use object::targets;

@@ -175,9 +175,14 @@ fn schema_denied(name: &str) -> Error {
 
 /// Returns the name of an object whose kind has plain names.
 pub(crate) fn plain_name(name: &ObjectName) -> Result<&QualifiedName> {
+    as_plain_name(name).ok_or_else(|| Error::internal("object name does not match the kind of object"))
+}
+
+/// Like [`plain_name`], for an object of any kind.
+pub(crate) fn as_plain_name(name: &ObjectName) -> Option<&QualifiedName> {
     match name {
-        ObjectName::Plain(name) => Ok(name),
-        _ => Err(Error::internal("object name does not match the kind of object")),
+        ObjectName::Plain(name) => Some(name),
+        _ => None,
     }
 }
 

@@ -71,7 +71,7 @@ fn with_same_terms(operand: &Expr, operator: TermOperator) -> Option<&Expr> {
         // Under a locale, the binder gives ILIKE its operands in lower case.
         ExprKind::Call(call) if call.function.implementation == "change_case" && operator.ignores_case() => {
             let [input, _, function] = call.arguments.as_slice() else { return None };
-            (function.as_constant()?.get::<&str>().ok()? == "lower").then_some(input)
+            (function.as_constant()?.try_get::<&str>()? == "lower").then_some(input)
         }
         _ => None,
     }

@@ -157,6 +157,12 @@ impl Datum {
         T::from_datum(self)
             .ok_or_else(|| Error::internal(format!("expected a value of type {}", std::any::type_name::<T>())))
     }
+
+    /// Like [`Datum::get`], for a value that may have another type or be NULL.
+    #[inline]
+    pub fn try_get<'a, T: FromDatum<'a>>(&'a self) -> Option<T> {
+        T::from_datum(self)
+    }
 }
 
 /// A Rust type that can be read from a [`Datum`].

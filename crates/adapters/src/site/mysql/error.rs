@@ -48,7 +48,7 @@ impl SiteName {
             Some(ErrorKind::SiteUnavailable) => return self.unavailable(&server.message),
             Some(kind) => kind,
             None => {
-                return Error::internal(format!(
+                return Error::unclassified(format!(
                     "site \"{}\" returned error {} (SQLSTATE {}): {}",
                     self.0, server.code, server.state, server.message
                 ));

@@ -220,7 +220,13 @@ impl EndGuard {
 
 impl Drop for EndGuard {
     fn drop(&mut self) {
-        self.0.end(Err(Error::internal("query result from site was not read completely")));
+        let message = "query result from site was not read completely";
+        let error = if std::thread::panicking() {
+            Error::panicked(message)
+        } else {
+            Error::new(ErrorKind::AdminShutdown, message)
+        };
+        self.0.end(Err(error));
     }
 }
 

@@ -277,8 +277,7 @@ impl Cursor {
         // A page counts when it is needed, whether or not it was prefetched.
         send_request().reach();
         let pending = progress.prefetch.take().unwrap_or_else(|| task::spawn_unboxed(self.fetch(progress)));
-        self.inner
-            .record_failure(pending.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?)
+        self.inner.record_failure(pending.await.map_err(task::TaskError::into_error)?)
     }
 
     fn fetch(&self, progress: &Progress) -> impl Future<Output = Result<Page>> + Send + use<> {

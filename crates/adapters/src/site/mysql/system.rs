@@ -112,6 +112,6 @@ impl SystemTables {
         if self.is_complete(conn).await? {
             return Ok(());
         }
-        Err(Error::internal(format!("lock table {} has an unexpected number of rows", self.locks)))
+        Err(Error::unclassified(format!("lock table {} has an unexpected number of rows", self.locks)))
     }
 }

@@ -62,8 +62,9 @@ impl SiteName {
         let ServerError { sqlstate, message, detail, hint } = *server;
         let kind = ErrorKind::ALL.iter().copied().find(|kind| kind.sqlstate() == sqlstate);
         let mut error = match kind.or_else(|| kind_by_class(sqlstate)) {
+            Some(ErrorKind::Internal) => Error::unclassified(message.to_owned()),
             Some(kind) => Error::new(kind, message.to_owned()),
-            None => Error::internal(format!("site \"{}\" returned SQLSTATE {sqlstate}: {message}", self.0)),
+            None => Error::unclassified(format!("site \"{}\" returned SQLSTATE {sqlstate}: {message}", self.0)),
         };
         error = match detail {
             Some(detail) => error.detail(detail),

@@ -34,7 +34,7 @@ fn markers_table(site: &SharedSite) -> String {
 }
 
 fn decode_error(error: tokio_postgres::Error) -> Error {
-    Error::internal(format!("could not read ownership marker: {error}"))
+    Error::unclassified(format!("could not read ownership marker: {error}"))
 }
 
 async fn inspect(site: &SharedSite, conn: &SiteConnection) -> Result<Inspection> {

@@ -20,7 +20,7 @@ use atoll_model::{Error, Result, Row, SqlType, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::ScanRequest;
-use atoll_ports::task::Task;
+use atoll_ports::task::{Task, TaskError};
 use atoll_ports::work::{self, Position};
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use std::collections::VecDeque;
@@ -223,7 +223,7 @@ impl Cursor {
                 return Ok(Some(batch));
             }
             let Some(prefetch) = self.prefetch.take() else { return Ok(None) };
-            let fetched = prefetch.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?;
+            let fetched = prefetch.await.map_err(TaskError::into_error)?;
             self.answered.reach();
             let page = self.inner.record_table_failure(&self.plan.layout, fetched)?;
             if page.rows == self.requested_rows {

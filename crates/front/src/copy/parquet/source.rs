@@ -1,10 +1,9 @@
 //! The bytes of a Parquet file, which may be damaged, and the errors of reading them.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, catch_library_panic};
 use parking_lot::Mutex;
 use parquet::errors::ParquetError;
 use std::fmt::Display;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 type ReadAt = dyn Fn(u64, usize) -> Result<Vec<u8>> + Send + Sync;
@@ -35,7 +34,7 @@ impl Source {
 
     /// Runs calls of the library, which panics on some kinds of damage. Its reader is unusable after an error.
     pub(super) fn guard<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damaged("the data is inconsistent")));
+        let result = catch_library_panic(work).unwrap_or_else(|_| Err(damaged("the data is inconsistent")));
         result.map_err(|error| self.failure.lock().take().unwrap_or(error))
     }
 

@@ -5,14 +5,14 @@
 
 use super::numbers::{self, Numbers};
 use crate::read::external;
-use atoll_model::{ExactType, SqlType};
+use atoll_model::{Error, ErrorKind, ExactType, SqlType};
 use atoll_ports::query::Aggregate;
 use atoll_sql::types::Numeric;
 use datafusion::arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringBuilder};
 use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::metadata::FieldMetadata;
-use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, EmitTo, Expr, GroupsAccumulator, Operator, ScalarUDF,
@@ -57,7 +57,8 @@ fn key_array(array: &ArrayRef) -> Result<ArrayRef> {
         Ok(())
     };
     numbers::for_each(&**array, append).map_err(external)?;
-    i32::try_from(keys.len()).map_err(|_| exec_datafusion_err!("the keys of one batch exceed 2 GiB"))?;
+    let too_large = |_| external(Error::new(ErrorKind::ProgramLimit, "the keys of one batch exceed 2 GiB"));
+    i32::try_from(keys.len()).map_err(too_large)?;
     Ok(Arc::new(BinaryArray::new(OffsetBuffer::new(offsets.into()), Buffer::from_vec(keys), array.nulls().cloned())))
 }
 

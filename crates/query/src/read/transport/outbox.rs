@@ -10,7 +10,7 @@ use crate::read::operators::spill::{Page, SpillFile};
 use crate::read::operators::{batches, spill};
 use crate::read::plan_work::PlanWork;
 use crate::read::{external, map_error};
-use atoll_model::{Error, NodeId};
+use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use datafusion::arrow::array::RecordBatch;
@@ -135,7 +135,9 @@ impl State {
         if let Some(Err(error)) = &self.outcome {
             return Some(Err(error.clone()));
         }
-        let Some(queue) = &mut self.queues[consumer] else { return Some(Err(not_readable())) };
+        let Some(queue) = &mut self.queues[consumer] else {
+            return Some(Err(Error::new(ErrorKind::QueryCanceled, "the consumer of a stage has discarded its rows")));
+        };
         let is_ready = self.outcome.is_some() || queue.rows >= min_rows || queue.holds(BATCH_BYTES);
         is_ready.then(|| Ok(queue.pop(&self.memory)))
     }

@@ -103,7 +103,7 @@ impl<'a> Reduction<'a> {
     pub fn new(statement: Statement<'a>, scan: &'a Scan, conditions: &[&'a Expr]) -> Option<Self> {
         let Statement { plan, parameters, environment, .. } = statement;
         let (Source::Table(_) | Source::Fragment(..)) = plan.source(&scan.table).ok()? else { return None };
-        let table = plan.table(&scan.table).ok()?;
+        let table = plan.find_table(&scan.table)?;
         let mut restrictions = Vec::new();
         let mut reducing = Vec::<&'a Expr>::new();
         for bound in algebra::index_bounds(scan, conditions, parameters) {

@@ -179,15 +179,16 @@ fn analyze(plan: &RowPlan, modify: &Modify, values: &[Expr], nesting: &Nesting) 
     if !is_plain || is_in_use || plan.any_expr(|expr| matches!(expr.kind, ExprKind::Subquery(_))) {
         return None;
     }
-    let stored = plan.table(&modify.table).ok()?;
+    let stored = plan.find_table(&modify.table)?;
     let mut identities = Vec::new();
     for (index, value) in values.iter().enumerate() {
         if !value.any(&mut |expr| matches!(expr.kind, ExprKind::NextIdentity(_))) {
             continue;
         }
         let sequence = plan.catalog.sequences().get(&sequence_of(value)?)?;
+        let is_integer = matches!(stored.column(index).ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
         // A block of values cannot wrap around.
-        if sequence.cycle || is_checked(modify, index) || stored_integer(1, &stored.column(index).ty).is_err() {
+        if sequence.cycle || is_checked(modify, index) || !is_integer {
             return None;
         }
         identities.push(Identity { position: stored.visible[index], sequence: sequence.clone() });

@@ -133,7 +133,7 @@ impl Backend for BranchBackend<'_> {
             None if wait == LockWait::SkipLocked => Ok(Locked::Skipped),
             _ => {
                 self.has_stale_snapshot = true;
-                Err(Error::internal("a row of a shipped query has changed"))
+                Err(Error::concurrent_update())
             }
         }
     }

@@ -7,7 +7,7 @@
 
 use super::plan::Arguments;
 use crate::interrupt::check_time_slice;
-use atoll_model::{Error, Result, clock, effort};
+use atoll_model::{Error, ErrorKind, Result, clock, effort};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
 use parking_lot::Mutex;
@@ -77,7 +77,7 @@ impl Environment for HostEnvironment {
         let is_inline = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         let limit = if is_inline { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
         if self.remaining_checks.fetch_sub(1, Ordering::Relaxed) <= 0 || self.polled_at.lock().elapsed() > limit {
-            return Err(Error::internal("the query has exceeded the budget of a shipped query"));
+            return Err(Error::new(ErrorKind::ProgramLimit, "the query has exceeded the budget of a shipped query"));
         }
         check_time_slice(std::time::Instant::now())
     }

@@ -142,7 +142,7 @@ async fn evaluate(
         usage.add_bytes(execution.values().map(Datum::memory_size).sum())?;
         for (value, ty) in execution.values().zip(output) {
             write_value(value, ty, &plan.settings, &mut bytes)
-                .ok_or_else(|| Error::internal("a value of a shipped query has no encoding"))?;
+                .ok_or_else(|| Error::unsupported("a value of a shipped query has no encoding"))?;
         }
         if let Some(Datum::Bytea(id)) = plan.target.and_then(|target| execution.values().nth(target.column)) {
             ids.push(id.clone());

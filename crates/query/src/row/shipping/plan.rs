@@ -93,7 +93,7 @@ impl Shipment {
         let mut fragments = Vec::new();
         for own in &bound {
             let (table, fragment) = match plan.source(own).ok()? {
-                _ if plan.table(own).is_ok_and(|stored| stored.names.is_some()) => return None,
+                _ if plan.find_table(own).is_some_and(|stored| stored.names.is_some()) => return None,
                 Source::Table(table) if !table.fragments.is_empty() => (table.clone(), None),
                 Source::Fragment(table, position) => (table.clone(), Some(*position)),
                 _ => return None,

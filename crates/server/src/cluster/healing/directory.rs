@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_peers::marks::FormerCluster;
 use atoll_peers::resets::NodeIdentity;
+use atoll_ports::task::join_error;
 use serde::{Deserialize, Serialize};
 
 /// A node needs its identity when its disk has damaged the store, so one file would not be enough.
@@ -72,7 +73,7 @@ impl DataDirectory {
     pub(super) async fn run(&self, work: impl FnOnce(&DataDirectory) -> Result<()> + Send + 'static) -> Result<()> {
         let directory = self.clone();
         let task = tokio::task::spawn_blocking(move || work(&directory));
-        task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
+        task.await.map_err(join_error)?
     }
 
     /// Takes the store's lock. Returns `None` if another process has it or the directory does not exist.

@@ -6,7 +6,7 @@
 use super::cascade;
 use crate::ddl::clauses::only::PartitionedTable;
 use crate::ddl::names::wrong_kind;
-use crate::ddl::{Binder, BoundDdl, DdlStep, object, ownership, plain_name, table_name, undefined_table};
+use crate::ddl::{Binder, BoundDdl, DdlStep, as_plain_name, object, ownership, table_name, undefined_table};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NamedObject, ObjectId, RelationName, Result, Securable,
     Table, Tag,
@@ -51,7 +51,7 @@ fn skipping(kind: ObjectKind, name: &ObjectName, error: &Error) -> String {
 /// Resolves a name. Unlike other statements, DROP reports a missing relation by its kind.
 fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<ObjectId> {
     let resolved = object::resolve(binder, kind, name);
-    let (Err(error), Ok(name)) = (&resolved, plain_name(name)) else { return resolved };
+    let (Err(error), Some(name)) = (&resolved, as_plain_name(name)) else { return resolved };
     match error.kind() {
         ErrorKind::UndefinedTable => {
             let missing = if kind == ObjectKind::Index { ErrorKind::UndefinedObject } else { error.kind() };

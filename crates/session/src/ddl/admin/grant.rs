@@ -5,7 +5,7 @@
 use super::database::{check_member, database_named};
 use super::roles::{check_granted_by, grantee, role_name};
 use crate::ddl::names::undefined_column;
-use crate::ddl::{Binder, BoundDdl, endpoint_name, object, ownership, plain_name, public_name, undefined_table};
+use crate::ddl::{Binder, BoundDdl, as_plain_name, endpoint_name, object, ownership, public_name, undefined_table};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, DefaultKind, Error, ErrorKind, Grant, GrantObject, NamedObject, ObjectId, Privileges,
     RelationId, RelationName, Result, RoutineKind, SchemaId, Securable,
@@ -45,7 +45,7 @@ fn is_blob_table(name: &QualifiedName) -> bool {
 
 fn targets_blob_table(target: &GrantTarget) -> bool {
     let GrantTarget::Objects { kind: ObjectKind::Table, names } = target else { return false };
-    names.iter().any(|name| plain_name(name).is_ok_and(is_blob_table))
+    names.iter().any(|name| as_plain_name(name).is_some_and(is_blob_table))
 }
 
 fn bind_privileges(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDdl) -> Result<()> {

@@ -7,7 +7,7 @@ use super::writer::{BatchSize, Writer};
 use crate::services::subscriptions::{connect, target};
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::publisher::{PublishedTable, Publisher, TableCopy};
-use atoll_ports::task::TaskSet;
+use atoll_ports::task::{TaskError, TaskSet};
 use atoll_query::subscriptions;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(super) async fn copy_tables(worker: &Arc<Worker>, publisher: &dyn Publisher)
             running.spawn(copy_with_context(worker.clone(), table));
         }
         let Some(finished) = running.join_next().await else { return Ok(()) };
-        finished.map_err(|error| Error::internal(format!("the copy of a table has failed: {error}")))??;
+        finished.map_err(TaskError::into_error)??;
     }
 }
 

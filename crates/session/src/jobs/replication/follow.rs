@@ -4,7 +4,7 @@
 
 use super::applier::{Applier, Relations};
 use super::worker::Worker;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::publisher::{Changes, Lsn, Message};
 use atoll_ports::supervisor::JobHandle;
 use atoll_query::subscriptions::Progress;
@@ -61,5 +61,9 @@ async fn apply_batch(mut applier: Applier<'_>, first: Message, changes: &mut Cha
 }
 
 async fn next(changes: &mut Changes) -> Result<Message> {
-    changes.messages.try_next().await?.ok_or_else(|| Error::internal("the stream of changes has ended"))
+    changes
+        .messages
+        .try_next()
+        .await?
+        .ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, "the stream of changes has ended"))
 }

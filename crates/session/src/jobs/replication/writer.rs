@@ -240,7 +240,7 @@ fn parameter(field: Field) -> Result<Value> {
 
 fn stored_row(tuple: Tuple, columns: &[ResultColumn]) -> Result<Row> {
     if tuple.len() != columns.len() {
-        return Err(Error::internal("replicated row has the wrong number of columns"));
+        return Err(Error::new(ErrorKind::ProtocolViolation, "replicated row has the wrong number of columns"));
     }
     let stored = |(field, column): (Field, &ResultColumn)| -> Result<Value> {
         let value = match (text_of(field)?, &column.codec) {

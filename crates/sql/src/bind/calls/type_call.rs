@@ -79,7 +79,7 @@ pub(super) fn input(
     if arguments.iter().any(|argument| argument.as_constant().is_some_and(Datum::is_null)) {
         return Ok(Expr::constant(Datum::Null, TypeId::TEXT));
     }
-    let modifier: Option<i32> = arguments.get(1).map_or(Some(NO_MODIFIER), |own| own.as_constant()?.get().ok());
+    let modifier: Option<i32> = arguments.get(1).map_or(Some(NO_MODIFIER), |own| own.as_constant()?.try_get());
     let (Some(mut ty), Some(modifier)) = (constant_type(b, type_argument)?, modifier) else {
         return Err(Error::unsupported(format!("{name} is supported only with a constant type and modifier"))
             .hint("Write the type as 'name'::regtype."));

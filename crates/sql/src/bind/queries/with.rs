@@ -210,7 +210,8 @@ fn columns_of(
         }
         (state @ (State::Unbound | State::Needed), _) => {
             *state = State::Needed;
-            return Err(Error::internal(format!("WITH query \"{name}\" is not bound yet")));
+            // The client never sees this error: the needed query is bound first, and then this one again.
+            return Err(Error::new(ErrorKind::InvalidRecursion, format!("WITH query \"{name}\" is not bound yet")));
         }
         (State::InInitialTerm, _) => "within its non-recursive term".into(),
         (State::InRecursiveTerm { .. }, Some(construct)) => format!("within {construct}"),

@@ -183,7 +183,7 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
             let position = expr.position;
             let mut names = give_type(b, expr, &TypeId::TEXT_ARRAY.into())?;
             if let ExprKind::Constant(Datum::Array(array)) = &mut names.kind {
-                let oid = |name: &Datum| b.schema.stored_object(ty.id.element()?, name.get().ok()?);
+                let oid = |name: &Datum| b.schema.stored_object(ty.id.element()?, name.try_get()?);
                 *array =
                     array.map(TypeId::TEXT, |name| Ok(oid(name).map_or(name.clone(), |oid| oid.to_string().into())))?;
             }

@@ -58,7 +58,7 @@ pub(super) fn register(registry: &mut Registry) {
 }
 
 fn strings(array: &Array) -> impl Iterator<Item = Option<&str>> {
-    array.elements().iter().map(|element| element.get().unwrap_or(None))
+    array.elements().iter().map(|element| element.try_get())
 }
 
 fn has(map: &Hstore, pair: (&str, Option<&str>)) -> bool {
@@ -105,7 +105,7 @@ fn from_record(call: &Call<'_>, record: &Record) -> Result<Hstore> {
 }
 
 fn populate(call: &Call<'_>, record: &Datum, map: &Hstore) -> Result<Datum> {
-    let record = record.get::<&Record>().ok();
+    let record = record.try_get::<&Record>();
     let row = record.map(Record::row_type).or(call.result_type.row.as_ref());
     let row = row.filter(|_| call.result_type.id == TypeId::RECORD);
     let row = row.ok_or_else(|| Error::new(ErrorKind::DatatypeMismatch, "first argument must be a rowtype"))?;

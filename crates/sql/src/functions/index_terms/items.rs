@@ -28,7 +28,9 @@ pub(super) fn of_value(value: &Datum) -> Vec<String> {
         Datum::Extended(Extended::Hstore(map)) => {
             map.pairs().flat_map(|it| [hstore_key(it.0), hstore_pair(it)]).collect()
         }
-        _ => trigram::distinct(value.get::<&str>().unwrap_or_default()).into_iter().map(String::from_iter).collect(),
+        _ => {
+            trigram::distinct(value.try_get::<&str>().unwrap_or_default()).into_iter().map(String::from_iter).collect()
+        }
     }
 }
 
@@ -91,7 +93,7 @@ impl Keys {
     /// Returns the term of a name, or of each one in an array.
     fn terms(self, names: &Datum) -> Vec<String> {
         let names = if let Datum::Array(array) = names { array.elements() } else { std::slice::from_ref(names) };
-        let names = names.iter().filter_map(|name| name.get::<Option<&str>>().unwrap_or(None));
+        let names = names.iter().filter_map(|name| name.try_get::<&str>());
         names.map(|name| if self == Keys::Json { json_key(name) } else { hstore_key(name) }).collect()
     }
 }

@@ -111,7 +111,7 @@ fn shifted(origin: &Datum, offset: f64) -> Option<Datum> {
     let add = |value: i128| i64::try_from(value.checked_add(offset as i128)?).ok();
     let add_float = |value: f64| Some(value + offset).filter(|sum| sum.is_finite());
     Some(match origin {
-        Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => Datum::Int8(add(origin.get::<i64>().ok()?.into())?),
+        Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => Datum::Int8(add(origin.try_get::<i64>()?.into())?),
         Datum::Oid(value) => Datum::Oid(add(i128::from(*value))?.try_into().ok()?),
         Datum::Float4(value) => Datum::Float4(add_float(f64::from(*value))? as f32),
         Datum::Float8(value) => Datum::Float8(add_float(*value)?),

@@ -45,7 +45,7 @@ impl Test {
     }
 
     pub(super) fn terms(self, operand: &Datum, environment: &dyn Environment) -> Terms {
-        let Ok(text) = operand.get::<&str>() else { return Terms::Everything };
+        let Some(text) = operand.try_get::<&str>() else { return Terms::Everything };
         match self {
             Test::Equal => of_characters(text.chars().map(|c| [c, c])),
             Test::Like => of_like(text),

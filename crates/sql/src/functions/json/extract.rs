@@ -109,7 +109,7 @@ fn select(json: &str, path: &[Step<'_>], output: Output) -> Result<Datum> {
 
 /// Returns the elements of a `text[]`, with `None` for NULL.
 pub(crate) fn strings(array: &Array) -> impl Iterator<Item = Option<&str>> {
-    array.elements().iter().map(|element| element.get::<Option<&str>>().ok().flatten())
+    array.elements().iter().map(|element| element.try_get::<&str>())
 }
 
 fn json_path(json: &str, path: &Array, output: Output) -> Result<Datum> {

@@ -34,7 +34,7 @@ pub(super) fn register(registry: &mut Registry) {
 }
 
 fn read<const N: usize>(state: &Array) -> Result<[f64; N]> {
-    let values: Option<Vec<f64>> = state.elements().iter().map(|value| value.get().ok()).collect();
+    let values: Option<Vec<f64>> = state.elements().iter().map(|value| value.try_get()).collect();
     let values = values.filter(|_| state.dimensions().len() == 1).and_then(|values| <[f64; N]>::try_from(values).ok());
     values.ok_or_else(|| Error::invalid_value(format!("expected {N}-element float8 array")))
 }

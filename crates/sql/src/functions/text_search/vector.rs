@@ -42,7 +42,7 @@ fn weight(letter: u8) -> Result<u8> {
 
 /// Returns the elements that are not NULL.
 fn strings(array: &Array) -> HashSet<&str> {
-    array.elements().iter().filter_map(|element| element.get().ok()).collect()
+    array.elements().iter().filter_map(|element| element.try_get()).collect()
 }
 
 fn null_element(array: &str) -> Error {

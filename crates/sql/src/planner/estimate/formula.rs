@@ -2,7 +2,7 @@
 
 use crate::functions::Environment;
 use crate::functions::index_terms::{self, TermOperator};
-use crate::planner::statistics::{Distribution, TermCounts, number};
+use crate::planner::statistics::{Distribution, TermCounts, number, order};
 use crate::types::Datum;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Formula {
                     _ => with_prefix(column, &prefix) * rest_share,
                 })
             }
-            Formula::StartsWith(column) => Some(with_prefix(column, first?.get().ok()?)),
+            Formula::StartsWith(column) => Some(with_prefix(column, first?.try_get()?)),
             Formula::Terms(key, operator) => key.share(&index_terms::of_condition(operator, first?, environment)),
             Formula::Truth => Some(if *first? == Datum::Bool(true) { 1.0 } else { 0.0 }),
             Formula::Count => Some(number(first?)?.max(0.0)),
@@ -97,7 +97,7 @@ fn tightest<'v>(edges: &[Edge], values: &'v [Option<Datum>], is_lower: bool) -> 
     for (edge, value) in edges.iter().zip(values).filter(|(edge, _)| edge.is_lower == is_lower) {
         let value = value.as_ref().filter(|value| !value.is_null())?;
         let is_tighter = match tightest {
-            Bound::Included(known) | Bound::Excluded(known) => value.compare(known).ok()?.is_gt() == is_lower,
+            Bound::Included(known) | Bound::Excluded(known) => order(value, known).is_gt() == is_lower,
             Bound::Unbounded => true,
         };
         if is_tighter {
@@ -109,7 +109,7 @@ fn tightest<'v>(edges: &[Edge], values: &'v [Option<Datum>], is_lower: bool) -> 
 
 /// Returns the literal with which a LIKE pattern begins, if there is one, and the rest.
 pub(super) fn split_pattern(pattern: &Datum) -> Option<(String, &str)> {
-    let mut rest = pattern.get::<Option<&str>>().ok()??.chars();
+    let mut rest = pattern.try_get::<&str>()?.chars();
     let mut prefix = String::new();
     while !rest.as_str().starts_with(['%', '_'])
         && let Some(next) = rest.next()

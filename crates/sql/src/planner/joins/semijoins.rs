@@ -102,7 +102,8 @@ fn as_membership(subquery: &Subquery) -> Option<Subquery> {
 
 /// Skips the operators that do not decide whether a relation has a row.
 fn rows_of_exists(mut relation: &Relation) -> &Relation {
-    let is_positive = |count: &Expr| count.as_constant().is_some_and(|count| count.get::<i64>().is_ok_and(|n| n > 0));
+    let is_positive =
+        |count: &Expr| count.as_constant().is_some_and(|count| count.try_get::<i64>().is_some_and(|n| n > 0));
     loop {
         relation = match relation {
             Relation::Project(input, _) | Relation::Map(input, _) | Relation::Sort(input, _) => input,

@@ -2,7 +2,7 @@
 
 use crate::functions::{Environment, SearchObjects};
 use crate::types::{Settings, TimestampTz};
-use atoll_model::{Error, Result, effort};
+use atoll_model::{Error, ErrorKind, Result, effort};
 
 /// Large values count too, so this also limits the memory of the results to some tens of megabytes.
 const MAX_STEPS: u64 = 100 * effort::MILLISECOND;
@@ -58,7 +58,7 @@ impl Environment for BudgetedEnvironment<'_> {
 
     fn check_interrupt(&self) -> Result<()> {
         if self.is_exhausted() {
-            return Err(Error::internal("the estimate has exceeded its budget"));
+            return Err(Error::new(ErrorKind::ProgramLimit, "the estimate has exceeded its budget"));
         }
         self.statement.check_interrupt()
     }

@@ -6,6 +6,7 @@ use super::scale::{self, Scale};
 use crate::types::Datum;
 use atoll_model::estimate_distinct;
 use std::cmp::{Ordering, Reverse};
+use std::mem::discriminant;
 use std::ops::Bound;
 
 const MAX_COMMON_VALUES: usize = 128;
@@ -190,9 +191,11 @@ impl Distribution {
 }
 
 /// Compares values. Times of different types are compared as if they were in UTC.
-fn order(sampled: &Datum, value: &Datum) -> Ordering {
+pub(in crate::planner) fn order(sampled: &Datum, value: &Datum) -> Ordering {
     let by_position = || scale::number(sampled)?.partial_cmp(&scale::number(value)?);
-    sampled.compare(value).ok().or_else(by_position).unwrap_or(Ordering::Less)
+    let has_other_type = discriminant(sampled) != discriminant(value);
+    let order = has_other_type.then(by_position).flatten();
+    order.or_else(|| sampled.compare(value).ok()).unwrap_or(Ordering::Less)
 }
 
 /// Returns for each value whether its count in the sample is more than chance explains.

@@ -11,6 +11,7 @@ mod scale;
 mod term_counts;
 
 pub use distribution::Distribution;
+pub(super) use distribution::order;
 pub(super) use sample::Matches;
 pub use sample::{ColumnSummary, SampledRows, TableSample};
 pub(super) use scale::number;

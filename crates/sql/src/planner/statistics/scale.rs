@@ -9,8 +9,8 @@ const SIGNIFICANT_BYTES: usize = 12;
 /// Returns the position of a number or a time. Times and intervals are in microseconds.
 pub(in crate::planner) fn number(value: &Datum) -> Option<f64> {
     let number = match value {
-        Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => value.get::<i64>().ok()? as f64,
-        Datum::Float4(_) | Datum::Float8(_) => value.get::<f64>().ok()?,
+        Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => value.try_get::<i64>()? as f64,
+        Datum::Float4(_) | Datum::Float8(_) => value.try_get::<f64>()?,
         Datum::Numeric(value) => value.to_f64().ok()?,
         Datum::Date(value) => f64::from(value.days()) * MICROS_PER_DAY,
         Datum::Time(value) => value.micros() as f64,

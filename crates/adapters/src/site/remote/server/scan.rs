@@ -140,7 +140,7 @@ async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, sender
     loop {
         // Report a panic as an error. Otherwise the client would wait forever.
         let next = AssertUnwindSafe(batches.stream.next()).catch_unwind().await;
-        let next = next.unwrap_or_else(|_| Some(Err(Error::internal("scan task panicked"))));
+        let next = next.unwrap_or_else(|_| Some(Err(Error::panicked("scan task panicked"))));
         if matches!(next, Some(Ok(_))) {
             // The semaphore is never closed.
             let Ok(permit) = credit.acquire().await else { return };

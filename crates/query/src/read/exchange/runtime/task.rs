@@ -132,5 +132,5 @@ pub(super) fn join_error(error: TaskError) -> Error {
     if error.is_cancelled() {
         return Error::new(ErrorKind::SiteUnavailable, "a node that runs the query is shutting down");
     }
-    Error::internal(format!("a task of the query failed: {error}"))
+    Error::panicked(format!("a task of the query failed: {error}"))
 }
