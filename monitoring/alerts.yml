@@ -88,6 +88,11 @@ groups:
         annotations:
           summary: "statements on {{ $labels.instance }} fail with {{ $labels.sqlstate }}"
           description: "Class 53: a resource is exhausted, and the error message names it. Class 58: a file or site failed. Class XX: an internal error, with details in the server's log."
+      - alert: AtollInternalError
+        expr: increase(atoll_internal_errors_total[10m]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} had an internal error or a panic"
+          description: "This is a bug in Atoll, even if no statement has failed. Report it with the server's log, which gives the place in the source."
       - alert: AtollSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(atoll_statement_seconds_bucket[5m]))) > 5
         for: 10m

@@ -1,6 +1,7 @@
 //! Structured logging: one `tracing` subscriber for the process. It writes text or JSON to standard error, and
 //! optionally sends the log to a collector.
 
+mod defects;
 mod escape;
 mod fatal;
 mod moved;
@@ -15,6 +16,7 @@ use tracing_subscriber::prelude::*;
 
 use atoll_cli::term;
 use atoll_server::config::{ConfigError, LogFormat, ServeConfig};
+pub use defects::watch as watch_for_defects;
 use escape::{EscapedFields, EscapedJson};
 pub use fatal::FatalLog;
 
@@ -32,6 +34,7 @@ pub fn init(server: &ServeConfig) -> Result<(FatalLog, Option<send::Sender>), Co
         .with_writer(io::stderr)
         .with_ansi(term::supports_colour(&io::stderr()));
     let fatal = FatalLog { format: config.format, queue: queue.clone() };
+    defects::report_to(fatal.clone());
     let installed = match config.format {
         LogFormat::Text => builder.fmt_fields(EscapedFields).finish().with(queue).try_init(),
         LogFormat::Json => {

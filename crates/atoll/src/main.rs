@@ -201,6 +201,7 @@ struct ConfigArgs {
 }
 
 fn main() -> ExitCode {
+    logging::watch_for_defects();
     let cli = Cli::parse();
     atoll_server::resources::set_version(build_info::VERSION);
     atoll_ports::ticks::start();

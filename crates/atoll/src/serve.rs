@@ -36,7 +36,6 @@ pub async fn run(args: ServeArgs) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    fatal.clone().install_panic_hook();
     let next = serve(&config, &fatal).await;
     if let Some(sender) = sender {
         sender.finish().await;

@@ -26,6 +26,14 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
+/// Escapes a message in the same way.
+pub(super) fn escape_text(text: &str) -> String {
+    let mut escaped = String::new();
+    // Writing to a string does not fail.
+    let _ = TextEscaper(Writer::new(&mut escaped)).write_str(text);
+    escaped
+}
+
 struct TextEscaper<'a>(Writer<'a>);
 
 impl Write for TextEscaper<'_> {

@@ -1,8 +1,8 @@
-//! Reports startup failures and panics.
+//! Reports startup failures and defects.
 //!
 //! Invariant: they bypass `log.level`, but follow `log.format` and `log.send`.
 
-use std::backtrace::{Backtrace, BacktraceStatus};
+use std::backtrace::Backtrace;
 use std::fmt::Display;
 
 use atoll_cli::term;
@@ -11,7 +11,7 @@ use serde_json::json;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-use super::escape::escape_json;
+use super::escape::{escape_json, escape_text};
 use super::send::Queue;
 
 const TARGET: &str = "atoll";
@@ -34,24 +34,19 @@ impl FatalLog {
         self.write(&error.to_string(), || term::eprint_error(&error));
     }
 
-    /// Reports all later panics.
-    pub fn install_panic_hook(self) {
-        let default_hook = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            let backtrace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
-            let message = backtrace.map_or_else(|| panic.to_string(), |trace| format!("{panic}\n{trace}"));
-            self.write(&message, || default_hook(panic));
-        }));
+    /// Reports an internal error or a panic. It avoids `tracing`, in which the panic may have happened.
+    pub(super) fn report_defect(&self, message: &str, backtrace: Option<&Backtrace>) {
+        let backtrace = backtrace.map(|frames| format!("\n{frames}")).unwrap_or_default();
+        let print_text =
+            || term::eprint_line(format_args!("{} ERROR {TARGET}: {}{backtrace}", timestamp(), escape_text(message)));
+        self.write(&format!("{message}{backtrace}"), print_text);
     }
 
     fn write(&self, message: &str, print_text: impl FnOnce()) {
         match self.format {
             LogFormat::Text => print_text(),
             LogFormat::Json => {
-                let mut time = String::new();
-                // Writing to a string does not fail.
-                let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-                let line = json!({"timestamp": time, "level": "ERROR", "message": message, "target": TARGET});
+                let line = json!({"timestamp": timestamp(), "level": "ERROR", "message": message, "target": TARGET});
                 term::eprint_line(escape_json(&line.to_string()));
             }
         }
@@ -59,4 +54,11 @@ impl FatalLog {
             queue.push_error(TARGET, message);
         }
     }
+}
+
+fn timestamp() -> String {
+    let mut time = String::new();
+    // Writing to a string does not fail.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    time
 }
