@@ -6,6 +6,7 @@ import base64
 import datetime
 import http.server
 import json
+import os
 import queue
 import subprocess
 import sys
@@ -90,6 +91,7 @@ def failed_start(status, warnings):
 
 def json_log(flags, variables):
     command = [sys.argv[1], "serve", "--sql-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0", "--log-format", "json"]
+    variables = {**variables, "ATOLL_TEST_DEFECTS": os.environ.get("ATOLL_TEST_DEFECTS", os.devnull)}
     server = subprocess.run(command + flags, env=variables, stderr=subprocess.PIPE, timeout=120)
     assert server.returncode != 0
     return [json.loads(line) for line in server.stderr.splitlines()]

@@ -26,6 +26,9 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TIMEOUT_SECONDS = 120
 UNSHARE = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+# The file in which servers report their defects to the test, and its path on each host.
+DEFECTS = Path(os.environ.get("ATOLL_TEST_DEFECTS", os.devnull))
+DEFECTS_ON_HOST = "/.defects"
 
 
 @dataclass(frozen=True)
@@ -44,7 +47,7 @@ class Host:
         self.name, self.root, self.address = name, root, address
         self.log = root.parent / f"{name}.log"
         script = [f"hostname {name}", "ip link set lo up"]
-        for mount in mounts:
+        for mount in [*mounts, Mount(DEFECTS, DEFECTS_ON_HOST, read_only=False)]:
             target = shlex.quote(str(self.file(mount.target)))
             script += [
                 f"mkdir -p {target}" if mount.source.is_dir() else f'mkdir -p "$(dirname {target})"; touch {target}',
@@ -75,7 +78,7 @@ class Host:
             uid, gid = user.split(":")
             line += ["setpriv", f"--reuid={uid}", f"--regid={gid}", "--clear-groups", "--bounding-set=-all"]
             line += ["--inh-caps=-all"]
-        variables = {"PATH": PATH, **(environment or {})}
+        variables = {"PATH": PATH, "ATOLL_TEST_CHECKS": "1", "ATOLL_TEST_DEFECTS": DEFECTS_ON_HOST, **(environment or {})}
         return [*line, "env", "-i", *(f"{name}={value}" for name, value in variables.items()), *arguments]
 
     def run(

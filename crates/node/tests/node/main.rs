@@ -4,6 +4,7 @@ mod adoption;
 mod atomic;
 mod change_log;
 mod ddl;
+mod defects;
 mod fixture;
 mod groups;
 mod leaderless;

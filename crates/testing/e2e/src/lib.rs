@@ -8,6 +8,7 @@ pub mod bank;
 pub mod certificates;
 pub mod cluster;
 pub mod compare;
+pub mod defects;
 pub mod diff;
 pub mod disk;
 pub mod distributed;
@@ -52,8 +53,8 @@ pub fn is_thorough() -> bool {
     std::env::var_os("ATOLL_TEST_THOROUGH").is_some()
 }
 
-/// Returns the number that selects this run's samples (`ATOLL_TEST_SAMPLE`). `scripts/test` derives it from the names
-/// of the source files.
+/// Returns the number that selects this run's samples (`ATOLL_TEST_SAMPLE`). `scripts/test` derives it from the
+/// commit.
 ///
 /// # Panics
 /// If the variable is not a number.

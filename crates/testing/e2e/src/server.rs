@@ -1,6 +1,7 @@
 //! Private servers for tests. Each runs in a temporary directory on a free loopback port, and is stopped and removed on
 //! drop, even if the test panics.
 
+use crate::defects;
 use crate::disk::SmallDisk;
 pub use crate::ports::free_port;
 use crate::postgres::Postmaster;
@@ -437,7 +438,8 @@ impl Server for Atoll {
     }
 }
 
-/// Returns a command for the `atoll` binary: `ATOLL_TEST_BIN`, or the one built in the same profile as this test.
+/// Returns a command for the `atoll` binary: `ATOLL_TEST_BIN`, or the one built in the same profile as this test. Any
+/// [defect](defects) of its process fails the test.
 ///
 /// # Errors
 /// If the binary does not exist.
@@ -471,5 +473,6 @@ pub(crate) fn command_of(program: PathBuf) -> io::Result<Command> {
     // Many servers run at once, so each gets a fixed memory budget. That also makes their limits the same on every
     // machine.
     command.env("ATOLL_LIMITS_TOTAL_MEMORY", "2 GiB");
+    command.envs(defects::environment()?);
     Ok(command)
 }

@@ -54,7 +54,8 @@ pub(super) async fn ensure_running(folder: &Folder, config: ServeConfig) -> Resu
     let program = std::env::current_exe().map_err(|e| file("atoll".into(), e))?;
     let mut command = Command::new(program);
     // Remove the `ATOLL_*` variables. They are meant for another server, and would override the configuration file.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ATOLL_")) {
+    let is_setting = |name: &[u8]| name.starts_with(b"ATOLL_") && !name.starts_with(b"ATOLL_TEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(name.as_encoded_bytes())) {
         command.env_remove(name);
     }
     let child = command

@@ -28,6 +28,7 @@ fn run(example: &str, arguments: &[&str]) -> String {
     let working_directory = tempfile::tempdir().expect("should create a temporary directory");
     let mut command = Command::new("timeout");
     command.args(["--kill-after=30", TIMEOUT_SECONDS]).arg(repository().join("examples").join(example).join("run"));
+    command.envs(atoll_e2e::defects::environment().expect("should create a temporary file"));
     command.args(arguments).env("ATOLL", atoll.get_program()).current_dir(working_directory.path());
     let (status, text) = output(&mut command);
     assert_eq!(status, Some(0), "{text}");

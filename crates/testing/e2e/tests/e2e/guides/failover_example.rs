@@ -30,6 +30,7 @@ struct Example {
 fn script(port: u16, directory: &Path) -> TestResult<Command> {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=30", TIMEOUT_SECONDS]).arg(repository().join("examples/failover/run"));
+    command.envs(atoll_e2e::defects::environment()?);
     command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", port.to_string());
     command.env("TMPDIR", directory).current_dir(directory).stdin(Stdio::null());
     Ok(command)

@@ -28,6 +28,7 @@ impl Drop for RunningScript {
 fn start(script: &str, directory: &Path) -> TestResult<(RunningScript, String)> {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=30", "180"]).arg(repository().join("examples/leaderless").join(script));
+    command.envs(atoll_e2e::defects::environment()?);
     command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", free_port()?.to_string());
     let mut running =
         RunningScript(command.env("TMPDIR", directory).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?);

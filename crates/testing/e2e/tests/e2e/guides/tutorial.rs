@@ -60,6 +60,7 @@ fn server_grows_into_a_cluster_as_documented() -> std::io::Result<()> {
         .args(UNSHARE_OPTIONS)
         .args(["bash", "-c", &format!("{PRELUDE}{}", blocks.concat())])
         .env_clear()
+        .envs(atoll_e2e::defects::environment()?)
         .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
         .current_dir(directory.path())
         .status()?;

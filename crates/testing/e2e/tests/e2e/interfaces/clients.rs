@@ -283,6 +283,7 @@ fn console_operates_a_cluster_and_reports_its_failures() {
 fn exports_logs_to_collectors() {
     let atoll = atoll_e2e::server::atoll_command().expect("atoll binary should be built");
     let mut command = Command::new(test_env_dir().join("venv/bin/python"));
+    command.envs(atoll_e2e::defects::environment().expect("should create a temporary file"));
     run(command.arg(repository().join("tests/clients/logs_test.py")).arg(atoll.get_program()), "");
 }
 
@@ -292,6 +293,7 @@ fn exports_logs_to_opensearch() -> std::io::Result<()> {
     let programs = atoll_e2e::require!(atoll_e2e::prerequisite::installed("ATOLL_TEST_OPENSEARCH"), "OpenSearch");
     let atoll = atoll_e2e::server::atoll_command()?;
     let mut command = Command::new("python3");
+    command.envs(atoll_e2e::defects::environment()?);
     command.arg(repository().join("tests/clients/opensearch_test.py")).arg(atoll.get_program()).arg(programs);
     run(command.arg(atoll_e2e::server::free_port()?.to_string()), "");
     Ok(())

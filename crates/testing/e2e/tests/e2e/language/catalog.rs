@@ -13,6 +13,7 @@ fn catalog_page_matches_the_comparison_with_postgresql() -> std::io::Result<()> 
         .args(std::env::var_os("ATOLL_BLESS").map(|_| "--write"))
         .arg(atoll_command()?.get_program())
         .args([atoll.url(), postgres.url()])
+        .envs(atoll_e2e::defects::environment()?)
         .output()?;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())

@@ -19,6 +19,7 @@ fn run(script: &str) -> io::Result<()> {
         .arg(repository().join("tests/deployment").join(script))
         .arg(atoll.get_program())
         .arg(directory.path())
+        .envs(atoll_e2e::defects::environment()?)
         .output()
         .map_err(|error| {
             io::Error::other(format!("could not run {}: {error}; run scripts/test to install it", python.display()))

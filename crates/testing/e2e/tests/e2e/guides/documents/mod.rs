@@ -135,7 +135,8 @@ fn readme_examples_work() {
 #[test]
 fn reference_matches_the_program_and_links_resolve() -> std::io::Result<()> {
     let script = atoll_e2e::repository().join("scripts/check-manual");
-    let output = Command::new(script).arg(atoll_command()?.get_program()).output()?;
+    let output =
+        Command::new(script).arg(atoll_command()?.get_program()).envs(atoll_e2e::defects::environment()?).output()?;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
