@@ -145,7 +145,7 @@ impl Committer {
             if let Err(payload) = outcome {
                 // The panic dropped the round's requests, so their clients get an indeterminate error.
                 let text = panic_text(payload.as_ref());
-                reject_writes(shared, Error::internal(format!("the committer failed: {text}")));
+                reject_writes(shared, Error::panicked(format!("the committer failed: {text}")));
             }
         }
         if shared.write_error.get().is_none() {

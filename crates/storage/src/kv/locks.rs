@@ -363,7 +363,7 @@ impl LockOwner {
         let queue = entry.or_default();
         let is_upgrade = held.is_some();
         if queue.can_grant(self.holder, mode, is_upgrade) {
-            queue.hold(self.holder, mode);
+            queue.acquire(self.holder, mode);
             self.held.lock().record(&key, held);
             return Ok(LockRequestResult::Granted);
         }

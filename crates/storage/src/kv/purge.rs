@@ -19,7 +19,7 @@ use super::space::Space;
 use super::store::Store;
 use super::txn::{Txn, TxnOptions};
 use super::undo::fragment_of;
-use atoll_model::{Error, Result, probes};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use fjall::util::prefix_to_range;
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Readable as _, Slice};
 use std::ops::Bound;
@@ -134,11 +134,17 @@ impl Store {
             // Scans would find them in the published SSTables, which a round replaces.
             let shared = self.shared.clone();
             let round = tokio::task::spawn_blocking(move || shared.await_round()).await;
-            let timestamp = round.map_err(|error| Error::internal(format!("could not publish a purge: {error}")))??;
+            let timestamp = round.map_err(|error| task_error("could not publish a purge", &error))??;
             self.shared.snapshots.clear_caches(timestamp);
         }
         Ok(deleted)
     }
+}
+
+/// Converts the failure of a blocking task, which is cancelled if the runtime shuts down.
+fn task_error(what: &str, error: &tokio::task::JoinError) -> Error {
+    let message = format!("{what}: {error}");
+    if error.is_cancelled() { Error::new(ErrorKind::AdminShutdown, message) } else { Error::panicked(message) }
 }
 
 fn chunk_keys() -> usize {
@@ -192,7 +198,7 @@ impl<'a> Purge<'a> {
         }
         // Yielding on this thread would also delay its other tasks.
         let task = tokio::task::spawn_blocking(read);
-        task.await.map_err(|error| Error::internal(format!("could not read the keys of a fragment: {error}")))?
+        task.await.map_err(|error| task_error("could not read the keys of a fragment", &error))?
     }
 
     /// Deletes the next keys. Returns false if there are none.
@@ -234,7 +240,7 @@ impl<'a> Purge<'a> {
             let _guard = guard;
             files.run()
         });
-        task.await.map_err(|error| Error::internal(format!("could not drop the files of a fragment: {error}")))?
+        task.await.map_err(|error| task_error("could not drop the files of a fragment", &error))?
     }
 
     async fn finish(mut self) -> Result<u64> {

@@ -49,14 +49,13 @@ use super::writes::WriteLimits;
 use crate::error::{DAMAGE_HINT, io_error};
 use crate::log::{self, LogOptions, NodeLog};
 use arc_swap::ArcSwap;
-use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, catch_library_panic};
 use fjall::{Database, Keyspace};
 use parking_lot::{Condvar, Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -97,8 +96,8 @@ impl Store {
         survey.prepare_directory()?;
         let compactions = Compactions::new(options.workers);
         // A damaged file can trigger assertions in the LSM engine's recovery code.
-        let (db, [metadata, records, versions]) =
-            catch_unwind(AssertUnwindSafe(|| open_lsm(&lsm, &options, &compactions))).unwrap_or_else(|payload| {
+        let (db, [metadata, records, versions]) = catch_library_panic(|| open_lsm(&lsm, &options, &compactions))
+            .unwrap_or_else(|payload| {
                 let text = panic_text(payload.as_ref());
                 Err(Error::new(ErrorKind::DataCorrupted, format!("opening {}: {text}", lsm.display()))
                     .hint(DAMAGE_HINT))

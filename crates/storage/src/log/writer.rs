@@ -138,7 +138,7 @@ impl Writer {
     /// Performs requests until the queue is closed.
     pub(super) fn run(mut self, requests: &Receiver<Request>) {
         if catch_unwind(AssertUnwindSafe(|| self.serve(requests))).is_err() {
-            self.shared.reject_writes(&Error::internal("the log's thread failed"));
+            self.shared.reject_writes(&Error::panicked("the log's thread failed"));
         }
         if let Some(error) = self.shared.write_error.get() {
             for request in requests {

@@ -76,7 +76,7 @@ impl Builder {
     fn serve(&self, mut demand: Demand) {
         let scheduler = &self.directory.scheduler;
         let result = catch_unwind(AssertUnwindSafe(|| self.build_replica(&demand)))
-            .unwrap_or_else(|_| Err(Error::internal("the builder of column segments panicked")));
+            .unwrap_or_else(|_| Err(Error::panicked("the builder of column segments panicked")));
         match &result {
             Ok(false) => scheduler.postpone(&demand, Some(Duration::ZERO)),
             Err(error) if error.kind() != ErrorKind::AdminShutdown => {

@@ -3,7 +3,7 @@
 //! Invariant: the consumer gets the entries of the scan in order, up to its end or its first error.
 
 use crate::kv::{Slice, StoredValue};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 
@@ -27,7 +27,7 @@ pub(super) fn read_ahead<T>(
         thread::Builder::new()
             .name("atoll-read".into())
             .spawn_scoped(scope, move || send_batches(scan, &sender))
-            .map_err(|error| Error::internal(format!("could not start a thread: {error}")))?;
+            .map_err(|error| Error::new(ErrorKind::Io, format!("could not start a thread: {error}")))?;
         // The reader ends once the receiver is dropped, which must precede the end of the scope.
         let mut entries = receiver.into_iter().flatten();
         consume(&mut entries)

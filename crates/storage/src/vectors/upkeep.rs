@@ -116,7 +116,7 @@ impl Upkeep {
             return false;
         }
         let outcome = catch_unwind(AssertUnwindSafe(|| self.try_step(cx)))
-            .unwrap_or_else(|_| Err(Error::internal("the builder of vector indexes panicked")));
+            .unwrap_or_else(|_| Err(Error::panicked("the builder of vector indexes panicked")));
         outcome.unwrap_or_else(|error| {
             self.fail(cx.store, &error);
             false

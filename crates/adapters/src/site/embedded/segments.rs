@@ -5,7 +5,7 @@
 
 use super::storage::SiteStorage;
 use crate::site::sampling;
-use atoll_model::{Error, FragmentId, IndexId, Result, SiteId, Value};
+use atoll_model::{FragmentId, IndexId, Result, SiteId, Value};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Condition, Drift, KeyRange, Replica, ScanAdvisor, ScanFilter, ScanRequest};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
@@ -143,7 +143,7 @@ pub(super) fn usage(segments: &Segments, site: SiteId) -> Vec<SegmentUsage> {
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let outcome = tokio::task::spawn_blocking(work).await;
-    outcome.map_err(|error| Error::internal(format!("could not read column segments: {error}")))?
+    outcome.map_err(atoll_ports::task::join_error)?
 }
 
 #[cfg(test)]

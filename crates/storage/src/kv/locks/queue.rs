@@ -81,12 +81,17 @@ impl Queue {
         }
     }
 
-    pub(super) fn hold(&mut self, owner: Holder, mode: LockMode) {
+    /// Grants a request that has no blocker.
+    pub(super) fn acquire(&mut self, owner: Holder, mode: LockMode) {
         costly_invariant!(
             self.holders().all(|(other, held)| *other == owner || !mode.conflicts(*held)),
             "no two holders of a row lock conflict, but transaction {} gets {mode:?}",
             owner.id
         );
+        self.hold(owner, mode);
+    }
+
+    pub(super) fn hold(&mut self, owner: Holder, mode: LockMode) {
         if let Some((_, held)) = self.first.iter_mut().chain(&mut self.others).find(|(o, _)| *o == owner) {
             *held = (*held).max(mode);
         } else if self.first.is_none() {
@@ -106,7 +111,7 @@ impl Queue {
             } else if is_blocked {
                 position += 1;
             } else if let Some(next) = self.waiters.remove(position) {
-                self.hold(next.owner, next.mode);
+                self.acquire(next.owner, next.mode);
                 // If the receiver was just dropped, the lock stays held until its owner releases it.
                 let _ = next.granted.send(());
             }
