@@ -7,6 +7,7 @@
 
 pub mod columns;
 mod delay;
+mod disk_space;
 mod end_record;
 mod error;
 pub mod kv;

@@ -26,6 +26,7 @@ use super::shared::Shared;
 use super::site_writes::SiteWriteSet;
 use super::space::keyspace_name;
 use super::writes::WriteSet;
+use crate::disk_space::available_space;
 use atoll_model::probes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
 use std::collections::{BTreeMap, VecDeque};
@@ -74,7 +75,7 @@ pub(crate) fn may_start_early(shared: &Shared, writes: &WriteSet) -> bool {
         // Later changes to existing keys must not alter what is ingested.
         && writes.parts().iter().all(|part| !part.fresh)
         && bytes <= MAX_EARLY_BYTES
-        && fs4::available_space(&shared.dir).is_ok_and(|free| free / EARLY_SPACE_FACTOR > bytes.max(shared.options.disk_reserve))
+        && available_space(&shared.dir).is_ok_and(|free| free / EARLY_SPACE_FACTOR > bytes.max(shared.options.disk_reserve))
 }
 
 /// Starts to write the SSTables of an open transaction, unless too many others are doing so.

@@ -17,6 +17,7 @@ use super::shared::Shared;
 use super::space::Space;
 use super::stamped::RESERVED_KEY;
 use super::writes::{KeyState, WriteSet};
+use crate::disk_space::available_space;
 use atoll_model::{Result, probes};
 use fjall::{AnyTree, Keyspace};
 use parking_lot::Mutex;
@@ -100,7 +101,7 @@ impl CleanerState {
             && can_compact_to(keyspace, bytes.min(shared.sizes.row_bytes(space.index)));
         (is_slow || is_bloated)
             && !self.started_at.get(&space.index).is_some_and(has_old_snapshot)
-            && fs4::available_space(&shared.dir).is_ok_and(|free| free >= needed_bytes)
+            && available_space(&shared.dir).is_ok_and(|free| free >= needed_bytes)
     }
 }
 

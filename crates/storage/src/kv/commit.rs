@@ -38,6 +38,7 @@ use super::value::stamped;
 use super::versioning::Timing;
 use super::writes::WriteSet;
 use crate::delay::delay_point;
+use crate::disk_space::available_space;
 use atoll_model::{CommitTime, Error, ErrorKind, Result, clock, costly_invariant, invariant, probes};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
@@ -408,7 +409,7 @@ impl Committer {
     fn refresh_free_space(&mut self, shared: &Shared) {
         if self.space_checked.is_none_or(|checked_at| checked_at.elapsed() > DISK_CHECK_INTERVAL) {
             // If the file system does not report free space, assume that there is enough.
-            self.space_left = fs4::available_space(&shared.dir).unwrap_or(u64::MAX);
+            self.space_left = available_space(&shared.dir).unwrap_or(u64::MAX);
             self.space_checked = Some(Instant::now());
         }
     }

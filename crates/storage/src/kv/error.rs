@@ -11,6 +11,7 @@ use std::io;
 use std::path::Path;
 
 use super::tree_files::find_damaged_table;
+use crate::disk_space::available_space;
 use crate::error::{DAMAGE_HINT, io_error, is_media_error};
 
 /// The free space in bytes below which a volume is considered full when the LSM engine reports a failure without a
@@ -45,7 +46,7 @@ pub(crate) fn lsm_error(operation: &str, path: &Path, error: &fjall::Error) -> E
             format!("data directory {} is in use by another process", path.display()),
         ),
         // A worker thread of the LSM engine died, and only logged the cause.
-        fjall::Error::Poisoned => match fs4::available_space(path) {
+        fjall::Error::Poisoned => match available_space(path) {
             Ok(free) if free < DISK_FULL_THRESHOLD => {
                 Error::new(ErrorKind::DiskFull, format!("{operation} {}: no space left on the device", path.display()))
             }

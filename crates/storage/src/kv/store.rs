@@ -46,6 +46,7 @@ use super::txn::{Txn, TxnOptions};
 use super::undo::{self, UndoLog};
 use super::view::View;
 use super::writes::WriteLimits;
+use crate::disk_space::available_space;
 use crate::error::{DAMAGE_HINT, io_error};
 use crate::log::{self, LogOptions, NodeLog};
 use arc_swap::ArcSwap;
@@ -337,7 +338,7 @@ impl Store {
 
     /// Returns true if the free disk space is below the reserve, so that ordinary commits fail with `DiskFull`.
     pub fn is_disk_full(&self) -> bool {
-        fs4::available_space(&self.shared.dir).is_ok_and(|free| free < self.shared.options.disk_reserve)
+        available_space(&self.shared.dir).is_ok_and(|free| free < self.shared.options.disk_reserve)
     }
 
     /// Checks that twice the disk reserve stays free after `bytes` more are written.
@@ -346,7 +347,7 @@ impl Store {
     /// `DiskFull`.
     pub fn check_free_space(&self, bytes: u64) -> Result<()> {
         let needed = self.shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
-        let is_free = self.free_space.has(needed, Instant::now(), || fs4::available_space(&self.shared.dir));
+        let is_free = self.free_space.has(needed, Instant::now(), || available_space(&self.shared.dir));
         if is_free { Ok(()) } else { Err(super::commit::disk_full_error(&self.shared, needed)) }
     }
 

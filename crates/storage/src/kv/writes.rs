@@ -18,6 +18,7 @@ use super::space::Space;
 use super::stamped::is_stamped;
 use super::stats::Deltas;
 use super::versioning::Versioning;
+use crate::disk_space::available_space;
 use crate::error::io_error;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, ErrorKind, Result, invariant};
@@ -292,7 +293,7 @@ impl WriteSet {
     fn start_spill(&mut self, limits: &WriteLimits) -> io::Result<()> {
         // Leave the disk reserve free for the journal.
         let needed = limits.disk_reserve.saturating_add(self.bytes() as u64);
-        if fs4::available_space(&limits.dir).is_ok_and(|free| free < needed) {
+        if available_space(&limits.dir).is_ok_and(|free| free < needed) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let dir = limits.dir.clone();

@@ -11,6 +11,7 @@ use super::file::{self, ActiveFile, WriteFailure};
 use super::format::{FILE_HEADER_BYTES, Frame, LogId, StoredLog};
 use super::index::LogIndex;
 use crate::delay::delay_point;
+use crate::disk_space::available_space;
 use crate::end_record::EndRecord;
 use atoll_model::{Error, ErrorKind, Result, costly_invariant, invariant, probes};
 use bytes::Bytes;
@@ -282,7 +283,7 @@ impl Writer {
         let dir = &self.shared.dir;
         if self.space_checked.is_none_or(|checked_at| checked_at.elapsed() > DISK_CHECK_INTERVAL) {
             // If the file system does not report free space, assume that there is enough.
-            self.space_left = fs4::available_space(dir).unwrap_or(u64::MAX);
+            self.space_left = available_space(dir).unwrap_or(u64::MAX);
             self.space_checked = Some(Instant::now());
         }
         let needed = self.shared.options.disk_reserve.saturating_add(WRITE_AMPLIFICATION * bytes);

@@ -31,7 +31,8 @@ async fn exceeding_limits_returns_errors() -> TestResult {
 #[tokio::test]
 async fn disk_reserve_is_usable_only_on_request() -> TestResult {
     let dir = tempfile::tempdir()?;
-    let disk_reserve = 2 * fs4::available_space(dir.path())?;
+    let disk = nix::sys::statvfs::statvfs(dir.path())?;
+    let disk_reserve = u64::try_from(2 * u128::from(disk.blocks_available()) * u128::from(disk.fragment_size()))?;
     let store = Store::open(dir.path(), StoreOptions { disk_reserve, ..options() })?;
     let space = store.space("main")?;
     for (uses_reserve, expected) in [(false, Some(ErrorKind::DiskFull)), (true, None)] {

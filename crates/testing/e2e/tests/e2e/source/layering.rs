@@ -83,7 +83,6 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("datafusion", &["atoll-query", "atoll-session"]),
     ("moka", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll-query", "atoll-session"]),
     ("fjall", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
-    ("fs4", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
     ("openraft", &["atoll-peers"]),
     ("axum", &["atoll-front", "atoll-bench"]),
     // DataFusion depends on object_store, whose S3 client brings hyper, rustls and reqwest into `atoll-query`.
