@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Locates and installs the programs that the tests need. Sourced by scripts/test and .ci/run.
+# Locates and installs the programs that the tests need. Sourced by scripts/test, scripts/search and .ci/run.
 #
 # Invariant: a program that is already installed, or whose ATOLL_TEST_* variable names another location, is left alone.
 
@@ -19,6 +19,18 @@ has() { type -P "$@" >/dev/null; }
 
 as_root() {
     if [[ $(id -u) == 0 ]]; then "$@"; else sudo "$@"; fi
+}
+
+# Creates and prints a directory for the tests' data. On a disk, they would spend much of their time syncing and
+# deleting files.
+make_scratch() {
+    local parent=${TMPDIR:-/tmp} options free_bytes directory
+    read -r options free_bytes < <(findmnt --noheadings --bytes --output OPTIONS,AVAIL /dev/shm) || true
+    if [[ -z ${TMPDIR:-} && $options != *noexec* ]] && ((free_bytes > 6 << 30)); then
+        parent=/dev/shm
+    fi
+    # Some servers run as another user.
+    directory=$(mktemp -d "$parent/atoll.XXXX") && chmod 1777 "$directory" && echo "$directory"
 }
 
 apt_updated=no
@@ -60,6 +72,10 @@ conda_install() {
     else
         rm -rf "$directory"
     fi
+}
+
+install_postgres18() {
+    conda_install "$ATOLL_TEST_POSTGRES18" postgres18 postgresql=18 pgvector
 }
 
 install_dependencies() {
@@ -111,7 +127,7 @@ install_dependencies() {
 
 install_long_tier_dependencies() {
     has sysbench || apt_install sysbench
-    conda_install "$ATOLL_TEST_POSTGRES18" postgres18 postgresql=18 pgvector
+    install_postgres18
     conda_install "$ATOLL_TEST_MYSQL9" mysql9 mysql-server=9 mysql-client=9
     conda_install "$ATOLL_TEST_MINIO" minio minio-server
     conda_install "$ATOLL_TEST_OPENSEARCH" opensearch opensearch=3

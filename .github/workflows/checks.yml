@@ -24,29 +24,14 @@ defaults:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 240
-    # The image has the rust-version of Cargo.toml. Some tests create network namespaces and mount file systems.
-    container:
-      image: rust:1.95-bookworm
-      options: --init --privileged --tmpfs /dev/shm:exec,size=8g
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - run: git config --global --add safe.directory "$PWD"
-      - run: rustup component add clippy rustfmt
-      - run: cargo install --locked cargo-nextest@0.9.143
-      - run: .ci/run
-      - if: inputs.release
-        run: |
-          # The same settings as in .ci/run, whose dependencies are reused.
-          export ATOLL_TEST_STRICT=1 CARGO_TARGET_DIR=$HOME/.cache/atoll/target
+    uses: ./.github/workflows/test-machine.yml
+    with:
+      commands: |
+        .ci/run
+        if ${{ inputs.release == true }}; then
           scripts/test --optimized --test e2e slt differential
           scripts/test --upgrade
+        fi
 
   advisories:
     runs-on: ubuntu-24.04
