@@ -21,7 +21,7 @@ use super::versioning::Versioning;
 use crate::disk_space::available_space;
 use crate::error::io_error;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
-use atoll_model::{Error, ErrorKind, Result, invariant};
+use atoll_model::{Error, ErrorKind, Result, invariant, probes};
 use fjall::Slice;
 use std::io;
 use std::panic::resume_unwind;
@@ -40,6 +40,7 @@ const MAX_LISTED_KEY_BYTES: usize = 128;
 pub(crate) struct WriteLimits {
     dir: PathBuf,
     transaction_bytes: usize,
+    max_share_bytes: usize,
     bulk_keys: usize,
     disk_reserve: u64,
 }
@@ -47,7 +48,8 @@ pub(crate) struct WriteLimits {
 impl WriteLimits {
     pub(super) fn new(dir: PathBuf, options: &StoreOptions) -> Self {
         let StoreOptions { transaction_bytes, bulk_keys, disk_reserve, .. } = *options;
-        WriteLimits { dir, transaction_bytes, bulk_keys, disk_reserve }
+        let max_share_bytes = probes::threshold("store: memory for the buffers of a load", 32 << 10, transaction_bytes);
+        WriteLimits { dir, transaction_bytes, max_share_bytes, bulk_keys, disk_reserve }
     }
 }
 
@@ -117,7 +119,7 @@ impl WriteSet {
 
     /// Returns the memory by which a load sizes its buffers. It shrinks as other work takes more of the node's memory.
     pub(crate) fn share(&self, limits: &WriteLimits) -> usize {
-        ((BUDGET.available() + self.memory.bytes()) / 8).max(MIN_SHARE_BYTES).min(limits.transaction_bytes)
+        ((BUDGET.available() + self.memory.bytes()) / 8).max(MIN_SHARE_BYTES).min(limits.max_share_bytes)
     }
 
     /// Reserves the node's memory for the writes and `additional` bytes.
