@@ -7,11 +7,10 @@ use std::time::Duration;
 use atoll_model::Row;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use turmoil::Sim;
 
 use super::client::{Client, number};
-use super::node::{self, name};
-use super::tick;
+use super::fixture::Cluster;
+use super::world::World;
 
 /// The virtual time after which a wait fails.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -30,9 +29,10 @@ struct Mailbox {
 impl Mailbox {
     async fn serve(&self, mut client: Client) {
         loop {
+            let submitted = self.submitted.notified();
             let next = self.statements.lock().front().cloned();
             let Some(sql) = next else {
-                self.submitted.notified().await;
+                submitted.await;
                 continue;
             };
             let result = client.query(&sql).await;
@@ -43,24 +43,20 @@ impl Mailbox {
 }
 
 /// A simulated cluster with one client on each node.
-pub struct Console<'a> {
-    pub sim: Sim<'a>,
-    mailboxes: Vec<Arc<Mailbox>>,
+pub struct Console {
+    pub cluster: Cluster,
+    mailboxes: Arc<[Mailbox]>,
 }
 
-impl<'a> Console<'a> {
+impl Console {
     /// Starts the nodes, gives them the settings of a new cluster, and waits until each leads its default group.
-    pub fn start(mut sim: Sim<'a>, size: u16) -> Result<Console<'a>, String> {
-        let mut mailboxes = vec![];
-        for node in 1..=size {
-            let mailbox = Arc::new(Mailbox::default());
-            mailboxes.push(mailbox.clone());
-            sim.host(name(node), move || {
-                let mailbox = mailbox.clone();
-                node::run(node, async move |availability| mailbox.serve(Client::new(availability)).await)
-            });
-        }
-        let mut console = Console { sim, mailboxes };
+    pub fn start(world: World, size: u16) -> Result<Console, String> {
+        let mailboxes: Arc<[Mailbox]> = (0..size).map(|_| Mailbox::default()).collect();
+        let shared = mailboxes.clone();
+        let cluster = Cluster::start(world, size, async move |handle| {
+            shared[usize::from(handle.node) - 1].serve(handle.client()).await;
+        });
+        let mut console = Console { cluster, mailboxes };
         console.await_number(1, "SELECT count(DISTINCT node) FROM atoll.sites", size.into())?;
         console.query(1, "ALTER CLUSTER RESET ALL")?;
         console.await_default_groups(1)?;
@@ -80,27 +76,20 @@ impl<'a> Console<'a> {
     pub fn submit(&self, node: u16, sql: String) {
         let mailbox = &self.mailboxes[usize::from(node) - 1];
         mailbox.statements.lock().push_back(sql);
-        mailbox.submitted.notify_one();
+        // The client of a killed process still waits, and would swallow a single notification.
+        mailbox.submitted.notify_waiters();
     }
 
     /// Waits for all queued statements. Returns their results, or the first error.
     pub fn finish(&mut self) -> Result<Vec<Vec<Row>>, String> {
-        let deadline = self.sim.elapsed() + TIMEOUT;
-        while let Some(sql) = self.unfinished_statement() {
-            if self.sim.elapsed() > deadline {
-                return Err(format!("timed out: {sql}"));
-            }
-            tick(&mut self.sim)?;
-        }
+        let unfinished = || self.mailboxes.iter().find_map(|mailbox| mailbox.statements.lock().front().cloned());
+        let outcome = self.cluster.run_until("a statement has ended", TIMEOUT, || unfinished().is_none());
+        outcome.map_err(|error| format!("{error}: {}", unfinished().unwrap_or_default()))?;
         let mut results = vec![];
-        for mailbox in &self.mailboxes {
+        for mailbox in self.mailboxes.iter() {
             results.append(&mut mailbox.results.lock());
         }
         results.into_iter().collect()
-    }
-
-    fn unfinished_statement(&self) -> Option<String> {
-        self.mailboxes.iter().find_map(|mailbox| mailbox.statements.lock().front().cloned())
     }
 
     pub fn query(&mut self, node: u16, sql: &str) -> Result<Vec<Row>, String> {
@@ -110,16 +99,16 @@ impl<'a> Console<'a> {
 
     /// Repeats a query until its first value is `expected`.
     pub fn await_number(&mut self, node: u16, sql: &str, expected: i64) -> Result<(), String> {
-        let deadline = self.sim.elapsed() + TIMEOUT;
+        let deadline = self.cluster.elapsed() + TIMEOUT;
         loop {
             let result = self.query(node, sql).map(|rows| rows.first().and_then(number));
             if result == Ok(Some(expected)) {
                 return Ok(());
             }
-            if self.sim.elapsed() > deadline {
+            if self.cluster.elapsed() > deadline {
                 return Err(format!("{sql}: found {result:?}, expected {expected}"));
             }
-            self.wait(POLL_INTERVAL)?;
+            self.cluster.run_for(POLL_INTERVAL);
         }
     }
 
@@ -131,14 +120,5 @@ impl<'a> Console<'a> {
         );
         let leader = self.query(node, &sql)?.first().and_then(number).and_then(|leader| u16::try_from(leader).ok());
         leader.ok_or_else(|| format!("{table} has no leader"))
-    }
-
-    /// Advances virtual time.
-    pub fn wait(&mut self, duration: Duration) -> Result<(), String> {
-        let end = self.sim.elapsed() + duration;
-        while self.sim.elapsed() < end {
-            tick(&mut self.sim)?;
-        }
-        Ok(())
     }
 }

@@ -12,10 +12,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::child;
 use super::client::Client;
-use super::node::{self, NODES, name};
+use super::fixture::{Cluster, fixed_latency};
+use super::node::NODES;
 use super::recorder::{CounterRecorder, FLUSHES, REQUESTS};
-use super::{child, tick};
+use super::world::World;
 
 const POINT_READ: &str = "SELECT n FROM $t WHERE id = 1";
 const INDEX_LOOKUP: &str = "SELECT n FROM $t WHERE k = 1";
@@ -253,42 +255,23 @@ async fn measure_tpcb(mut clients: Vec<Client>, recorder: &CounterRecorder) -> a
     Ok(Cost::take(recorder))
 }
 
-fn simulate(_seed: u64) -> Result<Vec<Cost>, String> {
-    let recorder = CounterRecorder::default();
+fn simulate(seed: u64) -> Result<Vec<Cost>, String> {
+    let recorder = CounterRecorder::install()?;
     let costs = Arc::new(Mutex::new(Vec::<Cost>::new()));
-    // The stores flush on their own threads, which a local recorder would miss.
-    metrics::set_global_recorder(recorder.clone()).map_err(|error| error.to_string())?;
-    let latency = Duration::from_millis(1);
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(Duration::from_secs(600))
-        .min_message_latency(latency)
-        .max_message_latency(latency)
-        .tcp_capacity(1024)
-        .build();
-    for node in 1..=NODES {
-        let shared = (recorder.clone(), costs.clone());
-        sim.host(name(node), move || {
-            let (recorder, costs) = shared.clone();
-            node::run(node, async move |availability| {
-                let result = run_client(node, Client::new(availability.clone()), &recorder, &costs).await;
-                result.expect("statements should succeed without faults");
-                // This node has the last turn.
-                if node == 1 {
-                    let clients = (0..TPCB_CLIENTS).map(|_| Client::new(availability.clone())).collect();
-                    let cost = measure_tpcb(clients, &recorder).await.expect("TPC-B should succeed without faults");
-                    costs.lock().push(cost);
-                }
-                std::future::pending::<()>().await;
-            })
-        });
-    }
-    while sim.elapsed() < Duration::from_secs(120) {
-        tick(&mut sim)?;
-        if costs.lock().len() > BUDGETS.len() {
-            return Ok(costs.lock().clone());
+    let shared = costs.clone();
+    let world = World::new(seed, fixed_latency(Duration::from_millis(1)));
+    let mut cluster = Cluster::start(world, NODES, async move |handle| {
+        let result = run_client(handle.node, handle.client(), &recorder, &shared).await;
+        result.expect("statements should succeed without faults");
+        // This node has the last turn.
+        if handle.node == 1 {
+            let clients = (0..TPCB_CLIENTS).map(|_| handle.client()).collect();
+            let cost = measure_tpcb(clients, &recorder).await.expect("TPC-B should succeed without faults");
+            shared.lock().push(cost);
         }
-    }
-    Err("the clients did not finish".to_owned())
+    });
+    cluster.run_until("the clients have finished", Duration::from_secs(120), || costs.lock().len() > BUDGETS.len())?;
+    Ok(costs.lock().clone())
 }
 
 #[test]

@@ -12,12 +12,12 @@ use std::time::Duration;
 use atoll_sim::Rng;
 use parking_lot::Mutex;
 use tokio::time::sleep;
-use turmoil::Sim;
 
+use super::child::explore;
 use super::client::{Client, number};
-use super::node::{self, NODES, name};
-use super::{Fault, FaultKind, RECOVERY_TIMEOUT, explore, network, tick};
-use crate::cluster::AvailabilityWatch;
+use super::fixture::{Cluster, RECOVERY_TIMEOUT, random_latency};
+use super::node::{self, NODES};
+use super::world::{Link, World};
 
 const TABLES: [(&str, &str); 4] = [
     ("catching_up", "replicas = 2, replication = 'all', on_replica_down = 'catch_up'"),
@@ -40,17 +40,15 @@ struct Observations {
     /// The nodes that have read every table and seen all replicas serving since they last started.
     healthy_nodes: BTreeSet<u16>,
     last_error: String,
-    violation: Option<String>,
 }
 
 type Shared = Arc<Mutex<Observations>>;
 
-async fn run_client(node: u16, availability: AvailabilityWatch, observations: Shared) {
-    let mut client = Client::new(availability);
+async fn run_client(node: u16, mut client: Client, observations: &Shared) {
     client.wait_for_sites().await;
     loop {
         sleep(Duration::from_millis(300)).await;
-        match step(node, &mut client, &observations).await {
+        match step(node, &mut client, observations).await {
             Ok(0) => drop(observations.lock().healthy_nodes.insert(node)),
             Ok(not_serving) => observations.lock().last_error = format!("{not_serving} replicas are not serving"),
             Err(error) => observations.lock().last_error = format!("node {node}: {error}"),
@@ -89,35 +87,36 @@ async fn read(node: u16, table: &str, client: &mut Client, observations: &Shared
     let expected = observations.lock().acknowledged.get(table).cloned().unwrap_or_default();
     let present = client.query(&format!("SELECT id FROM {table}")).await?.iter().filter_map(number).collect();
     let missing: Vec<_> = expected.difference(&present).collect();
-    if !missing.is_empty() {
-        observations.lock().violation.get_or_insert(format!("{table} at node {node} lacks the rows {missing:?}"));
-    }
+    assert!(missing.is_empty(), "{table} at node {node} lacks the rows {missing:?}");
     Ok(())
 }
 
-/// Advances virtual time until `is_done` holds.
-fn run_until_done(
-    sim: &mut Sim<'_>,
-    observations: &Shared,
-    description: &str,
-    is_done: impl Fn(&Observations, Duration) -> bool,
-) -> Result<(), String> {
-    let started_at = sim.elapsed();
-    while !is_done(&observations.lock(), sim.elapsed() - started_at) {
-        if sim.elapsed() - started_at > RECOVERY_TIMEOUT {
-            return Err(format!("timed out waiting for {description}: {}", observations.lock().last_error));
-        }
-        tick(sim)?;
-        observations.lock().violation.clone().map_or(Ok(()), Err)?;
-    }
-    Ok(())
-}
-
-fn run_until_healthy(sim: &mut Sim<'_>, observations: &Shared) -> Result<(), String> {
+fn run_until_healthy(cluster: &mut Cluster, observations: &Shared) -> Result<(), String> {
     observations.lock().healthy_nodes.clear();
-    run_until_done(sim, observations, "all replicas", |observations, _| {
+    let outcome = cluster.run_until("all replicas serve", RECOVERY_TIMEOUT, || {
+        let observations = observations.lock();
         observations.pending.is_empty() && observations.healthy_nodes.len() == usize::from(NODES)
-    })
+    });
+    outcome.map_err(|error| format!("{error}: {}", observations.lock().last_error))
+}
+
+/// Kills a random node, or disturbs one of its links, for a while.
+fn run_with_fault(cluster: &mut Cluster, rng: &mut Rng) {
+    let node = rng.between(1, u64::from(NODES)) as u16;
+    let peer = (node + rng.below(usize::from(NODES) - 1) as u16) % NODES + 1;
+    let duration = Duration::from_millis(rng.between(50, 4000));
+    if rng.chance(500) {
+        cluster.kill(node);
+        cluster.run_for(duration);
+        cluster.start_node(node);
+        return;
+    }
+    let (outbound, inbound) = [(Link::Cut, Link::Cut), (Link::Cut, Link::Open), (Link::Held, Link::Held)][rng.below(3)];
+    tracing::info!(node, peer, ?outbound, ?inbound, ?duration, "link fails");
+    cluster.world.set_link(node, peer, outbound);
+    cluster.world.set_link(peer, node, inbound);
+    cluster.run_for(duration);
+    cluster.set_links(node, peer, Link::Open);
 }
 
 /// Replaces the directory `to` with a copy of `from`. If `from` is `None`, only removes `to`.
@@ -134,19 +133,15 @@ pub fn replace(to: &Path, from: Option<&Path>) -> Result<(), String> {
 fn simulate(seed: u64) -> Result<usize, String> {
     let mut rng = Rng::new(seed);
     let observations = Shared::default();
-    let mut sim = network(seed, &mut rng);
-    for node in 1..=NODES {
-        let observations = observations.clone();
-        sim.host(name(node), move || {
-            let observations = observations.clone();
-            node::run(node, async move |availability| run_client(node, availability, observations.clone()).await)
-        });
-    }
+    let shared = observations.clone();
+    let world = World::new(seed, random_latency(&mut rng));
+    let mut cluster =
+        Cluster::start(world, NODES, async move |handle| run_client(handle.node, handle.client(), &shared).await);
     let create = |(table, options)| {
         format!("CREATE TABLE {table} (id bigint PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 3, {options})")
     };
     observations.lock().pending.extend(TABLES.map(create));
-    run_until_healthy(&mut sim, &observations)?;
+    run_until_healthy(&mut cluster, &observations)?;
 
     let restored_round = rng.below(2);
     for round in 0..2 {
@@ -155,29 +150,25 @@ fn simulate(seed: u64) -> Result<usize, String> {
         let backup = Path::new("backup");
         let is_restored = round == restored_round;
         if is_restored {
-            sim.crash(name(victim));
+            cluster.kill(victim);
             replace(backup, Some(&disk))?;
-            sim.bounce(name(victim));
-            run_until_healthy(&mut sim, &observations)?;
+            cluster.start_node(victim);
+            run_until_healthy(&mut cluster, &observations)?;
         }
         if round > 0 {
             observations.lock().pending.extend(TABLES.map(|(table, _)| format!("SPLIT FRAGMENT {table}_0")));
-            run_until_healthy(&mut sim, &observations)?;
+            run_until_healthy(&mut cluster, &observations)?;
         }
         tracing::info!(victim, is_restored, "replacing a disk");
-        sim.crash(name(victim));
+        cluster.kill(victim);
         replace(&disk, is_restored.then_some(backup))?;
-        let downtime = Duration::from_millis(rng.between(0, 3000));
-        run_until_done(&mut sim, &observations, "the restart", |_, elapsed| elapsed >= downtime)?;
-        sim.bounce(name(victim));
+        cluster.run_for(Duration::from_millis(rng.between(0, 3000)));
+        cluster.start_node(victim);
         // Delay the network fault. If the node that founded the cluster restarts with an empty disk, its peers must
         // contact it first, or it would found a new cluster.
-        run_until_done(&mut sim, &observations, "the fault", |_, elapsed| elapsed >= Duration::from_secs(1))?;
-        let fault = Fault::begin(&mut sim, FaultKind::random(&mut rng), &mut rng);
-        let duration = Duration::from_millis(rng.between(50, 4000));
-        run_until_done(&mut sim, &observations, "the end of the fault", |_, elapsed| elapsed >= duration)?;
-        fault.end(&mut sim);
-        run_until_healthy(&mut sim, &observations)?;
+        cluster.run_for(Duration::from_secs(1));
+        run_with_fault(&mut cluster, &mut rng);
+        run_until_healthy(&mut cluster, &observations)?;
     }
     let rows = observations.lock().acknowledged.values().map(BTreeSet::len).sum();
     Ok(rows)

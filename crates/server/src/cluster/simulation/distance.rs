@@ -7,15 +7,12 @@ use std::time::Duration;
 
 use atoll_model::Row;
 
+use super::child::explore;
 use super::console::Console;
-use super::explore;
-use super::node::{NODES, name};
+use super::node::NODES;
+use super::world::{Latency, Link, World};
 
-const MIN_LATENCY: Duration = Duration::from_millis(75);
-const MAX_LATENCY: Duration = Duration::from_millis(100);
-
-/// The step of virtual time.
-const STEP: Duration = Duration::from_millis(5);
+const LATENCY: Latency = Latency { min: Duration::from_millis(75), max: Duration::from_millis(100) };
 
 /// The longest time from the loss of a node until all rows can be written again.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -35,82 +32,72 @@ const GROUP_ROLES: &str = "SELECT leader, epoch, elections FROM atoll.groups ORD
 /// Writes to every group.
 const UPDATE_ALL: &str = "WITH changed AS (UPDATE t SET n = n + 1 RETURNING id) SELECT count(*) FROM changed";
 
-fn roles(console: &mut Console<'_>) -> Result<Vec<Row>, String> {
+fn roles(console: &mut Console) -> Result<Vec<Row>, String> {
     Ok([console.query(2, CLUSTER_ROLES)?, console.query(2, GROUP_ROLES)?].concat())
 }
 
-fn keeps_its_leaders(console: &mut Console<'_>) -> Result<(), String> {
+fn keeps_its_leaders(console: &mut Console) -> Result<(), String> {
     let before = roles(console)?;
     for id in 1..=ROWS {
         console.submit(id % NODES + 1, format!("UPDATE t SET n = n + 1 WHERE id = {id}"));
     }
     console.finish()?;
     console.query(3, "CREATE TABLE before_faults (id int PRIMARY KEY)")?;
-    console.wait(Duration::from_secs(5))?;
+    console.cluster.run_for(Duration::from_secs(5));
     assert_eq!(roles(console)?, before);
     Ok(())
 }
 
-fn ignores_a_returning_node(console: &mut Console<'_>) -> Result<(), String> {
+fn ignores_a_returning_node(console: &mut Console) -> Result<(), String> {
     let before = console.query(2, CLUSTER_ROLES)?;
     for peer in [1, 2] {
-        console.sim.hold(name(3), name(peer));
+        console.cluster.set_links(3, peer, Link::Held);
     }
-    console.wait(Duration::from_secs(4))?;
+    console.cluster.run_for(Duration::from_secs(4));
     for peer in [1, 2] {
-        console.sim.release(name(3), name(peer));
+        console.cluster.set_links(3, peer, Link::Open);
     }
-    console.wait(RETURN_TIME)?;
+    console.cluster.run_for(RETURN_TIME);
     console.await_default_groups(2)?;
     assert_eq!(console.query(2, CLUSTER_ROLES)?, before);
     Ok(())
 }
 
 /// The first node is the coordinator and the Raft leader, and leads a group.
-fn fails_over(console: &mut Console<'_>) -> Result<(), String> {
+fn fails_over(console: &mut Console) -> Result<(), String> {
     console.await_number(2, "SELECT node FROM atoll.nodes WHERE is_coordinator AND is_leader", 1)?;
-    console.sim.crash(name(1));
-    let crashed_at = console.sim.elapsed();
+    console.cluster.kill(1);
+    let crashed_at = console.cluster.elapsed();
     console.await_number(2, UPDATE_ALL, ROWS.into())?;
-    let outage = console.sim.elapsed() - crashed_at;
+    let outage = console.cluster.elapsed() - crashed_at;
     tracing::info!(?outage, "all rows are writable again");
     assert!(outage <= FAILOVER_TIMEOUT, "the failover took {outage:?}");
     console.query(3, "CREATE TABLE after_failover (id int PRIMARY KEY)")?;
-    console.sim.bounce(name(1));
+    console.cluster.start_node(1);
     console.await_default_groups(2)?;
     console.await_number(1, "SELECT count(*) FROM t WHERE n >= 2 AND n = (SELECT max(n) FROM t)", ROWS.into())
 }
 
 /// No statement fails during the handovers.
-fn follows_its_clients(console: &mut Console<'_>, statements: &[String]) -> Result<(), String> {
+fn follows_its_clients(console: &mut Console, statements: &[String]) -> Result<(), String> {
     console.query(2, "ALTER CLUSTER RESET leaders_follow_clients")?;
-    let deadline = console.sim.elapsed() + Duration::from_secs(60);
+    let deadline = console.cluster.elapsed() + Duration::from_secs(60);
     while !console.query(2, "SELECT 1 FROM atoll.groups WHERE leader IS DISTINCT FROM 'node2'")?.is_empty() {
-        assert!(console.sim.elapsed() < deadline, "{:?}", console.query(2, GROUP_ROLES));
+        assert!(console.cluster.elapsed() < deadline, "{:?}", console.query(2, GROUP_ROLES));
         for sql in statements {
             console.submit(2, sql.clone());
         }
         console.finish()?;
     }
     let before = console.query(2, GROUP_ROLES)?;
-    console.wait(Duration::from_secs(3))?;
+    console.cluster.run_for(Duration::from_secs(3));
     assert_eq!(console.query(2, GROUP_ROLES)?, before);
     console.query(2, "ALTER CLUSTER SET leaders_follow_clients = off")?;
     console.await_default_groups(2)
 }
 
 fn simulate(seed: u64) -> Result<u64, String> {
-    let sim = turmoil::Builder::new()
-        .rng_seed(seed)
-        .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(STEP)
-        .min_message_latency(MIN_LATENCY)
-        .max_message_latency(MAX_LATENCY)
-        .tcp_capacity(1024)
-        .build();
-    // The default curve has mostly short latencies.
-    sim.set_message_latency_curve(2.0);
-    let console = &mut Console::start(sim, NODES)?;
+    let console = &mut Console::start(World::new(seed, LATENCY), NODES)?;
     console.query(1, "ALTER CLUSTER SET leaders_follow_clients = off")?;
     console.query(1, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (fragments = 3)")?;
     console.query(1, &format!("INSERT INTO t SELECT generate_series(1, {ROWS}), 0"))?;
@@ -123,7 +110,7 @@ fn simulate(seed: u64) -> Result<u64, String> {
     // Follower reads attract the leaders too, because each waits for a round trip.
     console.query(2, "SET atoll.local_reads = on")?;
     follows_its_clients(console, &vec!["SELECT n FROM t WHERE n >= 0".to_owned(); 10])?;
-    Ok(console.sim.elapsed().as_secs())
+    Ok(console.cluster.elapsed().as_secs())
 }
 
 #[test]

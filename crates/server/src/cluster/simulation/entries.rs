@@ -4,7 +4,6 @@
 //! from the moment that it reaches the leader.
 
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,13 +14,13 @@ use atoll_ports::site::{Branch, BranchOptions, Replica, RowChange, Site};
 use atoll_sim::{Run, Trace};
 use futures::FutureExt as _;
 
+use super::child;
 use super::client::Client;
-use super::node::{self, NODES, name};
-use super::{RECOVERY_TIMEOUT, child, tick};
+use super::fixture::{fixed_latency, run_on_first_node};
+use super::world::World;
 use crate::cluster::process::ThisNode;
 
-/// The latency of the network, and the step of virtual time.
-const STEP: Duration = Duration::from_millis(5);
+const LATENCY: Duration = Duration::from_millis(5);
 
 /// The entry for a value whose fragment this node leads.
 struct LocalEntry {
@@ -110,35 +109,9 @@ async fn check(mut client: Client, process: Weak<ThisNode>) -> Result<()> {
     Ok(())
 }
 
-fn simulate(_seed: u64) -> Result<(), String> {
-    let is_done = Arc::new(AtomicBool::new(false));
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(Duration::from_secs(600))
-        .tick_duration(STEP)
-        .min_message_latency(STEP)
-        .max_message_latency(STEP)
-        .tcp_capacity(1024)
-        .build();
-    for node in 1..=NODES {
-        let is_done = is_done.clone();
-        sim.host(name(node), move || {
-            let is_done = is_done.clone();
-            node::run_with_parts(node, async move |availability, _, process| {
-                if node == 1 {
-                    check(Client::new(availability), process).await.expect("nothing should fail without faults");
-                    is_done.store(true, Ordering::Relaxed);
-                }
-                std::future::pending::<()>().await;
-            })
-        });
-    }
-    while !is_done.load(Ordering::Relaxed) {
-        if sim.elapsed() > 2 * RECOVERY_TIMEOUT {
-            return Err("the checks did not finish".to_owned());
-        }
-        tick(&mut sim)?;
-    }
-    Ok(())
+fn simulate(seed: u64) -> Result<(), String> {
+    let world = World::new(seed, fixed_latency(LATENCY));
+    run_on_first_node(world, async |handle| check(handle.client(), handle.process.clone()).await)
 }
 
 #[test]

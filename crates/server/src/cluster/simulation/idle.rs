@@ -2,17 +2,16 @@
 //! requests with which it creates tables beforehand.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::recorder::{CounterRecorder, FLUSHES, REQUESTS};
 use atoll_sim::{Run, Trace};
 use tokio::time::sleep;
 
+use super::child;
 use super::client::Client;
-use super::node::{self, NODES, name};
-use super::{RECOVERY_TIMEOUT, child, tick};
+use super::fixture::{fixed_latency, run_on_first_node};
+use super::recorder::{CounterRecorder, FLUSHES, REQUESTS};
+use super::world::World;
 
 /// Time for the work that follows the last statement, such as trimming logs, and for the stores to count as idle.
 const SETTLE_TIME: Duration = Duration::from_secs(27);
@@ -58,44 +57,15 @@ async fn set_up(mut client: Client, recorder: &CounterRecorder) -> atoll_model::
     Ok(())
 }
 
-fn simulate(_seed: u64) -> Result<BTreeMap<String, u64>, String> {
-    let recorder = CounterRecorder::default();
-    let is_idle = Arc::new(AtomicBool::new(false));
-    metrics::set_global_recorder(recorder.clone()).map_err(|error| error.to_string())?;
-    let latency = Duration::from_millis(1);
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(Duration::from_secs(600))
-        .min_message_latency(latency)
-        .max_message_latency(latency)
-        .tcp_capacity(1024)
-        .build();
-    for node in 1..=NODES {
-        let shared = (recorder.clone(), is_idle.clone());
-        sim.host(name(node), move || {
-            let (recorder, is_idle) = shared.clone();
-            node::run(node, async move |availability| {
-                if node == 1 {
-                    set_up(Client::new(availability), &recorder)
-                        .await
-                        .expect("statements should succeed without faults");
-                    is_idle.store(true, Ordering::Relaxed);
-                }
-                std::future::pending::<()>().await;
-            })
-        });
-    }
-    while !is_idle.load(Ordering::Relaxed) {
-        if sim.elapsed() > RECOVERY_TIMEOUT + SETTLE_TIME {
-            return Err("the cluster did not start".to_owned());
-        }
-        tick(&mut sim)?;
-    }
-    take_counts(&recorder);
-    let end = sim.elapsed() + PERIOD;
-    while sim.elapsed() < end {
-        tick(&mut sim)?;
-    }
-    Ok(take_counts(&recorder))
+fn simulate(seed: u64) -> Result<BTreeMap<String, u64>, String> {
+    let recorder = CounterRecorder::install()?;
+    let world = World::new(seed, fixed_latency(Duration::from_millis(1)));
+    run_on_first_node(world, async move |handle| {
+        set_up(handle.client(), &recorder).await?;
+        take_counts(&recorder);
+        sleep(PERIOD).await;
+        Ok(take_counts(&recorder))
+    })
 }
 
 #[test]

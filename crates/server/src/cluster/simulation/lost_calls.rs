@@ -10,10 +10,11 @@ use atoll_sim::{Run, Trace};
 use super::child;
 use super::client::number;
 use super::console::Console;
-use super::node::{NODES, name};
+use super::fixture::fixed_latency;
+use super::node::NODES;
+use super::world::{Link, World};
 
 const LATENCY: Duration = Duration::from_millis(40);
-const STEP: Duration = Duration::from_millis(5);
 
 /// The times of the fault, which fall on the request, the replication, its acknowledgement and the response.
 const DELAYS_MS: [u64; 4] = [20, 60, 100, 140];
@@ -29,24 +30,24 @@ enum Loss {
     Responses,
 }
 
-fn check(console: &mut Console<'_>, loss: Loss, delay: Duration) -> Result<(), String> {
+fn check(console: &mut Console, loss: Loss, delay: Duration) -> Result<(), String> {
     let leader = console.leader_of(1, "counter")?;
     let caller = leader % NODES + 1;
     // The first run sends definitions.
     let before = console.query(caller, INCREMENT)?.first().and_then(number).ok_or("the row is missing")?;
     console.submit(caller, INCREMENT.to_owned());
-    console.wait(delay)?;
+    console.cluster.run_for(delay);
     let result = match loss {
         Loss::Leader => {
-            console.sim.crash(name(leader));
+            console.cluster.kill(leader);
             let result = console.finish();
-            console.sim.bounce(name(leader));
+            console.cluster.start_node(leader);
             result
         }
         Loss::Responses => {
-            console.sim.partition_oneway(name(leader), name(caller));
-            console.wait(PARTITION_TIME)?;
-            console.sim.repair_oneway(name(leader), name(caller));
+            console.cluster.world.set_link(leader, caller, Link::Cut);
+            console.cluster.run_for(PARTITION_TIME);
+            console.cluster.world.set_link(leader, caller, Link::Open);
             console.finish()
         }
     };
@@ -65,15 +66,7 @@ fn check(console: &mut Console<'_>, loss: Loss, delay: Duration) -> Result<(), S
 }
 
 fn simulate(seed: u64) -> Result<(), String> {
-    let sim = turmoil::Builder::new()
-        .rng_seed(seed)
-        .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(STEP)
-        .min_message_latency(LATENCY)
-        .max_message_latency(LATENCY)
-        .tcp_capacity(1024)
-        .build();
-    let console = &mut Console::start(sim, NODES)?;
+    let console = &mut Console::start(World::new(seed, fixed_latency(LATENCY)), NODES)?;
     console.query(1, "ALTER CLUSTER SET leaders_follow_clients = off")?;
     console.query(1, "CREATE TABLE counter (id int PRIMARY KEY, n bigint)")?;
     console.query(1, "INSERT INTO counter VALUES (1, 0)")?;

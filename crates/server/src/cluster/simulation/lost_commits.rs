@@ -14,8 +14,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::client::Client;
-use super::node::{self, NODES, name};
-use super::{child, costs, tick};
+use super::fixture::{Cluster, RECOVERY_TIMEOUT, fixed_latency};
+use super::node::NODES;
+use super::world::World;
+use super::{child, costs};
 
 const VICTIM: u16 = 2;
 const CLIENTS: usize = 6;
@@ -80,41 +82,20 @@ async fn run_clients(node: u16, connect: impl Fn() -> Client, history: &Mutex<Hi
     if node == 1 { check_rows(&mut connect(), history).await } else { Ok(()) }
 }
 
-fn simulate(_seed: u64) -> std::result::Result<(), String> {
+fn simulate(seed: u64) -> Result<(), String> {
     let history = Arc::new(Mutex::new(History::default()));
-    let latency = Duration::from_millis(2);
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(Duration::from_secs(120))
-        .min_message_latency(latency)
-        .max_message_latency(latency)
-        .tcp_capacity(1024)
-        .build();
-    for node in 1..=NODES {
-        let history = history.clone();
-        sim.host(name(node), move || {
-            let history = history.clone();
-            node::run(node, async move |availability| {
-                let result = run_clients(node, || Client::new(availability.clone()), &history).await;
-                result.expect("the table should be created and read");
-                std::future::pending::<()>().await;
-            })
-        });
-    }
-    let mut is_killed = false;
-    while sim.elapsed() < Duration::from_secs(100) {
-        tick(&mut sim)?;
-        if !is_killed && history.lock().started >= TRANSACTIONS {
-            sim.crash(name(VICTIM));
-            is_killed = true;
-        }
-        if history.lock().is_checked {
-            return Ok(());
-        }
-    }
-    Err("the clients did not finish".to_owned())
+    let shared = history.clone();
+    let world = World::new(seed, fixed_latency(Duration::from_millis(2)));
+    let mut cluster = Cluster::start(world, NODES, async move |handle| {
+        let result = run_clients(handle.node, || handle.client(), &shared).await;
+        result.expect("the table should be created and read");
+    });
+    cluster.run_until("the clients are busy", RECOVERY_TIMEOUT, || history.lock().started >= TRANSACTIONS)?;
+    cluster.kill(VICTIM);
+    cluster.run_until("the rows are checked", RECOVERY_TIMEOUT, || history.lock().is_checked)
 }
 
 #[test]
-fn lost_commit_responses_are_resolved() -> std::result::Result<(), String> {
+fn lost_commit_responses_are_resolved() -> Result<(), String> {
     child::run(Run { seed: 1, trace: Trace::Printed }, simulate)
 }

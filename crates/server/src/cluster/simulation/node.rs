@@ -1,146 +1,269 @@
-//! A simulated node: the lifecycle of a server process, without client listeners.
+//! A simulated node: the lifecycle of a server process as in `atoll serve`, without client listeners.
+//!
+//! The process also plays its own operator, who restarts it if an error of the disk has disabled its store.
 
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::collections::BTreeMap;
+use std::future::pending;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use atoll_adapters::transport::sockets::{Connection, Listener, Sockets};
-use atoll_macros::dyn_async;
-use atoll_model::NodeId;
+use atoll_adapters::transport::EventLoop;
+use atoll_model::{DefaultReplication, ErrorKind, NodeId, probes};
 use atoll_storage::{Store, StoreOptions};
-use tokio::runtime::Handle;
-use turmoil::net::{TcpListener, TcpStream};
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
-use super::traffic::CountedStream;
+use super::client::Client;
+use super::world::{self, World};
 use crate::cluster::process::ThisNode;
 use crate::cluster::statement_runtime::Runtimes;
-use crate::cluster::{self, AvailabilityWatch, RunningNode};
+use crate::cluster::{self, AvailabilityWatch, OpenOptions, RunningNode};
+use crate::components::{self, StartError};
 use crate::config::{ClusterConfig, ServeConfig};
-use crate::units::Span;
+use crate::memory::MemorySizes;
+use crate::reclaim;
+use crate::units::{ByteSize, Span};
+use crate::wiring::Standalone;
 
-/// Number of nodes. They are numbered from 1.
+/// The number of nodes in the simulations with a fixed scenario. Nodes are numbered from 1.
 pub const NODES: u16 = 3;
 
-/// A node's port is this base plus its number.
-const BASE_PORT: u16 = 7000;
+/// The time for which clients continue after a shutdown has begun.
+const DRAIN_TIME: Duration = Duration::from_millis(500);
+/// The time after which a process exits without completing its shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which the operator looks at the store, and the time that the operator then takes to restart it.
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
+const OPERATOR_DELAY: Duration = Duration::from_millis(2500);
 
-/// Returns a node's host name.
-pub fn name(node: u16) -> String {
-    format!("node{node}")
-}
-
-/// Returns a node's address. Nodes without certificates must use the loopback interface, so the port identifies the
-/// node.
-fn address(node: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, BASE_PORT + node))
-}
+/// The stop signal of each node's latest process.
+static STOP_SIGNALS: Mutex<BTreeMap<u16, Arc<Notify>>> = Mutex::new(BTreeMap::new());
 
 /// Returns a node's data directory. The path is relative, so that it is the same in every run.
 pub fn directory(node: u16) -> PathBuf {
-    name(node).into()
+    format!("node{node}").into()
 }
 
-/// The simulated network, as one node uses it.
-#[derive(Debug)]
-struct SimulatedSockets {
+#[derive(Clone)]
+pub struct NodeOptions {
+    pub config: ServeConfig,
+    pub store: StoreOptions,
+    /// True if a thread of its own serves the requests of other nodes, as in a real process.
+    pub has_event_loop: bool,
+}
+
+impl NodeOptions {
+    /// Returns the options of a node in the cluster that node 1 founds.
+    pub fn member(node: u16) -> NodeOptions {
+        let standalone = NodeOptions::standalone();
+        let config = ServeConfig {
+            data: directory(node),
+            node_id: Some(node),
+            default_replication: DefaultReplication::None,
+            join: if node == 1 { vec![] } else { vec![world::address(1).to_string()] },
+            cluster: ClusterConfig { addr: world::address(node).into(), ..ClusterConfig::default() },
+            ..standalone.config
+        };
+        NodeOptions { config, ..standalone }
+    }
+
+    /// Returns the options of a standalone server on the machine of node 1.
+    pub fn standalone() -> NodeOptions {
+        let config = ServeConfig { data: directory(1), lock_timeout: Span::seconds(5), ..ServeConfig::default() };
+        // With several workers, the first one spins.
+        let store = StoreOptions { workers: 1, ..StoreOptions::default() };
+        NodeOptions { config: config.with_memory_sizes(), store, has_event_loop: false }
+    }
+}
+
+/// What the clients of a process can reach.
+#[derive(Clone)]
+pub struct NodeHandle {
+    pub node: u16,
+    pub availability: AvailabilityWatch,
+    pub store: Weak<Store>,
+    /// Empty on a standalone server.
+    pub process: Weak<ThisNode>,
+}
+
+impl NodeHandle {
+    pub fn client(&self) -> Client {
+        Client::new(self.availability.clone())
+    }
+}
+
+/// Starts one process. It ends when the node exits by itself, but not when `clients` ends. The clients begin once the
+/// node has started, and are dropped during its shutdown.
+pub fn start<F: Future<Output = ()> + 'static>(
+    world: &mut World,
     node: u16,
+    options: NodeOptions,
+    clients: impl FnOnce(NodeHandle) -> F + Send + 'static,
+) {
+    let stop = Arc::new(Notify::new());
+    STOP_SIGNALS.lock().insert(node, stop.clone());
+    world.start(node, move || run(node, options, stop, Box::new(move |handle| clients(handle).boxed_local())));
 }
 
-#[dyn_async]
-impl Sockets for SimulatedSockets {
-    async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
-        let connected = TcpStream::connect((name(to.port() - BASE_PORT), to.port())).await;
-        // Report every failure as a timeout. turmoil reports a partition as a refused connection, which the caller
-        // would take to mean that the process is down.
-        let stream = connected.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?;
-        Ok(Box::new(CountedStream { node: self.node, stream }))
-    }
-
-    async fn listen(&self, bind_address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, bind_address.port())).await?;
-        Ok(Box::new(SimulatedListener { node: self.node, listener, address: bind_address }))
+/// Makes the node's process drain and shut down, like SIGTERM.
+pub fn request_shutdown(node: u16) {
+    if let Some(stop) = STOP_SIGNALS.lock().get(&node) {
+        stop.notify_one();
     }
 }
 
-struct SimulatedListener {
-    node: u16,
-    listener: TcpListener,
-    address: SocketAddr,
-}
+type Clients = LocalBoxFuture<'static, ()>;
 
-#[dyn_async]
-impl Listener for SimulatedListener {
-    fn address(&self) -> io::Result<SocketAddr> {
-        Ok(self.address)
-    }
-
-    async fn accept(&mut self) -> io::Result<(Box<dyn Connection>, SocketAddr)> {
-        let (stream, from) = self.listener.accept().await?;
-        Ok((Box::new(CountedStream { node: self.node, stream }), from))
-    }
-}
-
-/// A guard that simulates a crash when dropped. Dropping it also breaks the reference cycles that would keep the store
-/// open, because the next incarnation must open the store.
-struct Process(RunningNode);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.0.startup_task.abort();
-        if let Some(terms) = self.0.process.terms.get() {
-            terms.services.transactions.clear();
-            let sessions = terms.sessions.lock().take();
-            drop(sessions);
-        }
-    }
-}
-
-/// Runs a node and its clients until it is killed. Like a supervisor, restarts the node if it exits by itself.
-pub async fn run(node: u16, clients: impl AsyncFn(AvailabilityWatch)) -> turmoil::Result {
-    run_with_store(node, async move |availability, _| clients(availability).await).await
-}
-
-/// Like [`run`], but the clients can also inspect the node's store.
-pub async fn run_with_store(node: u16, clients: impl AsyncFn(AvailabilityWatch, Weak<Store>)) -> turmoil::Result {
-    run_with_parts(node, async move |availability, store, _| clients(availability, store).await).await
-}
-
-/// Like [`run_with_store`], but the clients can also reach the node's replica groups.
-pub async fn run_with_parts(
-    node: u16,
-    clients: impl AsyncFn(AvailabilityWatch, Weak<Store>, Weak<ThisNode>),
-) -> turmoil::Result {
-    loop {
-        match start(node).await {
-            Ok((member, availability, store)) => {
-                let process = Process(member);
-                clients(availability, store, Arc::downgrade(&process.0.process)).await;
-            }
-            Err(error) => tracing::info!(node, "could not start node: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
-async fn start(node: u16) -> Result<(RunningNode, AvailabilityWatch, Weak<Store>), Box<dyn std::error::Error>> {
-    let options = StoreOptions { workers: 1, disk_reserve: 0, ..StoreOptions::default() };
-    let store = Arc::new(Store::open(directory(node), options)?);
-    let weak_store = Arc::downgrade(&store);
-    let config = ServeConfig {
-        data: directory(node),
-        node_id: Some(node),
-        default_replication: atoll_model::DefaultReplication::None,
-        join: if node == 1 { vec![] } else { vec![address(1).to_string()] },
-        cluster: ClusterConfig { addr: address(node).into(), ..ClusterConfig::default() },
-        lock_timeout: Span::seconds(5),
-        ..ServeConfig::default()
+async fn run(node: u16, options: NodeOptions, stop: Arc<Notify>, clients: Box<dyn FnOnce(NodeHandle) -> Clients>) {
+    let started = tokio::select! {
+        biased;
+        started = Box::pin(Server::start(node, &options)) => started,
+        () = stop.notified() => return,
     };
-    let sockets = Arc::new(SimulatedSockets { node });
-    let runtimes = Runtimes { statements: Handle::current(), background: Handle::current(), event_loop: None };
-    let (mut member, availability) =
-        cluster::start_without_listeners(&config, NodeId(node), store, sockets, runtimes).await?;
-    member.until_started().await?;
-    Ok((member, availability, weak_store))
+    let server = match started {
+        Ok(server) => server,
+        Err(error) => return report_failed_start(node, &error),
+    };
+    let mut clients = clients(server.handle(node)).then(|()| pending::<()>()).boxed_local();
+    tokio::select! {
+        biased;
+        () = stop.notified() => tracing::info!(node, "stopping"),
+        () = server.restart_requested() => tracing::info!(node, "restarting to replace the damaged store"),
+        () = until_disabled(node, &server.store) => tracing::info!(node, "restarting because the store rejects writes"),
+        () = &mut clients => {}
+    }
+    if timeout(SHUTDOWN_TIMEOUT, Box::pin(server.shutdown(clients))).await.is_err() {
+        tracing::info!(node, "exiting before the shutdown is complete");
+    }
+}
+
+fn report_failed_start(node: u16, error: &StartError) {
+    tracing::info!(node, "could not start node: {error}");
+    match error {
+        StartError::Damaged(_) => report_damage(node),
+        StartError::Engine(error) if error.kind() == ErrorKind::DataCorrupted => report_damage(node),
+        _ => {}
+    }
+}
+
+/// No crash and no failed write may look like damage, although a node often repairs that unnoticed.
+fn report_damage(node: u16) {
+    if !world::injected_errors(node).in_reads {
+        probes::rare("unexpected: disk: an intact store counts as damaged");
+    }
+}
+
+/// Returns some time after the store has begun to reject writes.
+async fn until_disabled(node: u16, store: &Store) {
+    loop {
+        if let Some(damage) = store.damage() {
+            tracing::debug!(node, %damage, "the store is damaged");
+            report_damage(node);
+        }
+        if store.write_error().is_some() {
+            break;
+        }
+        sleep(INSPECTION_INTERVAL).await;
+    }
+    let injected = world::injected_errors(node);
+    if !injected.in_reads && !injected.in_writes {
+        probes::rare("unexpected: disk: a store rejects writes without an error of its disk");
+    }
+    sleep(OPERATOR_DELAY).await;
+}
+
+/// The counterpart of [`RunningServer`](crate::wiring::RunningServer).
+struct Server {
+    backend: Backend,
+    store: Arc<Store>,
+}
+
+enum Backend {
+    Standalone(Standalone),
+    Clustered(RunningNode, AvailabilityWatch),
+}
+
+impl Server {
+    async fn start(node: u16, options: &NodeOptions) -> Result<Server, StartError> {
+        let config = &options.config;
+        let Some(me) = config.node_id.map(NodeId) else {
+            let store = components::open_store(config, options.store.clone()).await?;
+            start_reclaiming(config, &store);
+            return Ok(Server { backend: Backend::Standalone(Standalone::open(config, &store).await?), store });
+        };
+        let opening = OpenOptions { store: options.store.clone(), sockets: world::sockets(node), has_listeners: false };
+        let store = cluster::open_store(config, me, opening).await?;
+        if config.data.join("damaged").exists() {
+            report_damage(node);
+        }
+        start_reclaiming(config, &store);
+        let joining = async {
+            let sockets = world::sockets(node);
+            let started = cluster::start_without_listeners(config, me, store.clone(), sockets, runtimes(options));
+            let (mut member, availability) = started.await?;
+            member.until_started().await?;
+            Ok::<_, StartError>(Backend::Clustered(member, availability))
+        };
+        let backend = joining.await.map_err(|error| cluster::explain_failed_start(&config.data, &store, error))?;
+        Ok(Server { backend, store })
+    }
+
+    fn handle(&self, node: u16) -> NodeHandle {
+        let (availability, process) = match &self.backend {
+            Backend::Standalone(standalone) => (standalone.database.clone(), Weak::new()),
+            Backend::Clustered(member, availability) => (availability.clone(), Arc::downgrade(&member.process)),
+        };
+        NodeHandle { node, availability, store: Arc::downgrade(&self.store), process }
+    }
+
+    async fn restart_requested(&self) {
+        if let Backend::Clustered(member, _) = &self.backend
+            && member.must_restart().wait_for(|must_restart| *must_restart).await.is_ok()
+        {
+            return;
+        }
+        pending().await
+    }
+
+    async fn shutdown(self, clients: Clients) {
+        let drained = timeout(DRAIN_TIME, clients).map(drop);
+        match self.backend {
+            Backend::Standalone(Standalone { node, database, disk }) => {
+                drained.await;
+                drop((database, disk));
+                if let Err(error) = node.close().await {
+                    tracing::info!(%error, "could not close the node cleanly");
+                }
+            }
+            Backend::Clustered(member, availability) => {
+                member.drain(drained).await;
+                drop(availability);
+                member.shutdown().await;
+            }
+        }
+        if let Err(error) = self.store.close() {
+            tracing::info!(%error, "could not close the storage");
+        }
+    }
+}
+
+fn start_reclaiming(config: &ServeConfig, store: &Arc<Store>) {
+    // All nodes share one budget, and a killed process never returns its part.
+    let total = ByteSize::mib(64 << 10);
+    reclaim::start(Arc::downgrade(store), MemorySizes { total, ..MemorySizes::of(config) });
+}
+
+/// The runtimes have no I/O driver, which would block the whole simulation.
+fn runtimes(options: &NodeOptions) -> Runtimes {
+    let start_event_loop = || {
+        let runtime = Builder::new_current_thread().enable_time().build();
+        runtime.and_then(|runtime| EventLoop::drive("atoll-nodes", runtime)).expect("a simulated thread should start")
+    };
+    let event_loop = options.has_event_loop.then(start_event_loop);
+    Runtimes { statements: Handle::current(), background: Handle::current(), event_loop }
 }

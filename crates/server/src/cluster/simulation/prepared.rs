@@ -10,12 +10,13 @@ use atoll_sim::{Rng, Run, Trace};
 use atoll_storage::Store;
 use parking_lot::Mutex;
 use tokio::time::sleep;
-use turmoil::Sim;
 
+use super::child;
 use super::client::Client;
 use super::disks::replace;
-use super::node::{self, NODES, name};
-use super::{child, network, tick};
+use super::fixture::{Cluster, random_latency};
+use super::node::{self, NODES};
+use super::world::World;
 
 /// The node that runs the statements. It is not the coordinator, which sweeps all participants after any failure.
 const WRITER: u16 = 2;
@@ -31,6 +32,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(5);
 struct State {
     /// A statement that the writer repeats until it succeeds.
     pending: Option<&'static str>,
+    /// A killed process never drops its store, so the test must clear this.
     victim_store: Weak<Store>,
 }
 
@@ -57,56 +59,36 @@ async fn run_writer(mut client: Client, state: &Mutex<State>) {
     }
 }
 
-/// Advances virtual time until `is_done`, which receives the time that has passed, returns true.
-fn run_until(sim: &mut Sim<'_>, description: &str, is_done: impl Fn(Duration) -> bool) -> Result<(), String> {
-    let started_at = sim.elapsed();
-    while !is_done(sim.elapsed() - started_at) {
-        if sim.elapsed() - started_at > STEP_TIMEOUT {
-            return Err(format!("timed out waiting until {description}"));
-        }
-        tick(sim)?;
-    }
-    println!("{description}: at {:?}", sim.elapsed());
-    Ok(())
-}
-
 fn simulate(seed: u64) -> Result<(), String> {
     let state = Arc::new(Mutex::new(State::default()));
-    let mut sim = network(seed, &mut Rng::new(seed));
-    for node in 1..=NODES {
-        let state = state.clone();
-        sim.host(name(node), move || {
-            let state = state.clone();
-            node::run_with_store(node, async move |availability, store| {
-                match node {
-                    WRITER => run_writer(Client::new(availability), &state).await,
-                    VICTIM => state.lock().victim_store = store,
-                    _ => {}
-                }
-                std::future::pending::<()>().await;
-            })
-        });
-    }
+    let shared = state.clone();
+    let world = World::new(seed, random_latency(&mut Rng::new(seed)));
+    let mut cluster = Cluster::start(world, NODES, async move |handle| match handle.node {
+        WRITER => run_writer(handle.client(), &shared).await,
+        VICTIM => shared.lock().victim_store = handle.store.clone(),
+        _ => {}
+    });
     let submit = |sql| state.lock().pending = Some(sql);
-    let is_idle = |_| state.lock().is_idle();
+    let is_idle = || state.lock().is_idle();
     let disk = node::directory(VICTIM);
     let backup = Path::new("backup");
 
     submit("CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY) WITH (sites = 'node2, node3', replication = 'all')");
-    run_until(&mut sim, "the table exists", is_idle)?;
+    cluster.run_until("the table exists", STEP_TIMEOUT, is_idle)?;
     submit("INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING");
-    run_until(&mut sim, "the branch is prepared", |_| state.lock().prepared_count() == Some(1))?;
-    sim.crash(name(VICTIM));
+    cluster.run_until("the branch is prepared", STEP_TIMEOUT, || state.lock().prepared_count() == Some(1))?;
+    cluster.kill(VICTIM);
+    state.lock().victim_store = Weak::new();
     replace(backup, Some(&disk))?;
-    sim.bounce(name(VICTIM));
-    run_until(&mut sim, "the transaction has finished", is_idle)?;
-    run_until(&mut sim, "recovery is idle", |elapsed| elapsed > SETTLING_TIME)?;
+    cluster.start_node(VICTIM);
+    cluster.run_until("the transaction has finished", STEP_TIMEOUT, is_idle)?;
+    cluster.run_for(SETTLING_TIME);
 
-    sim.crash(name(VICTIM));
+    cluster.kill(VICTIM);
     state.lock().victim_store = Weak::new();
     replace(&disk, Some(backup))?;
-    sim.bounce(name(VICTIM));
-    run_until(&mut sim, "the restored branch is resolved", is_idle)
+    cluster.start_node(VICTIM);
+    cluster.run_until("the restored branch is resolved", STEP_TIMEOUT, is_idle)
 }
 
 #[test]

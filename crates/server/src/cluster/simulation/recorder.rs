@@ -21,6 +21,13 @@ pub struct CounterRecorder(Arc<Mutex<Counters>>);
 type Counters = BTreeMap<(String, String), Arc<AtomicU64>>;
 
 impl CounterRecorder {
+    /// Records the counters of all threads from now on.
+    pub fn install() -> Result<CounterRecorder, String> {
+        let recorder = CounterRecorder::default();
+        metrics::set_global_recorder(recorder.clone()).map_err(|error| error.to_string())?;
+        Ok(recorder)
+    }
+
     /// Resets the counters of a metric, and returns them by their first label.
     pub fn take_by_label(&self, metric: &str) -> BTreeMap<String, u64> {
         let counters = self.0.lock();

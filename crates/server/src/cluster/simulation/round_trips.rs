@@ -10,7 +10,8 @@ use atoll_sim::{Rng, Run, Trace};
 
 use super::child;
 use super::console::Console;
-use super::node::name;
+use super::fixture::fixed_latency;
+use super::world::{Link, World};
 
 /// Where the client and the tables are.
 const SITUATIONS: [&str; 3] = ["at the leader", "at another node", "sharded"];
@@ -61,8 +62,8 @@ const PARTITIONS: u64 = 36;
 /// The time that a message takes during the measurements.
 const LATENCY: Duration = Duration::from_millis(40);
 
-/// The step of virtual time, and the latency during the set-up.
-const STEP: Duration = Duration::from_millis(4);
+/// The time that a message takes during the set-up.
+const SET_UP_LATENCY: Duration = Duration::from_millis(4);
 
 /// The updates before each situation, which give the timestamp lease the time to move.
 const WARM_UP_RUNS: usize = 30;
@@ -70,7 +71,7 @@ const WARM_UP_RUNS: usize = 30;
 /// The runs of an operation, of which the median counts. One more precedes them.
 const RUNS: usize = 5;
 
-fn create_tables(console: &mut Console<'_>, schema: &str, layout: &str) -> Result<(), String> {
+fn create_tables(console: &mut Console, schema: &str, layout: &str) -> Result<(), String> {
     console.query(1, &format!("CREATE SCHEMA {schema}; SET search_path = {schema}"))?;
     console.query(1, &SCHEMA.replace(":layout", layout))?;
     for value in 0..PARTITIONS {
@@ -82,19 +83,19 @@ fn create_tables(console: &mut Console<'_>, schema: &str, layout: &str) -> Resul
 }
 
 /// Runs an operation once, and returns its round trips.
-fn run(console: &mut Console<'_>, node: u16, statements: &[&str], rng: &mut Rng) -> Result<f64, String> {
-    let started_at = console.sim.elapsed();
+fn run(console: &mut Console, node: u16, statements: &[&str], rng: &mut Rng) -> Result<f64, String> {
+    let started_at = console.cluster.elapsed();
     for sql in statements {
         let old = rng.between(1, ROWS).to_string();
         let new = rng.between(1 << 32, 1 << 60).to_string();
         console.submit(node, sql.replace(":old", &old).replace(":new", &new));
     }
     console.finish()?;
-    Ok((console.sim.elapsed() - started_at).div_duration_f64(2 * LATENCY))
+    Ok((console.cluster.elapsed() - started_at).div_duration_f64(2 * LATENCY))
 }
 
 /// Returns the round trips of each operation at a node.
-fn measure(console: &mut Console<'_>, node: u16, schema: &str) -> Result<Vec<f64>, String> {
+fn measure(console: &mut Console, node: u16, schema: &str) -> Result<Vec<f64>, String> {
     let rng = &mut Rng::new(node.into());
     console.query(node, &format!("SET search_path = {schema}"))?;
     for _ in 0..WARM_UP_RUNS {
@@ -113,15 +114,7 @@ fn measure(console: &mut Console<'_>, node: u16, schema: &str) -> Result<Vec<f64
 /// Returns the round trips of each operation, for each of the [`SITUATIONS`].
 fn simulate(size: u64) -> Result<Vec<Vec<f64>>, String> {
     let size = u16::try_from(size).map_err(|error| error.to_string())?;
-    let sim = turmoil::Builder::new()
-        .rng_seed(1)
-        .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(STEP)
-        .min_message_latency(STEP)
-        .max_message_latency(STEP)
-        .tcp_capacity(1024)
-        .build();
-    let console = &mut Console::start(sim, size)?;
+    let console = &mut Console::start(World::new(1, fixed_latency(SET_UP_LATENCY)), size)?;
     console.query(1, "ALTER CLUSTER SET leaders_follow_clients = off")?;
     create_tables(console, "together", "")?;
     let leader = console.leader_of(1, "together.a")?;
@@ -129,7 +122,7 @@ fn simulate(size: u64) -> Result<Vec<Vec<f64>>, String> {
     create_tables(console, "sharded", &format!("WITH (fragments = {})", 4 * size))?;
     for node in 1..=size {
         for peer in 1..node {
-            console.sim.set_link_latency(name(node), name(peer), LATENCY);
+            console.cluster.set_links(node, peer, Link::Slow(LATENCY - SET_UP_LATENCY));
         }
     }
     let situations = [(leader, "together"), (other, "together"), (other, "sharded")];
@@ -145,7 +138,7 @@ fn check_size(size: u64) -> Result<(), String> {
             let count = measured[situation][operation];
             let report = format!("{count:.1} of {budget} round trips, {}: {sql}", SITUATIONS[situation]);
             println!("{report}");
-            // Each message also takes up to one step. A commit that waits for no other node would not be durable.
+            // Timers add a little. A commit that waits for no other node would not be durable.
             let least = if sql.starts_with("UPDATE") || sql.starts_with("INSERT") { 0.9 } else { 0.0 };
             if !(least..=f64::from(budget) * 1.1 + 0.5).contains(&count) {
                 failures.push(report);

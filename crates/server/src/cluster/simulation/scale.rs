@@ -11,10 +11,12 @@ use std::time::Duration;
 use atoll_sim::{Rng, Run, Trace};
 use serde::{Deserialize, Serialize};
 
+use super::child;
 use super::client::number;
 use super::console::Console;
+use super::fixture::fixed_latency;
 use super::recorder::{CounterRecorder, REQUESTS};
-use super::{child, traffic};
+use super::world::{Received, World};
 
 /// The requests of a statement whose participants are all on different nodes, and whose commit shares no batch. A small
 /// cluster needs fewer, because a node leads some of the rows itself, and because it has fewer timestamp servers.
@@ -74,8 +76,7 @@ const ROUNDS: usize = 3;
 const MIN_RUNS: u16 = 30;
 const MIN_RUNS_PER_NODE: u16 = 4;
 
-/// The latency of the network, and the step of virtual time.
-const STEP: Duration = Duration::from_millis(5);
+const LATENCY: Duration = Duration::from_millis(5);
 
 /// Time for the work that follows a statement, such as notifying the followers.
 const TAIL: Duration = Duration::from_millis(300);
@@ -104,10 +105,10 @@ struct Load {
 
 impl Load {
     /// Returns the load since the previous call, which was `period` ago.
-    fn take(voters: &BTreeSet<i64>, period: Duration) -> Load {
-        let counts = traffic::take();
+    fn take(world: &mut World, voters: &BTreeSet<i64>, period: Duration) -> Load {
+        let counts = world.take_traffic();
         let rate = |count: u64| count as f64 / period.as_secs_f64();
-        let highest = |of_voters: bool, value: fn(&traffic::Received) -> u64| {
+        let highest = |of_voters: bool, value: fn(&Received) -> u64| {
             let nodes = counts.iter().filter(|(node, _)| voters.contains(&i64::from(**node)) == of_voters);
             rate(nodes.map(|(_, received)| value(received)).max().unwrap_or(0))
         };
@@ -153,14 +154,8 @@ fn take_requests(recorder: &CounterRecorder) -> Requests {
 }
 
 /// Runs a statement `runs` times on each node, with random keys. Returns the time that this takes.
-fn run_everywhere(
-    console: &mut Console<'_>,
-    size: u16,
-    sql: &str,
-    runs: u16,
-    rng: &mut Rng,
-) -> Result<Duration, String> {
-    let started_at = console.sim.elapsed();
+fn run_everywhere(console: &mut Console, size: u16, sql: &str, runs: u16, rng: &mut Rng) -> Result<Duration, String> {
+    let started_at = console.cluster.elapsed();
     for node in 1..=size {
         for _ in 0..runs {
             let old = rng.between(1, ROWS).to_string();
@@ -171,23 +166,14 @@ fn run_everywhere(
     let results = console.finish()?;
     let expected_rows = usize::from(sql.starts_with("SELECT"));
     assert!(results.iter().all(|rows| rows.len() == expected_rows), "{sql}: {results:?}");
-    console.wait(TAIL)?;
-    Ok(console.sim.elapsed() - started_at)
+    console.cluster.run_for(TAIL);
+    Ok(console.cluster.elapsed() - started_at)
 }
 
 fn simulate(size: u64) -> Result<Measurement, String> {
     let size = u16::try_from(size).map_err(|error| error.to_string())?;
-    let recorder = CounterRecorder::default();
-    metrics::set_global_recorder(recorder.clone()).map_err(|error| error.to_string())?;
-    let sim = turmoil::Builder::new()
-        .rng_seed(1)
-        .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(STEP)
-        .min_message_latency(STEP)
-        .max_message_latency(STEP)
-        .tcp_capacity(1024)
-        .build();
-    let console = &mut Console::start(sim, size)?;
+    let recorder = CounterRecorder::install()?;
+    let console = &mut Console::start(World::new(1, fixed_latency(LATENCY)), size)?;
     let columns = "id bigint PRIMARY KEY, code bigint UNIQUE, v int";
     console.query(1, &format!("CREATE TABLE a ({columns}) WITH (fragments = {})", 4 * size))?;
     console.query(1, &format!("INSERT INTO a SELECT i, i, 0 FROM generate_series(1, {ROWS}) i"))?;
@@ -199,17 +185,17 @@ fn simulate(size: u64) -> Result<Measurement, String> {
         run_everywhere(console, size, operation.sql, 2, rng)?;
     }
     let is_large = size > 9;
-    console.wait(if is_large { LARGE_SETTLE_TIME } else { SETTLE_TIME })?;
+    console.cluster.run_for(if is_large { LARGE_SETTLE_TIME } else { SETTLE_TIME });
 
     take_requests(&recorder);
     let earlier_requests = if is_large {
-        console.wait(IDLE_PERIOD)?;
+        console.cluster.run_for(IDLE_PERIOD);
         Some(take_requests(&recorder))
     } else {
         None
     };
-    traffic::take();
-    console.wait(IDLE_PERIOD)?;
+    console.cluster.world.take_traffic();
+    console.cluster.run_for(IDLE_PERIOD);
     let mut idle_requests = take_requests(&recorder);
     // The requests of a job that runs in only one of the periods must not be deducted from those of the statements.
     if let Some(earlier) = &earlier_requests {
@@ -217,7 +203,7 @@ fn simulate(size: u64) -> Result<Measurement, String> {
             *count = f64::min(*count, earlier.get(service).copied().unwrap_or(0.0));
         }
     }
-    let idle = Load::take(&voters, IDLE_PERIOD);
+    let idle = Load::take(&mut console.cluster.world, &voters, IDLE_PERIOD);
 
     let runs = (MIN_RUNS / size).max(MIN_RUNS_PER_NODE);
     let mut operations = vec![];
@@ -230,7 +216,7 @@ fn simulate(size: u64) -> Result<Measurement, String> {
                 let idle_count = idle_requests.get(service).copied().unwrap_or(0.0);
                 *count = (*count - idle_count * period.div_duration_f64(IDLE_PERIOD)) / f64::from(runs * size);
             }
-            rounds.push(Round { requests, load: Load::take(&voters, period) });
+            rounds.push(Round { requests, load: Load::take(&mut console.cluster.world, &voters, period) });
         }
         rounds.sort_by(|a, b| a.total().total_cmp(&b.total()));
         operations.push(rounds);

@@ -12,17 +12,20 @@ use atoll_model::{ErrorKind, Result};
 use atoll_sim::{Rng, Run, Trace};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use turmoil::Sim;
 
+use super::child::{self, explore};
 use super::client::Client;
 use super::disks::replace;
-use super::node::{self, NODES, name};
-use super::{RECOVERY_TIMEOUT, child, explore, network, tick};
+use super::fixture::{Cluster, RECOVERY_TIMEOUT, random_latency};
+use super::node::{self, NODES};
+use super::world::World;
 
 /// The node that runs the statements, and leads the group.
 const WRITER: u16 = 1;
 /// The time for which the other nodes try to read without it.
 const OUTAGE: Duration = Duration::from_secs(8);
+/// The time in which two nodes take over from the third.
+const FAILOVER_TIME: Duration = Duration::from_secs(4);
 
 const SETUP: &str = "CREATE TABLE t (id bigint PRIMARY KEY) PARTITION BY HASH (id)
     WITH (fragments = 1, replicas = 3, replication = 'quorum')";
@@ -137,53 +140,46 @@ async fn read(node: u16, client: &mut Client, observations: &Mutex<Observations>
     Ok(())
 }
 
-struct Simulation<'a> {
-    sim: Sim<'a>,
+struct Simulation {
+    cluster: Cluster,
     rng: Rng,
     observations: Arc<Mutex<Observations>>,
 }
 
-impl Simulation<'_> {
+impl Simulation {
     fn start(seed: u64) -> Result<Self, String> {
         let mut rng = Rng::new(seed);
-        let mut sim = network(seed, &mut rng);
+        let world = World::new(seed, random_latency(&mut rng));
         let observations = Arc::new(Mutex::new(Observations::default()));
-        for node in 1..=NODES {
-            let observations = observations.clone();
-            sim.host(name(node), move || {
-                let observations = observations.clone();
-                node::run(node, async move |availability| {
-                    run_client(node, Client::new(availability), &observations).await;
-                })
-            });
-        }
-        let mut simulation = Simulation { sim, rng, observations };
+        let shared = observations.clone();
+        let cluster = Cluster::start(world, NODES, async move |handle| {
+            run_client(handle.node, handle.client(), &shared).await;
+        });
+        let mut simulation = Simulation { cluster, rng, observations };
         simulation.execute(SETUP.to_owned())?;
         simulation.run_until_healthy()?;
         Ok(simulation)
     }
 
-    /// Advances virtual time until `is_done` holds.
-    fn run_until(&mut self, goal: &str, is_done: impl Fn(&Observations, Duration) -> bool) -> Result<(), String> {
-        let started_at = self.sim.elapsed();
-        while !is_done(&self.observations.lock(), self.sim.elapsed() - started_at) {
-            if self.sim.elapsed() - started_at > RECOVERY_TIMEOUT {
-                return Err(format!("timed out waiting for {goal}: {}", self.observations.lock().last_error));
-            }
-            tick(&mut self.sim)?;
-            self.observations.lock().violation.clone().map_or(Ok(()), Err)?;
-        }
-        Ok(())
+    /// Advances virtual time until `is_done` holds, and fails if a client has seen a violation by then.
+    fn run_until(&mut self, goal: &str, is_done: impl Fn(&Observations) -> bool) -> Result<(), String> {
+        let outcome = self.cluster.run_until(goal, RECOVERY_TIMEOUT, || {
+            let observations = self.observations.lock();
+            observations.violation.is_some() || is_done(&observations)
+        });
+        let observations = self.observations.lock();
+        outcome.map_err(|error| format!("{error}: {}", observations.last_error))?;
+        observations.violation.clone().map_or(Ok(()), Err)
     }
 
     fn run_until_healthy(&mut self) -> Result<(), String> {
         self.observations.lock().not_voting.fill(None);
-        self.run_until("all members", |observations, _| observations.not_voting.iter().all(|count| *count == Some(0)))
+        self.run_until("all members vote", |observations| observations.not_voting.iter().all(|count| *count == Some(0)))
     }
 
     fn execute(&mut self, sql: String) -> Result<(), String> {
         self.observations.lock().pending = Some(sql);
-        self.run_until("a statement", |observations, _| observations.pending.is_none())
+        self.run_until("a statement succeeds", |observations| observations.pending.is_none())
     }
 
     fn insert_row(&mut self) -> Result<(), String> {
@@ -205,8 +201,8 @@ impl Simulation<'_> {
         let damaged = if self.rng.chance(500) { 2 } else { 3 };
         let lagging = if damaged == 2 { 3 } else { 2 };
         tracing::info!(?loss, damaged, lagging, "losing the end of a log");
-        self.sim.crash(name(lagging));
-        self.run_until("the failover", |_, elapsed| elapsed >= Duration::from_secs(4))?;
+        self.cluster.kill(lagging);
+        self.cluster.run_for(FAILOVER_TIME);
         self.insert_row()?;
         let older = PathBuf::from("older");
         replace(&older, Some(&node::directory(damaged)))?;
@@ -215,13 +211,13 @@ impl Simulation<'_> {
         } else {
             self.insert_row()?;
         }
-        self.sim.crash(name(damaged));
-        self.sim.crash(name(WRITER));
+        self.cluster.kill(damaged);
+        self.cluster.kill(WRITER);
         loss.inflict(&node::directory(damaged), &older)?;
-        self.sim.bounce(name(damaged));
-        self.sim.bounce(name(lagging));
-        self.run_until("the end of the outage", |_, elapsed| elapsed >= OUTAGE)?;
-        self.sim.bounce(name(WRITER));
+        self.cluster.start_node(damaged);
+        self.cluster.start_node(lagging);
+        self.cluster.run_for(OUTAGE);
+        self.cluster.start_node(WRITER);
         self.run_until_healthy()
     }
 
@@ -230,10 +226,10 @@ impl Simulation<'_> {
         tracing::info!("cutting the power");
         self.insert_row()?;
         for node in 1..=NODES {
-            self.sim.crash(name(node));
+            self.cluster.kill(node);
             edit_log(&node::directory(node), |bytes, end| bytes[end - 16..end].fill(0x5a))?;
         }
-        (1..=NODES).for_each(|node| self.sim.bounce(name(node)));
+        (1..=NODES).for_each(|node| self.cluster.start_node(node));
         self.run_until_healthy()
     }
 }

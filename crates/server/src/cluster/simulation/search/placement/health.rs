@@ -1,0 +1,58 @@
+//! Checks that a cluster without faults comes to rest by itself, and that its replicas then agree.
+
+use atoll_model::{Catalog, Row, Value};
+
+use super::catalog;
+use crate::cluster::simulation::search::workload::{Context, Failure, Verdict, ensure};
+
+/// Describes everything that the catalog does not show, and that recovery must still finish.
+const UNSETTLED: &str = "\
+    SELECT format('node %s is %s', node, state) FROM atoll.nodes WHERE state <> 'alive' \
+    UNION ALL SELECT format('%s is in doubt at %s: %s', transaction_name, site, problem) FROM atoll.in_doubt \
+    UNION ALL SELECT format('group %s has leader %L and problem %L', name, leader, problem) FROM atoll.groups \
+        WHERE leader IS NULL OR problem IS NOT NULL \
+    UNION ALL SELECT format('%s is %s in group %s: %s', member, role, group_name, problem) FROM atoll.group_members \
+        WHERE role NOT IN ('leader', 'follower')";
+
+/// The position of `kind` in the result of `VERIFY`.
+const KIND: usize = 3;
+
+/// Returns [`Failure::Pending`] while anything is in doubt, stale, moving, being built or without a leader.
+pub async fn check_settled(cx: &mut Context) -> Verdict {
+    if let Some(change) = unfinished_change(&*catalog(cx).await?) {
+        return Err(Failure::Pending(change));
+    }
+    let problems = cx.client.query(UNSETTLED).await?;
+    if problems.is_empty() { Ok(()) } else { Err(Failure::Pending(format!("{problems:?}"))) }
+}
+
+fn unfinished_change(catalog: &Catalog) -> Option<String> {
+    for table in catalog.tables().values() {
+        if table.change_id().is_some() {
+            return Some(format!("the fragments of table {} are changing", table.name));
+        }
+        for fragment in &table.fragments {
+            if fragment.lost || !fragment.joining.is_empty() || !fragment.stale_replicas.is_empty() {
+                return Some(format!("not all replicas serve in {fragment:?}"));
+            }
+        }
+    }
+    let building = catalog.global_indexes().all().into_iter().find(|entries| !entries.state.is_complete);
+    building.map(|entries| format!("global index {} is being built", entries.name()))
+}
+
+/// Checks that all replicas and indexes of all tables agree.
+pub async fn check_replicas(cx: &mut Context) -> Verdict {
+    verify(cx, "ALL").await
+}
+
+/// Runs `VERIFY` on `ALL` or on a `TABLE t`. Returns [`Failure::Pending`] if it could not read every replica.
+pub async fn verify(cx: &mut Context, scope: &str) -> Verdict {
+    let report = cx.client.query(&format!("VERIFY {scope}")).await?;
+    let has_kind = |row: &Row, kind: &str| matches!(&row[KIND], Value::Text(own) if own == kind);
+    ensure(!report.is_empty(), || format!("VERIFY {scope} has checked no table"))?;
+    let findings = report.iter().filter(|row| !has_kind(row, "summary"));
+    let (outages, defects): (Vec<&Row>, Vec<&Row>) = findings.partition(|row| has_kind(row, "unavailable"));
+    ensure(defects.is_empty(), || format!("VERIFY has found {defects:?}"))?;
+    if outages.is_empty() { Ok(()) } else { Err(Failure::Pending(format!("VERIFY has found {outages:?}"))) }
+}

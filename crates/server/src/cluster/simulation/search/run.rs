@@ -1,0 +1,253 @@
+//! The phases of one run: the setup, the faults, the recovery and the checks.
+//!
+//! Invariant under test: once the faults have ended, every node writes again within [`WRITE_TIMEOUT`], and every
+//! statement returns. No operator intervenes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use atoll_sim::Rng;
+
+use super::clients::{Assignment, Clients, Job};
+use super::draw::one_of;
+use super::faults::FaultKind;
+use super::load::Load;
+use super::machines::Machines;
+use super::nemesis::Nemesis;
+use super::options::{draw_limits, draw_store_options};
+use super::probe::SearchProbe;
+use super::report::Report;
+use super::roster::Roster;
+use super::scenario::Scenario;
+use super::workload::{self, Failure, Verdict, is_transient};
+use super::workloads::Role;
+use crate::cluster::simulation::node::{self, NodeOptions};
+use crate::cluster::simulation::world::{self, World};
+use crate::units::Span;
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for each other job after the faults, and for each job of the setup.
+const JOB_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest time for which the scenario does not notice that a process has ended or that the roster has changed.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
+
+/// Runs the scenario of a seed.
+pub fn simulate(seed: u64) -> Result<Report, String> {
+    let mut rng = Rng::new(seed);
+    let scenario = Scenario::draw(&mut rng)?;
+    tracing::info!("{scenario:?}");
+    let mut run = Run::new(seed, scenario, rng);
+    let result =
+        run.set_up().and_then(|()| run.inject_faults()).and_then(|()| run.recover()).and_then(|()| run.check());
+    result.map_err(|error| format!("{error}\nat {:.3?} in {:?}", run.now(), run.scenario))?;
+    Ok(run.into_report())
+}
+
+struct Run {
+    scenario: Scenario,
+    rng: Rng,
+    /// The seed of the nodes' options, which stay the same across restarts.
+    options_seed: u64,
+    probe: SearchProbe,
+    roster: Arc<Roster>,
+    machines: Machines,
+    clients: Clients,
+    report: Report,
+}
+
+impl Run {
+    fn new(seed: u64, scenario: Scenario, mut rng: Rng) -> Run {
+        let roster = Arc::new(Roster::new(scenario.shape.nodes));
+        Run {
+            options_seed: rng.bits(),
+            probe: SearchProbe::install(rng.bits(), scenario.probes),
+            machines: Machines::new(World::new(seed, scenario.latency), scenario.flush_latency),
+            clients: Clients::new(roster.clone(), &scenario.workloads, Rng::new(rng.bits())),
+            report: Report::default(),
+            roster,
+            scenario,
+            rng,
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.machines.world.elapsed()
+    }
+
+    fn set_up(&mut self) -> Result<(), String> {
+        let workloads = self.scenario.workloads.clone().into_iter().map(Job::SetUp);
+        for job in [Job::SetUpCluster(self.scenario.shape)].into_iter().chain(workloads).chain([Job::PartitionTables]) {
+            let verdict = self.attempt(1, &job, self.now() + JOB_TIMEOUT)?;
+            verdict.map_err(|failure| format!("{job:?} has failed without a fault: {failure}"))?;
+        }
+        Ok(())
+    }
+
+    fn inject_faults(&mut self) -> Result<(), String> {
+        tracing::info!("the faults begin");
+        let Scenario { duration, load, faults, workloads, .. } = &self.scenario;
+        if faults.kinds.iter().any(|kind| matches!(kind, FaultKind::FailingDisk | FaultKind::FullDisk)) {
+            workload::expect_disk_errors();
+        }
+        let end = self.now() + *duration;
+        let mut load = Load::new(*load, workloads.clone(), Rng::new(self.rng.bits()));
+        let mut nemesis = Nemesis::new(faults.clone(), self.probe.clone(), Rng::new(self.rng.bits()), self.now());
+        self.probe.set_delays(true);
+        while self.now() < end {
+            let next_end = self.machines.next_end().unwrap_or(end);
+            self.advance(load.due_at().min(nemesis.due_at()).min(next_end))?;
+            let now = self.now();
+            let has_healed = self.machines.end_until(now);
+            let is_striking = nemesis.advance(&mut self.machines, &self.roster.nodes());
+            if has_healed || is_striking {
+                load.surge(now);
+            }
+            let mut nodes = self.clients.started_nodes();
+            nodes.retain(|node| self.machines.world.is_running(*node) && !self.machines.is_paused(*node));
+            load.advance(now, &nodes, &mut self.clients);
+        }
+        self.probe.set_delays(false);
+        self.probe.disarm();
+        self.machines.end_until(Duration::MAX);
+        self.report.faults = nemesis.counts;
+        Ok(())
+    }
+
+    /// Waits until every node has written, and the last steps have ended.
+    fn recover(&mut self) -> Result<(), String> {
+        tracing::info!("the faults have ended");
+        let healed_at = self.now();
+        self.complete_on_all_nodes(&Job::Write, WRITE_TIMEOUT)?;
+        self.report.longest_recovery = self.now() - healed_at;
+        let deadline = self.now() + JOB_TIMEOUT;
+        loop {
+            let nodes = self.roster.staying();
+            let Some(step) = self.clients.running().find(|step| nodes.contains(&step.node)) else { return Ok(()) };
+            if self.now() >= deadline {
+                return Err(format!("{step} has not returned"));
+            }
+            self.advance(deadline)?;
+        }
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        tracing::info!("the checks begin");
+        for named in self.scenario.workloads.clone() {
+            self.complete_on_any_node(&Job::Conclude(named))?;
+        }
+        let checks_of = |role: Role| -> Vec<Job> {
+            self.scenario.workloads.iter().filter(|named| named.role == role).cloned().map(Job::Check).collect()
+        };
+        for job in [checks_of(Role::Operator), vec![Job::CheckSettled], checks_of(Role::Application)].concat() {
+            self.complete_on_all_nodes(&job, JOB_TIMEOUT)?;
+        }
+        self.complete_on_any_node(&Job::CheckReplicas)
+    }
+
+    fn complete_on_any_node(&mut self, job: &Job) -> Result<(), String> {
+        let node = one_of(&mut self.rng, &self.roster.staying());
+        self.complete(node, job, self.now() + JOB_TIMEOUT)
+    }
+
+    /// Completes a job on each node in turn, also on those that join meanwhile.
+    fn complete_on_all_nodes(&mut self, job: &Job, timeout: Duration) -> Result<(), String> {
+        let deadline = self.now() + timeout;
+        let mut done = BTreeSet::new();
+        while let Some(node) = self.roster.staying().into_iter().find(|node| !done.contains(node)) {
+            self.complete(node, job, deadline)?;
+            done.insert(node);
+        }
+        Ok(())
+    }
+
+    /// Repeats a job until it succeeds or its node is dismissed.
+    fn complete(&mut self, node: u16, job: &Job, deadline: Duration) -> Result<(), String> {
+        let mut delay = FIRST_RETRY_DELAY;
+        while let Err(failure) = self.attempt(node, job, deadline)? {
+            if !self.roster.staying().contains(&node) {
+                break;
+            }
+            let retry_at = self.now() + delay;
+            if retry_at >= deadline {
+                return Err(format!("{job:?} at node {node} has not succeeded in time: {failure}"));
+            }
+            while self.now() < retry_at {
+                self.advance(retry_at)?;
+            }
+            delay = MAX_RETRY_DELAY.min(delay * 3 / 2);
+        }
+        Ok(())
+    }
+
+    /// Runs a job once, as soon as its node has started.
+    fn attempt(&mut self, node: u16, job: &Job, deadline: Duration) -> Result<Verdict, String> {
+        while !self.clients.started_nodes().contains(&node) {
+            if self.now() >= deadline || !self.roster.staying().contains(&node) {
+                return Ok(Err(Failure::Pending("the node has not started".into())));
+            }
+            self.advance(deadline)?;
+        }
+        let id = self.clients.send(node, job.clone());
+        while self.now() < deadline && self.roster.staying().contains(&node) {
+            if let Some((_, verdict)) = self.advance(deadline)?.into_iter().find(|(ended, _)| ended.id == id) {
+                return Ok(verdict);
+            }
+        }
+        Ok(Err(Failure::Pending("it has not returned".into())))
+    }
+
+    /// Lets the world run until `limit` at most, and returns the jobs that have ended. Fails if one has found a defect.
+    fn advance(&mut self, limit: Duration) -> Result<Vec<(Assignment, Verdict)>, String> {
+        let time = limit.saturating_sub(self.now()).min(POLL_INTERVAL);
+        self.machines.world.run_for(time);
+        let due = self.machines.due_to_start(&self.roster.nodes());
+        let results = self.clients.take_results(&self.machines.world);
+        for node in due {
+            self.start_node(node);
+        }
+        for (assignment, verdict) in &results {
+            self.report.count(&assignment.job, verdict);
+            match verdict {
+                Ok(()) => {}
+                Err(failure @ Failure::Statement(error)) if is_transient(error) => {
+                    tracing::debug!("{assignment}: {failure}")
+                }
+                Err(failure @ Failure::Pending(_)) => tracing::debug!("{assignment}: {failure}"),
+                Err(failure) => return Err(format!("{assignment}: {failure}")),
+            }
+        }
+        Ok(results)
+    }
+
+    fn start_node(&mut self, node: u16) {
+        let mut options = if self.scenario.shape.is_standalone { NodeOptions::standalone() } else { self.member(node) };
+        let mut rng = Rng::new(self.options_seed ^ u64::from(node));
+        options.store = draw_store_options(&mut rng);
+        draw_limits(&mut rng, &mut options.config);
+        options.has_event_loop = rng.chance(500);
+        options.config.lock_timeout = Span(self.scenario.lock_timeout);
+        tracing::info!(node, "starting a process");
+        let clients = self.clients.connect(node);
+        node::start(&mut self.machines.world, node, options, move |handle| clients.run(handle));
+    }
+
+    fn member(&self, node: u16) -> NodeOptions {
+        let mut options = NodeOptions::member(node);
+        options.config.default_replication = atoll_model::DefaultReplication::Quorum;
+        options.config.cluster.election = self.scenario.election;
+        // The first node founds the cluster.
+        if node > 1 {
+            let others = self.roster.nodes().into_iter().filter(|other| *other != node);
+            options.config.join = others.map(|other| world::address(other).to_string()).collect();
+        }
+        options
+    }
+
+    fn into_report(self) -> Report {
+        let passes = self.probe.passes().into_iter().map(|(point, count)| (point.to_owned(), count));
+        Report { runs: 1, simulated_time: self.now(), passes: passes.collect(), ..self.report }
+    }
+}

@@ -1,0 +1,122 @@
+//! Everything that a seed decides before its run begins.
+//!
+//! Each run uses only a subset of the workloads and faults. With all of them at once, some would hide the others (Groce
+//! et al., *Swarm Testing*, ISSTA 2012).
+
+use std::env;
+use std::time::Duration;
+
+use atoll_sim::Rng;
+
+use super::draw::{duration_between, millis_between, one_of};
+use super::faults::FaultKind;
+use super::probe::ProbeShares;
+use super::workload::Shape;
+use super::workloads::{self, NamedWorkload};
+use crate::cluster::simulation::world::Latency;
+use crate::config::Election;
+
+/// The sizes of clusters, each as often as it is drawn. Zero is a standalone server.
+const SIZES: [u16; 20] = [0, 0, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 5, 6, 7];
+
+#[derive(Debug)]
+pub struct Scenario {
+    pub shape: Shape,
+    pub latency: Latency,
+    pub flush_latency: Duration,
+    pub lock_timeout: Duration,
+    pub election: Election,
+    pub probes: ProbeShares,
+    /// The time during which clients run and faults begin.
+    pub duration: Duration,
+    pub load: LoadPlan,
+    pub faults: FaultPlan,
+    pub workloads: Vec<NamedWorkload>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LoadPlan {
+    /// The mean time between two bursts of steps.
+    pub mean_interval: Duration,
+    /// The share of the steps that go to one node, in thousandths. Leases and leaders follow such a node.
+    pub favorite_share: usize,
+}
+
+#[derive(Clone, Debug)]
+pub struct FaultPlan {
+    pub kinds: Vec<FaultKind>,
+    /// The mean time between two strikes.
+    pub mean_interval: Duration,
+    /// The longest duration of a fault.
+    pub longest: Duration,
+    /// The share of the strikes that wait for a target, in thousandths.
+    pub aimed_share: usize,
+    /// The probability of a further fault at the same instant, in thousandths.
+    pub simultaneous_share: usize,
+}
+
+impl Scenario {
+    /// Draws a scenario. `ATOLL_SIM_NODES`, `ATOLL_SIM_WORKLOADS` and `ATOLL_SIM_FAULTS` replace parts of it.
+    pub fn draw(rng: &mut Rng) -> Result<Scenario, String> {
+        let drawn_size = one_of(rng, &SIZES);
+        let size = match env::var("ATOLL_SIM_NODES") {
+            Ok(text) => text.parse().map_err(|error| format!("ATOLL_SIM_NODES={text}: {error}"))?,
+            Err(_) => drawn_size,
+        };
+        let may_lose_node = rng.chance(300) && size >= 3;
+        let shape = Shape { nodes: size.max(1), is_standalone: size == 0, may_lose_node };
+        let fastest = duration_between(rng, Duration::from_micros(50), Duration::from_millis(2));
+        Ok(Scenario {
+            shape,
+            latency: Latency { min: fastest, max: fastest * one_of(rng, &[1, 2, 5, 10]) },
+            flush_latency: duration_between(rng, Duration::from_micros(100), Duration::from_millis(8)),
+            lock_timeout: millis_between(rng, 100, 5000),
+            election: one_of(rng, &[Election::Raft, Election::Raft, Election::Bully, Election::Seer]),
+            probes: ProbeShares {
+                lowered_thresholds: one_of(rng, &[0, 300, 700, 1000]),
+                slow_points: one_of(rng, &[0, 50, 150, 400]),
+            },
+            duration: Duration::from_secs(rng.between(10, 30)),
+            load: LoadPlan {
+                mean_interval: millis_between(rng, 150, 500),
+                favorite_share: one_of(rng, &[0, 0, 0, 950]),
+            },
+            faults: FaultPlan::draw(shape, rng)?,
+            workloads: workloads::draw(shape, selection("ATOLL_SIM_WORKLOADS").as_deref(), rng)?,
+        })
+    }
+}
+
+impl FaultPlan {
+    fn draw(shape: Shape, rng: &mut Rng) -> Result<FaultPlan, String> {
+        let possible: Vec<_> =
+            FaultKind::ALL.into_iter().filter(|kind| shape.nodes > 1 || !kind.needs_peers()).collect();
+        let share = one_of(rng, &[80, 150, 300]);
+        let mut kinds = vec![];
+        while kinds.is_empty() {
+            kinds.extend(possible.iter().filter(|kind| rng.chance(share * kind.weight())));
+        }
+        if let Some(names) = selection("ATOLL_SIM_FAULTS") {
+            let named = |name: &String| {
+                let kind = FaultKind::ALL.into_iter().find(|kind| format!("{kind:?}") == *name);
+                kind.ok_or_else(|| format!("unknown fault {name}, expected one of {:?}", FaultKind::ALL))
+            };
+            kinds = names.iter().map(named).collect::<Result<_, _>>()?;
+        }
+        // A larger cluster stays available under more faults.
+        let interval_millis = 12_000 / u64::from(shape.nodes.clamp(3, 5));
+        Ok(FaultPlan {
+            kinds,
+            mean_interval: millis_between(rng, interval_millis / 3, interval_millis),
+            longest: Duration::from_secs(one_of(rng, &[4, 8, 8, 20])),
+            aimed_share: one_of(rng, &[300, 800, 800]),
+            simultaneous_share: one_of(rng, &[0, 150, 400]),
+        })
+    }
+}
+
+/// Returns the names that a variable lists, if it is set.
+fn selection(variable: &str) -> Option<Vec<String>> {
+    let names = env::var(variable).ok()?;
+    Some(names.split(',').filter(|name| !name.is_empty()).map(String::from).collect())
+}

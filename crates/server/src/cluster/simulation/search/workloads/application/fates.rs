@@ -1,0 +1,168 @@
+//! What the clients know about each transaction, and what a snapshot therefore must and may contain.
+//!
+//! Invariant: a transaction counts as aborted until its client is about to request the commit. The records are thus
+//! correct wherever a kill stops that client, and a read of uncommitted data is found even if its writer commits later.
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use atoll_model::probes;
+use parking_lot::Mutex;
+
+use crate::cluster::simulation::search::workload::{Failure, Fate, Verdict, ensure};
+use crate::cluster::simulation::world;
+
+/// Numbers the transactions of a workload from 0.
+pub type TransactionId = usize;
+
+/// The instants between which a snapshot was taken. An instant is a position in the true order of all clients' events.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    pub after: usize,
+    pub before: usize,
+}
+
+/// One transaction. `W` is the workload's description of what it writes.
+#[derive(Clone, Debug)]
+pub struct Record<W> {
+    pub write: W,
+    pub fate: Fate,
+    pub acknowledged_at: Option<usize>,
+    submitted_at: Option<usize>,
+    /// The instant of the acknowledgement, or of the first read that has returned the write.
+    visible_at: Option<usize>,
+    log: Vec<String>,
+}
+
+impl<W> Record<W> {
+    pub fn may_be_in(&self, window: Window) -> bool {
+        self.fate != Fate::Aborted && self.submitted_at.is_some_and(|at| at < window.before)
+    }
+
+    pub fn must_be_in(&self, window: Window) -> bool {
+        self.visible_at.is_some_and(|at| at < window.after)
+    }
+}
+
+/// The transactions of a workload.
+pub(super) struct Fates<W> {
+    records: Mutex<Vec<Record<W>>>,
+    next_instant: AtomicUsize,
+}
+
+impl<W: Debug> Fates<W> {
+    pub fn new() -> Self {
+        Fates { records: Mutex::default(), next_instant: AtomicUsize::new(1) }
+    }
+
+    pub fn now(&self) -> usize {
+        self.next_instant.fetch_add(1, Ordering::SeqCst)
+    }
+
+    pub fn open(&self, write: W) -> TransactionId {
+        let fate = Fate::Aborted;
+        let mut records = self.records.lock();
+        records.push(Record { write, fate, acknowledged_at: None, submitted_at: None, visible_at: None, log: vec![] });
+        records.len() - 1
+    }
+
+    pub fn with_records<T>(&self, read: impl FnOnce(&[Record<W>]) -> T) -> T {
+        read(&self.records.lock())
+    }
+
+    pub fn change_write(&self, id: TransactionId, change: impl FnOnce(&mut W)) {
+        change(&mut self.records.lock()[id].write);
+    }
+
+    /// Adds a line to the evidence about a transaction.
+    pub fn note(&self, id: TransactionId, event: &str) {
+        self.records.lock()[id].log.push(format!("{:.6?} {event}", world::now()));
+    }
+
+    /// Records that a client is about to request the commit.
+    pub fn submit(&self, id: TransactionId) {
+        let record = &mut self.records.lock()[id];
+        if record.submitted_at.is_none() {
+            record.submitted_at = Some(self.now());
+            record.fate = Fate::Unknown;
+        }
+    }
+
+    /// Records the response to the request for the commit.
+    pub fn end(&self, id: TransactionId, fate: Fate) -> Verdict {
+        let was_seen = {
+            let record = &mut self.records.lock()[id];
+            record.fate = fate;
+            if fate == Fate::Committed {
+                let now = self.now();
+                record.acknowledged_at.get_or_insert(now);
+                record.visible_at.get_or_insert(now);
+            }
+            record.visible_at.is_some()
+        };
+        ensure(fate != Fate::Aborted || !was_seen, || self.evidence("a transaction that was seen has failed", &[id]))
+    }
+
+    /// Checks that a snapshot may contain a transaction. All later snapshots must then contain it too.
+    pub fn confirm_seen(&self, reader: TransactionId, window: Window, id: TransactionId) -> Verdict {
+        let is_possible = self.with_records(|records| records.get(id).is_some_and(|record| record.may_be_in(window)));
+        ensure(is_possible, || {
+            self.evidence(&format!("transaction {reader} has seen {id}, which had not committed"), &[reader, id])
+        })?;
+        let is_first_sign = {
+            let record = &mut self.records.lock()[id];
+            let now = self.now();
+            *record.visible_at.get_or_insert(now) == now
+        };
+        if is_first_sign {
+            probes::rare("workload: a read finds a commit that is not acknowledged");
+            self.note(id, &format!("first seen by transaction {reader}"));
+        }
+        Ok(())
+    }
+
+    /// Checks that a snapshot may lack the transactions for which `is_missing` returns true.
+    pub fn confirm_missed(
+        &self,
+        reader: TransactionId,
+        window: Window,
+        is_missing: impl Fn(TransactionId, &W) -> bool,
+    ) -> Verdict {
+        let is_lost =
+            |id: TransactionId, record: &Record<W>| record.must_be_in(window) && is_missing(id, &record.write);
+        let lost = self.with_records(|records| (0..records.len()).find(|id| is_lost(*id, &records[*id])));
+        let Some(id) = lost else { return Ok(()) };
+        let message = format!("transaction {reader} has missed {id}, which had committed before");
+        Err(Failure::Violation(self.evidence(&message, &[reader, id])))
+    }
+
+    /// Returns a message, followed by all that is known about some transactions.
+    pub fn evidence(&self, message: &str, ids: &[TransactionId]) -> String {
+        let records = self.records.lock();
+        let mut lines = vec![message.to_owned()];
+        for id in ids {
+            let Some(Record { write, fate, log, .. }) = records.get(*id) else { continue };
+            lines.push(format!("transaction {id} ({fate:?}): {write:?}"));
+            lines.extend(log.iter().map(|line| format!("    {line}")));
+        }
+        lines.join("\n")
+    }
+}
+
+#[test]
+fn reads_are_checked_against_what_clients_knew() {
+    let fates = Fates::new();
+    let [writer, reader] = [(); 2].map(|()| fates.open(()));
+    let window = || Window { after: fates.now(), before: fates.now() };
+    let is_writer = |id: TransactionId, (): &()| id == writer;
+    let early = window();
+    assert!(fates.confirm_seen(reader, window(), writer).is_err(), "the write is uncommitted");
+    fates.submit(writer);
+    assert!(fates.confirm_seen(reader, early, writer).is_err(), "the snapshot precedes the commit");
+    assert!(fates.confirm_missed(reader, window(), is_writer).is_ok(), "the commit may be in progress");
+    fates.records.lock()[writer].visible_at = Some(fates.now());
+    assert!(fates.confirm_seen(reader, window(), writer).is_ok());
+    assert!(fates.confirm_missed(reader, early, is_writer).is_ok());
+    assert!(fates.confirm_missed(reader, window(), is_writer).is_err(), "the commit has been seen");
+    assert!(fates.end(writer, Fate::Aborted).is_err());
+}

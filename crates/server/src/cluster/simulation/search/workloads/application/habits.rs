@@ -1,0 +1,99 @@
+//! The ways in which the clients of one run use transactions. None of them weakens a guarantee of its isolation level.
+
+use std::time::Duration;
+
+use atoll_sim::Rng;
+
+use crate::cluster::simulation::search::draw::{millis_between, one_of, scaled_between};
+
+/// The settings that send a statement along another path.
+const SETTINGS: [&str; 9] = [
+    "atoll.relay = on",
+    "atoll.relay = off",
+    "atoll.read_consistency = follower",
+    "atoll.local_reads = on",
+    "atoll.local_reads = off",
+    "atoll.small_plans = off",
+    "atoll.distribute = on",
+    "atoll.executor = rows",
+    "lock_timeout = 20",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Isolation {
+    ReadCommitted,
+    RepeatableRead,
+    Serializable,
+}
+
+impl Isolation {
+    pub fn name(self) -> &'static str {
+        match self {
+            Isolation::ReadCommitted => "read committed",
+            Isolation::RepeatableRead => "repeatable read",
+            Isolation::Serializable => "serializable",
+        }
+    }
+}
+
+/// The source of a read-only transaction's snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SnapshotSource {
+    Present,
+    Past,
+    /// The transaction imports a snapshot if another has exported one, and otherwise exports its own.
+    Shared,
+}
+
+/// All shares are in thousandths.
+#[derive(Debug)]
+pub(super) struct Habits {
+    pub levels: Vec<Isolation>,
+    pub snapshot_sources: Vec<SnapshotSource>,
+    /// The share of the transaction blocks that end with PREPARE TRANSACTION.
+    pub prepared_share: usize,
+    /// The share of the transaction blocks that end with ROLLBACK.
+    pub rollback_share: usize,
+    settings: Vec<&'static str>,
+    /// The share of the transactions with a short `statement_timeout`, which cancels a statement at any of its waits.
+    timeout_share: usize,
+    /// The share of the statements in a block before which the client pauses.
+    pause_share: usize,
+}
+
+impl Habits {
+    pub fn draw(rng: &mut Rng) -> Habits {
+        let levels = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
+        Habits {
+            levels: if rng.chance(500) { vec![one_of(rng, &levels)] } else { some_of(rng, &levels) },
+            snapshot_sources: some_of(rng, &[SnapshotSource::Present, SnapshotSource::Past, SnapshotSource::Shared]),
+            prepared_share: one_of(rng, &[0, 0, 100, 500]),
+            rollback_share: one_of(rng, &[0, 50, 150]),
+            settings: SETTINGS.into_iter().filter(|_| rng.chance(250)).collect(),
+            timeout_share: one_of(rng, &[0, 0, 150]),
+            pause_share: one_of(rng, &[0, 50, 200]),
+        }
+    }
+
+    /// Returns the statements that give a session the settings for its next transaction.
+    pub fn draw_settings(&self, isolation: Isolation, rng: &mut Rng) -> String {
+        let mut statements = vec![format!("RESET ALL; SET default_transaction_isolation = '{}'", isolation.name())];
+        statements.extend(self.settings.iter().filter(|_| rng.chance(500)).map(|setting| format!("SET {setting}")));
+        if rng.chance(self.timeout_share) {
+            statements.push(format!("SET statement_timeout = {}", scaled_between(rng, 1, 50)));
+        }
+        statements.join("; ")
+    }
+
+    /// Returns the time for which a client in a transaction block is idle. A long one lets a fault or a move intervene.
+    pub fn draw_pause(&self, rng: &mut Rng) -> Option<Duration> {
+        rng.chance(self.pause_share).then(|| millis_between(rng, 1, 2000))
+    }
+}
+
+/// Returns about half of the choices, and at least one.
+pub fn some_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> Vec<T> {
+    let certain = rng.below(choices.len());
+    let chosen = choices.iter().enumerate().filter(|(position, _)| *position == certain || rng.chance(400));
+    chosen.map(|(_, choice)| *choice).collect()
+}

@@ -1,0 +1,125 @@
+//! The indexes that the workload builds, each with the conditions that it serves.
+
+use atoll_sim::Rng;
+
+use super::rows::TABLE;
+use crate::cluster::simulation::search::draw::one_of;
+use crate::cluster::simulation::search::workload::SharedTable;
+
+/// The kinds of indexes on the workload's own table.
+#[derive(Clone, Copy, Debug)]
+pub enum Kind {
+    Plain,
+    Global,
+    Covering,
+    Collated,
+    Partial,
+    Expression,
+    Inverted,
+    Unique,
+    UniqueExpression,
+}
+
+impl Kind {
+    pub const ALL: [Kind; 9] = [
+        Kind::Plain,
+        Kind::Global,
+        Kind::Covering,
+        Kind::Collated,
+        Kind::Partial,
+        Kind::Expression,
+        Kind::Inverted,
+        Kind::Unique,
+        Kind::UniqueExpression,
+    ];
+}
+
+#[derive(Clone, Debug)]
+pub struct Index {
+    pub number: usize,
+    pub table: String,
+    /// The primary key of the table.
+    pub key: &'static str,
+    /// The first indexed column or expression.
+    pub value: String,
+    /// The condition of a partial index, or `true`.
+    pub predicate: String,
+    /// The text between the table's name and the condition in `CREATE INDEX`.
+    shape: String,
+    /// True if `value` is unique among the rows that satisfy the predicate.
+    pub is_unique: bool,
+    /// True if `value` is an array whose elements are indexed.
+    pub is_inverted: bool,
+    pub can_be_global: bool,
+}
+
+impl Index {
+    /// Returns the index of the table's unique constraint, which is never dropped.
+    pub fn permanent() -> Index {
+        Index { is_unique: true, ..Index::on(0, TABLE, "id", "u") }
+    }
+
+    /// Draws an index on the workload's own table.
+    pub fn draw(number: usize, kind: Kind, rng: &mut Rng) -> Index {
+        let on = |value: &str| Index::on(number, TABLE, "id", value);
+        match kind {
+            Kind::Plain => on(one_of(rng, &["a", "t"])).with_shape(one_of(rng, &["({})", "({} DESC, w)"])),
+            Kind::Global => on(one_of(rng, &["a", "t", "w"])).with_shape("({}) WITH (global = true)"),
+            Kind::Covering => on("a").with_shape("({}) INCLUDE (t)"),
+            Kind::Collated => Index { can_be_global: false, ..on("t COLLATE \"de-x-icu\"") },
+            Kind::Partial => on("a").with_predicate("w IS NULL".to_owned()),
+            Kind::Expression => Index { can_be_global: false, ..on(one_of(rng, &["(a + w)", "lower(t)"])) },
+            Kind::Inverted => {
+                Index { is_inverted: true, can_be_global: false, ..on("tags").with_shape("USING gin ({})") }
+            }
+            Kind::Unique if rng.chance(300) => Index { is_unique: true, ..on("w").with_predicate("a > 0".to_owned()) },
+            Kind::Unique => Index { is_unique: true, ..on("w") },
+            Kind::UniqueExpression => Index { is_unique: true, can_be_global: false, ..on("(w + 1)") },
+        }
+    }
+
+    /// Draws an index that cannot change the result of any statement on a shared table.
+    pub fn draw_harmless(number: usize, table: &SharedTable, rng: &mut Rng) -> Index {
+        let key = table.key;
+        let on = |value: &str| Index::on(number, &table.name, key, value);
+        match (rng.pick(&table.indexable), rng.below(5)) {
+            (Some(column), 0) => on(column),
+            (Some(column), 1 | 2) => on(column).with_shape("({}) WITH (global = true)"),
+            (Some(column), 3) => on(column).with_predicate(format!("{key} % 2 = 0")),
+            _ => Index { can_be_global: false, ..on(&format!("({key} % 3)")) },
+        }
+    }
+
+    fn on(number: usize, table: &str, key: &'static str, value: &str) -> Index {
+        Index {
+            number,
+            table: table.to_owned(),
+            key,
+            value: value.to_owned(),
+            predicate: "true".to_owned(),
+            shape: format!("({value})"),
+            is_unique: false,
+            is_inverted: false,
+            can_be_global: true,
+        }
+    }
+
+    /// Sets the shape. In `template`, `{}` stands for the value.
+    fn with_shape(self, template: &str) -> Index {
+        Index { shape: template.replace("{}", &self.value), ..self }
+    }
+
+    fn with_predicate(self, predicate: String) -> Index {
+        Index { shape: format!("{} WHERE {predicate}", self.shape), predicate, can_be_global: false, ..self }
+    }
+
+    pub fn name(&self) -> String {
+        format!("indexes_{}_index", self.number)
+    }
+
+    pub fn create_statement(&self, is_concurrent: bool) -> String {
+        let unique = if self.is_unique { "UNIQUE" } else { "" };
+        let manner = if is_concurrent { "CONCURRENTLY" } else { "" };
+        format!("CREATE {unique} INDEX {manner} {} ON {} {}", self.name(), self.table, self.shape)
+    }
+}

@@ -1,0 +1,202 @@
+//! Builds, rebuilds and drops indexes of every kind, while writers change the indexed columns and the keys. Some of the
+//! indexes are on the tables of other workloads.
+//!
+//! Invariants under test:
+//! - In one snapshot, a read through an index returns the same rows as a scan.
+//! - A valid unique index admits no duplicate.
+//! - A lookup of a unique value finds its row, even while that row moves between keys and fragments.
+
+mod definitions;
+mod reads;
+mod rows;
+
+use atoll_macros::dyn_async;
+use atoll_model::{ErrorKind, probes};
+use atoll_sim::Rng;
+use parking_lot::Mutex;
+
+use crate::cluster::simulation::search::draw::{one_of, subset};
+use crate::cluster::simulation::search::placement::{self, Placement};
+use crate::cluster::simulation::search::workload::{Context, Failure, Shape, SharedTable, Verdict, Workload, ensure};
+use definitions::{Index, Kind};
+use rows::{TABLE, Write};
+
+/// The most indexes that exist or are being built at a time, apart from the permanent one.
+const MAX_INDEXES: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The index is being built, or its build has failed. It may be missing, invalid or valid.
+    Building,
+    Valid,
+    /// A client has tried to drop it.
+    Dropping,
+    Dropped,
+}
+
+struct Indexes {
+    placement: Placement,
+    kinds: Vec<Kind>,
+    writes: Vec<Write>,
+    /// The share of the new indexes that go to any shared table, in thousandths.
+    shared_share: usize,
+    /// All indexes so far, starting with the permanent one. Names are not reused, so a late statement harms no other.
+    indexes: Mutex<Vec<(Index, State)>>,
+}
+
+pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
+    Some(Box::new(Indexes {
+        placement: Placement::draw(shape, rng),
+        kinds: subset(rng, &Kind::ALL),
+        writes: subset(rng, &Write::ALL),
+        shared_share: one_of(rng, &[0, 300, 700]),
+        indexes: Mutex::new(vec![(Index::permanent(), State::Valid)]),
+    }))
+}
+
+#[dyn_async]
+impl Workload for Indexes {
+    fn clients(&self) -> usize {
+        6
+    }
+
+    fn tables(&self) -> Vec<SharedTable> {
+        vec![SharedTable { name: TABLE.to_owned(), key: "id", indexable: vec!["a"] }]
+    }
+
+    async fn set_up(&self, cx: &mut Context) -> Verdict {
+        rows::create_table(cx, &self.placement).await?;
+        for _ in 0..cx.rng.below(3) {
+            let index = Index::draw(self.indexes.lock().len(), one_of(&mut cx.rng, &self.kinds), &mut cx.rng);
+            self.build(cx, index).await?;
+        }
+        Ok(())
+    }
+
+    async fn step(&self, cx: &mut Context) -> Verdict {
+        match cx.rng.below(20) {
+            0..10 => rows::write(cx, &self.writes).await,
+            10..12 => rows::look_up_permanent_value(cx).await,
+            12..15 => {
+                let number = one_of(&mut cx.rng, &self.numbers(|state| state != State::Dropped));
+                self.compare(cx, number).await
+            }
+            15 => self.rebuild(cx).await,
+            _ => self.build_or_drop(cx).await,
+        }
+    }
+
+    async fn check(&self, cx: &mut Context) -> Verdict {
+        for number in self.numbers(|state| state == State::Valid) {
+            self.compare(cx, number).await?;
+        }
+        rows::look_up_permanent_value(cx).await
+    }
+}
+
+impl Indexes {
+    fn numbers(&self, accepts: impl Fn(State) -> bool) -> Vec<usize> {
+        let indexes = self.indexes.lock();
+        indexes.iter().filter(|(_, state)| accepts(*state)).map(|(index, _)| index.number).collect()
+    }
+
+    fn get(&self, number: usize) -> (Index, State) {
+        self.indexes.lock()[number].clone()
+    }
+
+    async fn build_or_drop(&self, cx: &mut Context) -> Verdict {
+        let existing = self.numbers(|state| state != State::Dropped);
+        let droppable = &existing[1..];
+        if cx.rng.below(MAX_INDEXES) < droppable.len() {
+            let number = one_of(&mut cx.rng, droppable);
+            return self.drop_index(cx, number).await;
+        }
+        let number = self.indexes.lock().len();
+        let shared = cx.rng.pick(&cx.tables).filter(|_| cx.rng.chance(self.shared_share));
+        let index = match shared {
+            Some(table) => Index::draw_harmless(number, table, &mut cx.rng),
+            None => Index::draw(number, one_of(&mut cx.rng, &self.kinds), &mut cx.rng),
+        };
+        self.build(cx, index).await
+    }
+
+    async fn build(&self, cx: &mut Context, index: Index) -> Verdict {
+        self.indexes.lock().push((index.clone(), State::Building));
+        if index.is_unique {
+            rows::remove_duplicates(cx).await?;
+        }
+        let is_concurrent = cx.rng.chance(600);
+        self.alter(cx, &index, &index.create_statement(is_concurrent)).await?;
+        if let (_, state @ State::Building) = &mut self.indexes.lock()[index.number] {
+            *state = State::Valid;
+        }
+        if is_concurrent {
+            probes::rare("workload indexes: a concurrent build");
+        }
+        Ok(())
+    }
+
+    /// Rebuilds an index, or makes it global or local.
+    async fn rebuild(&self, cx: &mut Context) -> Verdict {
+        let number = one_of(&mut cx.rng, &self.numbers(|state| state == State::Valid));
+        let (index, _) = self.get(number);
+        verify_before_replacing(cx, &index).await?;
+        let name = index.name();
+        let statement = match cx.rng.below(4) {
+            0 | 1 if index.can_be_global => format!("ALTER INDEX {name} SET (global = {})", cx.rng.chance(700)),
+            0 | 2 => format!("REINDEX INDEX CONCURRENTLY {name}"),
+            _ => format!("REINDEX INDEX {name}"),
+        };
+        self.alter(cx, &index, &statement).await
+    }
+
+    async fn drop_index(&self, cx: &mut Context, number: usize) -> Verdict {
+        let (index, state) = self.get(number);
+        if state == State::Valid {
+            verify_before_replacing(cx, &index).await?;
+        }
+        self.indexes.lock()[number].1 = State::Dropping;
+        let manner = one_of(&mut cx.rng, &["", "CONCURRENTLY"]);
+        self.alter(cx, &index, &format!("DROP INDEX {manner} IF EXISTS {}", index.name())).await?;
+        self.indexes.lock()[number].1 = State::Dropped;
+        Ok(())
+    }
+
+    /// Runs DDL on an index, and tells its expected errors from the others.
+    async fn alter(&self, cx: &mut Context, index: &Index, statement: &str) -> Verdict {
+        let Err(error) = cx.client.query(statement).await else { return Ok(()) };
+        let (_, state) = self.get(index.number);
+        let is_excused = match error.kind() {
+            // A table with a stale replica cannot be altered.
+            ErrorKind::NotInPrerequisiteState => true,
+            ErrorKind::UniqueViolation => index.is_unique && state != State::Valid,
+            ErrorKind::UndefinedObject | ErrorKind::UndefinedTable => matches!(state, State::Dropping | State::Dropped),
+            _ => false,
+        };
+        Err(if is_excused { Failure::Pending(format!("{statement}: {error}")) } else { error.into() })
+    }
+
+    async fn compare(&self, cx: &mut Context, number: usize) -> Verdict {
+        let (index, state) = self.get(number);
+        let observation = reads::compare(cx, &index).await?;
+        if state != State::Valid || self.get(number).1 != State::Valid {
+            return Ok(());
+        }
+        ensure(!index.is_unique || !observation.has_duplicates, || format!("{index:?} has admitted a duplicate"))?;
+        let Some(plan) = observation.plan else { return Ok(()) };
+        // The planner may prefer another index on the same column.
+        if plan.contains(&index.name()) {
+            probes::rare("workload indexes: a read through the index is compared");
+        }
+        ensure(plan.contains("Index") && !plan.contains("Seq Scan"), || format!("{index:?} is not used: {plan}"))
+    }
+}
+
+/// Checks the entries of an index, because dropping or rebuilding it would hide wrong ones from the final checks.
+async fn verify_before_replacing(cx: &mut Context, index: &Index) -> Verdict {
+    match placement::verify(cx, &format!("TABLE {}", index.table)).await {
+        // DDL should also run while a replica is down.
+        Err(Failure::Pending(_)) => Ok(()),
+        verdict => verdict,
+    }
+}

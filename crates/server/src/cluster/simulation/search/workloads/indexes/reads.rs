@@ -1,0 +1,70 @@
+//! Compares the rows that an index finds with those of a scan in the same snapshot.
+
+use std::collections::BTreeSet;
+
+use atoll_model::{Row, Value};
+
+use super::definitions::Index;
+use crate::cluster::simulation::search::draw::one_of;
+use crate::cluster::simulation::search::workload::{Context, Verdict, ensure};
+
+const AVOID_INDEXES: &str = "SET LOCAL enable_indexscan = off; SET LOCAL enable_indexonlyscan = off";
+const AVOID_SCANS: &str = "SET LOCAL enable_indexscan = on; SET LOCAL enable_seqscan = off";
+
+/// What a comparison has seen, and only a valid index must rule out.
+pub struct Observation {
+    pub has_duplicates: bool,
+    /// The plan of a lookup, unless the index has no rows to look up.
+    pub plan: Option<String>,
+}
+
+pub async fn compare(cx: &mut Context, index: &Index) -> Verdict<Observation> {
+    let Index { table, key, value, predicate, .. } = index;
+    let mode = one_of(&mut cx.rng, &["REPEATABLE READ", "REPEATABLE READ READ ONLY"]);
+    // The batch executor ignores the settings of the planner.
+    let begin = format!("BEGIN ISOLATION LEVEL {mode}; SET LOCAL atoll.executor = rows; {AVOID_INDEXES}");
+    let sample = if index.is_inverted { format!("{value}[1]") } else { value.clone() };
+    let samples = format!("{begin}; SELECT quote_literal({sample}) FROM {table} WHERE {predicate}");
+    let rows = cx.client.query(&samples).await?;
+    let literals: Vec<&str> = rows.iter().filter_map(text).collect();
+    let has_duplicates = literals.iter().collect::<BTreeSet<_>>().len() < literals.len();
+    let Some(literal) = cx.rng.pick(&literals) else {
+        cx.client.query("COMMIT").await?;
+        return Ok(Observation { has_duplicates, plan: None });
+    };
+    let conditions = conditions(index, literal);
+    // The scan has no WHERE clause that could use an index. The value shows whether an entry is outdated.
+    let columns = format!("{key}, {value}");
+    let flags = conditions.clone().map(|condition| format!("{predicate} AND {condition}")).join(", ");
+    let scanned = cx.client.query(&format!("SELECT {columns}, {flags} FROM {table} ORDER BY {key}")).await?;
+
+    let index_only = one_of(&mut cx.rng, &["on", "off"]);
+    cx.client.query(&format!("{AVOID_SCANS}; SET LOCAL enable_indexonlyscan = {index_only}")).await?;
+    let lookups =
+        conditions.map(|condition| format!("SELECT {columns} FROM {table} WHERE {predicate} AND {condition}"));
+    for (position, lookup) in lookups.iter().enumerate() {
+        let mut found = cx.client.query(lookup).await?;
+        found.sort_by(|a, b| a[0].compare(&b[0]).expect("keys are comparable"));
+        let matching = scanned.iter().filter(|row| row[2 + position] == Value::Bool(true));
+        let expected: Vec<Row> = matching.map(|row| row[..2].to_vec()).collect();
+        ensure(found == expected, || format!("{lookup} returns {found:?}, but a scan finds {expected:?} ({index:?})"))?;
+    }
+    let plan = cx.client.query(&format!("EXPLAIN (COSTS OFF) {}; COMMIT", lookups[0])).await?;
+    let plan: Vec<&str> = plan.iter().filter_map(text).collect();
+    Ok(Observation { has_duplicates, plan: Some(plan.join("\n")) })
+}
+
+/// Returns conditions that together read nearly all entries. The first is an equality, which a global index serves.
+fn conditions(index: &Index, literal: &str) -> [String; 3] {
+    let value = &index.value;
+    if index.is_inverted {
+        let element = format!("ARRAY[{literal}::int]");
+        [format!("{value} @> {element}"), format!("{value} && '{{0, 1, 2}}'"), format!("{value} && '{{3, 4, 5}}'")]
+    } else {
+        ["=", "<", ">"].map(|operator| format!("{value} {operator} {literal}"))
+    }
+}
+
+fn text(row: &Row) -> Option<&str> {
+    if let Some(Value::Text(text)) = row.first() { Some(text) } else { None }
+}

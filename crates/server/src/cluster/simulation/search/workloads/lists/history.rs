@@ -1,0 +1,119 @@
+//! Checks the recorded transactions against the guarantees in `docs/concepts/consistency.md`.
+//!
+//! The checker knows one isolation level at a time, and only the reads of committed transactions. A run can mix levels,
+//! and the reads of a failed transaction have their guarantees too. The checker therefore gets two views of the run:
+//!
+//! - For READ COMMITTED, all transactions. Each query of that level is also a transaction of its own.
+//! - For the higher levels, all transactions without the reads of READ COMMITTED.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use atoll_e2e::list_append::{self, History, LEVELS, Operation, Outcome, Transaction};
+
+use crate::cluster::simulation::search::workload::{Failure, Fate, Verdict};
+use crate::cluster::simulation::search::workloads::application::{Isolation, Record};
+
+/// One statement.
+#[derive(Clone, Debug)]
+pub struct Access {
+    sql: String,
+    isolation: Isolation,
+    pub operations: Vec<Operation>,
+    /// An instant before the statement's snapshot, and that of its response if it has succeeded.
+    pub period: Option<(usize, usize)>,
+}
+
+impl Access {
+    pub fn new(sql: &str, isolation: Isolation, operations: Vec<Operation>) -> Access {
+        Access { sql: sql.to_owned(), isolation, operations, period: None }
+    }
+
+    fn appended_key(&self) -> Option<usize> {
+        if let Some(Operation::Append(key, _)) = self.operations.first() { Some(*key) } else { None }
+    }
+}
+
+/// The statements of one transaction.
+#[derive(Clone, Debug, Default)]
+pub struct Accesses(pub Vec<Access>);
+
+impl Accesses {
+    pub fn last_mut(&mut self) -> &mut Access {
+        self.0.last_mut().expect("a statement is recorded before it runs")
+    }
+
+    pub fn appends_to(&self, key: usize) -> bool {
+        self.0.iter().any(|access| access.appended_key() == Some(key))
+    }
+
+    /// Returns the successful statements, each with only its reads of lists that the transaction had not changed.
+    fn snapshot_reads(&self) -> Vec<Access> {
+        let mut changed = BTreeSet::new();
+        let mut reads = self.0.clone();
+        for access in &mut reads {
+            changed.extend(access.appended_key());
+            access
+                .operations
+                .retain(|operation| matches!(operation, Operation::Read(key, _) if !changed.contains(key)));
+        }
+        reads.retain(|access| access.period.is_some() && !access.operations.is_empty());
+        reads
+    }
+}
+
+pub fn check(records: &[Record<Accesses>], lists: BTreeMap<usize, Vec<usize>>) -> Verdict {
+    let mut weak_view = vec![];
+    let mut strong_view = vec![];
+    let mut lowest_writer = Isolation::Serializable;
+    for (id, record) in records.iter().enumerate() {
+        let Some(isolation) = record.write.0.first().map(|access| access.isolation) else { continue };
+        let mut whole = transaction_of(id, &record.write.0);
+        whole.ended_at = record.acknowledged_at.unwrap_or(whole.ended_at);
+        whole.outcome = match record.fate {
+            Fate::Committed => Outcome::Committed,
+            Fate::Aborted => Outcome::Aborted,
+            Fate::Unknown => Outcome::Unknown,
+        };
+        if record.fate != Fate::Aborted && whole.appends().next().is_some() {
+            lowest_writer = lowest_writer.min(isolation);
+        }
+        weak_view.push(whole.clone());
+        let reads = record.write.snapshot_reads();
+        if isolation == Isolation::ReadCommitted {
+            weak_view.extend(reads.chunks(1).map(|read| transaction_of(id, read)));
+            whole.operations.retain(|operation| matches!(operation, Operation::Append(..)));
+        } else if record.fate != Fate::Committed {
+            strong_view.push(transaction_of(id, &reads));
+        }
+        strong_view.push(whole);
+    }
+    check_level(&History { transactions: weak_view, lists: lists.clone() }, Isolation::ReadCommitted)?;
+    check_level(&History { transactions: strong_view, lists }, lowest_writer.max(Isolation::RepeatableRead))
+}
+
+/// Returns a committed transaction that consists of some statements of the recorded one with this ID.
+fn transaction_of(id: usize, accesses: &[Access]) -> Transaction {
+    let periods = || accesses.iter().filter_map(|access| access.period);
+    Transaction {
+        statements: accesses
+            .iter()
+            .map(|access| format!("{id}, {}: {}", access.isolation.name(), access.sql))
+            .collect(),
+        operations: accesses.iter().flat_map(|access| access.operations.clone()).collect(),
+        outcome: Outcome::Committed,
+        began_at: periods().next().map_or(0, |(began_at, _)| began_at),
+        ended_at: periods().next_back().map_or(0, |(_, ended_at)| ended_at),
+        conflict: None,
+    }
+}
+
+fn check_level(history: &History, isolation: Isolation) -> Verdict {
+    let (name, allowed) =
+        LEVELS.into_iter().find(|(name, _)| *name == isolation.name()).expect("all levels are listed");
+    match list_append::check(history).into_iter().find(|(anomaly, _)| !allowed.contains(anomaly)) {
+        None => Ok(()),
+        Some((anomaly, example)) => {
+            Err(Failure::Violation(format!("{anomaly:?} in {name}:\n{example}final lists: {:?}", history.lists)))
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The list of workloads, from which a scenario draws a few.
+
+mod application;
+mod capture;
+mod changefeeds;
+mod constraints;
+mod counters;
+mod ddl;
+mod indexes;
+mod large_values;
+mod layouts;
+mod leaderless;
+mod lists;
+mod membership;
+mod restores;
+mod savepoints;
+mod slots;
+mod transfers;
+
+use std::fmt;
+use std::sync::Arc;
+
+use atoll_sim::Rng;
+
+use super::workload::{Shape, Workload};
+
+type Draw = fn(Shape, &mut Rng) -> Option<Box<dyn Workload>>;
+
+/// What a workload does to the tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It has tables of its own. Every scenario has such a workload.
+    Application,
+    /// It rearranges the cluster. Its check completes what a fault has interrupted, and so precedes the other checks.
+    Operator,
+}
+
+/// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
+const WORKLOADS: [(&str, Role, usize, Draw); 14] = [
+    ("lists", Role::Application, 350, lists::draw),
+    ("counters", Role::Application, 150, counters::draw),
+    ("transfers", Role::Application, 250, transfers::draw),
+    ("constraints", Role::Application, 200, constraints::draw),
+    ("savepoints", Role::Application, 120, savepoints::draw),
+    ("large_values", Role::Application, 100, large_values::draw),
+    ("ddl", Role::Application, 150, ddl::draw),
+    ("indexes", Role::Application, 250, indexes::draw),
+    ("leaderless", Role::Application, 80, leaderless::draw),
+    ("layouts", Role::Operator, 350, layouts::draw),
+    ("membership", Role::Operator, 150, membership::draw),
+    ("slots", Role::Application, 250, slots::draw),
+    ("changefeeds", Role::Application, 100, changefeeds::draw),
+    ("restores", Role::Application, 150, restores::draw),
+];
+
+#[derive(Clone)]
+pub struct NamedWorkload {
+    pub name: &'static str,
+    pub role: Role,
+    pub workload: Arc<dyn Workload>,
+}
+
+impl fmt::Debug for NamedWorkload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+/// Draws the workloads of a scenario, or returns those of `names` that fit its shape.
+pub fn draw(shape: Shape, names: Option<&[String]>, rng: &mut Rng) -> Result<Vec<NamedWorkload>, String> {
+    let known = WORKLOADS.map(|(name, ..)| name);
+    if let Some(name) = names.into_iter().flatten().find(|name| !known.contains(&name.as_str())) {
+        return Err(format!("unknown workload {name}, expected one of {known:?}"));
+    }
+    loop {
+        let mut drawn = vec![];
+        for (name, role, share, draw) in WORKLOADS {
+            let is_drawn = rng.chance(share);
+            let mut own_rng = Rng::new(rng.bits());
+            if names.map_or(is_drawn, |names| names.iter().any(|other| other == name)) {
+                drawn.extend(draw(shape, &mut own_rng).map(|workload| NamedWorkload {
+                    name,
+                    role,
+                    workload: workload.into(),
+                }));
+            }
+        }
+        if names.is_some() || drawn.iter().any(|workload| workload.role == Role::Application) {
+            return Ok(drawn);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! What the consumer of one slot has received. It survives the nodes, as a subscriber's database does.
+//!
+//! Invariant under test: the stream before a position that the consumer has reached never changes.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use atoll_model::probes;
+use atoll_ports::slots::Lsn;
+use parking_lot::Mutex;
+
+use super::plugins::{Message, Parser, Plugin};
+use crate::cluster::simulation::search::workload::{Failure, SharedTable, Verdict, ensure};
+use crate::cluster::simulation::search::workloads::capture::feed::{Delivery, Feed, Start};
+use crate::cluster::simulation::search::workloads::capture::history::History;
+use crate::cluster::simulation::search::workloads::capture::tables::{Change, Tables};
+
+pub struct Subscription {
+    /// The name of the slot, and of its publication if it has one.
+    pub name: String,
+    pub plugin: Plugin,
+    tables: Vec<SharedTable>,
+    start: Start,
+    is_dropped: AtomicBool,
+    progress: Mutex<Progress>,
+}
+
+struct Progress {
+    /// The consumer has all transactions that end at or before it.
+    position: Lsn,
+    /// The transactions by their ends.
+    deliveries: BTreeMap<Lsn, Delivery>,
+    /// The number of transactions that were acknowledged before a read that has reached the end of the stream.
+    acknowledged: usize,
+}
+
+impl Subscription {
+    pub fn new(name: String, plugin: Plugin, tables: Vec<SharedTable>, start: Start, position: Lsn) -> Subscription {
+        let progress = Mutex::new(Progress { position, deliveries: BTreeMap::new(), acknowledged: 0 });
+        Subscription { name, plugin, tables, start, is_dropped: AtomicBool::new(false), progress }
+    }
+
+    pub fn is_dropped(&self) -> bool {
+        self.is_dropped.load(Ordering::Relaxed)
+    }
+
+    /// Records that the slot is about to be dropped.
+    pub fn mark_dropped(&self) {
+        self.is_dropped.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the options of the output plugin.
+    pub fn options(&self) -> Vec<(&'static str, &str)> {
+        match self.plugin {
+            Plugin::PgOutput => vec![("proto_version", "1"), ("publication_names", &self.name)],
+            Plugin::TestDecoding => vec![],
+        }
+    }
+
+    pub fn position(&self) -> Lsn {
+        self.progress.lock().position
+    }
+
+    /// Records that the server has sent all transactions before a position.
+    pub fn reach(&self, position: Lsn) {
+        let mut progress = self.progress.lock();
+        progress.position = position.max(progress.position);
+    }
+
+    /// Records that a read has reached the end, after beginning when this many transactions had been acknowledged.
+    pub fn catch_up(&self, acknowledged: usize) {
+        let mut progress = self.progress.lock();
+        progress.acknowledged = acknowledged.max(progress.acknowledged);
+    }
+
+    /// Begins a read that must deliver only transactions that end after `from`.
+    pub fn receiver(&self, from: Lsn) -> Receiver<'_> {
+        Receiver { subscription: self, parser: Parser::new(self.plugin), open: None, last_end: from }
+    }
+
+    fn deliver(&self, end: Lsn, changes: Vec<Change>) -> Verdict {
+        let name = &self.name;
+        let mut progress = self.progress.lock();
+        if end <= progress.position {
+            probes::rare("workload slots: a transaction is delivered again");
+            let earlier = progress.deliveries.get(&end).map(|delivery| &delivery.changes);
+            return ensure(earlier == Some(&changes), || {
+                format!("slot {name} has the commit {changes:?} at {end}, where it has had {earlier:?}")
+            });
+        }
+        let delivery = Delivery { position: end.to_string(), changes, follows: progress.acknowledged };
+        progress.deliveries.insert(end, delivery);
+        progress.position = end;
+        Ok(())
+    }
+
+    /// Returns the copied table to which a table or a partition belongs, if any.
+    fn table_of(&self, relation: &str) -> Option<&SharedTable> {
+        let is_partition = |suffix: &str| suffix.starts_with('_') && suffix.ends_with(|c: char| c.is_ascii_digit());
+        let has_relation = |table: &&SharedTable| {
+            relation.strip_prefix(table.name.as_str()).is_some_and(|suffix| suffix.is_empty() || is_partition(suffix))
+        };
+        self.tables.iter().filter(has_relation).max_by_key(|table| table.name.len())
+    }
+
+    /// Checks all deliveries. Unless the slot was dropped, the consumer must have read it to its end.
+    pub fn check(&self, history: &History, last: &Tables) -> Verdict {
+        let is_complete = !self.is_dropped();
+        // Without a snapshot, only the complete deliveries show where they have begun.
+        if !is_complete && matches!(self.start, Start::After(_)) {
+            return Ok(());
+        }
+        let progress = self.progress.lock();
+        let deliveries = progress.deliveries.values().collect();
+        let feed = Feed { history, tables: &self.tables, start: &self.start, deliveries, is_complete };
+        feed.check(last).map_err(|failure| Failure::Violation(format!("slot {}: {failure}", self.name)))
+    }
+}
+
+/// Assembles the messages of one read into transactions.
+pub struct Receiver<'a> {
+    subscription: &'a Subscription,
+    parser: Parser,
+    /// The changes of the transaction that has begun.
+    open: Option<Vec<Change>>,
+    last_end: Lsn,
+}
+
+impl Receiver<'_> {
+    pub fn receive(&mut self, lsn: Lsn, data: &[u8]) -> Verdict {
+        let subscription = self.subscription;
+        match (self.parser.parse(data), self.open.take()) {
+            (Some(Message::Begin), None) => self.open = Some(vec![]),
+            (Some(Message::Definition), open @ Some(_)) => self.open = open,
+            (Some(Message::Change(relations, action)), Some(mut changes)) => {
+                for table in relations.iter().filter_map(|relation| subscription.table_of(relation)) {
+                    changes.push(Change { table: table.name.clone(), action: action.clone(), is_copy: false });
+                }
+                self.open = Some(changes);
+            }
+            (Some(Message::Commit), Some(changes)) if self.last_end < lsn => {
+                self.last_end = lsn;
+                subscription.deliver(lsn, changes)?;
+            }
+            _ => {
+                let message = data.escape_ascii();
+                let place = format!("at {lsn}, after the commit at {}", self.last_end);
+                return Err(Failure::Violation(format!("slot {} sends {message} {place}", subscription.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the read has ended between two transactions.
+    pub fn finish(self) -> Verdict {
+        ensure(self.open.is_none(), || format!("a read of slot {} ends within a transaction", self.subscription.name))
+    }
+}

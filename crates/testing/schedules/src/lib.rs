@@ -1,0 +1,1 @@
+//! Compares random schedules of concurrent sessions on Atoll and on PostgreSQL.
