@@ -76,6 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-client", &["atoll-model"]),
     // The black-box tests can only observe what a user can.
     ("atoll-e2e", &["atoll-http"]),
+    ("atoll-schedules", &["atoll-e2e"]),
 ];
 
 /// Heavy dependencies, each with the workspace crates that may depend on it directly or transitively.
@@ -91,6 +92,7 @@ const CONFINED: &[(&str, &[&str])] = &[
         &[
             "atoll-http",
             "atoll-e2e",
+            "atoll-schedules",
             "atoll-sqltest",
             "atoll-adapters",
             "atoll-front",
@@ -134,6 +136,7 @@ const CONFINED: &[(&str, &[&str])] = &[
         &[
             "atoll-http",
             "atoll-e2e",
+            "atoll-schedules",
             "atoll-sqltest",
             "atoll-ports",
             "atoll-backup",

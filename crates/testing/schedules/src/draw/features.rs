@@ -1,0 +1,65 @@
+//! The features of which each seed uses a subset. With few features, those that remain meet more often.
+
+use atoll_e2e::rng::Rng;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Feature {
+    // Of a schema.
+    HiddenKeys,
+    GeneratedColumns,
+    Checks,
+    UniqueKeys,
+    ForeignKeys,
+    Indexes,
+    Triggers,
+    Policies,
+    // Of statements.
+    RowLocks,
+    LocksWithoutWaiting,
+    Joins,
+    OuterJoins,
+    Subqueries,
+    With,
+    KeyChanges,
+    Deletes,
+    Inserts,
+    Upserts,
+    Merges,
+    Savepoints,
+    Ddl,
+    Settings,
+}
+
+/// The features of a schema, each with its probability in percent.
+pub const OF_SCHEMA: &[(Feature, usize)] = &[
+    (Feature::HiddenKeys, 15),
+    (Feature::GeneratedColumns, 20),
+    (Feature::Checks, 20),
+    (Feature::UniqueKeys, 40),
+    (Feature::ForeignKeys, 40),
+    (Feature::Indexes, 60),
+    (Feature::Triggers, 30),
+    (Feature::Policies, 20),
+];
+
+/// The features of statements, each with its probability in percent.
+pub const OF_STATEMENTS: &[(Feature, usize)] = &[
+    (Feature::RowLocks, 60),
+    (Feature::LocksWithoutWaiting, 25),
+    (Feature::Joins, 50),
+    (Feature::OuterJoins, 40),
+    (Feature::Subqueries, 35),
+    (Feature::With, 30),
+    (Feature::KeyChanges, 35),
+    (Feature::Deletes, 35),
+    (Feature::Inserts, 30),
+    (Feature::Upserts, 30),
+    (Feature::Merges, 20),
+    (Feature::Savepoints, 25),
+    (Feature::Ddl, 8),
+    (Feature::Settings, 50),
+];
+
+pub fn draw(features: &[(Feature, usize)], rng: &mut Rng) -> Vec<Feature> {
+    features.iter().filter(|(_, percent)| rng.chance(*percent)).map(|(feature, _)| *feature).collect()
+}

@@ -1,0 +1,130 @@
+//! Draws a schedule from a seed.
+
+mod choice;
+pub mod features;
+mod schema;
+mod statements;
+
+use crate::schedule::statement::{Isolation, Statement};
+use crate::schedule::{SESSIONS, Schedule, Session, Step};
+use atoll_e2e::rng::Rng;
+use atoll_e2e::wire::Protocol;
+use choice::Choose as _;
+use features::Feature;
+use statements::Statements;
+use std::collections::VecDeque;
+
+/// The number of consecutive seeds that share a schema, because creating it costs more than a schedule.
+pub const SEEDS_PER_SCHEMA: u64 = 8;
+
+/// Settings that change how a statement runs. PostgreSQL accepts those of Atoll, without effect.
+const SETTINGS: [&str; 11] = [
+    "enable_seqscan = off",
+    "enable_indexscan = off",
+    "enable_hashjoin = off",
+    "enable_nestloop = off",
+    "enable_sort = off",
+    "atoll.executor = rows",
+    "atoll.small_plans = off",
+    "atoll.relay = on",
+    "atoll.local_reads = on",
+    "atoll.distribute = on",
+    "atoll.read_consistency = follower",
+];
+
+/// The isolation levels that the transactions of a schedule can have. The first entry is the most frequent, because
+/// only at that level does a statement continue with a row that has changed.
+const LEVELS: [&[Isolation]; 8] = [
+    &[Isolation::ReadCommitted],
+    &[Isolation::ReadCommitted],
+    &[Isolation::ReadCommitted],
+    &[Isolation::ReadCommitted],
+    &[Isolation::RepeatableRead],
+    &[Isolation::Serializable],
+    &[Isolation::ReadCommitted, Isolation::RepeatableRead],
+    &[Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable],
+];
+
+/// Returns the schedule of a seed, and the features that it may use.
+pub fn draw(seed: u64) -> (Schedule, Vec<Feature>) {
+    let schema_rng = &mut Rng::new(!(seed / SEEDS_PER_SCHEMA));
+    let mut features = features::draw(features::OF_SCHEMA, schema_rng);
+    let schema = schema::draw(&features, schema_rng);
+
+    let rng = &mut Rng::new(seed);
+    features.extend(features::draw(features::OF_STATEMENTS, rng));
+    let rows = schema::draw_rows(&schema, rng);
+    let sessions = std::array::from_fn(|_| draw_session(&features, rng));
+    let steps = draw_steps(&mut Statements::new(&schema, &features, rng));
+    (Schedule { schema, rows, sessions, steps }, features)
+}
+
+fn draw_session(features: &[Feature], rng: &mut Rng) -> Session {
+    let settings = SETTINGS.iter().filter(|_| features.contains(&Feature::Settings) && rng.chance(25));
+    Session {
+        settings: settings.map(ToString::to_string).collect(),
+        is_restricted: features.contains(&Feature::Policies) && rng.chance(70),
+        protocol: rng.choose(&[Protocol::Simple, Protocol::Extended]),
+    }
+}
+
+fn draw_steps(statements: &mut Statements<'_>) -> Vec<Step> {
+    let levels = statements.rng.choose(&LEVELS);
+    let mut sessions: Vec<usize> = (0..SESSIONS).collect();
+    for _ in 0..statements.rng.choose(&[0, 1, 1, 2, 2, 2]) {
+        sessions.remove(statements.rng.below(sessions.len()));
+    }
+    let mut steps = Vec::new();
+    for _ in 0..statements.rng.between(1, 3) {
+        // Each round begins with another session.
+        sessions.rotate_left(1);
+        steps.extend(draw_round(&sessions, levels, statements));
+    }
+    steps
+}
+
+/// Draws a transaction for each session, and interleaves them. The first session writes early, and tends to end last.
+fn draw_round(sessions: &[usize], levels: &[Isolation], statements: &mut Statements<'_>) -> Vec<Step> {
+    let mut transactions: Vec<VecDeque<Step>> = Vec::new();
+    for &session in sessions {
+        let isolation = statements.rng.choose(levels);
+        let transaction = draw_transaction(isolation, transactions.is_empty(), statements);
+        transactions.push(transaction.into_iter().map(|statement| Step { session, statement }).collect());
+    }
+    let head_start = if statements.rng.chance(75) { 2 } else { 0 };
+    let mut steps: Vec<Step> = transactions[0].drain(..head_start).collect();
+    while !transactions.is_empty() {
+        let position = statements.rng.below(transactions.len());
+        let would_end_early = transactions[position].len() == 1 && transactions.iter().any(|other| other.len() > 1);
+        if would_end_early && statements.rng.chance(80) {
+            continue;
+        }
+        steps.extend(transactions[position].pop_front());
+        transactions.retain(|transaction| !transaction.is_empty());
+    }
+    steps
+}
+
+fn draw_transaction(isolation: Isolation, writes_first: bool, statements: &mut Statements<'_>) -> Vec<Statement> {
+    if isolation == Isolation::ReadCommitted && !writes_first && statements.rng.chance(30) {
+        return vec![statements.any()];
+    }
+    let mut transaction = vec![Statement::Begin(isolation)];
+    if writes_first {
+        transaction.push(statements.write());
+    } else if isolation != Isolation::ReadCommitted && statements.rng.chance(60) {
+        transaction.push(Statement::Select(statements.plain_query()));
+    }
+    for _ in 0..statements.rng.between(i64::from(!writes_first), 2) {
+        if !statements.uses(Feature::Savepoints, 60) {
+            transaction.push(statements.any());
+            continue;
+        }
+        transaction.push(Statement::Savepoint);
+        transaction.extend((0..statements.rng.between(1, 2)).map(|_| statements.any()));
+        let is_undone = statements.rng.chance(75);
+        transaction.push(if is_undone { Statement::RollbackToSavepoint } else { Statement::ReleaseSavepoint });
+    }
+    transaction.push(if statements.rng.chance(88) { Statement::Commit } else { Statement::Rollback });
+    transaction
+}

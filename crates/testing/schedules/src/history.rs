@@ -1,0 +1,195 @@
+//! The record of one run of a schedule, and the ways in which the servers can disagree.
+
+use crate::schedule::footprint::Footprint;
+use crate::schedule::statement::{Isolation, Nesting, Statement};
+use atoll_e2e::sql_helpers::format_row;
+use atoll_e2e::wire::{Error, Reply};
+use std::fmt;
+
+/// The kind of server that is compared with the reference.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Layout {
+    /// A standalone server.
+    Standalone,
+    /// Default tables on three nodes.
+    DefaultTables,
+    /// Tables with fragments in all default groups of three nodes.
+    SpreadTables,
+    /// Another PostgreSQL server, with other plans and another order of the rows. This tests the search itself.
+    Postgres,
+}
+
+/// The response to a statement.
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    Success { tag: String, rows: Vec<String> },
+    Error { sqlstate: String, message: String },
+}
+
+impl Outcome {
+    /// Converts a response. A lost connection gets SQLSTATE XX000, as it is always a defect.
+    pub fn new(response: Result<Reply, Error>, is_ordered: bool) -> Outcome {
+        match response {
+            Ok(reply) => {
+                let mut rows: Vec<String> = reply.rows.iter().map(|row| format_row(row)).collect();
+                if !is_ordered {
+                    rows.sort();
+                }
+                Outcome::Success { tag: reply.tag, rows }
+            }
+            // PostgreSQL 18 has given `RESTRICT` its own SQLSTATE.
+            Err(Error::Sql { sqlstate, message }) => Outcome::error(&sqlstate.replace("23001", "23503"), &message),
+            Err(error) => Outcome::error("XX000", &error.to_string()),
+        }
+    }
+
+    pub fn error(sqlstate: &str, message: &str) -> Outcome {
+        Outcome::Error { sqlstate: sqlstate.to_owned(), message: message.to_owned() }
+    }
+
+    pub fn sqlstate(&self) -> Option<&str> {
+        match self {
+            Outcome::Success { .. } => None,
+            Outcome::Error { sqlstate, .. } => Some(sqlstate),
+        }
+    }
+
+    /// Returns true if the outcomes are equal, apart from the wording of an error.
+    pub fn agrees_with(&self, other: &Outcome) -> bool {
+        match (self, other) {
+            (Outcome::Success { tag, rows }, Outcome::Success { tag: other_tag, rows: other_rows }) => {
+                tag == other_tag && rows == other_rows
+            }
+            _ => self.sqlstate() == other.sqlstate(),
+        }
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Outcome::Success { tag, rows } => {
+                f.write_str(tag)?;
+                rows.iter().try_for_each(|row| match row.len() {
+                    ..=100 => write!(f, " ({row})"),
+                    length => write!(f, " ({row:.60}… {length} bytes)"),
+                })
+            }
+            Outcome::Error { sqlstate, message } => write!(f, "{sqlstate} {message}"),
+        }
+    }
+}
+
+/// A step that has been sent to the servers. Its position in the history serves as a time.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// The position in the schedule.
+    pub step: usize,
+    pub session: usize,
+    pub statement: Statement,
+    pub footprint: Footprint,
+    /// The time of its transaction's first event.
+    pub transaction: usize,
+    pub isolation: Isolation,
+    /// `None` while the statement waits.
+    pub reference: Option<Outcome>,
+    /// `None` while the statement waits.
+    pub subject: Option<Outcome>,
+    /// The time at which both servers had responded.
+    pub finished_at: Option<usize>,
+}
+
+impl Event {
+    /// Returns true if the statement has finished on one server only.
+    pub fn is_half_finished(&self) -> bool {
+        self.reference.is_some() != self.subject.is_some()
+    }
+
+    pub fn reference_error(&self) -> Option<&str> {
+        self.reference.as_ref()?.sqlstate()
+    }
+
+    pub fn subject_error(&self) -> Option<&str> {
+        self.subject.as_ref()?.sqlstate()
+    }
+
+    /// Returns true if the statement may write or lock rows.
+    pub fn writes_or_locks(&self) -> bool {
+        match &self.statement {
+            Statement::Select(select) => select.lock.is_some() || select.nesting == Nesting::Logged,
+            statement => statement.target().is_some() || self.footprint.locks_whole_table,
+        }
+    }
+}
+
+/// The events of a run, in the order in which they were sent.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    pub events: Vec<Event>,
+}
+
+impl History {
+    /// Returns the events of a transaction.
+    pub fn transaction(&self, transaction: usize) -> impl Iterator<Item = &Event> {
+        self.events.iter().filter(move |event| event.transaction == transaction)
+    }
+
+    /// Returns true if a transaction has started with `BEGIN`.
+    pub fn is_block(&self, transaction: usize) -> bool {
+        matches!(self.events[transaction].statement, Statement::Begin(_))
+    }
+
+    /// Returns the time at which a transaction ended.
+    pub fn end_of(&self, transaction: usize) -> Option<usize> {
+        let last = self.transaction(transaction).last()?;
+        let is_end = !self.is_block(transaction) || matches!(last.statement, Statement::Commit | Statement::Rollback);
+        last.finished_at.filter(|_| is_end)
+    }
+
+    /// Returns true if a transaction has committed on the subject.
+    pub fn has_committed(&self, transaction: usize) -> bool {
+        match self.transaction(transaction).last().and_then(|last| last.subject.as_ref()) {
+            Some(Outcome::Success { tag, .. }) => tag == "COMMIT" || !self.is_block(transaction),
+            _ => false,
+        }
+    }
+
+    /// Returns the events of the other transactions that had not ended before `time`.
+    pub fn others_since(&self, transaction: usize, time: usize) -> impl Iterator<Item = &Event> {
+        self.events.iter().filter(move |event| {
+            event.transaction != transaction && self.end_of(event.transaction).is_none_or(|end| end >= time)
+        })
+    }
+
+    /// Returns true if the statement that was sent at `time` has waited on either server.
+    pub fn has_waited(&self, time: usize) -> bool {
+        self.events[time].finished_at != Some(time)
+    }
+}
+
+/// A disagreement between the servers, or another defect of the subject.
+#[derive(Clone, Debug)]
+pub struct Mismatch {
+    /// A description without values. Reduction preserves it.
+    pub kind: String,
+    pub detail: String,
+}
+
+impl Mismatch {
+    pub fn new(kind: &str, detail: String) -> Mismatch {
+        Mismatch { kind: kind.to_owned(), detail }
+    }
+
+    /// Describes the responses to a statement. `None` means that it waits.
+    pub fn between(context: &str, sql: &str, reference: Option<&Outcome>, subject: Option<&Outcome>) -> Mismatch {
+        let summarize = |outcome: Option<&Outcome>| match outcome {
+            None => "a wait".to_owned(),
+            Some(outcome) => outcome.sqlstate().unwrap_or("a result").to_owned(),
+        };
+        let describe = |outcome: Option<&Outcome>| outcome.map_or("waits".to_owned(), ToString::to_string);
+        Mismatch {
+            kind: format!("{context}: {} where the reference has {}", summarize(subject), summarize(reference)),
+            detail: format!("{sql}\n  reference: {}\n  subject:   {}", describe(reference), describe(subject)),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Prints a failure as a script, and counts what a search has covered.
+
+use crate::draw::features::Feature;
+use crate::history::{Event, History, Outcome};
+use crate::run::{Run, Stop};
+use crate::schedule::{SESSIONS, Schedule};
+use atoll_e2e::wire::Protocol;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Returns the statements of a run with their outcomes. Sessions are numbered from 1, like the nodes that they use.
+pub fn script(schedule: &Schedule, history: &History) -> String {
+    let setup = schedule.schema.definitions().into_iter().chain(schedule.schema.load(&schedule.rows));
+    let mut lines: Vec<String> = setup.filter(|sql| !sql.starts_with("DELETE")).map(|sql| sql + ";").collect();
+    for position in (0..SESSIONS).filter(|position| schedule.uses(*position)) {
+        let session = &schedule.sessions[position];
+        let mut setup = session.settings_sql();
+        setup.extend(session.is_restricted.then(|| session.role_sql() + "; "));
+        setup.extend((session.protocol == Protocol::Extended).then_some("-- uses the extended protocol"));
+        lines.extend((!setup.is_empty()).then(|| format!("{}: {setup}", position + 1)));
+    }
+    for (time, event) in history.events.iter().enumerate() {
+        let outcome =
+            if history.has_waited(time) && event.finished_at.is_some() { "waits".to_owned() } else { outcomes(event) };
+        lines.push(format!("{}: {};  -- {outcome}", event.session + 1, event.statement));
+        for resumed in history.events[..time].iter().filter(|earlier| earlier.finished_at == Some(time)) {
+            lines.push(format!("   -- {} resumes: {}", resumed.session + 1, outcomes(resumed)));
+        }
+    }
+    lines.join("\n")
+}
+
+fn outcomes(event: &Event) -> String {
+    let describe = |outcome: &Option<Outcome>| outcome.as_ref().map_or("waits".to_owned(), ToString::to_string);
+    match (&event.reference, &event.subject) {
+        (None, None) => "waits".to_owned(),
+        (Some(reference), Some(subject)) if reference.agrees_with(subject) => subject.to_string(),
+        (reference, subject) => format!("reference: {}; subject: {}", describe(reference), describe(subject)),
+    }
+}
+
+/// Counts by topic and name.
+#[derive(Default)]
+pub struct Statistics {
+    counts: BTreeMap<&'static str, BTreeMap<String, u64>>,
+}
+
+impl Statistics {
+    fn count(&mut self, topic: &'static str, name: &str) {
+        *self.counts.entry(topic).or_default().entry(name.to_owned()).or_default() += 1;
+    }
+
+    fn schedules(&self, name: &str) -> u64 {
+        self.counts.get("schedules").and_then(|counts| counts.get(name)).copied().unwrap_or(0)
+    }
+
+    /// Returns the percentage of the schedules that had a wait and were compared to their end.
+    pub fn useful_percentage(&self) -> u64 {
+        100 * self.schedules("complete, with a wait") / self.schedules("all").max(1)
+    }
+
+    pub fn add(&mut self, features: &[Feature], run: &Run) {
+        let history = &run.history;
+        let waits: Vec<usize> = (0..history.events.len()).filter(|time| history.has_waited(*time)).collect();
+        self.count("schedules", "all");
+        if waits.iter().any(|time| has_waited_for_change(history, *time)) {
+            self.count("schedules", "with a wait for a committed change");
+        }
+        match &run.stop {
+            None if waits.is_empty() => self.count("schedules", "complete, without a wait"),
+            None => self.count("schedules", "complete, with a wait"),
+            Some(Stop::Undetermined) => self.count("cut short", "a race among waiters"),
+            Some(Stop::Documented(difference)) => self.count("cut short", difference.name),
+            Some(Stop::Failure(mismatch)) => self.count("failures", &mismatch.kind),
+        }
+        run.tolerated.iter().for_each(|difference| self.count("tolerated", difference.name));
+        features.iter().for_each(|feature| self.count("features", &format!("{feature:?}")));
+        waits.iter().for_each(|time| self.count("waits", history.events[*time].statement.command()));
+        for event in &history.events {
+            self.count("statements", event.statement.command());
+            event.subject_error().iter().for_each(|sqlstate| self.count("errors", sqlstate));
+        }
+    }
+}
+
+/// Returns true if a transaction has changed a table of a statement, and committed while the statement waited.
+fn has_waited_for_change(history: &History, time: usize) -> bool {
+    let waiter = &history.events[time];
+    history.others_since(waiter.transaction, time).any(|other| {
+        let is_change = other.statement.target().is_some_and(|table| waiter.footprint.locked.contains(&table));
+        is_change && history.has_committed(other.transaction) && history.end_of(other.transaction) <= waiter.finished_at
+    })
+}
+
+impl fmt::Display for Statistics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (topic, counts) in &self.counts {
+            let counts: Vec<String> = counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
+            writeln!(f, "{topic}: {}", counts.join("; "))?;
+        }
+        Ok(())
+    }
+}

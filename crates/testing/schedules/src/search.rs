@@ -1,0 +1,144 @@
+//! Starts the servers, compares the schedules of many seeds, and reports the failures.
+
+use crate::draw::{SEEDS_PER_SCHEMA, draw};
+use crate::history::{Layout, Mismatch};
+use crate::reduce::reduce;
+use crate::report::{Statistics, script};
+use crate::run::{Run, Runner};
+use crate::schedule::Schedule;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::rng::Rng;
+use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+
+/// How long one failure is reduced.
+const REDUCTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A search fails if a smaller share of its schedules has a wait and is compared to the end.
+const MIN_USEFUL_PERCENTAGE: u64 = 40;
+
+/// The options that the environment gives.
+struct Options {
+    seeds: Range<u64>,
+    duration: Option<Duration>,
+    is_replay: bool,
+    /// If present, the search continues after failures, and reduces this many of each kind.
+    reductions_per_kind: Option<usize>,
+    /// Settings for all sessions of the subject.
+    forced_settings: Vec<String>,
+}
+
+impl Options {
+    fn read(fixed_seeds: Range<u64>) -> Options {
+        let seed: Option<u64> = variable("ATOLL_SCHEDULE_SEED");
+        let duration = variable("ATOLL_SCHEDULE_SECONDS").map(Duration::from_secs);
+        let seeds = match (seed, duration) {
+            (None, None) => fixed_seeds,
+            (Some(seed), None) => seed..seed + 1,
+            (Some(seed), Some(_)) => seed..u64::MAX,
+            (None, Some(_)) => Rng::fresh_seed() * 1000 * SEEDS_PER_SCHEMA..u64::MAX,
+        };
+        let settings: String = variable("ATOLL_SCHEDULE_SET").unwrap_or_default();
+        Options {
+            seeds,
+            duration,
+            is_replay: seed.is_some() && duration.is_none(),
+            reductions_per_kind: variable("ATOLL_SCHEDULE_KEEP_GOING"),
+            forced_settings: settings.split_terminator(';').map(str::to_owned).collect(),
+        }
+    }
+}
+
+fn variable<T: FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} has the invalid value \"{text}\"")))
+}
+
+/// Compares a layout with PostgreSQL, and prints what the schedules have covered.
+///
+/// | Variable | Effect |
+/// |---|---|
+/// | `ATOLL_SCHEDULE_SECONDS=N` | Tries random seeds for this long, instead of `fixed_seeds` |
+/// | `ATOLL_SCHEDULE_SEED=N` | Replays one seed. With a duration, it is the first seed |
+/// | `ATOLL_SCHEDULE_KEEP_GOING=N` | Continues after failures, reduces N of each kind, and lists all by kind |
+/// | `ATOLL_SCHEDULE_SET='a = b; c = d'` | Forces settings in all sessions of the subject |
+///
+/// # Panics
+/// If a schedule fails, or too few of them test anything.
+pub fn search(layout: Layout, fixed_seeds: Range<u64>) {
+    let options = Options::read(fixed_seeds);
+    let reference = PostgreSql::start_with(&["deadlock_timeout=1h"]);
+    let search_on = |nodes: &[&dyn Server]| search_with(&mut Runner::new(layout, &reference, nodes), layout, &options);
+    let search_on_cluster = |cluster: Cluster| search_on(&[cluster.node(1), cluster.node(2), cluster.node(3)]);
+    match layout {
+        Layout::Standalone => search_on(&[&Atoll::start()]),
+        Layout::DefaultTables => search_on_cluster(Cluster::start(3)),
+        Layout::SpreadTables => search_on_cluster(Cluster::start_spread(3)),
+        Layout::Postgres => search_on(&[&PostgreSql::start_with(&["enable_bitmapscan=off", "random_page_cost=40"])]),
+    }
+}
+
+fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
+    let started = Instant::now();
+    let mut statistics = Statistics::default();
+    let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    let has_time = |_: &u64| options.duration.is_none_or(|duration| started.elapsed() < duration);
+    for seed in options.seeds.clone().take_while(has_time) {
+        let (mut schedule, features) = draw(seed);
+        schedule.sessions.iter_mut().for_each(|session| session.settings.extend_from_slice(&options.forced_settings));
+        let run = runner.compare(&schedule);
+        statistics.add(&features, &run);
+        if options.is_replay {
+            println!("{}\n", script(&schedule, &run.history));
+        }
+        let Some(Mismatch { kind, .. }) = run.failure() else { continue };
+        let seeds = failures.entry(kind.clone()).or_default();
+        seeds.push(seed);
+        if runner.is_broken() || options.reductions_per_kind.is_none_or(|limit| seeds.len() <= limit) {
+            println!("{layout:?} fails for seed {seed}. {}", describe_reduced(runner, schedule, run));
+            println!(
+                "Replay: ATOLL_SCHEDULE_SEED={seed} scripts/test --no-install --test schedules {}\n",
+                test(layout)
+            );
+        }
+        if runner.is_broken() || options.reductions_per_kind.is_none() {
+            break;
+        }
+    }
+    println!("{layout:?}, from seed {}, in {:.1?}\n{statistics}", options.seeds.start, started.elapsed());
+    let failures: Vec<String> = failures.iter().map(|(kind, seeds)| format!("{kind}: seeds {seeds:?}")).collect();
+    assert!(failures.is_empty(), "the schedules have failed:\n{}", failures.join("\n"));
+    assert!(options.is_replay || statistics.useful_percentage() >= MIN_USEFUL_PERCENTAGE, "too few schedules wait");
+}
+
+/// Returns the name of a layout's test.
+fn test(layout: Layout) -> &'static str {
+    match layout {
+        Layout::Standalone => "standalone_server",
+        Layout::DefaultTables => "default_tables",
+        Layout::SpreadTables => "spread_tables",
+        Layout::Postgres => "postgres_agrees_with_itself",
+    }
+}
+
+/// Reduces a failed schedule, and returns its mismatch and its script.
+fn describe_reduced(runner: &mut Runner, schedule: Schedule, mut run: Run) -> String {
+    let started = Instant::now();
+    let kind_of = |run: &Run| run.failure().map(|mismatch| mismatch.kind.clone());
+    let schedule = reduce(schedule, |candidate| {
+        if runner.is_broken() || started.elapsed() > REDUCTION_TIMEOUT {
+            return false;
+        }
+        let candidate_run = runner.compare(candidate);
+        let fails_alike = kind_of(&candidate_run) == kind_of(&run);
+        if fails_alike {
+            run = candidate_run;
+        }
+        fails_alike
+    });
+    let Mismatch { kind, detail } = run.failure().expect("the run should have failed");
+    format!("{kind}\n{detail}\n\n{}\n", script(&schedule, &run.history))
+}

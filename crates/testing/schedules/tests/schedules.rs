@@ -1,0 +1,24 @@
+//! Compares schedules with PostgreSQL in each layout. [`search`] lists the variables that choose other seeds.
+
+use atoll_schedules::{Layout, search};
+
+#[test]
+fn standalone_server() {
+    search(Layout::Standalone, 0..160);
+}
+
+#[test]
+fn default_tables() {
+    search(Layout::DefaultTables, 1000..1064);
+}
+
+#[test]
+fn spread_tables() {
+    search(Layout::SpreadTables, 2000..2048);
+}
+
+/// A failure here means that a schedule depends on an outcome which PostgreSQL leaves undetermined.
+#[test]
+fn postgres_agrees_with_itself() {
+    search(Layout::Postgres, 0..40);
+}
