@@ -45,12 +45,36 @@ impl Value {
     }
 
     /// Returns true if storing `other` in place of this value is no change. Unlike [`Value::matches`], it distinguishes
-    /// exact values that are equal but print differently, such as `1.0` and `1.00`.
+    /// values that are equal but print differently, such as `1.0` and `1.00`, or 0 and -0.
     pub fn is_same_as(&self, other: &Value) -> bool {
-        self == other || (!matches!(self, Value::Exact(_)) && self.matches(other))
+        match (self, other) {
+            (Value::Float4(a), Value::Float4(b)) => is_same_float(f64::from(*a), f64::from(*b)),
+            (Value::Float8(a), Value::Float8(b)) => is_same_float(*a, *b),
+            (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.is_same_as(b)),
+            (Value::Exact(_), _) => self == other,
+            _ => self == other || self.matches(other),
+        }
     }
+}
+
+fn is_same_float(a: f64, b: f64) -> bool {
+    a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan())
 }
 
 fn compare_floats(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_the_sign_of_zero_is_a_change() {
+        let array = |value: f64| Value::Array(vec![Value::Null, Value::Float8(value)]);
+        assert!(!Value::Float4(0.0).is_same_as(&Value::Float4(-0.0)));
+        assert!(!array(0.0).is_same_as(&array(-0.0)));
+        assert!(array(-0.0).is_same_as(&array(-0.0)));
+        assert!(array(f64::NAN).is_same_as(&array(-f64::NAN)));
+    }
 }

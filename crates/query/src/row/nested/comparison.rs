@@ -62,7 +62,7 @@ pub(in crate::row) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
     let is_same = |(a, b): (&Value, &Value)| {
         compare_without_contents(Contents::of_value(a), Contents::of_value(b)).unwrap_or_else(|| a.is_same_as(b))
     };
-    a == b || a.zip(b).is_some_and(|(a, b)| a.iter().zip(b).all(is_same))
+    a.zip(b).map_or(a.is_none() && b.is_none(), |(a, b)| a.iter().zip(b).all(is_same))
 }
 
 /// Like [`is_same_row`], for the values that a statement computes with. Those that print alike count as the same.
