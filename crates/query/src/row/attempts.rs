@@ -11,6 +11,7 @@ use super::nested::Frame;
 use super::overrun::{self, Watch};
 use super::plan::{RowPlan, WriteTiming};
 use super::program::Program;
+use super::recheck::{self, LatestVersions};
 use super::restarts::Restarts;
 use super::usage::Usage;
 use atoll_model::{Error, Result, TriggerTiming};
@@ -118,18 +119,23 @@ async fn repeat(
     let mut is_overrun = false;
     let mut restarts = Restarts::default();
     let mut matched_rows = None;
+    let mut latest_versions = None;
+    // True if an earlier attempt has found the snapshot stale. Only the row executor on this node can continue on it.
+    let mut keeps_snapshot = false;
     let mark = cx.mark_cursors(plan);
     loop {
         let mut backend = TransactionBackend::new(plan, cx, false);
         let writes = cx.nesting.writes();
         backend.matched_rows = matched_rows.take();
+        backend.latest_versions = latest_versions.take();
         let mut uses_batches = false;
         let mut may_have_had_effects = false;
         let attempt = async {
-            let program = match backend.ship(parameters, max_rows).await? {
+            let shipped = if keeps_snapshot { None } else { backend.ship(parameters, max_rows).await? };
+            let program = match shipped {
                 Some(program) => program,
                 None => {
-                    let executors = match (may_use_batches && batch_error.is_none(), is_overrun) {
+                    let executors = match (may_use_batches && batch_error.is_none() && !keeps_snapshot, is_overrun) {
                         (false, _) => Executors::Rows,
                         (true, true) => Executors::Batches,
                         (true, false) => plan.executors(cx),
@@ -183,7 +189,18 @@ async fn repeat(
         matched_rows = backend.matched_rows.take();
         cx.rewind_cursors(mark.as_ref())?;
         restarts.count().await?;
-        cx.txn.begin_statement().await?;
+        keeps_snapshot = matched_rows.is_none()
+            && backend.latest_versions.is_none()
+            && !uses_batches
+            && cx.nesting.writes() == writes
+            && recheck::may_keep_snapshot(plan, &*cx.txn);
+        if keeps_snapshot && let Some(changes) = backend.stale_changes.take() {
+            latest_versions = Box::pin(LatestVersions::of(*changes, &*cx.txn)).await?;
+        }
+        keeps_snapshot &= latest_versions.is_some() || backend.has_stale_shipment;
+        if !keeps_snapshot {
+            cx.txn.begin_statement().await?;
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use super::nesting::WaitingStatement;
 use super::overrun::Watch;
 use super::plan::{RowPlan, WriteTiming};
 use super::program::Program;
-use super::recheck::MatchedRows;
+use super::recheck::{LatestVersions, MatchedRows};
 use super::row_source::ScanContext as _;
 use super::scalar::InlinedCalls;
 use super::scan::{self, TableScan};
@@ -79,6 +79,12 @@ pub(super) struct TransactionBackend<'a> {
     pub(super) has_stale_snapshot: bool,
     /// The only rows that the statement may change, after a stale snapshot.
     pub(super) matched_rows: Option<MatchedRows>,
+    /// True if the host of a shipped change has found the stale snapshot. It does not report the changed rows.
+    pub(super) has_stale_shipment: bool,
+    /// The locked changes that have revealed a stale snapshot, if the statement changes only one table.
+    pub(super) stale_changes: Option<Box<TableChanges>>,
+    /// Present if this attempt continues on a stale snapshot.
+    pub(super) latest_versions: Option<Box<LatestVersions>>,
     /// True if the statement has written changes before its end.
     pub(super) has_flushed: bool,
 }
@@ -109,6 +115,9 @@ impl<'a> TransactionBackend<'a> {
             lock_filter: None,
             has_stale_snapshot: false,
             matched_rows: None,
+            has_stale_shipment: false,
+            stale_changes: None,
+            latest_versions: None,
             has_flushed: false,
         }
     }
@@ -148,7 +157,10 @@ impl<'a> TransactionBackend<'a> {
                 self.shipped = Some(Box::new(rows));
                 Ok(Some(program))
             }
-            Shipped::StaleSnapshot => Err(self.stale_snapshot()),
+            Shipped::StaleSnapshot => {
+                self.has_stale_shipment = true;
+                Err(self.stale_snapshot())
+            }
             Shipped::Declined => Ok(None),
         }
     }
@@ -174,8 +186,9 @@ impl<'a> TransactionBackend<'a> {
             is_unchanged &= table.lock(&*self.cx.txn).await?;
         }
         if !is_unchanged {
-            if let [changes] = self.changes.as_slice() {
+            if let [changes] = self.changes.as_mut_slice() {
                 self.matched_rows = MatchedRows::of(self.plan, changes)?;
+                self.stale_changes = Some(Box::new(changes.take()));
             }
             return Err(self.stale_snapshot());
         }
@@ -227,7 +240,11 @@ impl<'a> TransactionBackend<'a> {
         effort::add_steps(effort::ROW_CHANGE);
         let old = self.conflicts.as_mut().and_then(|conflicts| conflicts.record_old_version(table, id));
         // With several changes, the row that ON CONFLICT has locked may belong to another of them.
-        let old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writes_in_with));
+        let mut old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writes_in_with));
+        // Unless the change was computed from the latest version, locking its row finds the stale snapshot again.
+        if let Some(latest) = self.latest_versions.as_ref().filter(|latest| latest.is_used && old.is_none()) {
+            old = latest.get(id)?.cloned();
+        }
         self.usage.add(assigned.iter().flatten().map(|(_, value)| value).chain(old.iter().flatten()))?;
         self.changes_of(table)?.changed.push(Change { id: id.clone(), old, assigned });
         Ok(())
@@ -431,6 +448,17 @@ impl Backend for TransactionBackend<'_> {
         self.matched_rows.as_ref().map_or(Ok(true), |rows| rows.contains(id))
     }
 
+    fn has_latest_versions(&self) -> bool {
+        self.latest_versions.is_some()
+    }
+
+    fn latest_version(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<Vec<Datum>>> {
+        let Some(latest) = &mut self.latest_versions else { return Ok(None) };
+        latest.is_used = true;
+        let Some(row) = latest.get(id)?.cloned() else { return Ok(None) };
+        self.plan.table(table)?.to_datums(row).map(Some)
+    }
+
     fn locks_ahead(&self) -> bool {
         self.plan.summary.locks_ahead()
     }
@@ -439,6 +467,7 @@ impl Backend for TransactionBackend<'_> {
         let frame = self.frame();
         let Some(stale) = self.locked_rows.lock(&frame, self.plan, change, rows).await? else { return Ok(()) };
         self.matched_rows = MatchedRows::of(self.plan, &stale)?;
+        self.stale_changes = Some(Box::new(stale));
         Err(self.stale_snapshot())
     }
 

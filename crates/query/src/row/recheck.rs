@@ -1,17 +1,25 @@
-//! Limits an UPDATE or DELETE that starts again to the rows that it has first matched. PostgreSQL likewise checks only
-//! the new versions of those rows, and ignores rows that have begun to match meanwhile.
+//! Decides how an UPDATE or DELETE continues in `READ COMMITTED` if rows have changed before it could lock them.
 //!
-//! Invariant: the limit applies only if a row's own values decide whether it matches, and if all matched rows still
-//! exist. A missing row may have got another key, under which the statement must find it.
+//! PostgreSQL checks only the new versions of the rows that the statement has matched. It ignores rows that have begun
+//! to match meanwhile, and reads all other inputs on the old snapshot. Another attempt gets that result in two ways:
+//!
+//! - If a row's own values decide whether it matches, it takes a new snapshot and is limited to the [`MatchedRows`].
+//! - Otherwise it keeps the snapshot, and the evaluator replaces each matched row with one of the [`LatestVersions`].
+//!
+//! Invariant: either applies only if all matched rows still exist. A missing row may have got another key, under which
+//! the statement must find it, so it starts again without any limit.
 
 use super::changes::TableChanges;
 use super::plan::RowPlan;
 use crate::row_id;
-use atoll_model::Result;
+use atoll_model::memory::Reservation;
+use atoll_model::{ColumnMask, Result, Row};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::site::Isolation;
 use atoll_sql::algebra::{Command, ExprKind, Relation};
 use atoll_sql::catalog::Volatility;
 use atoll_sql::eval::RowId;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 /// The rows that an abandoned attempt has matched and locked.
 pub(super) struct MatchedRows {
@@ -33,6 +41,47 @@ impl MatchedRows {
     pub(super) fn contains(&self, id: &RowId) -> Result<bool> {
         Ok(self.keys.contains(&key_of(id, self.key_columns)?))
     }
+}
+
+/// The rows that an abandoned attempt has matched and locked, as they are now.
+pub(super) struct LatestVersions {
+    key_columns: usize,
+    rows: HashMap<RowId, Row>,
+    /// True once the evaluator has asked for a row. It does not if it cannot recheck the statement's operators.
+    pub(super) is_used: bool,
+    _memory: Reservation,
+}
+
+impl LatestVersions {
+    /// Returns the rows of locked changes, or `None` if one of them is missing.
+    pub(super) async fn of(mut changes: TableChanges, txn: &dyn Transaction) -> Result<Option<Box<LatestVersions>>> {
+        // The statement's conditions may read large values that its write does not need.
+        if changes.has_unread_values() {
+            changes.needed = ColumnMask::ALL;
+            changes.changed.iter_mut().for_each(|change| change.old = None);
+            changes.lock(txn).await?;
+        }
+        let key_columns = changes.table.key.len();
+        let mut rows = HashMap::new();
+        for change in changes.changed {
+            let Some(row) = change.old else { return Ok(None) };
+            rows.insert(key_of(&change.id, key_columns)?, row);
+        }
+        Ok(Some(Box::new(LatestVersions { key_columns, rows, is_used: false, _memory: changes.memory })))
+    }
+
+    pub(super) fn get(&self, id: &RowId) -> Result<Option<&Row>> {
+        Ok(self.rows.get(&key_of(id, self.key_columns)?))
+    }
+}
+
+/// Returns true if a statement may make another attempt on its snapshot. A routine could have renewed that, and an
+/// external database need not keep it.
+pub(super) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn Transaction) -> bool {
+    matches!(plan.algebra.command, Command::Update | Command::Delete)
+        && txn.options().isolation == Isolation::ReadCommitted
+        && !(plan.writes_in_with || plan.has_effects || plan.summary.calls_routines)
+        && plan.targets.iter().all(|table| crate::schema::is_embedded(&plan.catalog, table))
 }
 
 /// Returns the part of an ID that is the same in both executors.

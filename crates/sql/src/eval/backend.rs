@@ -350,6 +350,16 @@ pub trait Backend: Send {
         Ok(true)
     }
 
+    /// Returns true if [`Backend::latest_version`] should be called.
+    fn has_latest_versions(&self) -> bool {
+        false
+    }
+
+    /// Returns the values that a row to update or delete has now, if the statement has already locked it.
+    fn latest_version(&mut self, _table: &Table, _id: &RowId) -> Result<Option<Vec<Datum>>> {
+        Ok(None)
+    }
+
     /// Returns true if [`Backend::lock_ahead`] should be called.
     fn locks_ahead(&self) -> bool {
         false

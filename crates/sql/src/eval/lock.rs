@@ -1,7 +1,8 @@
 //! FOR UPDATE and the other locking clauses.
 //!
 //! If a locked row has changed, the result row is *rechecked*, as by PostgreSQL's EvalPlanQual. It is computed again
-//! from the latest versions of the locked rows, and from the same rows of all other inputs.
+//! from the latest versions of the locked rows, and from the same rows of all other inputs. So is the input row of an
+//! UPDATE or DELETE whose target has changed.
 //!
 //! Invariants:
 //!
@@ -27,20 +28,33 @@ pub(super) async fn open<'a>(
     expected_rows: Option<usize>,
 ) -> Result<Cursor<'a>> {
     let input = operators::open(m, relation, Hints { expected_rows, ..Hints::default() }).await?;
-    let mut rechecked = Vec::new();
-    if !add_rechecked(relation, locks, false, &mut rechecked) {
-        rechecked.clear();
+    let row_ids: Vec<ColumnId> = locks.iter().map(|lock| lock.row_id).collect();
+    Ok(Cursor::new(RowLocks { input, locks, recheck: Recheck::new(relation, &row_ids) }))
+}
+
+/// Rechecks the input rows of a change whose target rows are already locked. `row_id` identifies those. The input is
+/// returned as it is if it cannot be rechecked.
+pub(super) fn with_latest_versions<'a>(input: Cursor<'a>, relation: &'a Relation, row_id: ColumnId) -> Cursor<'a> {
+    let recheck = Recheck::new(relation, &[row_id]);
+    match recheck.scan(row_id) {
+        Some(scan) => Cursor::new(LatestVersions { input, scan, recheck }),
+        None => input,
     }
-    Ok(Cursor::new(RowLocks { input, relation, locks, rechecked, original: None }))
 }
 
 /// Appends the operators that depend on a locked row, each after its inputs. Returns false if one of them cannot be
 /// repeated for a single row. `is_lateral` is true if the relation may read the columns of a locked row from outside.
-fn add_rechecked<'a>(relation: &'a Relation, locks: &[RowLock], is_lateral: bool, out: &mut Vec<&'a Relation>) -> bool {
-    if !is_lateral && !has_locked_scan(relation, locks) {
+fn add_rechecked<'a>(
+    relation: &'a Relation,
+    row_ids: &[ColumnId],
+    is_lateral: bool,
+    out: &mut Vec<&'a Relation>,
+) -> bool {
+    if !is_lateral && !has_locked_scan(relation, row_ids) {
         return true;
     }
-    let mut add = |input: &'a Relation, is_lateral: bool| stack::grow(|| add_rechecked(input, locks, is_lateral, out));
+    let mut add =
+        |input: &'a Relation, is_lateral: bool| stack::grow(|| add_rechecked(input, row_ids, is_lateral, out));
     let is_repeatable = match relation {
         Relation::Unit | Relation::Scan(_) => true,
         Relation::Filter(input, _) | Relation::Map(input, _) | Relation::Sort(input, _) => add(input, is_lateral),
@@ -50,8 +64,8 @@ fn add_rechecked<'a>(relation: &'a Relation, locks: &[RowLock], is_lateral: bool
         Relation::Join(join) => match join.kind {
             JoinKind::Inner => add(&join.left, is_lateral) && add(&join.right, is_lateral || join.lateral),
             _ if is_lateral || join.lateral => false,
-            JoinKind::Left => !has_locked_scan(&join.right, locks) && add(&join.left, false),
-            JoinKind::Right => !has_locked_scan(&join.left, locks) && add(&join.right, false),
+            JoinKind::Left => !has_locked_scan(&join.right, row_ids) && add(&join.left, false),
+            JoinKind::Right => !has_locked_scan(&join.left, row_ids) && add(&join.right, false),
             JoinKind::Full => false,
         },
         _ => false,
@@ -60,36 +74,29 @@ fn add_rechecked<'a>(relation: &'a Relation, locks: &[RowLock], is_lateral: bool
     is_repeatable
 }
 
-fn has_locked_scan(relation: &Relation, locks: &[RowLock]) -> bool {
+fn has_locked_scan(relation: &Relation, row_ids: &[ColumnId]) -> bool {
     let mut is_found = false;
     relation.walk(&mut |operator| {
-        is_found |= matches!(operator, Relation::Scan(scan) if locks.iter().any(|lock| lock.row_id == scan.row_id));
+        is_found |= matches!(operator, Relation::Scan(scan) if row_ids.contains(&scan.row_id));
     });
     is_found
 }
 
 struct RowLocks<'a> {
     input: Cursor<'a>,
-    /// The relation of `input`.
-    relation: &'a Relation,
     locks: &'a [RowLock],
-    /// The operators that a recheck repeats. If there are none, a changed row makes the backend fail.
-    rechecked: Vec<&'a Relation>,
-    /// The columns and values of the input's current row, if a later version has replaced some of them.
-    original: Option<(Vec<ColumnId>, Vec<Datum>)>,
+    recheck: Recheck<'a>,
 }
 
 #[dyn_async]
 impl<'a> Operator<'a> for RowLocks<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         loop {
-            if let Some((columns, values)) = self.original.take() {
-                m.set_row(&columns, &values);
-            }
+            self.recheck.restore(m);
             if !self.input.advance(m).await? {
                 return Ok(false);
             }
-            if self.acquire(m).await? && (self.original.is_none() || recheck(m, &self.rechecked).await?) {
+            if self.acquire(m).await? && self.recheck.qualifies(m).await? {
                 return Ok(true);
             }
         }
@@ -104,21 +111,68 @@ impl<'a> RowLocks<'a> {
             if m.changed.contains(&(table.oid, id.clone())) {
                 return Ok(false);
             }
-            let scan = self.rechecked_scan(*row_id);
+            let scan = self.recheck.scan(*row_id);
             let needed = scan.map_or(ColumnMask::NONE, |scan| scan.needed);
             let request = LockRequest { strength: *strength, wait: *wait, accepts_change: scan.is_some(), needed };
             match (m.backend.lock(table, &id, request).await?, scan) {
                 (Locked::Unchanged, _) => {}
-                (Locked::Changed(values), Some(scan)) => self.load(m, scan, &values),
+                (Locked::Changed(values), Some(scan)) => self.recheck.load(m, scan, &values),
                 (Locked::Changed(_), None) => return Err(Error::internal("a changed row cannot be rechecked")),
                 (Locked::Skipped, _) => return Ok(false),
             }
         }
         Ok(true)
     }
+}
 
-    fn rechecked_scan(&self, row_id: ColumnId) -> Option<&'a Scan> {
-        self.rechecked.iter().copied().find_map(|operator| match operator {
+struct LatestVersions<'a> {
+    input: Cursor<'a>,
+    /// The scan of the target.
+    scan: &'a Scan,
+    recheck: Recheck<'a>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for LatestVersions<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        loop {
+            self.recheck.restore(m);
+            if !self.input.advance(m).await? {
+                return Ok(false);
+            }
+            if let Some(id) = m.row_id(self.scan.row_id)
+                && let Some(values) = m.backend.latest_version(&self.scan.table, &id)?
+            {
+                self.recheck.load(m, self.scan, &values);
+            }
+            if self.recheck.qualifies(m).await? {
+                return Ok(true);
+            }
+        }
+    }
+}
+
+/// Computes the current row of a relation again, from later versions of its table rows.
+struct Recheck<'a> {
+    relation: &'a Relation,
+    /// The operators to repeat. If there are none, a changed row makes the backend fail.
+    operators: Vec<&'a Relation>,
+    /// The columns and values of the current row, if a later version has replaced some of them.
+    original: Option<(Vec<ColumnId>, Vec<Datum>)>,
+}
+
+impl<'a> Recheck<'a> {
+    /// `row_ids` identify the table rows that can have later versions.
+    fn new(relation: &'a Relation, row_ids: &[ColumnId]) -> Self {
+        let mut operators = Vec::new();
+        if !add_rechecked(relation, row_ids, false, &mut operators) {
+            operators.clear();
+        }
+        Recheck { relation, operators, original: None }
+    }
+
+    fn scan(&self, row_id: ColumnId) -> Option<&'a Scan> {
+        self.operators.iter().copied().find_map(|operator| match operator {
             Relation::Scan(scan) if scan.row_id == row_id => Some(&**scan),
             _ => None,
         })
@@ -138,22 +192,32 @@ impl<'a> RowLocks<'a> {
             m.set(scan.columns[*index], values[*index].clone());
         }
     }
-}
 
-/// Computes the current row again from the registers of its scans. Returns false if it no longer qualifies.
-async fn recheck<'a>(m: &mut Machine<'a>, operators: &[&'a Relation]) -> Result<bool> {
-    for operator in operators.iter().copied() {
-        let qualifies = match operator {
-            Relation::Filter(_, condition) => is_true(m, condition).await?,
-            Relation::Join(join) => is_true(m, &join.condition).await? || pad(m, join),
-            Relation::Map(_, columns) => compute(m, columns).await.map(|()| true)?,
-            _ => true,
-        };
-        if !qualifies {
-            return Ok(false);
+    /// Computes the row again if a later version has been loaded. Returns false if it no longer qualifies.
+    async fn qualifies(&self, m: &mut Machine<'a>) -> Result<bool> {
+        if self.original.is_none() {
+            return Ok(true);
+        }
+        for operator in self.operators.iter().copied() {
+            let qualifies = match operator {
+                Relation::Filter(_, condition) => is_true(m, condition).await?,
+                Relation::Join(join) => is_true(m, &join.condition).await? || pad(m, join),
+                Relation::Map(_, columns) => compute(m, columns).await.map(|()| true)?,
+                _ => true,
+            };
+            if !qualifies {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Restores the registers that the relation has written, before it moves to its next row.
+    fn restore(&mut self, m: &mut Machine<'a>) {
+        if let Some((columns, values)) = self.original.take() {
+            m.set_row(&columns, &values);
         }
     }
-    Ok(true)
 }
 
 /// Replaces a row that no longer matches with NULLs, if the join is an outer one. As in PostgreSQL, it looks for no

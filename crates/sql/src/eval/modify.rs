@@ -6,6 +6,7 @@
 use super::backend::{RowEvent, RowId, StoredRow};
 use super::cursor::Cursor;
 use super::expression::{allows, compute, evaluate, is_true};
+use super::lock;
 use super::machine::Machine;
 use crate::algebra::{
     Action, Assignments, CheckedRow, ConflictUpdate, ExistingRow, Expr, ExprKind, Modify, OnConflict, Relation,
@@ -17,11 +18,14 @@ use atoll_model::{Error, ErrorKind, Result};
 pub(super) async fn locking<'a>(
     m: &mut Machine<'a>,
     mut cursor: Cursor<'a>,
-    input: &Relation,
+    input: &'a Relation,
     modify: &Modify,
 ) -> Result<Cursor<'a>> {
     if let Some(column) = modify.old_row.as_ref().map(|old| old.row_id).filter(|_| m.backend.limits_changes()) {
         cursor = cursor.filter(move |m| m.row_id(column).map_or(Ok(true), |id| m.backend.may_change(&id)));
+    }
+    if let Some(old) = modify.old_row.as_ref().filter(|_| m.backend.has_latest_versions()) {
+        cursor = lock::with_latest_versions(cursor, input, old.row_id);
     }
     let locks_ahead = m.backend.locks_ahead() && modify.table.view.is_none();
     let Some(old) = modify.old_row.as_ref().filter(|_| locks_ahead) else { return Ok(cursor) };

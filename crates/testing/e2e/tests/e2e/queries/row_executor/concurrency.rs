@@ -233,6 +233,22 @@ fn blocked_lock_rechecks_each_joined_row(deployment: &Deployment<'_>) {
     }
 }
 
+/// A change skips the rows that begin to match while it waits, and reads its other inputs on its first snapshot.
+fn blocked_change_rechecks_only_its_rows(deployment: &Deployment<'_>) {
+    let mut client = deployment.create_table("tasks", 3);
+    deployment.create_table("rates", 3);
+    let change = "UPDATE tasks SET n = CASE id WHEN 1 THEN 1 WHEN 2 THEN 9 ELSE 0 END; UPDATE rates SET n = 500";
+    for (sql, expected) in [
+        ("UPDATE tasks t SET n = t.n + 10 WHERE t.n < 5", "1,11"),
+        ("UPDATE tasks t SET n = t.n + r.n FROM rates r WHERE r.id = t.id AND t.n < 5", "1,101"),
+        ("UPDATE tasks t SET n = t.n + (SELECT max(n) FROM rates) WHERE t.n < 5", "1,101"),
+        ("DELETE FROM tasks t USING rates r WHERE r.id = t.id AND t.n < 5", "1,1"),
+    ] {
+        run(&mut client, "UPDATE tasks SET n = CASE id WHEN 3 THEN 9 ELSE 0 END; UPDATE rates SET n = 100");
+        assert_eq!(deployment.run_blocked(change, &format!("{sql} RETURNING t.id, t.n")), [expected], "{sql}");
+    }
+}
+
 fn cursor_over_a_view_sees_the_new_version(deployment: &Deployment<'_>) {
     let mut holder = deployment.create_table("viewed", 3);
     let mut other = deployment.connect();
@@ -311,14 +327,25 @@ fn concurrent_increments_are_not_lost(deployment: &Deployment<'_>) {
 fn concurrency_on_postgresql() {
     let postgres = PostgreSql::start();
     let lock_waits = "pg_locks WHERE NOT granted";
-    Deployment { nodes: vec![&postgres], placement: "", lock_waits, has_transient_errors: false }.run_scenarios();
+    let deployment = Deployment { nodes: vec![&postgres], placement: "", lock_waits, has_transient_errors: false };
+    deployment.run_scenarios();
+    blocked_change_rechecks_only_its_rows(&deployment);
 }
 
 #[test]
 fn concurrency_on_embedded_sites() {
     let atoll = Atoll::start();
     run(&mut connect(&atoll), "CREATE SITE second ENGINE embedded");
-    Deployment::of_atoll(vec![&atoll], "WITH (fragments = 4, sites = 'main, second')").run_scenarios();
+    let deployment = Deployment::of_atoll(vec![&atoll], "WITH (fragments = 4, sites = 'main, second')");
+    deployment.run_scenarios();
+    blocked_change_rechecks_only_its_rows(&deployment);
+}
+
+/// The node that leads the tables finds the rows, and the session's node must recheck them.
+#[test]
+fn shipped_change_rechecks_only_its_rows() {
+    let cluster = Cluster::start(3);
+    blocked_change_rechecks_only_its_rows(&Deployment::of_atoll(vec![cluster.node(2)], ""));
 }
 
 #[test]
