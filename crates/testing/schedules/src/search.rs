@@ -117,9 +117,9 @@ fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
 /// Returns the name of a layout's test.
 fn test(layout: Layout) -> &'static str {
     match layout {
-        Layout::Standalone => "standalone_server",
-        Layout::DefaultTables => "default_tables",
-        Layout::SpreadTables => "spread_tables",
+        Layout::Standalone => "random_schedules_on_one_server",
+        Layout::DefaultTables => "random_schedules_on_default_tables",
+        Layout::SpreadTables => "random_schedules_on_spread_tables",
         Layout::Postgres => "postgres_agrees_with_itself",
     }
 }

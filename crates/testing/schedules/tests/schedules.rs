@@ -3,17 +3,17 @@
 use atoll_schedules::{Layout, search};
 
 #[test]
-fn standalone_server() {
+fn random_schedules_on_one_server() {
     search(Layout::Standalone, 0..160);
 }
 
 #[test]
-fn default_tables() {
+fn random_schedules_on_default_tables() {
     search(Layout::DefaultTables, 1000..1064);
 }
 
 #[test]
-fn spread_tables() {
+fn random_schedules_on_spread_tables() {
     search(Layout::SpreadTables, 2000..2048);
 }
 

@@ -75,7 +75,7 @@ fn draw_steps(statements: &mut Statements<'_>) -> Vec<Step> {
         sessions.remove(statements.rng.below(sessions.len()));
     }
     let mut steps = Vec::new();
-    for _ in 0..statements.rng.between(1, 3) {
+    for _ in 0..statements.rng.between(2, 3) {
         // Each round begins with another session.
         sessions.rotate_left(1);
         steps.extend(draw_round(&sessions, levels, statements));

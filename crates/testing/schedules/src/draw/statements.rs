@@ -98,7 +98,7 @@ impl<'a> Statements<'a> {
     }
 
     fn table(&mut self) -> TableId {
-        if self.rng.chance(75) { self.hot_table } else { self.any_table() }
+        if self.rng.chance(85) { self.hot_table } else { self.any_table() }
     }
 
     fn any_table(&mut self) -> TableId {
@@ -106,7 +106,7 @@ impl<'a> Statements<'a> {
     }
 
     fn id(&mut self) -> i64 {
-        if self.rng.chance(65) { self.hot_id } else { self.rng.between(1, LAST_ID + 1) }
+        if self.rng.chance(75) { self.hot_id } else { self.rng.between(1, LAST_ID + 1) }
     }
 
     /// Returns a key that no row has at first, or sometimes the key of a row.
@@ -138,7 +138,7 @@ impl<'a> Statements<'a> {
             6 => filter.push(Condition::Values(format!("t.{} = {}", self.rng.pick(&["u", "p"]), self.id()))),
             _ => {}
         }
-        if self.rng.chance(if filter.is_empty() { 70 } else { 25 }) {
+        if self.rng.chance(if filter.is_empty() { 65 } else { 20 }) {
             filter.push(Condition::Values(self.condition_on("t")));
         }
         if self.uses(Feature::Subqueries, 40) {

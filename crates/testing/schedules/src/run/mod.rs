@@ -16,6 +16,8 @@ use atoll_e2e::server::Server;
 use lockstep::Lockstep;
 use sessions::Sessions;
 
+const INTERNAL_ERROR: &str = "an internal error";
+
 /// The result of comparing a schedule.
 #[derive(Debug)]
 pub struct Run {
@@ -65,7 +67,7 @@ impl Runner {
     /// Compares a schedule. Where Atoll may restart statements, it can also agree with a reference that does so.
     pub fn compare(&mut self, schedule: &Schedule) -> Run {
         let run = self.run(schedule, &[]);
-        if run.failure().is_none() || run.history.events.iter().any(|event| event.subject_error() == Some("XX000")) {
+        if run.failure().is_none_or(|mismatch| mismatch.kind == INTERNAL_ERROR) {
             return run;
         }
         let history = &run.history;
@@ -112,6 +114,11 @@ impl Runner {
         }
         if !matches!(result, Err(Stop::Failure(_))) {
             result = rolled_back.and_then(|()| self.verify(&schedule.schema)).map_err(Stop::Failure).and(result);
+        }
+        // The server also reports the internal errors and panics that no client sees.
+        let defects = atoll_e2e::defects::take().expect("the file of defects should be readable");
+        if !defects.is_empty() {
+            result = Err(Mismatch::new(INTERNAL_ERROR, defects.join("\n")).into());
         }
         Run { history, tolerated, stop: result.err() }
     }
