@@ -448,7 +448,7 @@ impl Session for SqlSession {
     }
 
     fn fail(&mut self) {
-        self.block.current.fail();
+        self.block.current.fail(&self.block.state.nesting.trackers);
     }
 
     fn status(&self) -> TransactionStatus {

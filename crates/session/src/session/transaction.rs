@@ -121,14 +121,14 @@ impl CurrentTransaction {
         self.0.get_or_insert_with(|| OpenTransaction::new(begin(), started_at)).explicit = true;
     }
 
-    /// Marks the transaction as failed. Without savepoints it cannot recover, so it is rolled back immediately to
-    /// release its locks before the client sends ROLLBACK.
-    pub(super) fn fail(&mut self) {
-        if let Some(open) = &mut self.0 {
-            open.failed = true;
-            if open.savepoints.is_empty() {
-                open.txn.rollback();
-            }
+    /// Marks the transaction as failed. The work since its last savepoint cannot be recovered, so it is rolled back
+    /// immediately. That releases its locks before the client sends ROLLBACK, and ends a deadlock.
+    pub(super) fn fail(&mut self, trackers: &RowTrackers) {
+        let Some(open) = &mut self.0 else { return };
+        open.failed = true;
+        match open.savepoints.last() {
+            Some(savepoint) => trackers.rollback_to(&*open.txn, savepoint.id),
+            None => open.txn.rollback(),
         }
     }
 

@@ -129,6 +129,10 @@ fn rollback_to_savepoint_releases_locks(server: &dyn Server, waits: &str) {
     assert_blocked(&mut other, &lock(1, "NO KEY UPDATE"), true);
     run(&mut holder, "ROLLBACK TO a");
     assert_eq!(rows(&mut other, &lock(1, "UPDATE SKIP LOCKED")), ["1"]);
+    // An error releases the locks since the last savepoint at once.
+    run(&mut holder, &lock(1, "UPDATE"));
+    run_until_released(server, &lock(1, "UPDATE"), waits, || drop(expect_sql_error(&mut holder, "SELECT 1 / 0")));
+    run(&mut holder, "ROLLBACK TO a");
     // The parent's site takes part in the commit, although it no longer holds a lock.
     run(&mut holder, "INSERT INTO child VALUES (2, NULL)");
     run(&mut holder, "COMMIT");
