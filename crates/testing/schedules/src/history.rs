@@ -80,9 +80,11 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// A step that has been sent to the servers. Its position in the history serves as a time.
+/// A step that has been sent to the servers.
 #[derive(Clone, Debug)]
 pub struct Event {
+    /// The position in the history.
+    pub time: usize,
     /// The position in the schedule.
     pub step: usize,
     pub session: usize,
@@ -100,6 +102,11 @@ pub struct Event {
 }
 
 impl Event {
+    /// Returns true if the statement has waited on either server.
+    pub fn has_waited(&self) -> bool {
+        self.finished_at != Some(self.time)
+    }
+
     /// Returns true if the statement has finished on one server only.
     pub fn is_half_finished(&self) -> bool {
         self.reference.is_some() != self.subject.is_some()
@@ -161,9 +168,13 @@ impl History {
         })
     }
 
-    /// Returns true if the statement that was sent at `time` has waited on either server.
-    pub fn has_waited(&self, time: usize) -> bool {
-        self.events[time].finished_at != Some(time)
+    /// Returns true if the transaction of a statement is open, and can have undone nothing since.
+    pub fn holds_locks(&self, event: &Event) -> bool {
+        let may_undo = |later: &Event| {
+            later.subject_error().is_some() || matches!(later.statement, Statement::RollbackToSavepoint)
+        };
+        self.end_of(event.transaction).is_none()
+            && !self.transaction(event.transaction).any(|later| later.time >= event.time && may_undo(later))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Prints a failure as a script, and counts what a search has covered.
 
+use crate::differences::Difference;
 use crate::draw::features::Feature;
 use crate::history::{Event, History, Outcome};
 use crate::run::{Run, Stop};
@@ -7,6 +8,9 @@ use crate::schedule::{SESSIONS, Schedule};
 use atoll_e2e::wire::Protocol;
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// Longer counts get a line each.
+const MAX_INLINE_LENGTH: usize = 48;
 
 /// Returns the statements of a run with their outcomes. Sessions are numbered from 1, like the nodes that they use.
 pub fn script(schedule: &Schedule, history: &History) -> String {
@@ -19,11 +23,11 @@ pub fn script(schedule: &Schedule, history: &History) -> String {
         setup.extend((session.protocol == Protocol::Extended).then_some("-- uses the extended protocol"));
         lines.extend((!setup.is_empty()).then(|| format!("{}: {setup}", position + 1)));
     }
-    for (time, event) in history.events.iter().enumerate() {
+    for event in &history.events {
         let outcome =
-            if history.has_waited(time) && event.finished_at.is_some() { "waits".to_owned() } else { outcomes(event) };
+            if event.has_waited() && event.finished_at.is_some() { "waits".to_owned() } else { outcomes(event) };
         lines.push(format!("{}: {};  -- {outcome}", event.session + 1, event.statement));
-        for resumed in history.events[..time].iter().filter(|earlier| earlier.finished_at == Some(time)) {
+        for resumed in history.events[..event.time].iter().filter(|earlier| earlier.finished_at == Some(event.time)) {
             lines.push(format!("   -- {} resumes: {}", resumed.session + 1, outcomes(resumed)));
         }
     }
@@ -61,21 +65,21 @@ impl Statistics {
 
     pub fn add(&mut self, features: &[Feature], run: &Run) {
         let history = &run.history;
-        let waits: Vec<usize> = (0..history.events.len()).filter(|time| history.has_waited(*time)).collect();
+        let waits: Vec<&Event> = history.events.iter().filter(|event| event.has_waited()).collect();
         self.count("schedules", "all");
-        if waits.iter().any(|time| has_waited_for_change(history, *time)) {
+        if waits.iter().any(|waiter| has_waited_for_change(history, waiter)) {
             self.count("schedules", "with a wait for a committed change");
         }
         match &run.stop {
             None if waits.is_empty() => self.count("schedules", "complete, without a wait"),
             None => self.count("schedules", "complete, with a wait"),
             Some(Stop::Undetermined) => self.count("cut short", "a race among waiters"),
-            Some(Stop::Documented(difference)) => self.count("cut short", difference.name),
+            Some(Stop::Documented(difference)) => self.count("cut short", &citation(difference)),
             Some(Stop::Failure(mismatch)) => self.count("failures", &mismatch.kind),
         }
-        run.tolerated.iter().for_each(|difference| self.count("tolerated", difference.name));
+        run.tolerated.iter().for_each(|difference| self.count("tolerated", &citation(difference)));
         features.iter().for_each(|feature| self.count("features", &format!("{feature:?}")));
-        waits.iter().for_each(|time| self.count("waits", history.events[*time].statement.command()));
+        waits.iter().for_each(|waiter| self.count("waits", waiter.statement.command()));
         for event in &history.events {
             self.count("statements", event.statement.command());
             event.subject_error().iter().for_each(|sqlstate| self.count("errors", sqlstate));
@@ -83,10 +87,13 @@ impl Statistics {
     }
 }
 
+fn citation(difference: &Difference) -> String {
+    format!("\"{}\" ({})", difference.quote, difference.page)
+}
+
 /// Returns true if a transaction has changed a table of a statement, and committed while the statement waited.
-fn has_waited_for_change(history: &History, time: usize) -> bool {
-    let waiter = &history.events[time];
-    history.others_since(waiter.transaction, time).any(|other| {
+fn has_waited_for_change(history: &History, waiter: &Event) -> bool {
+    history.others_since(waiter.transaction, waiter.time).any(|other| {
         let is_change = other.statement.target().is_some_and(|table| waiter.footprint.locked.contains(&table));
         is_change && history.has_committed(other.transaction) && history.end_of(other.transaction) <= waiter.finished_at
     })
@@ -96,7 +103,8 @@ impl fmt::Display for Statistics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (topic, counts) in &self.counts {
             let counts: Vec<String> = counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
-            writeln!(f, "{topic}: {}", counts.join("; "))?;
+            let separator = if counts.iter().any(|count| count.len() > MAX_INLINE_LENGTH) { "\n  " } else { "; " };
+            writeln!(f, "{topic}:{}{}", separator.trim_start_matches(';'), counts.join(separator))?;
         }
         Ok(())
     }

@@ -14,6 +14,9 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
+/// How long an unexpected wait must last to be a failure. A reduction does not confirm it again.
+const PATIENCE: Duration = Duration::from_millis(1500);
+
 /// How long one failure is reduced.
 const REDUCTION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -89,7 +92,7 @@ fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
     for seed in options.seeds.clone().take_while(has_time) {
         let (mut schedule, features) = draw(seed);
         schedule.sessions.iter_mut().for_each(|session| session.settings.extend_from_slice(&options.forced_settings));
-        let run = runner.compare(&schedule);
+        let run = runner.compare(&schedule, PATIENCE);
         statistics.add(&features, &run);
         if options.is_replay {
             println!("{}\n", script(&schedule, &run.history));
@@ -132,7 +135,7 @@ fn describe_reduced(runner: &mut Runner, schedule: Schedule, mut run: Run) -> St
         if runner.is_broken() || started.elapsed() > REDUCTION_TIMEOUT {
             return false;
         }
-        let candidate_run = runner.compare(candidate);
+        let candidate_run = runner.compare(candidate, Duration::ZERO);
         let fails_alike = kind_of(&candidate_run) == kind_of(&run);
         if fails_alike {
             run = candidate_run;

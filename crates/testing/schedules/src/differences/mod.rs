@@ -1,69 +1,109 @@
 //! The documented differences from PostgreSQL that schedules meet. Any other difference is a failure.
 //!
-//! Each entry quotes the manual, and has a predicate that is as narrow as the history allows.
+//! Each entry quotes the manual, and has a predicate that is as narrow as the history allows. No entry excuses a wrong
+//! row or a wrong count, except that `SKIP LOCKED` can skip more rows.
 
-use crate::history::{Event, History, Layout};
-use crate::schedule::Schedule;
-use crate::schedule::statement::{Change, Condition, Input, Isolation, Nesting, Statement, Targets};
+mod case;
 
-const DIFFERENCES_PAGE: &str = "docs/reference/differences.md";
-const RARE_DIFFERENCES_PAGE: &str = "tests/slt/README.md";
+pub use case::Case;
+
+use crate::history::{Event, Layout, Outcome};
+use crate::schedule::statement::{Change, Condition, Ddl, Input, Isolation, Join, Nesting, Statement, Targets, Wait};
+
+const MANUAL: &str = "docs/reference/differences.md";
+const RARE_DIFFERENCES: &str = "tests/slt/README.md";
 
 #[derive(Debug)]
 pub struct Difference {
-    pub name: &'static str,
     /// The page that documents it, relative to the repository.
     pub page: &'static str,
     /// Words from that page.
     pub quote: &'static str,
-    pub effect: Effect,
+    /// True if the servers have the same state afterward, so that the comparison can continue.
+    pub is_harmless: bool,
     applies: fn(&Case<'_>) -> bool,
 }
 
-/// What a difference means for the rest of the comparison.
-#[derive(Debug, PartialEq)]
-pub enum Effect {
-    /// The servers still have the same state.
-    Continues,
-    Ends,
+const fn harmless(page: &'static str, quote: &'static str, applies: fn(&Case<'_>) -> bool) -> Difference {
+    Difference { page, quote, is_harmless: true, applies }
 }
 
-/// A statement on which the servers disagree.
-pub struct Case<'a> {
-    pub layout: Layout,
-    pub schedule: &'a Schedule,
-    pub history: &'a History,
-    pub time: usize,
-    pub event: &'a Event,
-}
-
-impl Case<'_> {
-    /// Returns the statements of the transactions that were open when this one was sent, or have begun since.
-    fn concurrent(&self) -> impl Iterator<Item = &Event> {
-        self.history.others_since(self.event.transaction, self.time)
-    }
+const fn diverging(page: &'static str, quote: &'static str, applies: fn(&Case<'_>) -> bool) -> Difference {
+    Difference { page, quote, is_harmless: false, applies }
 }
 
 /// This difference excuses no mismatch. The subject must instead agree with a reference that restarts the statement.
-pub static RESTART: Difference = Difference {
-    name: "a statement restarts after a wait",
-    page: DIFFERENCES_PAGE,
-    quote: "these changes instead start again on a new snapshot",
-    effect: Effect::Continues,
-    applies: restarts,
-};
+pub static RESTART: Difference = harmless(MANUAL, "these changes instead start again on a new snapshot", restarts);
 
-static DIFFERENCES: &[Difference] = &[Difference {
-    name: "another of several errors",
-    page: RARE_DIFFERENCES_PAGE,
-    quote: "A statement with several errors can report another one of them",
-    effect: Effect::Continues,
-    applies: reports_another_error,
-}];
+/// PostgreSQL differs in this way even from itself, because the first error depends on the plan.
+static SEVERAL_ERRORS: Difference =
+    harmless(RARE_DIFFERENCES, "A statement with several errors can report another one", reports_another_error);
+
+static DIFFERENCES: &[Difference] = &[
+    harmless(RARE_DIFFERENCES, "The batch executor returns 0 for a `sum` whose values are all", loses_sign_of_sum),
+    diverging(MANUAL, "`ON CONFLICT DO UPDATE` checks the existing row against the policies before", |case| {
+        let has_filter = case.event.statement.on_conflict().is_some_and(|conflict| !conflict.filter.is_empty());
+        has_filter && case.event.subject_error() == Some("42501")
+    }),
+    // Table locks.
+    diverging(MANUAL, "conflicts only with an explicit `ACCESS EXCLUSIVE` lock, not with DDL", |case| {
+        case.skips_wait() && reads_during_ddl(case)
+    }),
+    diverging(MANUAL, "Table locks have more conflicts than in PostgreSQL", |case| {
+        case.meets_extra_lock() && case.involves(|event| event.footprint.locks_whole_table)
+    }),
+    // Row locks.
+    diverging(MANUAL, "`ON CONFLICT DO NOTHING` | Locks the conflicting row", |case| {
+        case.meets_extra_lock() && case.involves(does_nothing_on_conflict)
+    }),
+    diverging(MANUAL, "With another key, it need not wait for an update that keeps that key", |case| {
+        let has_other_key = case.target_of(case.event).is_some_and(|t| t.unique.is_some() || t.lacks_primary_key);
+        case.skips_wait() && does_nothing_on_conflict(case.event) && has_other_key
+    }),
+    diverging(MANUAL, "Waits for the locks on that row before it fails", |case| {
+        case.meets_extra_lock() && case.event.reference_error() == Some("23505")
+    }),
+    diverging(MANUAL, "which is then deleted or gets another key | Keeps the old key locked", |case| {
+        let has_lost_row = |waiter: &Event| {
+            let mut others = case.history.others_since(waiter.transaction, waiter.time);
+            waiter.has_waited() && others.any(|other| may_remove_row(other, waiter))
+        };
+        case.meets_extra_lock() && case.concurrent().any(has_lost_row)
+    }),
+    diverging(MANUAL, "`SERIALIZABLE` on embedded sites | `KEY SHARE` locks like `SHARE`", |case| {
+        case.meets_extra_lock()
+            && case.involves(|event| event.isolation == Isolation::Serializable && case.locks_for_key_share(event))
+    }),
+    diverging(MANUAL, "Fails with 40001 if any column has changed since the snapshot", |case| {
+        let is_key_share = case.event.statement.lock().is_some_and(|lock| lock.strength == "KEY SHARE");
+        is_key_share && case.event.isolation == Isolation::RepeatableRead && case.event.subject_error() == Some("40001")
+    }),
+    diverging(MANUAL, "Locks a row that was inserted after the snapshot", |case| {
+        case.meets_extra_lock() && case.involves(misses_row_by_key)
+    }),
+    diverging(MANUAL, "Locks the referenced rows `FOR KEY SHARE`, even if the references stay the same", |case| {
+        let moves_child = |event: &Event| {
+            event.statement.assigns("id") && case.target_of(event).is_some_and(|table| table.foreign_key.is_some())
+        };
+        case.meets_extra_lock() && case.involves(moves_child)
+    }),
+    diverging(MANUAL, "After a rollback, `NOWAIT` and `SKIP LOCKED` on another node can briefly", |case| {
+        let does_not_wait = case.event.statement.lock().is_some_and(|lock| lock.wait != Wait::Block);
+        let rolls_back = |event: &Event| {
+            let is_rollback = matches!(event.statement, Statement::Rollback | Statement::RollbackToSavepoint);
+            (is_rollback || event.subject_error().is_some()) && event.finished_at >= case.event.time.checked_sub(2)
+        };
+        case.layout != Layout::Standalone
+            && does_not_wait
+            && case.meets_extra_lock()
+            && case.history.events[..case.event.time].iter().any(rolls_back)
+    }),
+];
 
 /// Returns the difference that explains a mismatch.
 pub fn find(case: &Case<'_>) -> Option<&'static Difference> {
-    DIFFERENCES.iter().find(|difference| (difference.applies)(case))
+    let of_atoll = DIFFERENCES.iter().filter(|_| case.layout != Layout::Postgres);
+    [&SEVERAL_ERRORS].into_iter().chain(of_atoll).find(|difference| (difference.applies)(case))
 }
 
 /// Returns true if [`RESTART`] applies.
@@ -72,50 +112,80 @@ pub fn may_restart(case: &Case<'_>) -> bool {
 }
 
 fn restarts(case: &Case<'_>) -> bool {
-    let Case { event, history, time, .. } = case;
-    if event.isolation != Isolation::ReadCommitted || !history.has_waited(*time) {
+    let event = case.event;
+    if event.isolation != Isolation::ReadCommitted || !event.has_waited() {
         return false;
     }
-    let may_remove_row = |other: &Event| {
-        let changes_key = match &other.statement {
-            Statement::Change(Change { assignments, .. }) => {
-                assignments.is_empty() || assignments.iter().any(|assignment| assignment.column == "id")
-            }
-            Statement::Insert(insert) => {
-                let mut assignments = insert.on_conflict.iter().flat_map(|conflict| &conflict.assignments);
-                assignments.any(|assignment| assignment.column == "id")
-            }
-            Statement::Merge(merge) => merge.clauses.iter().any(|clause| clause.ends_with("DELETE")),
-            _ => false,
-        };
-        changes_key && !other.footprint.locked.is_disjoint(&event.footprint.locked)
-    };
+    let is_subquery = |join: &Join| !matches!(join.form, Input::Table | Input::Values(_));
     let restarts_after_any_change = match &event.statement {
         Statement::Merge(_) => true,
-        Statement::Change(Change { targets: Targets::Matching(None, filter), assignments, nesting, .. }) => {
-            *nesting != Nesting::TopLevel
-                || filter.iter().any(|condition| matches!(condition, Condition::Subquery(..)))
-                || assignments.iter().any(|assignment| assignment.reads.is_some())
-        }
-        Statement::Change(_) => true,
+        Statement::Change(Change { nesting: Nesting::With | Nesting::Logged, .. }) => true,
+        Statement::Change(Change { targets: Targets::Matching(Some(source), _), .. }) if is_subquery(source) => true,
+        Statement::Change(_) => OLD_BINARY || case.schedule.sessions[event.session].prefers_batch_executor(),
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && join.form != Input::Table))
         }
         _ => false,
     };
-    restarts_after_any_change || case.concurrent().any(may_remove_row)
+    restarts_after_any_change || case.concurrent().any(|other| may_remove_row(other, event))
+}
+const OLD_BINARY: bool = true;
+
+/// Returns true if a statement may delete a row that `waiter` locks, or give it another key.
+fn may_remove_row(event: &Event, waiter: &Event) -> bool {
+    let deletes = match &event.statement {
+        Statement::Merge(merge) => merge.clauses.iter().any(|clause| clause.ends_with("DELETE")),
+        statement => statement.command() == "DELETE",
+    };
+    (deletes || event.statement.assigns("id")) && !event.footprint.locked.is_disjoint(&waiter.footprint.locked)
 }
 
 fn reports_another_error(case: &Case<'_>) -> bool {
-    let is_about_row = |sqlstate: &str| {
-        let is_conflict = match sqlstate {
-            "40001" => case.event.isolation != Isolation::ReadCommitted,
-            "55P03" => case.event.statement.lock().is_some(),
-            _ => false,
-        };
-        is_conflict || ["21", "22", "23"].contains(&&sqlstate[..2]) || ["42501", "P0001"].contains(&sqlstate)
+    let is_about_row = |sqlstate: &str| match sqlstate {
+        "40001" => case.event.isolation != Isolation::ReadCommitted,
+        "55P03" => case.event.statement.lock().is_some(),
+        "42501" | "P0001" => true,
+        _ => ["21", "22", "23"].contains(&&sqlstate[..2]),
     };
     case.event.reference_error().is_some_and(is_about_row) && case.event.subject_error().is_some_and(is_about_row)
+}
+
+fn loses_sign_of_sum(case: &Case<'_>) -> bool {
+    let (Some(Outcome::Success { rows: expected, .. }), Some(Outcome::Success { rows: found, .. })) =
+        (&case.event.reference, &case.event.subject)
+    else {
+        return false;
+    };
+    let is_sum = case.event.statement.query().is_some_and(|select| select.output.contains("sum("));
+    is_sum && expected.concat().strip_suffix("-0").is_some_and(|rest| found.concat() == format!("{rest}0"))
+}
+
+/// Returns true if the only conflict on a table with DDL is with statements that read it.
+fn reads_during_ddl(case: &Case<'_>) -> bool {
+    let ddl_table = |event: &Event| match event.statement {
+        Statement::Ddl(_, Ddl::Lock(_)) => None,
+        Statement::Ddl(table, _) => Some(table),
+        _ => None,
+    };
+    let writes = |event: &Event, table| event.statement.target() == Some(table) && event.subject_error().is_none();
+    match ddl_table(case.event) {
+        Some(table) => !case.concurrent().any(|other| writes(other, table) && case.history.holds_locks(other)),
+        None => case.concurrent().filter_map(ddl_table).any(|table| !writes(case.event, table)),
+    }
+}
+
+fn does_nothing_on_conflict(event: &Event) -> bool {
+    event.statement.on_conflict().is_some_and(|conflict| conflict.assignments.is_empty())
+}
+
+/// Returns true for an update by key above `READ COMMITTED` that finds no row on the reference.
+fn misses_row_by_key(event: &Event) -> bool {
+    let Statement::Change(Change { targets: Targets::Matching(_, filter), .. }) = &event.statement else {
+        return false;
+    };
+    event.isolation != Isolation::ReadCommitted
+        && filter.iter().any(|condition| matches!(condition, Condition::Key(_)))
+        && matches!(&event.reference, Some(Outcome::Success { tag, .. }) if tag == "UPDATE 0")
 }
 
 #[cfg(test)]
@@ -124,10 +194,10 @@ mod tests {
 
     #[test]
     fn the_manual_documents_each_difference() {
-        for Difference { name, page, quote, .. } in DIFFERENCES.iter().chain([&RESTART]) {
+        for Difference { page, quote, .. } in DIFFERENCES.iter().chain([&RESTART, &SEVERAL_ERRORS]) {
             let text = std::fs::read_to_string(atoll_e2e::repository().join(page)).expect("the page should exist");
             let words: Vec<&str> = text.split_whitespace().collect();
-            assert!(words.join(" ").contains(quote), "{page} does not document \"{name}\"");
+            assert!(words.join(" ").contains(quote), "{page} does not say \"{quote}\"");
         }
     }
 }

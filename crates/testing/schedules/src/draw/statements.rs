@@ -36,16 +36,15 @@ const SUBQUERIES: [&str; 7] = [
     "t.v <= (SELECT count(*) FROM @ x WHERE x.v = t.v AND #)",
 ];
 
-const ALTERATIONS: [&str; 9] = [
+const ALTERATIONS: [&str; 8] = [
     "ADD COLUMN extra int DEFAULT 7",
     "ADD COLUMN extra int GENERATED ALWAYS AS (v + 1) STORED",
-    "DROP COLUMN IF EXISTS g",
+    "DROP COLUMN g",
     "ALTER COLUMN v SET NOT NULL",
     "ALTER COLUMN p SET DEFAULT 1",
     "ALTER COLUMN u TYPE bigint",
     "ADD CHECK (v < 4)",
     "ADD CHECK (v <> 2) NOT VALID",
-    "DISABLE TRIGGER USER",
 ];
 
 const TABLE_LOCK_MODES: [&str; 4] = ["ROW EXCLUSIVE", "SHARE", "EXCLUSIVE", "ACCESS EXCLUSIVE"];
@@ -313,14 +312,16 @@ impl<'a> Statements<'a> {
         {
             rows[0].id = self.id();
         }
-        let unique_target = self.schema.table(insert.table).unique.and_then(|key| key.conflict_target);
+        let unique = self.schema.table(insert.table).unique;
+        let unique_target = unique.and_then(|key| key.conflict_target);
         let mut target = unique_target.filter(|_| self.rng.chance(50)).unwrap_or("(id)");
         let mut assignments = Vec::new();
         let mut filter = Vec::new();
-        if self.rng.chance(70) {
+        if self.rng.chance(80) {
             assignments = self.assignments(Some("excluded"));
             filter.extend(self.rng.chance(30).then(|| Condition::Values(self.condition_on("t"))));
-        } else if self.rng.chance(50) {
+        } else if self.rng.chance(50) && !unique.is_some_and(|key| key.is_deferred) {
+            // With a deferred key, this fails only if PostgreSQL has found no conflict in an earlier index.
             target = "";
         }
         Insert { on_conflict: Some(OnConflict { target, assignments, filter }), ..insert }

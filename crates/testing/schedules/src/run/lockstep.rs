@@ -11,7 +11,7 @@
 //! | The order in which several waiters continue | A mismatch that it can explain ends the comparison |
 
 use super::sessions::{Expectation, Request, Sessions};
-use crate::differences::{self, Case, Difference, Effect};
+use crate::differences::{self, Case, Difference};
 use crate::history::{Event, History, Layout, Mismatch, Outcome};
 use crate::schedule::footprint::Footprint;
 use crate::schedule::statement::{Isolation, Statement};
@@ -21,9 +21,6 @@ use std::time::Duration;
 
 /// How long an unexpected wait must last before it is compared with the documented differences.
 const SHORT_PATIENCE: Duration = Duration::from_millis(100);
-
-/// How long it must last to be a failure.
-const LONG_PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Why a comparison has ended early.
 #[derive(Debug)]
@@ -47,6 +44,8 @@ pub struct Lockstep<'a> {
     pub subject: &'a mut Sessions,
     /// The steps that the reference starts again after their waits.
     pub restarted_steps: &'a [usize],
+    /// How long an unexpected wait must last to be a failure.
+    pub patience: Duration,
     pub history: History,
     /// The differences after which the comparison has continued.
     pub tolerated: Vec<&'static Difference>,
@@ -107,6 +106,7 @@ impl Lockstep<'_> {
             _ => (now, Isolation::ReadCommitted),
         };
         self.history.events.push(Event {
+            time: now,
             step: position,
             session,
             statement,
@@ -251,7 +251,7 @@ impl Lockstep<'_> {
                 continue;
             }
             if self.history.events[time].subject.is_none() && matches!(self.judge(time), Err(Stop::Failure(_))) {
-                self.settle_subject(self.reference.running(), LONG_PATIENCE)?;
+                self.settle_subject(self.reference.running(), self.patience)?;
             }
             let difference = self.judge(time)?;
             let event = &mut self.history.events[time];
@@ -278,9 +278,9 @@ impl Lockstep<'_> {
         if is_legal && !is_internal_error {
             return Ok(None);
         }
-        let case = Case { layout: self.layout, schedule: self.schedule, history: &self.history, time, event };
+        let case = Case { layout: self.layout, schedule: self.schedule, history: &self.history, event };
         match differences::find(&case).filter(|_| !is_internal_error) {
-            Some(difference) if difference.effect == Effect::Continues => Ok(Some(difference)),
+            Some(difference) if difference.is_harmless => Ok(Some(difference)),
             Some(difference) => Err(Stop::Documented(difference)),
             None => Err(Stop::Failure(Mismatch::between(
                 event.statement.command(),

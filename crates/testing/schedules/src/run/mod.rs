@@ -15,6 +15,7 @@ use crate::schedule::{SESSIONS, Schedule};
 use atoll_e2e::server::Server;
 use lockstep::Lockstep;
 use sessions::Sessions;
+use std::time::Duration;
 
 const INTERNAL_ERROR: &str = "an internal error";
 
@@ -65,21 +66,23 @@ impl Runner {
     }
 
     /// Compares a schedule. Where Atoll may restart statements, it can also agree with a reference that does so.
-    pub fn compare(&mut self, schedule: &Schedule) -> Run {
-        let run = self.run(schedule, &[]);
+    ///
+    /// An unexpected wait is a failure once it has lasted for `patience`.
+    pub fn compare(&mut self, schedule: &Schedule, patience: Duration) -> Run {
+        let run = self.run(schedule, &[], patience);
         if run.failure().is_none_or(|mismatch| mismatch.kind == INTERNAL_ERROR) {
             return run;
         }
         let history = &run.history;
-        let events = history.events.iter().enumerate();
-        let cases = events.map(|(time, event)| Case { layout: self.layout, schedule, history, time, event });
+        let cases = history.events.iter().map(|event| Case { layout: self.layout, schedule, history, event });
         let restartable: Vec<usize> = cases.filter(differences::may_restart).map(|case| case.event.step).collect();
         for subset in 1..1_u32 << restartable.len() {
             if self.is_broken {
                 break;
             }
             let steps = restartable.iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1);
-            let mut other = self.run(schedule, &steps.map(|(_, step)| *step).collect::<Vec<_>>());
+            let steps: Vec<usize> = steps.map(|(_, step)| *step).collect();
+            let mut other = self.run(schedule, &steps, patience);
             if other.failure().is_none() {
                 other.tolerated.push(&differences::RESTART);
                 return other;
@@ -88,7 +91,7 @@ impl Runner {
         run
     }
 
-    fn run(&mut self, schedule: &Schedule, restarted_steps: &[usize]) -> Run {
+    fn run(&mut self, schedule: &Schedule, restarted_steps: &[usize], patience: Duration) -> Run {
         let prepared = self.prepare(schedule);
         let mut lockstep = Lockstep {
             schedule,
@@ -96,6 +99,7 @@ impl Runner {
             reference: &mut self.reference,
             subject: &mut self.subject,
             restarted_steps,
+            patience,
             history: History::default(),
             tolerated: Vec::new(),
             has_raced: false,

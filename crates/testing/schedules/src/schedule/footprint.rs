@@ -4,7 +4,7 @@
 //! which of its other rows it holds. Footprints show which statements would depend on that.
 
 use super::schema::{COUNTING_TRIGGER, Schema, TableId};
-use super::statement::{Assignment, Change, Condition, Input, Insert, Join, NewRows, Select, Statement, Targets};
+use super::statement::{Change, Condition, Input, Insert, Join, NewRows, Select, Statement, Targets};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Default)]
@@ -85,11 +85,6 @@ fn has_key(filter: &[Condition]) -> bool {
     filter.iter().any(|condition| matches!(condition, Condition::Key(_)))
 }
 
-/// Returns true if an assignment changes a column that a constraint relates to other rows.
-pub fn assigns_key(assignments: &[Assignment]) -> bool {
-    assignments.iter().any(|assignment| ["id", "u", "p"].contains(&assignment.column))
-}
-
 fn defers_checks(schema: &Schema, id: TableId) -> bool {
     let table = schema.table(id);
     table.unique.is_some_and(|key| key.is_deferred) || table.foreign_key.as_ref().is_some_and(|key| key.is_deferred)
@@ -100,17 +95,15 @@ fn locks_one_row(statement: &Statement, id: TableId, schema: &Schema) -> bool {
     let table = schema.table(id);
     let is_referenced = schema.tables.iter().flat_map(|other| &other.foreign_key).any(|key| key.parent == id);
     let has_one_key = table.unique.is_none() && table.foreign_key.is_none();
-    if table.triggers.contains(&&COUNTING_TRIGGER) {
+    if table.triggers.contains(&&COUNTING_TRIGGER) || ["id", "u", "p"].iter().any(|key| statement.assigns(key)) {
         return false;
     }
     match statement {
         Statement::Change(Change { assignments, targets: Targets::Matching(_, filter), .. }) => {
             let cascades = assignments.is_empty() && is_referenced;
-            has_key(filter) && !cascades && !assigns_key(assignments)
+            has_key(filter) && !cascades
         }
-        Statement::Insert(Insert { rows: NewRows::Values(rows), on_conflict, .. }) => {
-            rows.len() == 1 && has_one_key && !on_conflict.iter().any(|conflict| assigns_key(&conflict.assignments))
-        }
+        Statement::Insert(Insert { rows: NewRows::Values(rows), .. }) => rows.len() == 1 && has_one_key,
         _ => false,
     }
 }

@@ -53,6 +53,13 @@ impl Session {
         if self.is_restricted { format!("SET ROLE {ROLE}") } else { "RESET ROLE".to_owned() }
     }
 
+    /// Returns true if a setting makes Atoll treat small statements like large ones.
+    pub fn prefers_batch_executor(&self) -> bool {
+        self.settings
+            .iter()
+            .any(|setting| ["atoll.small_plans = off", "atoll.distribute = on"].contains(&setting.as_str()))
+    }
+
     /// Returns the statements that apply the settings.
     pub fn settings_sql(&self) -> String {
         self.settings.iter().map(|setting| format!("SET {setting}; ")).collect()

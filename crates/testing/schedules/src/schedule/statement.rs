@@ -231,6 +231,22 @@ impl Statement {
         }
     }
 
+    pub fn on_conflict(&self) -> Option<&OnConflict> {
+        match self {
+            Statement::Insert(insert) => insert.on_conflict.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Returns true if an `UPDATE` or an upsert sets a column.
+    pub fn assigns(&self, column: &str) -> bool {
+        let assignments = match self {
+            Statement::Change(change) => Some(&change.assignments),
+            _ => self.on_conflict().map(|conflict| &conflict.assignments),
+        };
+        assignments.into_iter().flatten().any(|assignment| assignment.column == column)
+    }
+
     /// Returns true if the order of the returned rows is determined.
     pub fn is_ordered(&self) -> bool {
         matches!(self, Statement::Select(Select { order: Some(_), nesting: Nesting::TopLevel, .. }))
