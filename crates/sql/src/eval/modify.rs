@@ -5,7 +5,7 @@
 
 use super::backend::{RowEvent, RowId, StoredRow};
 use super::cursor::Cursor;
-use super::expression::{allows, compute, evaluate, is_true};
+use super::expression::{allows, compute, evaluate, is_true, is_true_now};
 use super::lock;
 use super::machine::Machine;
 use crate::algebra::{
@@ -19,7 +19,7 @@ pub(super) async fn locking<'a>(
     m: &mut Machine<'a>,
     mut cursor: Cursor<'a>,
     input: &'a Relation,
-    modify: &Modify,
+    modify: &'a Modify,
 ) -> Result<Cursor<'a>> {
     if let Some(column) = modify.old_row.as_ref().map(|old| old.row_id).filter(|_| m.backend.limits_changes()) {
         cursor = cursor.filter(move |m| m.row_id(column).map_or(Ok(true), |id| m.backend.may_change(&id)));
@@ -38,10 +38,27 @@ pub(super) async fn locking<'a>(
         usage.add(&[], &row)?;
         rows.push(row);
         let id = m.row_id(old.row_id).filter(|id| !m.changed.contains(&(modify.table.oid, id.clone())));
-        targets.extend(id.map(|id| (id, m.row(&old.columns))));
+        if let Some(id) = id
+            && may_change_old_row(m, modify)?
+        {
+            targets.push((id, m.row(&old.columns)));
+        }
     }
     m.backend.lock_ahead(modify, targets).await?;
     Ok(Cursor::over(columns, rows).holding(usage))
+}
+
+/// Returns false if no action will update or delete the current row, as can happen in MERGE.
+fn may_change_old_row<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result<bool> {
+    for (condition, action) in &modify.actions {
+        match condition {
+            // Such a condition must be evaluated only once.
+            Some(condition) if condition.may_wait() || condition.is_volatile() => return Ok(true),
+            Some(condition) if !is_true_now(m, condition)? => {}
+            _ => return Ok(matches!(action, Action::Update(_) | Action::Delete)),
+        }
+    }
+    Ok(false)
 }
 
 /// Applies the first action whose condition is true. Returns true if it changed the table.

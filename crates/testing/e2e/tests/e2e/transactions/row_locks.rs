@@ -253,6 +253,27 @@ fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {
     assert_blocked(&mut other, "INSERT INTO posts VALUES (2, 1)", true);
 }
 
+/// With a trigger, a change locks its rows before it applies any action.
+#[test]
+fn merge_locks_only_the_rows_that_it_changes() {
+    let server = Atoll::start();
+    create_tables(&server, "");
+    let mut merger = connect(&server);
+    let mut other = connect(&server);
+    run(
+        &mut merger,
+        "CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+         CREATE TRIGGER pass BEFORE UPDATE ON parent FOR EACH ROW EXECUTE FUNCTION pass()",
+    );
+    run(&mut merger, "BEGIN");
+    run(
+        &mut merger,
+        "MERGE INTO parent USING (VALUES (1), (2)) s (k) ON id = k WHEN MATCHED AND k = 1 THEN UPDATE SET n = 1",
+    );
+    assert_blocked(&mut other, &lock(1, "UPDATE"), true);
+    assert_blocked(&mut other, &lock(2, "UPDATE"), false);
+}
+
 #[test]
 fn on_postgresql() {
     let postgres = PostgreSql::start();
