@@ -97,6 +97,7 @@ pub struct Event {
     pub reference: Option<Outcome>,
     /// `None` while the statement waits.
     pub subject: Option<Outcome>,
+    pub has_waited_on_reference: bool,
     /// The time at which both servers had responded.
     pub finished_at: Option<usize>,
 }

@@ -45,6 +45,12 @@ static DIFFERENCES: &[Difference] = &[
         let has_filter = case.event.statement.on_conflict().is_some_and(|conflict| !conflict.filter.is_empty());
         has_filter && case.event.subject_error() == Some("42501")
     }),
+    diverging(RARE_DIFFERENCES, "A change can lock a row before it computes the new one", |case| {
+        let is_invalid_row = |sqlstate: &str| ["22003", "23502", "23514", "42501"].contains(&sqlstate);
+        let Event { time, subject, has_waited_on_reference, .. } = case.event;
+        let has_waited_on_subject = subject.is_none() || time + 1 < case.history.events.len();
+        has_waited_on_subject && !has_waited_on_reference && case.event.reference_error().is_some_and(is_invalid_row)
+    }),
     // Table locks.
     diverging(MANUAL, "conflicts only with an explicit `ACCESS EXCLUSIVE` lock, not with DDL", |case| {
         case.skips_wait() && reads_during_ddl(case)
@@ -121,7 +127,7 @@ fn restarts(case: &Case<'_>) -> bool {
         Statement::Merge(_) => true,
         Statement::Change(Change { nesting: Nesting::With | Nesting::Logged, .. }) => true,
         Statement::Change(Change { targets: Targets::Matching(Some(source), _), .. }) if is_subquery(source) => true,
-        Statement::Change(_) => OLD_BINARY || case.schedule.sessions[event.session].prefers_batch_executor(),
+        Statement::Change(_) => case.schedule.sessions[event.session].prefers_batch_executor(),
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && join.form != Input::Table))
         }
@@ -129,7 +135,6 @@ fn restarts(case: &Case<'_>) -> bool {
     };
     restarts_after_any_change || case.concurrent().any(|other| may_remove_row(other, event))
 }
-const OLD_BINARY: bool = true;
 
 /// Returns true if a statement may delete a row that `waiter` locks, or give it another key.
 fn may_remove_row(event: &Event, waiter: &Event) -> bool {

@@ -115,6 +115,7 @@ impl Lockstep<'_> {
             isolation,
             reference: None,
             subject: None,
+            has_waited_on_reference: false,
             finished_at: None,
         });
         self.send(now)?;
@@ -176,6 +177,7 @@ impl Lockstep<'_> {
         for event in self.history.events.iter_mut().filter(|event| event.finished_at.is_none()) {
             event.reference = event.reference.take().or_else(|| self.reference.take_outcome(event.session));
             event.subject = event.subject.take().or_else(|| self.subject.take_outcome(event.session));
+            event.has_waited_on_reference |= self.reference.running().contains(&event.session);
         }
     }
 
