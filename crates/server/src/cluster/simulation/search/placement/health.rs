@@ -46,13 +46,15 @@ pub async fn check_replicas(cx: &mut Context) -> Verdict {
     verify(cx, "ALL").await
 }
 
-/// Runs `VERIFY` on `ALL` or on a `TABLE t`. Returns [`Failure::Pending`] if it could not read every replica.
+/// Runs `VERIFY` on `ALL` or on a `TABLE t`. Returns [`Failure::Pending`] for findings that a fault explains.
 pub async fn verify(cx: &mut Context, scope: &str) -> Verdict {
     let report = cx.client.query(&format!("VERIFY {scope}")).await?;
     let has_kind = |row: &Row, kind: &str| matches!(&row[KIND], Value::Text(own) if own == kind);
     ensure(!report.is_empty(), || format!("VERIFY {scope} has checked no table"))?;
     let findings = report.iter().filter(|row| !has_kind(row, "summary"));
-    let (outages, defects): (Vec<&Row>, Vec<&Row>) = findings.partition(|row| has_kind(row, "unavailable"));
+    // A commit that a fault delays for a second counts as orphaned until it ends.
+    let is_outage = |row: &&Row| has_kind(row, "unavailable") || has_kind(row, "orphaned");
+    let (outages, defects): (Vec<&Row>, Vec<&Row>) = findings.partition(is_outage);
     ensure(defects.is_empty(), || format!("VERIFY has found {defects:?}"))?;
     if outages.is_empty() { Ok(()) } else { Err(Failure::Pending(format!("VERIFY has found {outages:?}"))) }
 }
