@@ -215,6 +215,8 @@ struct Snapshot {
 #[derive(Default)]
 struct ScanState {
     unread: BTreeMap<FragmentId, (SiteId, Arc<dyn Branch>)>,
+    /// The branch of the last scan. A scan ends when its branch is dropped, and the transaction does not own them all.
+    scanned_branch: Option<Arc<dyn Branch>>,
     /// The branch of the last scan at an external database, and the savepoint before that scan.
     last_scan: Option<(Arc<dyn Branch>, u64)>,
     /// The tables at external databases whose definitions have yet to be validated.
@@ -249,6 +251,7 @@ impl BackupSnapshot for Snapshot {
         state.end_last_scan();
         let unknown = || Error::internal(format!("fragment {fragment} is not in the snapshot"));
         let (site, branch) = state.unread.remove(&fragment).ok_or_else(unknown)?;
+        state.scanned_branch = Some(branch.clone());
         let replica = Replica::new(site, fragment, table.clone());
         let request = whole_rows(&replica, &KeyRange::ALL);
         if !is_external(&self.moment.catalog, site) {
