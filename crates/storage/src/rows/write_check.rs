@@ -7,7 +7,7 @@ use super::codec::{IndexCodec, TableCodec};
 use super::context::WriteContext;
 use super::write::Change;
 use crate::kv::Writer;
-use atoll_model::{Result, Row, invariant};
+use atoll_model::{Result, Row, Value, invariant};
 use std::collections::BTreeMap;
 
 /// Larger calls are not checked, because reading the writes of a load sorts them.
@@ -40,15 +40,19 @@ impl TableCodec {
         }
         // The writer keeps other threads from rolling the transaction back meanwhile.
         let writer = context.txn.writer(context.space)?;
+        let rows = || changes.iter().flat_map(|change| change.old_row().into_iter().chain(change.new_row()));
         for index in &self.indexes {
+            // The entries of an unread value are unknown.
+            if rows().any(|row| has_unread_input(index, row)) {
+                continue;
+            }
             let old = self.entries_of(index, context.fragment, changes.iter().filter_map(Change::old_row));
             let new = self.entries_of(index, context.fragment, changes.iter().filter_map(Change::new_row));
-            // The entries of an unread value are unknown.
             if let (Ok(old), Ok(new)) = (old, new) {
                 check_entries(&writer, index, &old, &new)?;
             }
         }
-        for row in changes.iter().flat_map(|change| change.old_row().into_iter().chain(change.new_row())) {
+        for row in rows() {
             let key = self.key_of(context.fragment, row)?;
             let written = writer.written(&key)?;
             invariant!(written.is_some(), "each changed row of table \"{}\" is written", self.table.name);
@@ -70,6 +74,10 @@ impl TableCodec {
         }
         Ok(entries)
     }
+}
+
+fn has_unread_input(index: &IndexCodec, row: &Row) -> bool {
+    row.iter().enumerate().any(|(position, value)| matches!(value, Value::Unread(_)) && index.reads(position))
 }
 
 fn check_entries(writer: &Writer<'_>, index: &IndexCodec, old: &Entries, new: &Entries) -> Result<()> {
