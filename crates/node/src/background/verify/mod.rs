@@ -15,7 +15,7 @@ use crate::background::global_indexes::compare;
 use crate::rows::Describe;
 use crate::rows::misplaced::{ParentReplica, find_misplaced};
 use crate::shared::context::NodeContext;
-use crate::sites::groups::is_uncompared;
+use crate::sites::groups::{is_member_outage, is_uncompared};
 use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_model::{
@@ -263,7 +263,8 @@ impl<'t> Verifier<'t> {
         };
         let readable = drift.iter().all(|drift| drift.readable);
         for drift in drift {
-            self.report(checked_replica, FindingKind::Drift, Some(drift.object), None, drift.detail);
+            let kind = if is_member_outage(&drift) { FindingKind::Unavailable } else { FindingKind::Drift };
+            self.report(checked_replica, kind, Some(drift.object), None, drift.detail);
         }
         if !readable {
             return false;
@@ -444,10 +445,9 @@ the key differently"
 }
 
 fn kind_of_failure(error: &Error) -> FindingKind {
-    match error.kind() {
-        ErrorKind::SiteUnavailable => FindingKind::Unavailable,
-        _ => FindingKind::Unreadable,
-    }
+    // The check locks no rows, so a conflict means that its branch has ended, for example with the group's leader.
+    let kind = error.kind();
+    if kind.is_outage() || kind.is_conflict() { FindingKind::Unavailable } else { FindingKind::Unreadable }
 }
 
 /// Returns the first replica with the most common digest, that digest, and the number of replicas that have it.

@@ -101,7 +101,7 @@ pub(crate) use maintenance::reopen::reopen;
 pub(crate) use maintenance::repair::{accept_loss, commit_without, rebuild_member};
 pub(crate) use maintenance::salvage::{FragmentImage, LoggedVotes, MemberImage};
 pub(crate) use maintenance::validate::GroupDraft;
-pub(crate) use replication::check::is_uncompared;
+pub(crate) use replication::check::{is_member_outage, is_uncompared};
 pub(crate) use replication::member::MemberSites;
 pub(crate) use replication::roster::Roster;
 pub(crate) use replication::setup::DriverContext;

@@ -27,11 +27,18 @@ pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSED_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Prefix of a `VERIFY` finding's detail when the member could not be read.
 const NOT_COMPARED: &str = "not compared";
+/// The longer prefix if an outage was the cause. The encoding of a [`Drift`] has no other place for that.
+const NOT_COMPARED_IN_OUTAGE: &str = "not compared, because it is unavailable";
 
 /// Returns true if a `VERIFY` finding reports that this member of the group could not be read.
 pub(crate) fn is_uncompared(finding: &Finding, member: &str) -> bool {
     let subject = finding.object.as_deref().and_then(|object| object.strip_prefix("member "));
     subject == Some(member) && finding.detail.starts_with(NOT_COMPARED)
+}
+
+/// Returns true if a group reports only that one of its members is unavailable.
+pub(crate) fn is_member_outage(drift: &Drift) -> bool {
+    drift.detail.starts_with(NOT_COMPARED_IN_OUTAGE)
 }
 
 /// Checks that a table to be adopted exists on all members with the same rows.
@@ -146,6 +153,7 @@ impl MemberSnapshots {
         let most_common = readable().min_by_key(|(_, digest)| std::cmp::Reverse(count_equal(*digest)));
         let difference = |((member, _), digest): (&MemberSnapshot, &Result<Digest>)| {
             let detail = match (digest, most_common) {
+                (Err(error), _) if error.kind().is_outage() => format!("{NOT_COMPARED_IN_OUTAGE}: {}", error.message()),
                 (Err(error), _) => format!("{NOT_COMPARED}: {}", error.message()),
                 (Ok(actual), Some((other, expected))) if *actual != expected => {
                     format!(
