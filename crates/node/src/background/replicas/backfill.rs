@@ -1,7 +1,8 @@
 //! The task that backfills the replicas of one fragment and its co-located fragments on one site. It copies the rows of
 //! all these replicas, verifies them, and then atomically promotes them to serving replicas.
 //!
-//! Invariant: transient errors are retried with backoff. Any other error stops the backfill and is reported.
+//! Invariant: transient errors and I/O errors are retried with backoff. Any other error stops the backfill and is
+//! reported.
 
 use super::checkpoint::{self, BackfillCheckpoint, Pass};
 use super::chunk::{self, BackfillTarget, ChunkOutcome};
@@ -14,7 +15,9 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Error, Fragmentation, PendingReplica, Result, Table, Tag, clock, probes};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table, Tag, clock, probes,
+};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::task::{self, delay_point};
@@ -70,7 +73,9 @@ impl Backfill<ReplicaManager> for ReplicaTask {
 
     async fn handle_error(&mut self, manager: &ReplicaManager, error: Error) -> Duration {
         let replica = self.0;
-        if is_transient(&error) {
+        // A store rejects writes after an I/O error, but only until its node restarts. Nothing else would then resume
+        // the backfill, and its table could not be altered while the replica is stale.
+        if is_transient(&error) || error.kind() == ErrorKind::Io {
             record_error(manager, replica, error, false);
             return Duration::ZERO;
         }

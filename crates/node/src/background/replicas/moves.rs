@@ -102,9 +102,9 @@ pub(crate) fn backfill_error(manager: &ReplicaManager, replica: ReplicaKey) -> O
     manager.backfill_status(replica).filter(|status| status.failed)?.error
 }
 
-/// Returns true if a backfill has stopped, or was last delayed by a site that is down.
+/// Returns true if a backfill has stopped, or was last delayed by a site that is down or has a failed disk.
 pub(crate) fn is_blocked(manager: &ReplicaManager, replica: ReplicaKey) -> bool {
-    let is_outage = |error: Error| error.kind() == ErrorKind::SiteUnavailable;
+    let is_outage = |error: Error| matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::Io);
     manager.backfill_status(replica).is_some_and(|status| status.failed || status.error.is_some_and(is_outage))
 }
 
