@@ -15,6 +15,7 @@ mod fixture;
 mod idle;
 mod lost_calls;
 mod lost_commits;
+mod maintenance;
 mod node;
 mod prepared;
 mod recorder;
