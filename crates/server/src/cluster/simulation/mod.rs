@@ -17,6 +17,7 @@ mod lost_calls;
 mod lost_commits;
 mod maintenance;
 mod node;
+mod operator;
 mod prepared;
 mod recorder;
 mod round_trips;

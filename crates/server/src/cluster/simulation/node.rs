@@ -1,24 +1,23 @@
 //! A simulated node: the lifecycle of a server process as in `atoll serve`, without client listeners.
-//!
-//! The process also plays its own operator, who restarts it if an error of the disk has disabled its store.
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use atoll_adapters::transport::EventLoop;
-use atoll_model::{DefaultReplication, ErrorKind, NodeId, probes};
+use atoll_model::{DefaultReplication, ErrorKind, NodeId};
 use atoll_storage::{Store, StoreOptions};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::client::Client;
+use super::operator::{self, Trouble};
 use super::world::{self, World};
 use crate::cluster::process::ThisNode;
 use crate::cluster::statement_runtime::Runtimes;
@@ -37,9 +36,6 @@ pub const NODES: u16 = 3;
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 /// The time after which a process exits without completing its shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which the operator looks at the store, and the time that the operator then takes to restart it.
-const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
-const OPERATOR_DELAY: Duration = Duration::from_millis(2500);
 
 /// The stop signal of each node's latest process.
 static STOP_SIGNALS: Mutex<BTreeMap<u16, Arc<Notify>>> = Mutex::new(BTreeMap::new());
@@ -120,61 +116,44 @@ pub fn request_shutdown(node: u16) {
 type Clients = LocalBoxFuture<'static, ()>;
 
 async fn run(node: u16, options: NodeOptions, stop: Arc<Notify>, clients: Box<dyn FnOnce(NodeHandle) -> Clients>) {
+    let data = &options.config.data;
     let started = tokio::select! {
         biased;
         started = Box::pin(Server::start(node, &options)) => started,
         () = stop.notified() => return,
+        () = operator::wait_for_stuck_start() => return operator::clear_damage(data),
     };
     let server = match started {
         Ok(server) => server,
-        Err(error) => return report_failed_start(node, &error),
+        Err(error) => return handle_failed_start(data, &error),
     };
     let mut clients = clients(server.handle(node)).then(|()| pending::<()>()).boxed_local();
-    tokio::select! {
+    let trouble = tokio::select! {
         biased;
-        () = stop.notified() => tracing::info!(node, "stopping"),
-        () = server.restart_requested() => tracing::info!(node, "restarting to replace the damaged store"),
-        () = until_disabled(node, &server.store) => tracing::info!(node, "restarting because the store rejects writes"),
-        () = &mut clients => {}
-    }
+        () = stop.notified() => None,
+        () = server.restart_requested() => None,
+        trouble = operator::wait_for_trouble(node, &server.store) => Some(trouble),
+        () = &mut clients => None,
+    };
+    tracing::info!(node, ?trouble, "stopping");
     if timeout(SHUTDOWN_TIMEOUT, Box::pin(server.shutdown(clients))).await.is_err() {
         tracing::info!(node, "exiting before the shutdown is complete");
     }
+    if trouble == Some(Trouble::StaysDamaged) {
+        operator::clear_damage(data);
+    }
 }
 
-fn report_failed_start(node: u16, error: &StartError) {
-    tracing::info!(node, "could not start node: {error}");
+fn handle_failed_start(data: &Path, error: &StartError) {
+    tracing::info!("could not start node: {error}");
     match error {
-        StartError::Damaged(_) => report_damage(node),
-        StartError::Engine(error) if error.kind() == ErrorKind::DataCorrupted => report_damage(node),
+        StartError::Damaged(_) => operator::report_damage(),
+        StartError::Engine(error) if error.kind() == ErrorKind::DataCorrupted => {
+            operator::report_damage();
+            operator::clear_damage(data);
+        }
         _ => {}
     }
-}
-
-/// No crash and no failed write may look like damage, although a node often repairs that unnoticed.
-fn report_damage(node: u16) {
-    if !world::injected_errors(node).in_reads {
-        probes::rare("unexpected: disk: an intact store counts as damaged");
-    }
-}
-
-/// Returns some time after the store has begun to reject writes.
-async fn until_disabled(node: u16, store: &Store) {
-    loop {
-        if let Some(damage) = store.damage() {
-            tracing::debug!(node, %damage, "the store is damaged");
-            report_damage(node);
-        }
-        if store.write_error().is_some() {
-            break;
-        }
-        sleep(INSPECTION_INTERVAL).await;
-    }
-    let injected = world::injected_errors(node);
-    if !injected.in_reads && !injected.in_writes {
-        probes::rare("unexpected: disk: a store rejects writes without an error of its disk");
-    }
-    sleep(OPERATOR_DELAY).await;
 }
 
 /// The counterpart of [`RunningServer`](crate::wiring::RunningServer).
@@ -199,7 +178,7 @@ impl Server {
         let opening = OpenOptions { store: options.store.clone(), sockets: world::sockets(node), has_listeners: false };
         let store = cluster::open_store(config, me, opening).await?;
         if config.data.join("damaged").exists() {
-            report_damage(node);
+            operator::report_damage();
         }
         start_reclaiming(config, &store);
         let joining = async {

@@ -1,6 +1,7 @@
 //! The kinds of faults, and the conditions that each one causes while it lasts.
 //!
-//! Invariant: every fault is one that Atoll must survive without an operator. None destroys flushed data.
+//! Invariant: every fault is one that Atoll must survive, with no more help than `operator` gives. None destroys
+//! flushed data.
 
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub enum FaultKind {
     ResetConnections,
     SlowDisk,
     FailingDisk,
+    /// Some reads fail, so the node takes its store for damaged, and rebuilds it if it may.
+    UnreadableDisk,
     FullDisk,
     ClockStep,
     ClockDrift,
@@ -65,7 +68,7 @@ pub enum Stop {
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 17] = [
+    pub const ALL: [FaultKind; 18] = [
         FaultKind::Kill,
         FaultKind::PowerLoss,
         FaultKind::Blackout,
@@ -80,6 +83,7 @@ impl FaultKind {
         FaultKind::ResetConnections,
         FaultKind::SlowDisk,
         FaultKind::FailingDisk,
+        FaultKind::UnreadableDisk,
         FaultKind::FullDisk,
         FaultKind::ClockStep,
         FaultKind::ClockDrift,
@@ -128,6 +132,10 @@ impl FaultKind {
             }
             FaultKind::FailingDisk => {
                 disk(DiskFaults { errors_per_mille: scaled_between(rng, 10, 1000) as u16, ..DiskFaults::default() })
+            }
+            FaultKind::UnreadableDisk => {
+                let errors_per_mille = scaled_between(rng, 50, 1000) as u16;
+                disk(DiskFaults { errors_per_mille, fails_reads: true, ..DiskFaults::default() })
             }
             FaultKind::FullDisk => disk(DiskFaults { is_full: true, ..DiskFaults::default() }),
             FaultKind::ClockStep => {

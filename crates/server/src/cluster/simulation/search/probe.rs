@@ -17,7 +17,8 @@ use crate::cluster::simulation::world;
 /// The prefix of the marks in workloads. Nothing is aimed at them.
 const WORKLOAD_PREFIX: &str = "workload ";
 
-/// The prefix of branches that repair what only damaged data or a bug can cause. Reaching one fails the run.
+/// The prefix of branches that repair what only damaged data or a bug can cause. Reaching one fails the run, unless
+/// a disk has failed a read.
 pub const REPAIR_PREFIX: &str = "unexpected: ";
 
 const SHORTEST_DELAY: Duration = Duration::from_micros(100);
@@ -126,7 +127,7 @@ impl State {
 
 impl Probe for SearchProbe {
     fn reach(&self, branch: &'static str) {
-        assert!(!branch.starts_with(REPAIR_PREFIX), "{branch}");
+        assert!(!branch.starts_with(REPAIR_PREFIX) || world::has_failed_reads(), "{branch}");
         self.state.lock().pass(branch);
         tracing::debug!(branch, "reached a rare branch");
     }

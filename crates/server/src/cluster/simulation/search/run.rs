@@ -1,7 +1,7 @@
 //! The phases of one run: the setup, the faults, the recovery and the checks.
 //!
 //! Invariant under test: once the faults have ended, every node writes again within [`WRITE_TIMEOUT`], and every
-//! statement returns. No operator intervenes.
+//! statement returns. An operator only restarts a node whose disk has returned errors.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -89,7 +89,11 @@ impl Run {
     fn inject_faults(&mut self) -> Result<(), String> {
         tracing::info!("the faults begin");
         let Scenario { duration, load, faults, workloads, .. } = &self.scenario;
-        if faults.kinds.iter().any(|kind| matches!(kind, FaultKind::FailingDisk | FaultKind::FullDisk)) {
+        if faults
+            .kinds
+            .iter()
+            .any(|kind| matches!(kind, FaultKind::FailingDisk | FaultKind::UnreadableDisk | FaultKind::FullDisk))
+        {
             workload::expect_disk_errors();
         }
         let end = self.now() + *duration;

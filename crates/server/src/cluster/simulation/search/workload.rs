@@ -128,7 +128,8 @@ pub fn ensure(condition: bool, message: impl FnOnce() -> String) -> Verdict {
 /// Returns true if a conflict or a fault explains the error.
 pub fn is_transient(error: &Error) -> bool {
     let is_disk_error = EXPECTS_DISK_ERRORS.load(Ordering::Relaxed) && DISK_SQLSTATES.contains(&error.sqlstate());
-    is_disk_error || TRANSIENT_SQLSTATES.contains(&error.sqlstate())
+    let is_damage = error.sqlstate() == "XX001" && world::has_failed_reads();
+    is_disk_error || is_damage || TRANSIENT_SQLSTATES.contains(&error.sqlstate())
 }
 
 /// Makes the errors of full and failing disks transient for the rest of the run.

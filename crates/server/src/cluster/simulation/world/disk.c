@@ -27,16 +27,13 @@
 // The time after which a waiting flush notices that its disk has become faster.
 #define FLUSH_POLL_INTERVAL (SECOND / 10)
 
-// The results of `disk_injected_errors`.
-enum { FAILED_READ = 1, FAILED_WRITE = 2 };
-
 struct device {
     struct disk disk;
     int64_t flush_latency;
     int errors_per_mille;
     bool fails_reads;
     int64_t used_bytes; // It does not follow the files, so that it is the same on every file system.
-    int injected_errors;
+    bool has_failed_writes;
 };
 
 struct descriptor {
@@ -47,6 +44,7 @@ struct descriptor {
 
 static struct device devices[MACHINES];
 static struct descriptor descriptors[MAX_DESCRIPTORS];
+static bool has_failed_reads;
 
 void *allocate(size_t bytes) {
     void *memory = calloc(1, bytes);
@@ -79,19 +77,30 @@ void disk_set_faults(int machine, int64_t flush_latency, int errors_per_mille, b
     device->used_bytes = is_full ? CAPACITY - free_bytes[random_below(sizeof free_bytes / sizeof *free_bytes)] : 0;
 }
 
-int disk_injected_errors(int machine) { return devices[machine].injected_errors; }
+bool disk_has_failed_reads(void) { return has_failed_reads; }
 
-static bool injects_error(struct device *device, int kind) {
-    if (!device || device->errors_per_mille == 0 || (kind == FAILED_READ && !device->fails_reads)) return false;
-    if (random_below(1000) >= (uint64_t)device->errors_per_mille) return false;
-    device->injected_errors |= kind;
-    return true;
+bool disk_has_failed_writes(int machine) { return devices[machine].has_failed_writes; }
+
+static bool draws_error(const struct device *device) {
+    return device->errors_per_mille > 0 && random_below(1000) < (uint64_t)device->errors_per_mille;
+}
+
+static bool fails_read(const struct device *device) {
+    bool fails = device && device->fails_reads && draws_error(device);
+    has_failed_reads |= fails;
+    return fails;
+}
+
+static bool fails_write(struct device *device) {
+    bool fails = !device->fails_reads && draws_error(device);
+    device->has_failed_writes |= fails;
+    return fails;
 }
 
 static bool is_exhausted(const struct device *device) { return device && device->used_bytes == CAPACITY; }
 
 static int fail_for_space(struct device *device) {
-    device->injected_errors |= FAILED_WRITE;
+    device->has_failed_writes = true;
     return fail_with(ENOSPC);
 }
 
@@ -250,11 +259,11 @@ int closedir(DIR *directory) {
 // Data
 
 ssize_t read(int fd, void *bytes, size_t length) {
-    return injects_error(device_of(fd), FAILED_READ) ? fail_with(EIO) : REAL(read)(fd, bytes, length);
+    return fails_read(device_of(fd)) ? fail_with(EIO) : REAL(read)(fd, bytes, length);
 }
 
 ssize_t pread64(int fd, void *bytes, size_t length, off64_t offset) {
-    return injects_error(device_of(fd), FAILED_READ) ? fail_with(EIO) : REAL(pread64)(fd, bytes, length, offset);
+    return fails_read(device_of(fd)) ? fail_with(EIO) : REAL(pread64)(fd, bytes, length, offset);
 }
 
 // Returns the number of bytes from `offset` on that have blocks on the disk.
@@ -269,7 +278,7 @@ static size_t allocated_bytes(int fd, off_t offset) {
 // Records a write that is about to happen. Returns the number of bytes that it may write, or fails.
 static ssize_t begin_write(struct device *device, int fd, off_t offset, size_t length) {
     if (length == 0) return 0;
-    if (injects_error(device, FAILED_WRITE)) return fail_with(EIO);
+    if (fails_write(device)) return fail_with(EIO);
     size_t room = is_exhausted(device) ? allocated_bytes(fd, offset) : length;
     if (room == 0) return fail_for_space(device);
     if (length > room) length = room;
@@ -330,7 +339,7 @@ int fsync(int fd) {
     // What other threads change during the flush is not part of it.
     uint64_t end = disk->next_change;
     wait_for_flush(device);
-    if (injects_error(device, FAILED_WRITE)) {
+    if (fails_write(device)) {
         if (random_below(2)) discard_data(disk, status.st_ino);
         return fail_with(EIO);
     }

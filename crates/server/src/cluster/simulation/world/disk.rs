@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::library::{Command, call};
+use super::library::{Command, NO_MACHINE, call};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskFaults {
@@ -10,20 +10,18 @@ pub struct DiskFaults {
     pub flush_latency: Duration,
     /// The share of the writes and flushes that fail with EIO. A failed flush may lose its data.
     pub errors_per_mille: u16,
-    /// True if the same share of the reads fails, which Atoll takes for damage.
+    /// True if that share of the reads fails instead, which Atoll takes for damage.
     pub fails_reads: bool,
     /// True if the disk has less free space than Atoll wants. If the seed leaves none, writes fail with ENOSPC.
     pub is_full: bool,
 }
 
-/// The calls that a disk has failed so far.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InjectedErrors {
-    pub in_reads: bool,
-    pub in_writes: bool,
+/// Returns true if any disk has failed a read so far.
+pub fn has_failed_reads() -> bool {
+    call(Command::HasFailedReads, NO_MACHINE, &[]) != 0
 }
 
-pub fn injected_errors(node: u16) -> InjectedErrors {
-    let bits = call(Command::InjectedErrors, node, &[]);
-    InjectedErrors { in_reads: bits & 1 != 0, in_writes: bits & 2 != 0 }
+/// Returns true if the node's disk has failed a write or a flush so far.
+pub fn has_failed_writes(node: u16) -> bool {
+    call(Command::HasFailedWrites, node, &[]) != 0
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use atoll_sim::{Run, Trace};
 
 use super::library::{Command, NO_MACHINE, call};
-use super::{DiskFaults, Latency, World, injected_errors, now};
+use super::{DiskFaults, Latency, World, has_failed_reads, has_failed_writes, now};
 use crate::cluster::simulation::child::{self, Simulation};
 
 const SECTOR: usize = 512;
@@ -176,12 +176,12 @@ fn failed_flush_can_lose_data_and_reads_fail_only_on_request() -> Result<(), Str
             fs::read(FILE).map(drop)
         };
         assert_eq!(outcomes(&mut world, flush_until_success, letters), ["aa", "ba"]);
-        assert!(injected_errors(1).in_writes && !injected_errors(1).in_reads);
+        assert!(has_failed_writes(1) && !has_failed_reads());
 
         world.set_disk(1, DiskFaults { errors_per_mille: 1000, fails_reads: true, ..failing });
         let error = execute(&mut world, || fs::read(FILE).err().and_then(|error| error.raw_os_error()));
         assert_eq!(error, Some(Some(nix::libc::EIO)));
-        assert!(injected_errors(1).in_reads);
+        assert!(has_failed_reads());
         Ok(())
     })
 }

@@ -35,7 +35,8 @@ enum command {
     SET_CLOCK_DRIFT,
     STEP_WALL_CLOCK,
     SET_DISK_FAULTS,
-    INJECTED_ERRORS,
+    HAS_FAILED_READS,
+    HAS_FAILED_WRITES,
 };
 
 static uint64_t random_state;
@@ -107,8 +108,10 @@ static long run_command(enum command command, long machine, const long *args) {
     case SET_DISK_FAULTS:
         disk_set_faults(machine, args[0], args[1], args[2], args[3]);
         return 0;
-    case INJECTED_ERRORS:
-        return disk_injected_errors(machine);
+    case HAS_FAILED_READS:
+        return disk_has_failed_reads();
+    case HAS_FAILED_WRITES:
+        return disk_has_failed_writes(machine);
     }
     fail("unknown command");
 }

@@ -42,7 +42,8 @@ pub enum Command {
     SetClockDrift,
     StepWallClock,
     SetDiskFaults,
-    InjectedErrors,
+    HasFailedReads,
+    HasFailedWrites,
 }
 
 /// Runs a command with up to four arguments. The library is loaded only in a simulation's process, so the test program

@@ -101,7 +101,8 @@ void disk_lose_power(int machine);
 // Sets the machine's faults, which outlast its processes.
 void disk_set_faults(int machine, int64_t flush_latency, int errors_per_mille, bool fails_reads, bool is_full);
 
-// Returns 1 if a read of the machine has ever been made to fail, plus 2 if a write or a flush has.
-int disk_injected_errors(int machine);
+// These return true if any disk has failed a read so far, or this machine's disk a write or a flush.
+bool disk_has_failed_reads(void);
+bool disk_has_failed_writes(int machine);
 
 #pragma GCC visibility pop

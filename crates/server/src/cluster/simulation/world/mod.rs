@@ -19,7 +19,7 @@ use std::thread;
 use std::time::Duration;
 
 use atoll_sim::Rng;
-pub use disk::{DiskFaults, injected_errors};
+pub use disk::{DiskFaults, has_failed_reads, has_failed_writes};
 use library::{Command, NO_MACHINE, call, nanoseconds};
 pub use library::{compile as compile_library, now};
 use network::Network;

@@ -4,6 +4,7 @@ use atoll_model::{Catalog, Row, Value};
 
 use super::catalog;
 use crate::cluster::simulation::search::workload::{Context, Failure, Verdict, ensure};
+use crate::cluster::simulation::world;
 
 /// Describes everything that the catalog does not show, and that recovery must still finish.
 const UNSETTLED: &str = "\
@@ -46,6 +47,12 @@ pub async fn check_replicas(cx: &mut Context) -> Verdict {
     verify(cx, "ALL").await
 }
 
+/// Returns true if a finding of `VERIFY` only passes on the error of a read that a disk was made to fail.
+fn has_met_damage(finding: &Row) -> bool {
+    let is_read_error = |value: &Value| matches!(value, Value::Text(text) if text.contains("(os error 5)"));
+    world::has_failed_reads() && finding.iter().any(is_read_error)
+}
+
 /// Runs `VERIFY` on `ALL` or on a `TABLE t`. Returns [`Failure::Pending`] for findings that a fault explains.
 pub async fn verify(cx: &mut Context, scope: &str) -> Verdict {
     let report = cx.client.query(&format!("VERIFY {scope}")).await?;
@@ -53,7 +60,7 @@ pub async fn verify(cx: &mut Context, scope: &str) -> Verdict {
     ensure(!report.is_empty(), || format!("VERIFY {scope} has checked no table"))?;
     let findings = report.iter().filter(|row| !has_kind(row, "summary"));
     // A commit that a fault delays for a second counts as orphaned until it ends.
-    let is_outage = |row: &&Row| has_kind(row, "unavailable") || has_kind(row, "orphaned");
+    let is_outage = |row: &&Row| has_kind(row, "unavailable") || has_kind(row, "orphaned") || has_met_damage(row);
     let (outages, defects): (Vec<&Row>, Vec<&Row>) = findings.partition(is_outage);
     ensure(defects.is_empty(), || format!("VERIFY has found {defects:?}"))?;
     if outages.is_empty() { Ok(()) } else { Err(Failure::Pending(format!("VERIFY has found {outages:?}"))) }
