@@ -5,6 +5,7 @@
 
 use super::format::{FRAME_HEADER_BYTES, Frame, MAGIC, end_marker};
 use super::index::Location;
+use crate::delay::delay_point;
 use crate::error::{io_error, read_error};
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::Bytes;
@@ -119,6 +120,7 @@ impl ActiveFile {
                 self.file.write_all_at(&ZEROS[..ZEROS.len().min((self.allocated - offset) as usize)], offset)
             });
         }
+        delay_point("log: between a write and its flush");
         flush(&self.file).map_err(|e| WriteFailure::Unknown(io_error("flushing", &self.path, &e)))?;
         self.position = Position { offset: next_offset, frame: self.position.frame + 1, ..self.position };
         Ok(())

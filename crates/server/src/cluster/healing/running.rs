@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result, probes};
 use atoll_peers::consensus::Consensus;
 use atoll_peers::marks::{FormerCluster, Phase, Roster};
 use atoll_peers::resets::{NodeIdentity, Reporter};
@@ -141,6 +141,7 @@ impl Healer {
             tracing::warn!(%error, "could not delete the damaged store, which is no longer needed");
         }
         terms.consensus.close_reset(me, ResetState::Healed).await?;
+        probes::rare("healing: a node is rebuilt");
         tracing::info!("this node is rebuilt; its damaged store was deleted");
         Ok(true)
     }

@@ -11,7 +11,7 @@ use atoll_adapters::transport::sockets::{Sockets, Tcp};
 use atoll_adapters::transport::tcp::{self, TcpTransport};
 use atoll_front::{Availability, FrontConfig, Process, Unavailable};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, NodeId};
+use atoll_model::{Error, ErrorKind, NodeId, probes};
 use atoll_peers::marks::FormerCluster;
 use atoll_peers::resets::Reporter;
 use atoll_protocol::reset::{Obstacle, Situation, Verdict};
@@ -145,6 +145,7 @@ impl Reset<'_> {
             Err(_) => permission.await?,
         }
         self.directory.run(DataDirectory::set_store_aside).await?;
+        probes::rare("healing: a damaged store is set aside");
         let directory = self.directory.old_store();
         tracing::warn!(directory = %directory.display(), "moved the damaged store aside; rejoining with an empty one");
         Ok(())
