@@ -41,6 +41,12 @@ pub(crate) fn is_member_outage(drift: &Drift) -> bool {
     drift.detail.starts_with(NOT_COMPARED_IN_OUTAGE)
 }
 
+/// Describes a member that could not be read. One whose disk is full or failing is out of its group, but has no drift.
+fn uncompared_detail(error: &Error) -> String {
+    let is_outage = error.kind().is_outage() || matches!(error.kind(), ErrorKind::DiskFull | ErrorKind::Io);
+    format!("{}: {}", if is_outage { NOT_COMPARED_IN_OUTAGE } else { NOT_COMPARED }, error.message())
+}
+
 /// Checks that a table to be adopted exists on all members with the same rows.
 pub(crate) async fn check_adoption(driver: &Driver, replica: &Replica) -> Result<()> {
     let members = driver.with_state(|state| {
@@ -153,8 +159,7 @@ impl MemberSnapshots {
         let most_common = readable().min_by_key(|(_, digest)| std::cmp::Reverse(count_equal(*digest)));
         let difference = |((member, _), digest): (&MemberSnapshot, &Result<Digest>)| {
             let detail = match (digest, most_common) {
-                (Err(error), _) if error.kind().is_outage() => format!("{NOT_COMPARED_IN_OUTAGE}: {}", error.message()),
-                (Err(error), _) => format!("{NOT_COMPARED}: {}", error.message()),
+                (Err(error), _) => uncompared_detail(error),
                 (Ok(actual), Some((other, expected))) if *actual != expected => {
                     format!(
                         "its {} rows differ from the {} rows of member \"{}\"",
@@ -166,5 +171,19 @@ impl MemberSnapshots {
             Some(Drift { object: format!("member {}", member.name), detail, readable: true })
         };
         self.0.iter().zip(&digests).filter_map(difference).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_with_a_full_or_failing_disk_is_unavailable() {
+        for (kind, expected) in [(ErrorKind::DiskFull, true), (ErrorKind::Io, true), (ErrorKind::DataCorrupted, false)]
+        {
+            let detail = uncompared_detail(&Error::new(kind, "failed"));
+            assert_eq!(is_member_outage(&Drift { object: "member m".into(), detail, readable: true }), expected);
+        }
     }
 }
