@@ -51,20 +51,47 @@ static DIFFERENCES: &[Difference] = &[
         let has_waited_on_subject = subject.is_none() || time + 1 < case.history.events.len();
         has_waited_on_subject && !has_waited_on_reference && case.event.reference_error().is_some_and(is_invalid_row)
     }),
-    // Table locks.
+    // DDL and table locks.
     diverging(MANUAL, "conflicts only with an explicit `ACCESS EXCLUSIVE` lock, not with DDL", |case| {
         case.skips_wait() && reads_during_ddl(case)
     }),
     diverging(MANUAL, "Table locks have more conflicts than in PostgreSQL", |case| {
         case.meets_extra_lock() && case.involves(|event| event.footprint.locks_whole_table)
     }),
+    diverging(
+        "docs/develop/indexes.md",
+        "it fails with 40001 if another transaction has written to the table",
+        |case| {
+            matches!(case.event.statement, Statement::Ddl(_, Ddl::CreateIndex(..)))
+                && fails_after_concurrent_write(case)
+        },
+    ),
+    diverging("docs/develop/schemas.md", "both fail with 40001 if another transaction wrote to the table", |case| {
+        matches!(case.event.statement, Statement::Ddl(_, Ddl::Alter(_))) && fails_after_concurrent_write(case)
+    }),
     // Row locks.
     diverging(MANUAL, "`ON CONFLICT DO NOTHING` | Locks the conflicting row", |case| {
         case.meets_extra_lock() && case.involves(does_nothing_on_conflict)
     }),
-    diverging(MANUAL, "With another key, it need not wait for an update that keeps that key", |case| {
+    diverging(MANUAL, "Need not wait for an update that keeps that key", |case| {
         let has_other_key = case.target_of(case.event).is_some_and(|t| t.unique.is_some() || t.lacks_primary_key);
-        case.skips_wait() && does_nothing_on_conflict(case.event) && has_other_key
+        let finds_duplicate =
+            does_nothing_on_conflict(case.event) || matches!(case.event.subject_error(), Some("23505" | "23P01"));
+        let updates = |other: &Event| {
+            other.statement.target().is_some() && !matches!(other.statement.command(), "INSERT" | "DELETE")
+        };
+        case.skips_wait() && has_other_key && finds_duplicate && case.concurrent().any(updates)
+    }),
+    diverging(MANUAL, "Waits behind earlier requests that it conflicts with", |case| {
+        let shares = |event: &Event| {
+            event.statement.lock().is_some_and(|lock| lock.strength == "SHARE") || case.locks_for_key_share(event)
+        };
+        let is_queued = |other: &Event| other.time < case.event.time && other.subject.is_none();
+        case.meets_extra_lock() && case.concurrent().any(is_queued) && case.involves(shares)
+    }),
+    diverging(RARE_DIFFERENCES, "`FOR KEY SHARE` with `NOWAIT` or `SKIP LOCKED` never waits for a row", |case| {
+        let lock = case.event.statement.lock();
+        case.skips_wait() && lock.is_some_and(|lock| lock.strength == "KEY SHARE" && lock.wait != Wait::Block)
     }),
     diverging(MANUAL, "Waits for the locks on that row before it fails", |case| {
         case.meets_extra_lock() && case.event.reference_error() == Some("23505")
@@ -84,7 +111,7 @@ static DIFFERENCES: &[Difference] = &[
         let is_key_share = case.event.statement.lock().is_some_and(|lock| lock.strength == "KEY SHARE");
         is_key_share && case.event.isolation == Isolation::RepeatableRead && case.event.subject_error() == Some("40001")
     }),
-    diverging(MANUAL, "Locks a row that was inserted after the snapshot", |case| {
+    diverging(MANUAL, "Locks the key even if its snapshot has no such row", |case| {
         case.meets_extra_lock() && case.involves(misses_row_by_key)
     }),
     diverging(MANUAL, "Locks the referenced rows `FOR KEY SHARE`, even if the references stay the same", |case| {
@@ -179,18 +206,25 @@ fn reads_during_ddl(case: &Case<'_>) -> bool {
     }
 }
 
+fn fails_after_concurrent_write(case: &Case<'_>) -> bool {
+    let Event { transaction, isolation, footprint, .. } = case.event;
+    let writes = |other: &Event| other.writes_or_locks() && !other.footprint.locked.is_disjoint(&footprint.locked);
+    *isolation != Isolation::ReadCommitted
+        && case.event.subject_error() == Some("40001")
+        && case.history.others_since(*transaction, *transaction).any(writes)
+}
+
 fn does_nothing_on_conflict(event: &Event) -> bool {
     event.statement.on_conflict().is_some_and(|conflict| conflict.assignments.is_empty())
 }
 
-/// Returns true for an update by key above `READ COMMITTED` that finds no row on the reference.
+/// Returns true for a change by key that finds no row on the reference.
 fn misses_row_by_key(event: &Event) -> bool {
-    let Statement::Change(Change { targets: Targets::Matching(_, filter), .. }) = &event.statement else {
+    let Statement::Change(Change { targets: Targets::Matching(None, filter), .. }) = &event.statement else {
         return false;
     };
-    event.isolation != Isolation::ReadCommitted
-        && filter.iter().any(|condition| matches!(condition, Condition::Key(_)))
-        && matches!(&event.reference, Some(Outcome::Success { tag, .. }) if tag == "UPDATE 0")
+    matches!(filter.as_slice(), [Condition::Key(_)])
+        && matches!(&event.reference, Some(Outcome::Success { tag, .. }) if tag.ends_with(" 0"))
 }
 
 #[cfg(test)]
