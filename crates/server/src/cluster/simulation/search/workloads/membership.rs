@@ -152,7 +152,7 @@ impl Task {
 async fn attempt(cx: &mut Context, statement: &str) -> Verdict {
     match cx.client.query(statement).await {
         Ok(_) => Ok(()),
-        Err(error) if error.kind() == ErrorKind::NotInPrerequisiteState => {
+        Err(error) if matches!(error.kind(), ErrorKind::NotInPrerequisiteState | ErrorKind::ObjectInUse) => {
             Err(Failure::Pending(format!("{statement}: {error}")))
         }
         Err(error) => Err(error.into()),
