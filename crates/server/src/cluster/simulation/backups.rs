@@ -1,4 +1,4 @@
-//! Backups that read the replicas of other nodes.
+//! Backups and slots that read the replicas of other nodes.
 
 use std::time::Duration;
 
@@ -27,5 +27,36 @@ fn back_up_remote_leaderless_table(seed: u64) -> Result<i64, String> {
 #[test]
 fn backup_reads_a_leaderless_table_that_only_other_nodes_store() -> Result<(), String> {
     assert_eq!(child::run(Run { seed: 1, trace: Trace::Printed }, back_up_remote_leaderless_table)?, 2);
+    Ok(())
+}
+
+/// Returns the number of messages of a slot. The merger seals all outboxes at once, so it sends several commits to one
+/// node in the same microsecond.
+fn merge_groups_of_one_host(seed: u64) -> Result<i64, String> {
+    let world = World::new(seed, fixed_latency(Duration::from_millis(1)));
+    run_on_first_node(world, async move |handle| {
+        let mut client = handle.client();
+        client.set_up_default_groups().await?;
+        // The first member of a group leads it. At least one of the two hosts is not the coordinator.
+        let hosts = [("a", [2, 3, 1]), ("b", [2, 3, 1]), ("c", [3, 2, 1]), ("d", [3, 2, 1])];
+        for (name, nodes) in hosts {
+            for node in nodes {
+                client.query(&format!("CREATE SITE {name}{node} ENGINE embedded OPTIONS (node '{node}')")).await?;
+            }
+            let members = nodes.map(|node| format!("{name}{node}")).join(", ");
+            client.query(&format!("CREATE SITE group_{name} ENGINE quorum OPTIONS (members '{members}')")).await?;
+            client.query(&format!("CREATE TABLE {name} (id int PRIMARY KEY) WITH (sites = 'group_{name}')")).await?;
+        }
+        client.query("SELECT pg_create_logical_replication_slot('s', 'test_decoding')").await?;
+        // The groups move to the nodes of their leaders.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        client.query(&hosts.map(|(name, _)| format!("INSERT INTO {name} VALUES (1)")).join("; ")).await?;
+        client.number("SELECT count(*) FROM pg_logical_slot_peek_changes('s', NULL, NULL)").await
+    })
+}
+
+#[test]
+fn simultaneous_commits_to_groups_of_one_host_are_distinct() -> Result<(), String> {
+    assert_eq!(child::run(Run { seed: 1, trace: Trace::Printed }, merge_groups_of_one_host)?, 6);
     Ok(())
 }
