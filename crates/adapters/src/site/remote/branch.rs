@@ -9,6 +9,7 @@ use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
 use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
+use crate::site::clock::Clock;
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, probes};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
@@ -27,8 +28,12 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+
+/// Numbers the commits of this process. A server tells commits apart only by their incarnations and these numbers,
+/// although each of its groups has a client of its own.
+static COMMIT_IDS: LazyLock<Clock> = LazyLock::new(Clock::default);
 
 /// The lock owner id before the node's first response, when the branch holds no locks.
 const NO_LOCK_OWNER: u64 = u64::MAX;
@@ -364,7 +369,7 @@ impl Branch for RemoteBranch {
             self.rollback();
             return Ok(self.node.peer.clock.now());
         }
-        let commit_id = self.node.commit_ids.now().0;
+        let commit_id = COMMIT_IDS.now().0;
         let stream_error = match self.end(Request::Commit(commit_id)).await {
             Ok(outcome) => return outcome.inspect(|committed| self.node.peer.clock.observe(*committed)),
             Err(stream_error) => stream_error,

@@ -25,7 +25,6 @@ use self::peer::Peer;
 use self::wire::{Outcome, ReplicaRef, Request, RowRequest, SenderHeader, SiteRequest};
 use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::Batcher;
-use crate::site::clock::Clock;
 use crate::site::statistics::StatisticsCache;
 use atoll_model::{ColumnMask, ErrorKind, FragmentId, Result, Row, SiteId, Value};
 use atoll_ports::site::{BranchOptions, FragmentStatistics, ParticipantId, Site};
@@ -106,8 +105,6 @@ pub struct RemoteNode {
     shared_streams: PerEventLoop<Mutex<SharedStream>>,
     reads: Batcher<PointRead, Result<Option<Row>>>,
     statistics: StatisticsCache,
-    /// Generates commit ids.
-    commit_ids: Clock,
 }
 
 /// A shared stream, with the time and the [route generation](Transport::route_generation) of its creation.
@@ -159,7 +156,6 @@ impl RemoteNode {
             shared_streams: PerEventLoop::default(),
             reads: Batcher::default(),
             statistics: StatisticsCache::default(),
-            commit_ids: Clock::default(),
         });
         spawn_essential(close_expired_streams(Arc::downgrade(&node)));
         node
