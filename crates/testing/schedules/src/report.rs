@@ -6,7 +6,7 @@ use crate::history::{Event, History, Outcome};
 use crate::run::{Run, Stop};
 use crate::schedule::{SESSIONS, Schedule};
 use atoll_e2e::wire::Protocol;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Longer counts get a line each.
@@ -77,7 +77,8 @@ impl Statistics {
             Some(Stop::Documented(difference)) => self.count("cut short", &citation(difference)),
             Some(Stop::Failure(mismatch)) => self.count("failures", &mismatch.kind),
         }
-        run.tolerated.iter().for_each(|difference| self.count("tolerated", &citation(difference)));
+        let tolerated: BTreeSet<String> = run.tolerated.iter().copied().map(citation).collect();
+        tolerated.iter().for_each(|citation| self.count("tolerated", citation));
         features.iter().for_each(|feature| self.count("features", &format!("{feature:?}")));
         waits.iter().for_each(|waiter| self.count("waits", waiter.statement.command()));
         for event in &history.events {

@@ -8,6 +8,7 @@ mod case;
 pub use case::Case;
 
 use crate::history::{Event, Layout, Outcome};
+use crate::schedule::schema::PLAIN_UNIQUE;
 use crate::schedule::statement::{Change, Condition, Ddl, Input, Isolation, Join, Nesting, Statement, Targets, Wait};
 
 const MANUAL: &str = "docs/reference/differences.md";
@@ -92,6 +93,18 @@ static DIFFERENCES: &[Difference] = &[
     diverging(RARE_DIFFERENCES, "`FOR KEY SHARE` with `NOWAIT` or `SKIP LOCKED` never waits for a row", |case| {
         let lock = case.event.statement.lock();
         case.skips_wait() && lock.is_some_and(|lock| lock.strength == "KEY SHARE" && lock.wait != Wait::Block)
+    }),
+    diverging(MANUAL, "in a unique index that no foreign key could refer to | Locks like `FOR UPDATE` too", |case| {
+        let changes_unique_value = |event: &Event| {
+            let key = case.target_of(event).and_then(|table| table.unique);
+            event.statement.assigns("u") && key.is_some_and(|key| key != &PLAIN_UNIQUE)
+        };
+        case.meets_extra_lock()
+            && case.involves(changes_unique_value)
+            && case.involves(|event| case.locks_for_key_share(event))
+    }),
+    harmless(MANUAL, "A statement waits for the row's lock before it fails with 40001", |case| {
+        case.event.subject.is_none() && case.event.reference_error() == Some("40001")
     }),
     diverging(MANUAL, "Waits for the locks on that row before it fails", |case| {
         case.meets_extra_lock() && case.event.reference_error() == Some("23505")

@@ -112,10 +112,7 @@ impl Runner {
         if history.events.iter().any(|event| event.footprint.locks_whole_table) {
             self.installed = None;
         }
-        if result.is_ok() {
-            let checked = self.check_final_rows(schedule, &history);
-            result = checked.map_err(|mismatch| if has_raced { Stop::Undetermined } else { mismatch.into() });
-        }
+        result = result.and_then(|()| self.check_final_rows(schedule, &history, has_raced));
         if !matches!(result, Err(Stop::Failure(_))) {
             result = rolled_back.and_then(|()| self.verify(&schedule.schema)).map_err(Stop::Failure).and(result);
         }
@@ -152,12 +149,15 @@ impl Runner {
         Ok(())
     }
 
-    fn check_final_rows(&mut self, schedule: &Schedule, history: &History) -> Result<(), Mismatch> {
+    fn check_final_rows(&mut self, schedule: &Schedule, history: &History, has_raced: bool) -> Result<(), Stop> {
         let mut final_rows = Vec::new();
         for table in schedule.schema.table_names() {
             let sql = format!("SELECT * FROM {table}");
-            let rows = self.compare_query("the final rows", &sql)?;
-            final_rows.push((sql, rows));
+            match self.compare_query("the final rows", &sql) {
+                Ok(rows) => final_rows.push((sql, rows)),
+                Err(_) if has_raced => return Err(Stop::Undetermined),
+                Err(mismatch) => return Err(mismatch.into()),
+            }
         }
         for sql in index_queries(schedule, history) {
             self.compare_query("the rows of an index", &format!("SET LOCAL enable_seqscan = off; {sql}"))?;

@@ -3,6 +3,7 @@
 pub mod columns;
 pub mod footprint;
 pub mod schema;
+mod sql;
 pub mod statement;
 
 use atoll_e2e::wire::Protocol;
