@@ -11,7 +11,7 @@ use atoll_model::probes::{self, Probe};
 use atoll_sim::Rng;
 use parking_lot::Mutex;
 
-use super::draw::{duration_between, scaled_between};
+use super::draw::{duration_between, millis_between, scaled_between};
 use crate::cluster::simulation::world;
 
 /// The prefix of the marks in workloads. Nothing is aimed at them.
@@ -24,11 +24,13 @@ pub const REPAIR_PREFIX: &str = "unexpected: ";
 const SHORTEST_DELAY: Duration = Duration::from_micros(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(3);
 
-/// The shares of the points that a run changes, in thousandths.
+/// How much a run changes at the points. Shares are in thousandths.
 #[derive(Clone, Copy, Debug)]
 pub struct ProbeShares {
     pub lowered_thresholds: usize,
     pub slow_points: usize,
+    /// The shortest time between two [races](State::start_race).
+    pub race_interval: Duration,
 }
 
 /// The event at which a fault is aimed.
@@ -60,11 +62,22 @@ struct State {
     /// The target, and the time for which the task that reaches it waits there.
     trap: Option<(Target, Duration)>,
     hit: Option<Hit>,
+    last_race: Duration,
+    /// True if a race has begun, and its clients have not been started yet.
+    needs_clients: bool,
 }
 
 impl SearchProbe {
     pub fn install(seed: u64, shares: ProbeShares) -> SearchProbe {
-        let state = State { rng: Rng::new(seed), passes: BTreeMap::new(), has_delays: false, trap: None, hit: None };
+        let state = State {
+            rng: Rng::new(seed),
+            passes: BTreeMap::new(),
+            has_delays: false,
+            trap: None,
+            hit: None,
+            last_race: Duration::ZERO,
+            needs_clients: false,
+        };
         let probe = SearchProbe { seed, shares, state: Arc::new(Mutex::new(state)) };
         probes::install(Box::new(probe.clone()));
         probe
@@ -101,6 +114,11 @@ impl SearchProbe {
         self.state.lock().hit.take()
     }
 
+    /// Returns true if the caller must start clients, because a task is waiting to race with them.
+    pub fn take_race(&self) -> bool {
+        std::mem::take(&mut self.state.lock().needs_clients)
+    }
+
     /// Returns a generator that gives the same numbers in all calls with this name.
     fn rng_of(&self, name: &str) -> Rng {
         Rng::new(name.bytes().fold(self.seed, |hash, byte| Rng::new(hash ^ u64::from(byte)).bits()))
@@ -123,6 +141,19 @@ impl State {
         world::interrupt();
         Some(hold)
     }
+
+    /// Sometimes holds a task while clients start, the more likely the rarer its point is. A backfill or an index build
+    /// takes milliseconds, so it would otherwise seldom meet a writer.
+    fn start_race(&mut self, point: &'static str, interval: Duration) -> Option<Duration> {
+        let is_due = self.has_delays && world::now() >= self.last_race + interval;
+        if !is_due || self.rng.below(self.passes[point] as usize + 1) > 0 {
+            return None;
+        }
+        self.last_race = world::now();
+        self.needs_clients = true;
+        world::interrupt();
+        Some(millis_between(&mut self.rng, 10, 150))
+    }
 }
 
 impl Probe for SearchProbe {
@@ -135,7 +166,7 @@ impl Probe for SearchProbe {
     fn delay(&self, point: &'static str) -> Option<Duration> {
         let delay = {
             let mut state = self.state.lock();
-            state.pass(point).or_else(|| {
+            state.pass(point).or_else(|| state.start_race(point, self.shares.race_interval)).or_else(|| {
                 let mut traits = state.has_delays.then(|| self.rng_of(point))?;
                 let is_slow = traits.chance(self.shares.slow_points);
                 let longest = duration_between(&mut traits, Duration::from_millis(2), LONGEST_DELAY);

@@ -106,7 +106,7 @@ impl Run {
             let now = self.now();
             let has_healed = self.machines.end_until(now);
             let is_striking = nemesis.advance(&mut self.machines, &self.roster.nodes());
-            if has_healed || is_striking {
+            if self.probe.take_race() || has_healed || is_striking {
                 load.surge(now);
             }
             let mut nodes = self.clients.started_nodes();

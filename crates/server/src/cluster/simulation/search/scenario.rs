@@ -75,6 +75,7 @@ impl Scenario {
             probes: ProbeShares {
                 lowered_thresholds: one_of(rng, &[0, 300, 700, 1000]),
                 slow_points: one_of(rng, &[0, 50, 150, 400]),
+                race_interval: Duration::from_millis(one_of(rng, &[500, 1500, 5000])),
             },
             duration: Duration::from_secs(rng.between(10, 30)),
             load: LoadPlan {

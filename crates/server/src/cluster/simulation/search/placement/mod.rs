@@ -33,11 +33,16 @@ impl Placement {
         let replication = Replication::draw(shape, rng);
         let fragments = match replication {
             Replication::Default if rng.chance(350) => None,
-            // Only a transaction across groups needs a distributed commit.
-            Replication::Default => Some(rng.between(2, u64::from(shape.nodes).max(3))),
+            Replication::Default => return Placement::draw_sharded(shape, rng),
             Replication::All { .. } | Replication::Quorum { .. } => Some(rng.between(1, 3)),
         };
         Placement { fragments, replication }
+    }
+
+    /// Draws a default table in several groups. It needs distributed commits, and can have global indexes.
+    pub fn draw_sharded(shape: Shape, rng: &mut Rng) -> Placement {
+        let fragments = rng.between(2, u64::from(shape.nodes).max(3));
+        Placement { fragments: Some(fragments), replication: Replication::Default }
     }
 
     /// Returns the text that follows `CREATE TABLE t (...)`. It must be the first DDL of its transaction.

@@ -46,7 +46,7 @@ struct Indexes {
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     Some(Box::new(Indexes {
-        placement: Placement::draw(shape, rng),
+        placement: if rng.chance(400) { Placement::draw_sharded(shape, rng) } else { Placement::draw(shape, rng) },
         kinds: subset(rng, &Kind::ALL),
         writes: subset(rng, &Write::ALL),
         shared_share: one_of(rng, &[0, 300, 700]),
@@ -81,7 +81,7 @@ impl Workload for Indexes {
                 let number = one_of(&mut cx.rng, &self.numbers(|state| state != State::Dropped));
                 self.compare(cx, number).await
             }
-            15 => self.rebuild(cx).await,
+            15..17 => self.rebuild(cx).await,
             _ => self.build_or_drop(cx).await,
         }
     }

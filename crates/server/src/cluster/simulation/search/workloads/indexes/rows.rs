@@ -128,7 +128,7 @@ pub async fn write(cx: &mut Context, writes: &[Write]) -> Verdict {
         statements.push(if rng.chance(300) { format!("SAVEPOINT s; {second}; ROLLBACK TO s") } else { second });
         statements.push(one_of(rng, &["COMMIT", "COMMIT", "COMMIT", "ROLLBACK"]).to_owned());
     }
-    let pause = one_of(rng, &[0, 0, 5, 100]);
+    let pause = one_of(rng, &[0, 5, 30, 200]);
     for (position, statement) in statements.iter().enumerate() {
         if position > 0 {
             tokio::time::sleep(Duration::from_millis(pause)).await;
