@@ -84,7 +84,7 @@ impl Writer {
                 further_rows: one_of(rng, &[0, 300, 600]),
                 further_tables: one_of(rng, &[200, 700]),
                 key_changes: one_of(rng, &[0, 200, 500]),
-                large_bodies: one_of(rng, &[0, 0, 200]),
+                large_bodies: one_of(rng, &[0, 200]),
                 blocks: one_of(rng, &[0, 400, 400, 1000]),
                 savepoints: one_of(rng, &[0, 400]),
                 pauses: one_of(rng, &[0, 100]),

@@ -46,6 +46,8 @@ enum Snapshot {
 struct Slots {
     writer: Writer,
     plugins: &'static [Plugin],
+    /// True if the slots send whole old rows, which reveal a lost update also in the tables of other workloads.
+    has_full_identity: bool,
     /// True if the first slot is created during the faults.
     starts_late: bool,
     /// The shares of the steps that create a slot, drop one and read one, in thousandths.
@@ -65,6 +67,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     Some(Box::new(Slots {
         writer: Writer::draw("slots", shape, rng),
         plugins: one_of(rng, &PLUGINS),
+        has_full_identity: rng.chance(600),
         starts_late: rng.chance(200),
         create_share: one_of(rng, &[0, 20, 60]),
         drop_share: one_of(rng, &[0, 0, 0, 20]),
@@ -188,6 +191,11 @@ impl Workload for Slots {
 
     async fn set_up(&self, cx: &mut Context) -> Verdict {
         self.writer.set_up(cx).await?;
+        if self.has_full_identity {
+            let alter = |table: &SharedTable| format!("ALTER TABLE {} REPLICA IDENTITY FULL;", table.name);
+            let statements: String = self.writer.tables_with_earlier(cx).iter().map(alter).collect();
+            cx.client.query(&statements).await?;
+        }
         if !self.starts_late {
             self.subscribe(cx, Snapshot::Use).await?;
         }

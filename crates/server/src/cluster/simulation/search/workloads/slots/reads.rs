@@ -39,9 +39,12 @@ pub async fn poll(subscription: &Subscription, client: &mut Client, acknowledged
     }
     let position = subscription.position();
     if rng.chance(300) {
-        return call(subscription, client, "get", &format!("'{position}', NULL")).await;
+        call(subscription, client, "get", &format!("'{position}', NULL")).await?;
+    } else {
+        let function = format!("pg_replication_slot_advance('{}', '{position}')", subscription.name);
+        client.query(&format!("SELECT 1 FROM {function}")).await?;
     }
-    client.query(&format!("SELECT 1 FROM pg_replication_slot_advance('{}', '{position}')", subscription.name)).await?;
+    subscription.confirm(position);
     Ok(())
 }
 
@@ -49,8 +52,8 @@ pub async fn poll(subscription: &Subscription, client: &mut Client, acknowledged
 async fn call(subscription: &Subscription, client: &mut Client, verb: &str, limits: &str) -> Verdict {
     let options: String = subscription.options().iter().map(|(name, value)| format!(", '{name}', '{value}'")).collect();
     let function = format!("pg_logical_slot_{verb}_binary_changes('{}', {limits}{options})", subscription.name);
-    let rows = client.query(&format!("SELECT lsn::text, data FROM {function}")).await?;
     let mut receiver = subscription.receiver(Lsn(0));
+    let rows = client.query(&format!("SELECT lsn::text, data FROM {function}")).await?;
     for row in &rows {
         let Value::Bytea(data) = &row[1] else { return Err(Failure::Violation(format!("{function} returns {row:?}"))) };
         receiver.receive(parse_lsn(&row[0])?, data)?;
@@ -66,11 +69,11 @@ pub async fn stream(subscription: &Subscription, mut connection: Client, rng: &m
     let options: Vec<_> = subscription.options().iter().map(|(name, value)| format!("{name} '{value}'")).collect();
     let options = if options.is_empty() { String::new() } else { format!("({})", options.join(", ")) };
     let command = format!("START_REPLICATION SLOT {} LOGICAL {from} {options}", subscription.name);
+    let mut receiver = subscription.receiver(from);
     let ReplicationReply::Stream(OutputStream { mut batches, sender, .. }) = connection.replicate(&command).await?
     else {
         return Err(Failure::Violation(format!("{command} returns no stream")));
     };
-    let mut receiver = subscription.receiver(from);
     let mut confirming = sender.confirm_continuously();
     let mut ended = pin!(tokio::time::sleep(millis_between(rng, 100, 6000)));
     loop {

@@ -28,6 +28,8 @@ pub struct Subscription {
 struct Progress {
     /// The consumer has all transactions that end at or before it.
     position: Lsn,
+    /// The slot is known to have advanced this far.
+    confirmed: Lsn,
     /// The transactions by their ends.
     deliveries: BTreeMap<Lsn, Delivery>,
     /// The number of transactions that were acknowledged before a read that has reached the end of the stream.
@@ -36,7 +38,8 @@ struct Progress {
 
 impl Subscription {
     pub fn new(name: String, plugin: Plugin, tables: Vec<SharedTable>, start: Start, position: Lsn) -> Subscription {
-        let progress = Mutex::new(Progress { position, deliveries: BTreeMap::new(), acknowledged: 0 });
+        let progress =
+            Mutex::new(Progress { position, confirmed: position, deliveries: BTreeMap::new(), acknowledged: 0 });
         Subscription { name, plugin, tables, start, is_dropped: AtomicBool::new(false), progress }
     }
 
@@ -73,9 +76,16 @@ impl Subscription {
         progress.acknowledged = acknowledged.max(progress.acknowledged);
     }
 
-    /// Begins a read that must deliver only transactions that end after `from`.
+    /// Records that a statement has advanced the slot.
+    pub fn confirm(&self, position: Lsn) {
+        let mut progress = self.progress.lock();
+        progress.confirmed = position.max(progress.confirmed);
+    }
+
+    /// Prepares a read, which must deliver only the transactions that end after `from` and the confirmed position.
     pub fn receiver(&self, from: Lsn) -> Receiver<'_> {
-        Receiver { subscription: self, parser: Parser::new(self.plugin), open: None, last_end: from }
+        let last_end = from.max(self.progress.lock().confirmed);
+        Receiver { subscription: self, parser: Parser::new(self.plugin), open: None, last_end }
     }
 
     fn deliver(&self, end: Lsn, changes: Vec<Change>) -> Verdict {
