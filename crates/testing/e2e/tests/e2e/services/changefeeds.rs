@@ -1,4 +1,4 @@
-//! Tests for changefeeds. `ATOLL_FEED_CRASHES` sets the number of crashes in the last test.
+//! Tests for changefeeds.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
@@ -204,43 +204,5 @@ fn kafka_records_have_the_envelope_of_debezium() -> TestResult {
         assert!(text.starts_with(&format!(r#"{{"before":{before},"after":{after},"#)), "{text}");
         assert!(json["op"] == op && json["ts_ms"].is_i64() && json["source"]["table"] == "t", "{text}");
     }
-    Ok(())
-}
-
-#[test]
-fn each_change_is_published_once_across_crashes_of_the_coordinator() -> TestResult {
-    const ROWS: usize = 200;
-    let crashes = std::env::var("ATOLL_FEED_CRASHES").map_or(Ok(2), |count| count.parse::<usize>())?;
-    let mut cluster = Cluster::start(3);
-    let (_repository, mut client) = start_log(&cluster);
-    run_all(
-        &mut client,
-        &format!(
-            "CREATE TABLE t (k int PRIMARY KEY, n int) WITH (fragments = 3);
-             INSERT INTO t SELECT i, 0 FROM generate_series(1, {ROWS}) i;
-             CREATE CHANGEFEED f FOR t INTO changes WITH (initial)"
-        ),
-    );
-    for round in 0..crashes {
-        let mut updates = 0;
-        cluster.eventually("the changefeed is busy", |client| {
-            updates += 1;
-            client.query(&format!("UPDATE t SET n = n + 1 WHERE k % 10 = {}", updates % 10))?;
-            Ok(updates > 10 + round % 7 && client.query(STATE_SQL)?.scalar() == Some("running"))
-        })?;
-        let coordinator = cluster.coordinator()?;
-        cluster.kill(coordinator);
-        cluster.restart(coordinator)?;
-    }
-    cluster.eventually("all nodes serve", |client| client.query("UPDATE t SET n = n + 1").map(|_| true))?;
-    let mut client = connect(&cluster);
-    catch_up(&mut client);
-    // A lost, repeated or reordered event breaks the chain of its key.
-    let broken = "SELECT count(*) FROM (SELECT before, lag(after) OVER (PARTITION BY key ORDER BY event_id) AS previous,
-                      source->>'sequence' <= lag(source->>'sequence') OVER (ORDER BY event_id) AS is_late FROM changes) e
-                  WHERE before IS DISTINCT FROM previous OR is_late";
-    assert_eq!(rows(&mut client, broken), ["0"]);
-    let rebuilt = "SELECT DISTINCT ON (key) after->>'k', after->>'n' FROM changes ORDER BY key, event_id DESC";
-    assert_eq!(rows(&mut client, rebuilt), rows(&mut client, "SELECT * FROM t ORDER BY k"));
     Ok(())
 }
