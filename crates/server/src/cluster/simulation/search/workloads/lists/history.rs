@@ -1,10 +1,13 @@
 //! Checks the recorded transactions against the guarantees in `docs/concepts/consistency.md`.
 //!
 //! The checker knows one isolation level at a time, and only the reads of committed transactions. A run can mix levels,
-//! and the reads of a failed transaction have their guarantees too. The checker therefore gets two views of the run:
+//! and the reads of a failed transaction have their guarantees too. The checker therefore gets a view for each level:
 //!
-//! - For READ COMMITTED, all transactions. Each query of that level is also a transaction of its own.
-//! - For the higher levels, all transactions without the reads of READ COMMITTED.
+//! | level | view |
+//! |---|---|
+//! | READ COMMITTED | all transactions, and each query of this level also as a transaction of its own |
+//! | REPEATABLE READ | all transactions, without the reads of READ COMMITTED |
+//! | SERIALIZABLE | the transactions of this level and the snapshots of REPEATABLE READ, without the others' elements |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,9 +65,9 @@ impl Accesses {
 }
 
 pub fn check(records: &[Record<Accesses>], lists: BTreeMap<usize, Vec<usize>>) -> Verdict {
-    let mut weak_view = vec![];
-    let mut strong_view = vec![];
-    let mut lowest_writer = Isolation::Serializable;
+    let mut read_committed = vec![];
+    let mut repeatable_read = vec![];
+    let mut serializable = vec![];
     for (id, record) in records.iter().enumerate() {
         let Some(isolation) = record.write.0.first().map(|access| access.isolation) else { continue };
         let mut whole = transaction_of(id, &record.write.0);
@@ -74,21 +77,38 @@ pub fn check(records: &[Record<Accesses>], lists: BTreeMap<usize, Vec<usize>>) -
             Fate::Aborted => Outcome::Aborted,
             Fate::Unknown => Outcome::Unknown,
         };
-        if record.fate != Fate::Aborted && whole.appends().next().is_some() {
-            lowest_writer = lowest_writer.min(isolation);
-        }
-        weak_view.push(whole.clone());
+        read_committed.push(whole.clone());
         let reads = record.write.snapshot_reads();
         if isolation == Isolation::ReadCommitted {
-            weak_view.extend(reads.chunks(1).map(|read| transaction_of(id, read)));
+            read_committed.extend(reads.chunks(1).map(|read| transaction_of(id, read)));
             whole.operations.retain(|operation| matches!(operation, Operation::Append(..)));
-        } else if record.fate != Fate::Committed {
-            strong_view.push(transaction_of(id, &reads));
+        } else {
+            repeatable_read.push(transaction_of(id, &reads));
+            serializable.push(transaction_of(id, &reads));
         }
-        strong_view.push(whole);
+        if isolation == Isolation::Serializable {
+            serializable.push(whole.clone());
+        }
+        repeatable_read.push(whole);
     }
-    check_level(&History { transactions: weak_view, lists: lists.clone() }, Isolation::ReadCommitted)?;
-    check_level(&History { transactions: strong_view, lists }, lowest_writer.max(Isolation::RepeatableRead))
+    check_level(&History { transactions: read_committed, lists: lists.clone() }, Isolation::ReadCommitted)?;
+    check_level(&History { transactions: repeatable_read, lists: lists.clone() }, Isolation::RepeatableRead)?;
+    check_level(&without_other_elements(History { transactions: serializable, lists }), Isolation::Serializable)
+}
+
+/// Removes the elements that no transaction of a history has appended.
+fn without_other_elements(mut history: History) -> History {
+    let appends = history.transactions.iter().flat_map(Transaction::appends);
+    let own: BTreeSet<usize> = appends.map(|(_, element)| element).collect();
+    let operations = history.transactions.iter_mut().flat_map(|transaction| &mut transaction.operations);
+    let reads = operations.filter_map(|operation| match operation {
+        Operation::Read(_, list) => Some(list),
+        Operation::Append(..) => None,
+    });
+    for list in reads.chain(history.lists.values_mut()) {
+        list.retain(|element| own.contains(element));
+    }
+    history
 }
 
 /// Returns a committed transaction that consists of some statements of the recorded one with this ID.
