@@ -57,8 +57,9 @@ pub(super) struct Habits {
     settings: Vec<&'static str>,
     /// The share of the transactions with a short `statement_timeout`, which cancels a statement at any of its waits.
     timeout_share: usize,
-    /// The share of the statements in a block before which the client pauses.
-    pause_share: usize,
+    /// The shares of the statements in a block before which the client pauses.
+    short_pause_share: usize,
+    long_pause_share: usize,
 }
 
 impl Habits {
@@ -71,7 +72,8 @@ impl Habits {
             rollback_share: one_of(rng, &[0, 50, 150]),
             settings: SETTINGS.into_iter().filter(|_| rng.chance(250)).collect(),
             timeout_share: one_of(rng, &[0, 0, 150]),
-            pause_share: one_of(rng, &[0, 50, 200]),
+            short_pause_share: one_of(rng, &[0, 400, 900]),
+            long_pause_share: one_of(rng, &[0, 30, 100]),
         }
     }
 
@@ -85,9 +87,13 @@ impl Habits {
         statements.join("; ")
     }
 
-    /// Returns the time for which a client in a transaction block is idle. A long one lets a fault or a move intervene.
+    /// Returns the time for which a client in a transaction block is idle. Computing takes no virtual time, so without
+    /// short pauses few transactions would overlap. A long pause lets a fault or a move intervene.
     pub fn draw_pause(&self, rng: &mut Rng) -> Option<Duration> {
-        rng.chance(self.pause_share).then(|| millis_between(rng, 1, 2000))
+        if rng.chance(self.long_pause_share) {
+            return Some(millis_between(rng, 20, 2000));
+        }
+        rng.chance(self.short_pause_share).then(|| millis_between(rng, 1, 20))
     }
 }
 

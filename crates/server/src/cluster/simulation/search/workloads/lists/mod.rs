@@ -34,11 +34,28 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         active_keys: one_of(rng, &[2, 3, 6]),
         appends_per_key: one_of(rng, &[4, 12, 40]),
         append_count: AtomicUsize::new(0),
+        transactions_per_step: one_of(rng, &[1, 2, 3]),
     }))
 }
 
 fn inserting_forms() -> Vec<&'static str> {
     APPENDS.into_iter().filter(|form| form.contains("INSERT")).collect()
+}
+
+#[derive(Clone, Copy)]
+enum Action {
+    Append,
+    Read,
+    /// A read that locks its row.
+    Lock,
+}
+
+fn draw_action(rng: &mut Rng) -> Action {
+    match rng.below(20) {
+        0 => Action::Lock,
+        1..8 => Action::Read,
+        _ => Action::Append,
+    }
 }
 
 struct Lists {
@@ -52,6 +69,7 @@ struct Lists {
     /// The number of appends after which a new key replaces the oldest.
     appends_per_key: usize,
     append_count: AtomicUsize,
+    transactions_per_step: usize,
 }
 
 #[dyn_async]
@@ -69,30 +87,10 @@ impl Workload for Lists {
     }
 
     async fn step(&self, cx: &mut Context) -> Verdict {
-        let mut txn = self.application.start(cx, Accesses::default()).await?;
-        let kind = txn.rng().below(10);
-        let statements = if kind < 3 { 1 } else { txn.rng().between(2, 4) as usize };
-        let is_read_only = kind >= 8;
-        if is_read_only {
-            txn.begin_snapshot().await?;
-        } else if statements > 1 {
-            txn.begin().await?;
+        for _ in 0..self.transactions_per_step {
+            self.run_transaction(cx).await?;
         }
-        for position in 0..statements {
-            let key = self.append_count.load(Ordering::Relaxed) / self.appends_per_key;
-            let key = key + txn.rng().below(self.active_keys);
-            if !is_read_only && txn.rng().chance(550) {
-                self.append(&mut txn, key, position).await?;
-            } else {
-                let locks = !is_read_only && txn.rng().chance(100);
-                let (form, count) = if locks { READS[0] } else { one_of(txn.rng(), &self.reads) };
-                let sql = forms::read(form, key);
-                txn.change_write(|accesses| accesses.0.push(Access::new(&sql, txn.isolation, vec![])));
-                let reply = txn.query(&sql).await?;
-                record_reads(&txn, &reply, key..key + count)?;
-            }
-        }
-        txn.end().await
+        Ok(())
     }
 
     async fn conclude(&self, cx: &mut Context) -> Verdict {
@@ -109,6 +107,40 @@ impl Workload for Lists {
 }
 
 impl Lists {
+    async fn run_transaction(&self, cx: &mut Context) -> Verdict {
+        let mut txn = self.application.start(cx, Accesses::default()).await?;
+        let length = txn.rng().between(2, 4) as usize;
+        let plan = match txn.rng().below(10) {
+            0..3 => vec![draw_action(txn.rng())],
+            3..6 => {
+                txn.begin().await?;
+                (0..length).map(|_| draw_action(txn.rng())).collect()
+            }
+            // Two such transactions are likely to attempt a write skew.
+            6..8 => {
+                txn.begin().await?;
+                vec![Action::Read, Action::Read, Action::Append]
+            }
+            _ => {
+                txn.begin_snapshot().await?;
+                vec![Action::Read; length]
+            }
+        };
+        for (position, action) in plan.into_iter().enumerate() {
+            let oldest_key = self.append_count.load(Ordering::Relaxed) / self.appends_per_key;
+            let key = oldest_key + txn.rng().below(self.active_keys);
+            match action {
+                Action::Append => self.append(&mut txn, key, position).await?,
+                Action::Lock => read(&mut txn, READS[0], key).await?,
+                Action::Read => {
+                    let query = one_of(txn.rng(), &self.reads);
+                    read(&mut txn, query, key).await?;
+                }
+            }
+        }
+        txn.end().await
+    }
+
     async fn append(&self, txn: &mut Transaction<'_, Accesses>, key: usize, position: usize) -> Verdict {
         self.append_count.fetch_add(1, Ordering::Relaxed);
         let form = one_of(txn.rng(), &self.appends);
@@ -132,6 +164,13 @@ impl Lists {
         let lists_read = usize::from(is_missing || !reply.rows.is_empty());
         record_reads(txn, &reply, key..key + lists_read)
     }
+}
+
+async fn read(txn: &mut Transaction<'_, Accesses>, (form, count): (&str, usize), key: usize) -> Verdict {
+    let sql = forms::read(form, key);
+    txn.change_write(|accesses| accesses.0.push(Access::new(&sql, txn.isolation, vec![])));
+    let reply = txn.query(&sql).await?;
+    record_reads(txn, &reply, key..key + count)
 }
 
 /// Completes the record of the last statement, and checks the lists that it has returned for some keys.
