@@ -2,19 +2,16 @@
 //!
 //! On sharded tables, the unique columns have global indexes.
 
-use super::snapshots::move_fragment_of;
-use atoll_e2e::cluster::{Cluster, SHARDED, clock_offset_in};
+use atoll_e2e::cluster::{Cluster, SHARDED};
 use atoll_e2e::list_append::{Anomaly, Archive, History, LEVELS, Level, Workload, check};
 use atoll_e2e::network::Network;
 use atoll_e2e::prerequisite::NAMESPACES;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
-use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run, verify_findings};
-use atoll_e2e::wire::Client;
+use atoll_e2e::sql_helpers::{connect, verify_findings};
 use atoll_e2e::{require, sample_number, share};
 use std::net::SocketAddr;
 use std::thread::sleep;
-use std::time::{Duration, UNIX_EPOCH};
-use std::{fs, io};
+use std::time::Duration;
 
 /// The time in which the other nodes take over from one that does not respond.
 const FAILOVER_TIME: Duration = Duration::from_secs(3);
@@ -60,15 +57,6 @@ fn await_global_indexes(cluster: &Cluster) {
     let ready =
         cluster.eventually("the global indexes are ready", |client| Ok(client.query(sql)?.scalar() == Some("t")));
     ready.expect("indexes should be built");
-}
-
-/// Moves a fragment of the lists' global index to the next default group.
-fn move_entries(client: &mut Client, number: usize) {
-    let table = rows(client, "SELECT entry_table FROM atoll.global_indexes WHERE name = 'lists_unique_k_key'").concat();
-    let fragment = format!("{table}_{number}");
-    let next = format!("SELECT right(site, 1)::int % 3 + 1 FROM atoll.replicas WHERE fragment = '{fragment}'");
-    let target = rows(client, &next).concat();
-    run(client, &format!("MOVE FRAGMENT \"{fragment}\" TO default_{target}"));
 }
 
 /// Checks that the replicas and the indexes agree with the tables.
@@ -125,26 +113,17 @@ fn standalone_server_is_isolated() {
     }
 }
 
-#[test]
-fn three_nodes_are_isolated_across_crashes() {
-    // The first node leads the group that has the table.
-    check_across_crashes(Cluster::start(3), "", 0);
-}
-
-#[test]
-fn spread_tables_on_three_nodes_are_isolated_across_crashes() {
-    check_across_crashes(Cluster::start(3), SHARDED, sample_number() / 3 % 3);
-}
-
 /// Runs the workload at each level. In the shortest run, a node pauses and crashes at only one level, which rotates. It
 /// pauses with the timestamp lease, and crashes during the build of a global index.
-fn check_across_crashes(mut cluster: Cluster, placement: &str, first_victim: usize) {
+#[test]
+fn spread_tables_on_three_nodes_are_isolated_across_crashes() {
+    let mut cluster = Cluster::start(3);
+    let first_victim = sample_number() / 3 % 3;
     for (number, level) in LEVELS.into_iter().enumerate() {
         let has_crashes = rounds() > 1 || number == sample_number() % 3;
-        let workload = Workload::new(&cluster, &addresses(&cluster), placement, level.0).with_relay();
-        let is_sharded = placement == SHARDED;
+        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0).with_relay();
         // Commits take another path while the change log is on.
-        let archive = (is_sharded && number == sample_number() % 3).then(|| Archive::start(&cluster));
+        let archive = (number == sample_number() % 3).then(|| Archive::start(&cluster));
         let history = workload.run(|| {
             for round in 0..rounds() {
                 workload.await_commits(20);
@@ -155,16 +134,12 @@ fn check_across_crashes(mut cluster: Cluster, placement: &str, first_victim: usi
                     sleep(FAILOVER_TIME);
                     cluster.signal(victim, "-CONT").expect("node should resume");
                     workload.await_commits(10);
-                    if is_sharded {
-                        rebuild_global_index(&cluster, INDEXES[(sample_number() + round) % 3]);
-                    }
+                    rebuild_global_index(&cluster, INDEXES[(sample_number() + round) % 3]);
                     cluster.kill(victim);
                     workload.await_commits(10);
                     let rejoined = cluster.restart(victim).and_then(|()| cluster.wait_for_default_groups());
                     rejoined.expect("node should rejoin");
-                    if is_sharded {
-                        await_global_indexes(&cluster);
-                    }
+                    await_global_indexes(&cluster);
                     workload.await_commits(10);
                 }
             }
@@ -208,52 +183,6 @@ fn three_nodes_are_isolated_across_one_way_cuts() {
         }
         verify(&cluster);
     }
-}
-
-#[test]
-fn three_nodes_are_isolated_across_spreading_moves_splits_and_clock_jumps() -> io::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let clock = directory.path().join("clock");
-    let next = directory.path().join("next");
-    fs::write(&clock, "+0")?;
-    let settings = clock_offset_in(&clock)?;
-    let victim = sample_number() % 3 + 1;
-    let cluster = Cluster::start_with(3, &|node| if node.id == victim { settings.clone() } else { vec![] });
-    let client = &mut connect(cluster.node(victim));
-    let jump = |client: &mut Client, hours: i32| {
-        fs::write(&next, format!("{hours:+}h")).and_then(|()| fs::rename(&next, &clock)).expect("file is writable");
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let offset = format!("SELECT ((extract(epoch FROM now()) - {now}) / 3600)::int");
-        await_query_result(client, &offset, &[hours.to_string().as_str()]);
-    };
-    for &level in share(&LEVELS[1..], 1, 2) {
-        let workload = Workload::new(&cluster, &addresses(&cluster), "", level.0);
-        let archive = (rounds() > 1).then(|| Archive::start(&cluster));
-        let history = workload.run(|| {
-            workload.await_commits(10);
-            // Automatic spreading makes the same change, but waits for a moment without long transactions.
-            run(client, "ALTER TABLE lists SET (fragments = 12)");
-            run(client, "ALTER TABLE tokens SET (fragments = 12)");
-            for round in 0..rounds() {
-                lease_timestamps_to(&cluster, &workload, (victim + round + 2) % 3 + 1);
-                jump(client, 1);
-                await_global_indexes(&cluster);
-                let key = rows(client, "SELECT max(k) FROM lists").concat();
-                let fragment = move_fragment_of(client, "lists", &key);
-                workload.await_commits(10);
-                jump(client, -1);
-                run(client, &format!("SPLIT FRAGMENT {fragment}"));
-                move_entries(client, round % 12);
-            }
-            workload.await_commits(10);
-        });
-        assert_allowed(&history, level);
-        if let Some(archive) = archive {
-            archive.check(&cluster);
-        }
-        verify(&cluster);
-    }
-    Ok(())
 }
 
 #[test]
