@@ -23,12 +23,13 @@ pub fn script(schedule: &Schedule, history: &History) -> String {
         setup.extend((session.protocol == Protocol::Extended).then_some("-- uses the extended protocol"));
         lines.extend((!setup.is_empty()).then(|| format!("{}: {setup}", position + 1)));
     }
+    // A statement that has ended the comparison has no time of its own for that.
+    let end_of = |event: &Event| event.finished_at.unwrap_or(history.events.len() - 1);
     for event in &history.events {
-        let outcome =
-            if event.has_waited() && event.finished_at.is_some() { "waits".to_owned() } else { outcomes(event) };
+        let outcome = if end_of(event) > event.time { "waits".to_owned() } else { outcomes(event) };
         lines.push(format!("{}: {};  -- {outcome}", event.session + 1, event.statement));
-        for resumed in history.events[..event.time].iter().filter(|earlier| earlier.finished_at == Some(event.time)) {
-            lines.push(format!("   -- {} resumes: {}", resumed.session + 1, outcomes(resumed)));
+        for resumed in history.events[..event.time].iter().filter(|earlier| end_of(earlier) == event.time) {
+            lines.push(format!("   -- session {}: {}", resumed.session + 1, outcomes(resumed)));
         }
     }
     lines.join("\n")

@@ -8,7 +8,7 @@ mod case;
 pub use case::Case;
 
 use crate::history::{Event, Layout, Outcome};
-use crate::schedule::schema::PLAIN_UNIQUE;
+use crate::schedule::schema::{PLAIN_UNIQUE, TableId};
 use crate::schedule::statement::{Change, Condition, Ddl, Input, Isolation, Join, Nesting, Statement, Targets, Wait};
 
 const MANUAL: &str = "docs/reference/differences.md";
@@ -69,6 +69,17 @@ static DIFFERENCES: &[Difference] = &[
     ),
     diverging("docs/develop/schemas.md", "both fail with 40001 if another transaction wrote to the table", |case| {
         matches!(case.event.statement, Statement::Ddl(_, Ddl::Alter(_))) && fails_after_concurrent_write(case)
+    }),
+    diverging("docs/develop/transactions.md", "a table's definition or layout changes", |case| {
+        let Event { transaction, isolation, footprint, .. } = case.event;
+        let redefines_table = |other: &Event| {
+            ddl_table(other).is_some_and(|table| footprint.used.contains(&table))
+                && case.history.has_committed(other.transaction)
+        };
+        // In `READ COMMITTED`, the statements of a schedule should instead start again.
+        *isolation != Isolation::ReadCommitted
+            && case.event.subject_error() == Some("40001")
+            && case.history.others_since(*transaction, *transaction).any(redefines_table)
     }),
     // Row locks.
     diverging(MANUAL, "`ON CONFLICT DO NOTHING` | Locks the conflicting row", |case| {
@@ -205,13 +216,17 @@ fn loses_sign_of_sum(case: &Case<'_>) -> bool {
     is_sum && expected.concat().strip_suffix("-0").is_some_and(|rest| found.concat() == format!("{rest}0"))
 }
 
-/// Returns true if the only conflict on a table with DDL is with statements that read it.
-fn reads_during_ddl(case: &Case<'_>) -> bool {
-    let ddl_table = |event: &Event| match event.statement {
+/// Returns the table whose definition a statement changes.
+fn ddl_table(event: &Event) -> Option<TableId> {
+    match event.statement {
         Statement::Ddl(_, Ddl::Lock(_)) => None,
         Statement::Ddl(table, _) => Some(table),
         _ => None,
-    };
+    }
+}
+
+/// Returns true if the only conflict on a table with DDL is with statements that read it.
+fn reads_during_ddl(case: &Case<'_>) -> bool {
     let writes = |event: &Event, table| event.statement.target() == Some(table) && event.subject_error().is_none();
     match ddl_table(case.event) {
         Some(table) => !case.concurrent().any(|other| writes(other, table) && case.history.holds_locks(other)),

@@ -1,7 +1,7 @@
 //! Checks that the `SERIALIZABLE` transactions which the subject has committed are equivalent to a serial order.
 //!
-//! The reference tries the orders in one transaction, and backtracks with savepoints. An order must reproduce the result
-//! of each statement, and the final rows.
+//! The reference tries the orders in one transaction, and backtracks with savepoints. An order must reproduce the
+//! result of each statement, and the final rows.
 
 use super::sessions::Sessions;
 use crate::history::{Event, History, Mismatch, Outcome};

@@ -2,8 +2,8 @@
 //!
 //! In a template, `@` stands for the column and `#` for one of its values.
 //!
-//! Invariant: no condition can fail, because the rows for which it is evaluated depend on the plan. An aggregate has the
-//! same result in any order of its rows.
+//! Invariant: no condition can fail, because the rows for which it is evaluated depend on the plan. An aggregate has
+//! the same result in any order of its rows.
 
 /// A column that all tables of a schema have.
 #[derive(Debug, PartialEq)]
