@@ -98,7 +98,7 @@ async fn serve(config: &ServeConfig, fatal: &FatalLog) -> Next {
         () = restart_requested => None,
     };
     let Some(name) = signal else {
-        tracing::warn!("restarting to replace the damaged store of this node");
+        tracing::warn!("restarting to replace the damaged store of this node, or after an error of its disk");
         return tokio::select! {
             _ = stop(server, config, std::future::pending::<()>()) => Next::Restart,
             _ = signals.next() => Next::Exit(ExitCode::SUCCESS),

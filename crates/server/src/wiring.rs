@@ -87,7 +87,7 @@ impl RunningServer {
         Ok(())
     }
 
-    /// Resolves when the process must shut down and start again, in order to replace a damaged store.
+    /// Resolves when the process must shut down and start again, because of a damaged store or an error of the disk.
     pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
         let must_restart = match &self.backend {
             Backend::Standalone(_) => None,

@@ -83,7 +83,7 @@ pub struct RunningNode {
     startup_task: Task<()>,
     /// The task that watches the store.
     healer_task: Task<()>,
-    /// Becomes true when the process must start again to replace a damaged store.
+    /// Becomes true when the process must start again, because of a damaged store or an error of the disk.
     must_restart: watch::Receiver<bool>,
     /// Receives the outcome of the startup. `None` once it has been received.
     startup_result: Option<oneshot::Receiver<Result<()>>>,
@@ -212,9 +212,10 @@ async fn start_without_listeners(
     let (request_restart, must_restart) = watch::channel(false);
     let directory = DataDirectory::new(&config.data);
     let healer = Healer { directory, store, process: process.clone(), transport: transport.clone() };
+    let request_reset = request_restart.clone();
     let healer_task = spawn_essential(async move {
         healer.run().await;
-        request_restart.send_replace(true);
+        request_reset.send_replace(true);
     });
     let startup = Startup {
         config: config.clone(),
@@ -234,6 +235,7 @@ async fn start_without_listeners(
         event_loop: event_loop_handle.unwrap_or_else(Handle::current),
         consensus: OnceLock::new(),
         started_at: tokio::time::Instant::now(),
+        request_restart,
     };
     let (started, outcome) = oneshot::channel();
     let startup_task = task::spawn(startup.run(stored, started));
@@ -267,7 +269,7 @@ impl RunningNode {
         outcome.map_err(|_| Error::panicked("node startup task panicked"))?
     }
 
-    /// Returns a watch that becomes true when the process must start again to replace a damaged store.
+    /// Returns a watch that becomes true when the process must start again, because of damage or an error of the disk.
     pub fn must_restart(&self) -> watch::Receiver<bool> {
         self.must_restart.clone()
     }

@@ -7,6 +7,7 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::remote::SiteServer;
@@ -41,6 +42,9 @@ use crate::config::ServeConfig;
 /// The ID of the default site. Node-local values can be accessed through any embedded site.
 const FIRST_SITE: SiteId = SiteId(1);
 
+/// The time for which a node that its disk has stopped shows the reason, before it starts again.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+
 /// The sender for the outcome of the startup. `None` once the outcome has been sent.
 type StartupSender = Option<oneshot::Sender<Result<()>>>;
 
@@ -66,11 +70,12 @@ pub(super) struct Startup {
     pub(super) availability: watch::Sender<Availability>,
     pub(super) consensus: OnceLock<Arc<Consensus>>,
     pub(super) started_at: Instant,
+    pub(super) request_restart: watch::Sender<bool>,
 }
 
 impl Startup {
     /// Runs the node until the task is aborted. After a fatal error the node keeps listening, so that clients get the
-    /// reason and peers still receive its high-water marks.
+    /// reason and peers still receive its high-water marks. An error of the disk may pass, so it causes a restart.
     pub(super) async fn run(self, stored: StoredState, started: oneshot::Sender<Result<()>>) {
         let mut started = Some(started);
         let error = tokio::select! {
@@ -83,9 +88,14 @@ impl Startup {
             },
         };
         tracing::error!(detail = error.detail_text(), hint = error.hint_text(), "{}", error.message());
+        let is_disk_error = matches!(error.kind(), ErrorKind::Io | ErrorKind::DiskFull);
         self.availability.send_modify(|published| *published = Err(Unavailable::Indefinite(error)));
         report_started(&mut started);
         self.halt().await;
+        if is_disk_error {
+            tokio::time::sleep(RESTART_DELAY).await;
+            self.request_restart.send_replace(true);
+        }
         std::future::pending().await
     }
 
