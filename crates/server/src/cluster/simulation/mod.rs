@@ -14,6 +14,7 @@ mod distance;
 mod entries;
 mod fixture;
 mod idle;
+mod late_errors;
 mod lost_calls;
 mod lost_commits;
 mod maintenance;
