@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use atoll_adapters::site::Owner;
 use atoll_adapters::site::remote::{Caller, ProbeTiming, RemoteNode, SiteHost as _, Target};
@@ -23,6 +24,9 @@ use parking_lot::Mutex;
 use super::links::TermLinks;
 use super::site_host::participant;
 use super::term::TermManager;
+
+/// The time after its start by which the failure detector has heard of every member that is running.
+const DISCOVERY_TIME: Duration = Duration::from_secs(10);
 
 /// The environment of one term.
 pub struct ClusterEnvironment {
@@ -130,6 +134,9 @@ impl TermManager {
     pub(super) fn nodes(&self) -> Vec<NodeInfo> {
         let register = *self.consensus.register().borrow();
         let views = self.members.views();
+        // The detector keeps nothing on disk. Once all other nodes have restarted, none knows of a node that has died.
+        let has_listened = views.iter().any(|view| view.node == self.me && view.uptime >= DISCOVERY_TIME);
+        let unheard_state = if has_listened { NodeInfo::DOWN } else { "unknown" };
         let lease_holder = self.timestamps.lease_holder();
         let to_node_info = |member: atoll_peers::consensus::Member| {
             let view = views.iter().find(|view| view.node == member.node);
@@ -137,7 +144,7 @@ impl TermManager {
                 node: member.node,
                 is_local: member.node == self.me,
                 address: member.address,
-                state: view.map_or("unknown", |view| state_name(view.state)),
+                state: view.map_or(unheard_state, |view| state_name(view.state)),
                 coordinator_epoch: register
                     .filter(|record| record.holder.node == member.node)
                     .map(|record| record.epoch),
