@@ -8,6 +8,7 @@ mod child;
 mod client;
 mod console;
 mod costs;
+mod dead_nodes;
 mod determinism;
 mod disks;
 mod distance;
