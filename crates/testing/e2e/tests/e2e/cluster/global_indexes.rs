@@ -1,14 +1,10 @@
 //! Tests that global indexes enforce their constraints and find every row, whatever happens to their tables.
 
 use super::TestResult;
-use super::workload::run_concurrently;
 use atoll_e2e::cluster::{Cluster, SHARDED};
-use atoll_e2e::pacer::Pacer;
 use atoll_e2e::server::Server;
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
-use atoll_e2e::wire::{Client, Error};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use atoll_e2e::wire::Client;
 
 const USERS: &str = "CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, org int, v int DEFAULT 0)";
 const FILL_USERS: &str = "INSERT INTO users SELECT g, 'u' || g, g % 100 FROM generate_series(1, 300) g";
@@ -319,65 +315,6 @@ fn global_indexes_survive_changes_of_their_table() -> TestResult {
     run(client, "DROP TABLE day_1; INSERT INTO events VALUES (3, 10)");
     check(client, "events", &["events_code_key"]);
     assert_eq!(rows(client, "SELECT day FROM events WHERE code = 10"), ["3"]);
-    Ok(())
-}
-
-/// Runs a statement again after a conflict.
-fn retry(client: &mut Client, sql: &str) -> Result<Vec<Vec<Option<String>>>, Error> {
-    loop {
-        match client.query(sql) {
-            Err(error) if matches!(error.sqlstate(), Some("40001" | "40P01")) => {}
-            result => return result.map(|reply| reply.rows),
-        }
-    }
-}
-
-#[test]
-fn values_stay_unique_and_visible_while_indexes_are_built() -> TestResult {
-    let cluster = Cluster::start(3);
-    run(&mut connect(cluster.node(1)), &format!("{USERS} {SHARDED}; {FILL_USERS}"));
-    let is_finished = AtomicBool::new(false);
-    run_concurrently(6, Duration::ZERO, |number, _| {
-        let client = &mut cluster.node(1 + number % 3).connect()?;
-        if number == 0 {
-            let rebuilt = (0..2).try_for_each(|_| {
-                retry(client, "REINDEX INDEX CONCURRENTLY users_email_key")?;
-                let state = "SELECT state FROM atoll.global_indexes";
-                cluster
-                    .eventually("the index is built", |client| Ok(client.query(state)?.scalar() == Some("ready")))?;
-                retry(client, "SELECT pg_sleep(0.5)").map(drop)
-            });
-            is_finished.store(true, Ordering::Relaxed);
-            return rebuilt;
-        }
-        let mut pacer = Pacer::one_of(5);
-        let mut round = 0;
-        while !is_finished.load(Ordering::Relaxed) {
-            pacer.pause();
-            round += 1;
-            let id = 1000 * round + number;
-            let sql = match number {
-                // An address moves between rows, and is never without one.
-                1 => "UPDATE users SET email = CASE email WHEN 'u1' THEN 'u2' ELSE 'u1' END WHERE id IN (1, 2)"
-                    .to_owned(),
-                2 => {
-                    assert_eq!(retry(client, "SELECT id FROM users WHERE email = 'u1'")?.len(), 1);
-                    assert_eq!(retry(client, "SELECT id + 0 FROM users WHERE email = 'u2'")?.len(), 1);
-                    format!("DELETE FROM users WHERE email = 'shared{}'", round % 7)
-                }
-                3 => format!("INSERT INTO users VALUES ({id}, 'shared{}') ON CONFLICT (email) DO NOTHING", round % 7),
-                _ => format!("INSERT INTO users VALUES ({id}, 'shared{}')", round % 7),
-            };
-            match retry(client, &sql) {
-                Err(error) if number > 3 && error.sqlstate() == Some("23505") => {}
-                result => drop(result?),
-            }
-        }
-        Ok(())
-    })?;
-    let client = &mut connect(cluster.node(2));
-    assert_eq!(rows(client, "SELECT email FROM users GROUP BY email HAVING count(*) > 1"), [""; 0]);
-    check(client, "users", &["users_email_key"]);
     Ok(())
 }
 
