@@ -6,7 +6,7 @@
 //! locked row on the serving replica. The chunk ends before that row instead.
 
 use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
-use super::compare::{ChunkDiff, compare};
+use super::compare::{ChunkDiff, changes_only_zero_signs, compare};
 use crate::background::chunking::BatchSizer;
 use crate::rows::{Describe, Key, compare_keys, read_run, row_change};
 use crate::shared::context::NodeContext;
@@ -112,7 +112,7 @@ async fn process_chunk(
         keyed.filter_map(|(key, (current, desired))| Some((key, row_change(current, desired)?))).collect();
     check_still_absent(txn, &*source_branch, (&source, &target_replica), &changes).await?;
     if checkpoint.pass != Pass::Copy
-        && let Some((key, change)) = changes.first()
+        && let Some((key, change)) = changes.iter().find(|(_, change)| !changes_only_zero_signs(change))
     {
         probes::rare("unexpected: backfill: the replicas differ after the copy");
         return Ok(ChunkOutcome::Differs(mismatch_error(&table, fragment_index, key, change)));

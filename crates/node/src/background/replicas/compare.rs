@@ -13,7 +13,8 @@
 //! from its replica.
 
 use crate::rows::{Key, RowRun, compare_keys, identical_rows};
-use atoll_model::{Error, Result, Row, Table};
+use atoll_model::{Error, Result, Row, Table, Value};
+use atoll_ports::site::RowChange;
 use std::cmp::Ordering;
 
 /// The result of comparing two runs.
@@ -57,6 +58,13 @@ pub(crate) fn compare(table: &Table, source: &RowRun, target: &RowRun) -> Result
         }
     }
     Ok(ChunkDiff { differing, end: end.cloned(), rows })
+}
+
+/// Returns true if a change only sets the sign of a zero. Not all engines store that, so a copy may never achieve it.
+pub(crate) fn changes_only_zero_signs(change: &RowChange) -> bool {
+    let RowChange::Update { old, new } = change else { return false };
+    let is_kept = |(old, new): (&Value, &Value)| old == new || (!matches!(old, Value::Exact(_)) && old.matches(new));
+    old.len() == new.len() && old.iter().zip(new).all(is_kept)
 }
 
 fn with_keys<'a>(table: &Table, run: &'a RowRun) -> Result<Vec<(Key, &'a Row)>> {

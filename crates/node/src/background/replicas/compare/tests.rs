@@ -50,8 +50,8 @@ fn compares_runs_over_their_common_range() {
         ("1=1 2=2 3=3", "1=1 2=5 3=3", "2; all; 3"),
         ("2=2", "1=1 2=2 3=3", "1 3; all; 1"),
         ("1=1 3=3 5=-", "2=2 3=4 5=-", "1 2 3; all; 3"),
-        // NaN and signed zeros must not be reported as differences, which could never be repaired.
-        ("1=NaN 2=-0", "1=NaN 2=0", "; all; 2"),
+        // A difference between two NaNs could never be repaired.
+        ("1=NaN 2=-0", "1=NaN 2=0", "2; all; 2"),
         ("1=-", "1=0", "1; all; 1"),
         // A truncated run provides no information about later keys.
         ("1=1 2=2 …", "1=1 2=2 3=3 4=4", "; 2; 2"),
@@ -76,6 +76,16 @@ fn computes_change_from_current_to_desired_row() {
     assert_eq!(row_change(Some(a.clone()), None), Some(RowChange::Delete(a.clone())));
     assert_eq!(row_change(Some(a.clone()), Some(a.clone())), None);
     assert_eq!(row_change(Some(a.clone()), Some(b.clone())), Some(RowChange::Update { old: a, new: b }));
+}
+
+#[test]
+fn sign_of_zero_is_copied_but_not_verified() {
+    let is_ignored = |old: &str, new: &str| {
+        row_change(Some(row(old)), Some(row(new))).map(|change| changes_only_zero_signs(&change))
+    };
+    assert_eq!(is_ignored("1=0", "1=-0"), Some(true));
+    assert_eq!(is_ignored("1=0", "1=1"), Some(false));
+    assert_eq!(is_ignored("1=-", "1=0"), Some(false));
 }
 
 #[test]
