@@ -436,7 +436,7 @@ fn read_code(path: &Path) -> std::io::Result<String> {
 
 /// Returns the directory with the sources of the crate `atoll-{name}`.
 fn source_directory(name: &str) -> PathBuf {
-    let parent = if ["e2e", "sim", "sqltest"].contains(&name) { "crates/testing" } else { "crates" };
+    let parent = if ["e2e", "schedules", "sim", "sqltest"].contains(&name) { "crates/testing" } else { "crates" };
     atoll_e2e::repository().join(parent).join(name).join("src")
 }
 
