@@ -71,11 +71,12 @@ fn start(shared: &Shared, writes: &WriteSet, stamp: u64) -> Ingestion {
 /// Returns true if a load may write its SSTables before it asks to commit.
 pub(crate) fn may_start_early(shared: &Shared, writes: &WriteSet) -> bool {
     let bytes = writes.bytes() as u64 + writes.spilled();
+    let is_ample = |free: u64| free / EARLY_SPACE_FACTOR > bytes.max(shared.options.disk_reserve);
     writes.has_bulk_load()
         // Later changes to existing keys must not alter what is ingested.
         && writes.parts().iter().all(|part| !part.fresh)
         && bytes <= MAX_EARLY_BYTES
-        && available_space(&shared.dir).is_ok_and(|free| free / EARLY_SPACE_FACTOR > bytes.max(shared.options.disk_reserve))
+        && available_space(&shared.dir).is_ok_and(is_ample)
 }
 
 /// Starts to write the SSTables of an open transaction, unless too many others are doing so.

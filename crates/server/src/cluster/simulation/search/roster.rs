@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 /// The most nodes that run at a time.
 pub const MAX_NODES: u16 = 7;
 
-/// The scenario starts a process for each node of the roster, restarts it after a fault, and stops it once it is retired.
+/// The scenario starts a process for each node of the roster, restarts it after a fault, and stops it once it is
+/// retired.
 pub struct Roster(Mutex<State>);
 
 struct State {
