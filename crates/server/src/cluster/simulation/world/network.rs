@@ -130,11 +130,16 @@ impl Network {
         }
     }
 
-    /// Drops all that a node has sent, and all that is sent to it until [`Network::power_on`].
+    /// Drops all that is sent to a node until [`Network::power_on`]. Half of the time, the data that it has sent still
+    /// arrives, such as the acknowledgement of a write. Its peers never learn that a socket was closed.
     pub fn power_off(&mut self, node: u16) {
         self.silent_nodes.insert(node);
+        let keeps_data = self.rng.chance(500);
+        let survives = |sent: &InFlight| keeps_data && sent.losses == 0 && matches!(sent.segment, Segment::Data { .. });
         for id in self.sockets_where(|(from, _)| from == node) {
-            self.sockets[id].outgoing.clear();
+            let outgoing = &mut self.sockets[id].outgoing;
+            let kept = outgoing.iter().take_while(|sent| survives(sent)).count();
+            outgoing.truncate(kept);
         }
     }
 
