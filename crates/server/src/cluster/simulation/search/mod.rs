@@ -54,6 +54,9 @@ fn random_scenarios_keep_all_guarantees() -> Result<(), Box<dyn Error>> {
         println!("{}", search.total.coverage()?);
     }
     assert!(search.total.findings.is_empty(), "{:?}", search.total);
-    assert!(search.is_replay || !search.total.steps.is_empty(), "no step has succeeded");
+    if !search.is_replay {
+        assert!(!search.total.steps.is_empty(), "no step has succeeded");
+        assert_eq!(search.total.stuck_workloads(), [""; 0], "each workload should make progress");
+    }
     Ok(())
 }

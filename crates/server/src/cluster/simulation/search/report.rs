@@ -15,6 +15,9 @@ use super::workload::{Failure, Verdict};
 /// The functions whose first argument names a point.
 const MARKS: [&str; 3] = ["probes::rare(", "probes::delay(", "delay_point("];
 
+/// More steps than the faults of one run usually fail in a row.
+const MANY_ATTEMPTS: u64 = 100;
+
 type Counts = BTreeMap<String, u64>;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -24,6 +27,8 @@ pub struct Report {
     /// The longest time from the end of the faults until every node had written.
     pub longest_recovery: Duration,
     pub faults: Counts,
+    /// All steps by workload.
+    pub attempts: Counts,
     /// The successful steps by workload.
     pub steps: Counts,
     /// The other steps by their SQLSTATE.
@@ -37,12 +42,23 @@ pub struct Report {
 impl Report {
     pub fn count(&mut self, job: &Job, verdict: &Verdict) {
         let Some(workload) = job.step_of() else { return };
+        *self.attempts.entry(workload.into()).or_default() += 1;
         let count = match verdict {
             Ok(()) => self.steps.entry(workload.into()),
             Err(Failure::Statement(error)) => self.failed_steps.entry(error.sqlstate().into()),
             Err(_) => self.failed_steps.entry("interrupted".into()),
         };
         *count.or_default() += 1;
+    }
+
+    /// Returns the workloads that have tried often and never succeeded. Their checks have proved nothing.
+    pub fn stuck_workloads(&self) -> Vec<&str> {
+        let is_stuck = |name: &String, attempts: u64| attempts >= MANY_ATTEMPTS && !self.steps.contains_key(name);
+        self.attempts
+            .iter()
+            .filter(|(name, attempts)| is_stuck(name, **attempts))
+            .map(|(name, _)| name.as_str())
+            .collect()
     }
 
     /// Lists the points in the source with their counts, beginning with those that no run has reached.
@@ -67,6 +83,7 @@ impl AddAssign for Report {
         self.findings.extend(other.findings);
         for (total, counts) in [
             (&mut self.faults, other.faults),
+            (&mut self.attempts, other.attempts),
             (&mut self.steps, other.steps),
             (&mut self.failed_steps, other.failed_steps),
             (&mut self.passes, other.passes),
