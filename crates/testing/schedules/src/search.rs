@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 const REDUCTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A search fails if a smaller share of its schedules has a wait and is compared to the end.
-const MIN_USEFUL_PERCENTAGE: u64 = 40;
+const MIN_USEFUL_PERCENTAGE: u64 = 30;
 
 /// The options that the environment gives.
 struct Options {

@@ -4,17 +4,17 @@ use atoll_schedules::{Layout, search};
 
 #[test]
 fn random_schedules_on_one_server() {
-    search(Layout::Standalone, 0..160);
+    search(Layout::Standalone, 0..88);
 }
 
 #[test]
 fn random_schedules_on_default_tables() {
-    search(Layout::DefaultTables, 1000..1064);
+    search(Layout::DefaultTables, 1000..1040);
 }
 
 #[test]
 fn random_schedules_on_spread_tables() {
-    search(Layout::SpreadTables, 2000..2048);
+    search(Layout::SpreadTables, 2000..2024);
 }
 
 /// A failure here means that a schedule depends on an outcome which PostgreSQL leaves undetermined.

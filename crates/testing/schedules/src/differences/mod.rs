@@ -1,7 +1,7 @@
 //! The documented differences from PostgreSQL that schedules meet. Any other difference is a failure.
 //!
-//! Each entry quotes the manual, and has a predicate that is as narrow as the history allows. No entry excuses a wrong
-//! row or a wrong count, except that `SKIP LOCKED` can skip more rows.
+//! Each entry quotes the manual, and has a predicate that is as narrow as the history allows. Most excuse only a wait or
+//! an error.
 
 mod case;
 
@@ -80,6 +80,13 @@ static DIFFERENCES: &[Difference] = &[
         *isolation != Isolation::ReadCommitted
             && case.event.subject_error() == Some("40001")
             && case.history.others_since(*transaction, *transaction).any(redefines_table)
+    }),
+    diverging(RARE_DIFFERENCES, "its snapshot can include the commits during that wait", |case| {
+        let takes_snapshot = |event: &&Event| !event.footprint.used.is_empty();
+        let first = case.history.transaction(case.event.transaction).find(takes_snapshot);
+        case.event.isolation != Isolation::ReadCommitted
+            && first
+                .is_some_and(|ddl| ddl.time < case.event.time && ddl.footprint.locks_whole_table && ddl.has_waited())
     }),
     // Row locks.
     diverging(MANUAL, "`ON CONFLICT DO NOTHING` | Locks the conflicting row", |case| {

@@ -60,6 +60,21 @@ pub const OF_STATEMENTS: &[(Feature, usize)] = &[
     (Feature::Settings, 50),
 ];
 
+/// Features that matter most in combination. A seed can concentrate on one such theme, and then most of its statements
+/// have all of them.
+pub const THEMES: &[&[Feature]] = &[
+    &[Feature::RowLocks, Feature::Joins],
+    &[Feature::RowLocks, Feature::Joins, Feature::OuterJoins],
+    &[Feature::RowLocks, Feature::Subqueries],
+    &[Feature::RowLocks, Feature::With],
+    &[Feature::RowLocks, Feature::LocksWithoutWaiting],
+    &[Feature::Joins],
+    &[Feature::Upserts],
+    &[Feature::Merges],
+    &[Feature::KeyChanges],
+    &[Feature::Savepoints],
+];
+
 pub fn draw(features: &[(Feature, usize)], rng: &mut Rng) -> Vec<Feature> {
     features.iter().filter(|(_, percent)| rng.chance(*percent)).map(|(feature, _)| *feature).collect()
 }

@@ -53,9 +53,12 @@ pub fn draw(seed: u64) -> (Schedule, Vec<Feature>) {
 
     let rng = &mut Rng::new(seed);
     features.extend(features::draw(features::OF_STATEMENTS, rng));
+    let theme = if rng.chance(60) { rng.choose(features::THEMES) } else { &[] };
+    features.retain(|feature| !theme.contains(feature));
+    features.extend(theme);
     let rows = schema::draw_rows(&schema, rng);
     let sessions = std::array::from_fn(|_| draw_session(&features, rng));
-    let steps = draw_steps(&mut Statements::new(&schema, &features, rng));
+    let steps = draw_steps(&mut Statements::new(&schema, &features, theme, rng));
     (Schedule { schema, rows, sessions, steps }, features)
 }
 
@@ -116,7 +119,7 @@ fn draw_transaction(isolation: Isolation, writes_first: bool, statements: &mut S
         transaction.push(Statement::Select(statements.plain_query()));
     }
     for _ in 0..statements.rng.between(i64::from(!writes_first), 2) {
-        if !statements.uses(Feature::Savepoints, 60) {
+        if !statements.uses(Feature::Savepoints, 45) {
             transaction.push(statements.any());
             continue;
         }

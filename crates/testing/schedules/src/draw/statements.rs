@@ -5,7 +5,8 @@
 //! - `LIMIT` has a total order, and a locking subquery is read to its end.
 //! - A change takes values from a joined row only if at most one row can match.
 //! - Keys are only set to constants. Any duplicate that arises during a statement thus remains at its end.
-//! - A subquery is correlated only by equality, so it does not matter which of its rows a semi-join has matched.
+//! - A subquery can become a semi-join only if it compares the key. A semi-join rechecks a changed row only against its
+//!   earlier match, whereas `IS TRUE` makes PostgreSQL run the subquery again.
 
 use super::choice::Choose as _;
 use super::features::Feature;
@@ -23,14 +24,16 @@ const ORDERS: [&str; 4] = ["t.id", "t.id DESC", "t.v", "t.v DESC"];
 
 /// Join conditions that at most one row of `@` satisfies.
 const UNIQUE_MATCHES: [&str; 5] = ["@.id = t.id", "@.id = t.p", "@.id = t.v", "@.id = t.id AND @.v <= t.v", "@.id = 1"];
-const OTHER_MATCHES: [&str; 4] = ["@.p = t.id", "@.v = t.v", "@.v < t.v", "@.u = t.u"];
+/// Join conditions that several rows can satisfy. A changed row must then be rechecked with each of them.
+const OTHER_MATCHES: [&str; 6] =
+    ["@.p = t.id", "@.v = t.v", "@.v <= t.v", "@.v <> t.v", "@.id >= t.id", "@.id <> t.id"];
 
 /// Conditions in which `@` stands for a table, and `#` for a condition on its row `x`.
 const SUBQUERIES: [&str; 7] = [
     "t.id IN (SELECT x.p FROM @ x WHERE #)",
-    "t.v IN (SELECT x.v FROM @ x WHERE #)",
+    "(t.v IN (SELECT x.v FROM @ x WHERE #)) IS TRUE",
     "t.v NOT IN (SELECT x.v FROM @ x WHERE #)",
-    "EXISTS (SELECT FROM @ x WHERE x.id = t.p AND #)",
+    "EXISTS (SELECT FROM @ x WHERE x.id = t.p AND #) IS TRUE",
     "NOT EXISTS (SELECT FROM @ x WHERE x.p = t.id AND #)",
     "t.v >= (SELECT min(x.v) FROM @ x WHERE #)",
     "t.v <= (SELECT count(*) FROM @ x WHERE x.v = t.v AND #)",
@@ -49,24 +52,30 @@ const ALTERATIONS: [&str; 8] = [
 
 const TABLE_LOCK_MODES: [&str; 4] = ["ROW EXCLUSIVE", "SHARE", "EXCLUSIVE", "ACCESS EXCLUSIVE"];
 
-/// Draws the statements of one schedule. Most of them concern one row, so that they conflict.
+/// Draws the statements of one schedule. Most of them concern one row, so that they conflict, and one column, so that
+/// a change matters to the statement that has waited for it.
 pub struct Statements<'a> {
     pub rng: &'a mut Rng,
     schema: &'a Schema,
     features: &'a [Feature],
+    theme: &'a [Feature],
     hot_table: TableId,
     hot_id: i64,
+    hot_column: &'static Column,
 }
 
 impl<'a> Statements<'a> {
-    pub fn new(schema: &'a Schema, features: &'a [Feature], rng: &'a mut Rng) -> Self {
+    pub fn new(schema: &'a Schema, features: &'a [Feature], theme: &'a [Feature], rng: &'a mut Rng) -> Self {
         let hot_table = TableId(rng.below(schema.tables.len()));
         let hot_id = rng.between(1, 2);
-        Statements { rng, schema, features, hot_table, hot_id }
+        let hot_column = if rng.chance(45) { &HOT } else { rng.choose(&schema.columns) };
+        Statements { rng, schema, features, theme, hot_table, hot_id, hot_column }
     }
 
-    /// Returns true with a probability of `percent` if the schedule has the feature.
+    /// Returns true with a probability of `percent` if the schedule has the feature, and with twice that if the
+    /// feature belongs to its theme.
     pub fn uses(&mut self, feature: Feature, percent: usize) -> bool {
+        let percent = if self.theme.contains(&feature) { 2 * percent } else { percent };
         self.features.contains(&feature) && self.rng.chance(percent)
     }
 
@@ -74,7 +83,7 @@ impl<'a> Statements<'a> {
     pub fn any(&mut self) -> Statement {
         if self.uses(Feature::Ddl, 20) {
             self.ddl()
-        } else if self.uses(Feature::RowLocks, 40) {
+        } else if self.uses(Feature::RowLocks, 35) {
             Statement::Select(self.locking_query())
         } else if self.rng.chance(15) {
             Statement::Select(self.plain_query())
@@ -114,7 +123,7 @@ impl<'a> Statements<'a> {
     }
 
     fn column(&mut self) -> &'static Column {
-        if self.rng.chance(40) { &HOT } else { self.rng.choose(&self.schema.columns) }
+        if self.rng.chance(80) { self.hot_column } else { self.rng.choose(&self.schema.columns) }
     }
 
     /// Fills in one of a column's templates.
@@ -132,12 +141,12 @@ impl<'a> Statements<'a> {
     fn filter(&mut self) -> Vec<Condition> {
         let mut filter = Vec::new();
         match self.rng.below(10) {
-            0..5 => filter.push(Condition::Key(self.id())),
-            5 => filter.push(Condition::Values(format!("t.id IN ({}, {})", self.id(), self.rng.between(1, LAST_ID)))),
-            6 => filter.push(Condition::Values(format!("t.{} = {}", self.rng.pick(&["u", "p"]), self.id()))),
+            0..4 => filter.push(Condition::Key(self.id())),
+            4 => filter.push(Condition::Values(format!("t.id IN ({}, {})", self.id(), self.rng.between(1, LAST_ID)))),
+            5 => filter.push(Condition::Values(format!("t.{} = {}", self.rng.pick(&["u", "p"]), self.id()))),
             _ => {}
         }
-        if self.rng.chance(if filter.is_empty() { 65 } else { 20 }) {
+        if self.rng.chance(if filter.is_empty() { 65 } else { 30 }) {
             filter.push(Condition::Values(self.condition_on("t")));
         }
         if self.uses(Feature::Subqueries, 40) {
@@ -185,13 +194,13 @@ impl<'a> Statements<'a> {
         let table = self.table();
         let output = self.rng.choose(&["t.*", "t.*", "t.id, t.v", "t.id"]);
         let mut select = self.query_of(table, output);
-        for (alias, percent) in JOIN_ALIASES.into_iter().zip([70, 20]) {
+        for (alias, percent) in JOIN_ALIASES.into_iter().zip([60, 15]) {
             if !self.uses(Feature::Joins, percent) {
                 break;
             }
-            let matches_one_row = self.rng.chance(55);
+            let matches_one_row = self.rng.chance(40);
             let mut join = self.join(alias, matches_one_row);
-            join.is_outer = self.uses(Feature::OuterJoins, 50);
+            join.is_outer = self.uses(Feature::OuterJoins, 35);
             if self.uses(Feature::Subqueries, 15) {
                 join.form = Input::Lateral;
             }
@@ -228,7 +237,7 @@ impl<'a> Statements<'a> {
     }
 
     fn lock(&mut self) -> Lock {
-        let waits = !self.uses(Feature::LocksWithoutWaiting, 60);
+        let waits = !self.uses(Feature::LocksWithoutWaiting, 40);
         let wait =
             if waits { Wait::Block } else { self.rng.choose(&[Wait::Nowait, Wait::SkipLocked, Wait::SkipLocked]) };
         Lock { strength: self.rng.choose(&STRENGTHS), covers_joins: self.rng.chance(60), wait }
@@ -237,7 +246,7 @@ impl<'a> Statements<'a> {
     /// Draws the assignments of an update. `source` is the alias of a row from which it may take values.
     fn assignments(&mut self, source: Option<&str>) -> Vec<Assignment> {
         let mut assignments = Vec::new();
-        if self.uses(Feature::KeyChanges, 45) {
+        if self.uses(Feature::KeyChanges, 35) {
             let column = self.rng.choose(&["id", "u", "p"]);
             let value = match column {
                 "u" | "p" if self.rng.chance(15) => "NULL".to_owned(),

@@ -60,7 +60,7 @@ pub static HOT: Column = Column {
     name: "v",
     sql_type: "int",
     values: &["0", "1", "2", "3"],
-    changes: &["#", "@ + 1", "@ + 1", "@ - 1", "3 - @", "@ * 2 + #", "@"],
+    changes: &["#", "@ + 1", "@ + 1", "@ - 1", "3 - @", "3 - @", "(@ + 2) % 4", "@ * 2 + #", "@"],
     conditions: &["@ = #", "@ <> #", "@ < #", "@ >= #", "@ <= #", "@ % 2 = 0", "@ IN (1, #)", "(@ = # OR @ IS NULL)"],
     aggregates: &["sum(@)", "min(@)", "max(@)", "count(DISTINCT @)"],
     indexes: &[
