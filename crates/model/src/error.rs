@@ -4,14 +4,12 @@
 //! [`Outcome::Indeterminate`] error, such as a commit whose acknowledgement was lost.
 
 mod cause;
-mod internal;
 mod kind;
 mod panics;
 mod violation;
 mod wording;
 
 pub use cause::Cause;
-pub use internal::{InternalErrorObserver, observe_internal_errors};
 pub use kind::ErrorKind;
 pub use panics::{catch_library_panic, is_expected_panic};
 
@@ -19,6 +17,8 @@ use crate::{ColumnId, RelationId};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
+use std::panic::Location;
+use std::sync::OnceLock;
 
 /// `Result` with Atoll's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -86,6 +86,17 @@ pub enum DetailValues {
     },
 }
 
+/// Receives an internal error, and the place in the source that has created it.
+pub type InternalErrorObserver = fn(&Error, &'static Location<'static>);
+
+static OBSERVER: OnceLock<InternalErrorObserver> = OnceLock::new();
+
+/// Sets the process's observer, unless it already has one. It sees each internal error where that is created, so a caller
+/// that retries hides nothing. An error that arrives from another node has been reported there.
+pub fn observe_internal_errors(observer: InternalErrorObserver) {
+    OBSERVER.get_or_init(|| observer);
+}
+
 /// The length beyond which the context of an error gets no further lines.
 const MAX_CONTEXT_BYTES: usize = 16 << 10;
 
@@ -94,8 +105,10 @@ impl Error {
     #[track_caller]
     pub fn new(kind: ErrorKind, message: impl Into<Cow<'static, str>>) -> Self {
         let error = Self::unreported(kind, message.into());
-        if kind == ErrorKind::Internal {
-            internal::report(&error);
+        if kind == ErrorKind::Internal
+            && let Some(observer) = OBSERVER.get()
+        {
+            observer(&error, Location::caller());
         }
         error
     }
