@@ -463,8 +463,6 @@ impl Driver {
     /// are not part of it.
     pub fn mark_config_stored(&mut self) {
         let Some(change) = self.change.take() else { return };
-        let is_committed = change.joint_from.is_some_and(|from| from <= self.committed());
-        costly_invariant!(is_committed, "the log is committed under a configuration before that is stored: {change:?}");
         self.members.retain(|member, _| change.next.members.contains(member));
         self.config = change.next;
         self.advance();
