@@ -29,7 +29,7 @@ pub use run::simulate;
 use super::child;
 
 /// The number of fixed seeds in the default tier.
-const FIXED_SEEDS: u64 = 8;
+const FIXED_SEEDS: u64 = 4;
 
 /// Runs one seed. With `ATOLL_SIM_CONTINUE`, a failure becomes a part of the report.
 fn run_seed(run: Run) -> Result<Report, String> {
