@@ -3,6 +3,7 @@
 //! The damage is done through the store, so that no checksum detects it earlier.
 
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::defects;
 use atoll_e2e::server::Server;
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use futures::executor::block_on;
@@ -71,5 +72,6 @@ fn node_exits_if_its_log_lacks_an_entry() -> TestResult {
         assert!(!cluster.wait_for_exit(1)?);
         assert!(cluster.node(1).log_output().contains(expected), "{}", cluster.logs());
     }
+    assert!(defects::take()?.iter().any(|defect| defect.contains("is applied in order")));
     Ok(())
 }
