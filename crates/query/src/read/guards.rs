@@ -45,12 +45,16 @@ pub(crate) fn may_fail(expr: &Expr) -> bool {
     })
 }
 
+pub(super) fn has_call(expr: &Expr) -> bool {
+    contains(expr, |part| matches!(part, Expr::ScalarFunction(_)))
+}
+
 fn contains(expr: &Expr, test: fn(&Expr) -> bool) -> bool {
     !matches!(expr.exists(|part| Ok(test(part))), Ok(false))
 }
 
 /// Returns the conditions of the filters at the top of a plan, from the bottom up, and their input.
-fn stacked_conditions(mut plan: &LogicalPlan) -> (Vec<&Expr>, &LogicalPlan) {
+pub(super) fn stacked_conditions(mut plan: &LogicalPlan) -> (Vec<&Expr>, &LogicalPlan) {
     let mut conditions = Vec::new();
     while let LogicalPlan::Filter(filter) = plan {
         conditions.splice(..0, split_conjunction(&filter.predicate));
@@ -68,7 +72,6 @@ fn filtered(input: LogicalPlan, conditions: impl IntoIterator<Item = Expr>) -> R
 
 /// Prepares the filters at the top of a plan for pushdown, which would move a division ahead of a function call.
 pub(super) fn preserve_order(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let has_call = |condition: &Expr| contains(condition, |part| matches!(part, Expr::ScalarFunction(_)));
     let would_overtake = |condition: &Expr| may_fail(condition) && !has_call(condition);
     let (conditions, input) = stacked_conditions(&plan);
     let (before, after) = conditions.split_at(conditions.iter().take_while(|own| !has_call(own)).count());

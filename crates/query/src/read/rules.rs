@@ -5,9 +5,11 @@
 use super::dependencies::Forget;
 use super::guards::{self, GuardsFirst};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{NullEquality, Result, ScalarValue};
+use datafusion::common::{Column, JoinType, NullEquality, Result, ScalarValue, internal_err};
 use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{BinaryExpr, EmptyRelation, Expr, LogicalPlan, Operator, SkipType, binary_expr, lit};
+use datafusion::logical_expr::{
+    BinaryExpr, EmptyRelation, Expr, Join, LogicalPlan, Operator, SkipType, binary_expr, lit,
+};
 use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
@@ -138,8 +140,47 @@ impl OptimizerRule for SafePushDownFilter {
             {
                 guards::pass_fence(plan)
             }
-            _ => PushDownFilter::new().rewrite(with_normal_bounds(guards::preserve_order(plan)?), config),
+            _ => push_down(with_normal_bounds(guards::preserve_order(plan)?), config),
         }
+    }
+}
+
+/// Runs DataFusion's pushdown, without letting it call a function. Before it copies a condition on the keys of a join
+/// other than an inner join to the other input, it evaluates the condition for NULLs that have no type. Functions rely
+/// on the types of their arguments, so the keys are hidden if such a condition has a call.
+fn push_down(mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+    if !has_call_on_outer_keys(&plan) {
+        return PushDownFilter::new().rewrite(plan, config);
+    }
+    let keys = join_below_filters(&mut plan).map(|join| std::mem::take(&mut join.on));
+    let mut pushed = PushDownFilter::new().rewrite(plan, config)?;
+    let Some((join, keys)) = join_below_filters(&mut pushed.data).zip(keys) else {
+        return internal_err!("filter pushdown has moved a join");
+    };
+    join.on = keys;
+    Ok(pushed)
+}
+
+fn has_call_on_outer_keys(plan: &LogicalPlan) -> bool {
+    let (mut conditions, input) = guards::stacked_conditions(plan);
+    let join = match input {
+        LogicalPlan::Join(join) if join.join_type != JoinType::Inner => join,
+        _ => return false,
+    };
+    conditions.extend(join.filter.iter().flat_map(split_conjunction));
+    let is_key =
+        |column: &Column| join.on.iter().any(|(a, b)| [a.try_as_col(), b.try_as_col()].contains(&Some(column)));
+    conditions.into_iter().filter(|condition| guards::has_call(condition)).any(|condition| {
+        let columns = condition.column_refs();
+        !columns.is_empty() && columns.into_iter().all(is_key)
+    })
+}
+
+fn join_below_filters(plan: &mut LogicalPlan) -> Option<&mut Join> {
+    match plan {
+        LogicalPlan::Filter(filter) => join_below_filters(Arc::make_mut(&mut filter.input)),
+        LogicalPlan::Join(join) => Some(join),
+        _ => None,
     }
 }
 
