@@ -13,11 +13,13 @@
 //! | sites and replication | `sites` |
 //! | cluster protocol | [`cluster`] |
 //! | stored data | `metadata`, `rows` |
+//! | checks across nodes, for the simulator | `audit` |
 //!
 //! Invariants: sites are accessed only through [`atoll_ports::site`]. The commit point of a transaction is a single
 //! durable write. It is either the one-phase commit of the only participant with changes, or the decision record of
 //! two-phase commit.
 
+mod audit;
 mod background;
 pub mod cluster;
 mod concurrency;
@@ -32,6 +34,7 @@ mod sites;
 mod snapshots;
 mod transaction;
 
+pub use audit::enable_audit;
 pub use cluster::term::{ElectedCoordinator, Links};
 pub use coordinator::TransactionOptions;
 pub use node::Node;

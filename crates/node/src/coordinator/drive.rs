@@ -11,6 +11,7 @@
 use super::abandon::{self, DecisionWrite, unknown_outcome_error};
 use super::recover::{finish_branch, prepared_name};
 use super::{Coordinator, TransactionOptions, log};
+use crate::audit;
 use crate::cluster::term::{NodeRequest, Term};
 use crate::sites::groups::decisions;
 use atoll_macros::dyn_async;
@@ -482,6 +483,9 @@ impl CommitDriver {
                 Err(error)
             }
         };
+        if !result.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
+            audit::report(|audit| audit.record_outcome(self.id, result.is_ok()));
+        }
         let is_undecided =
             result.as_ref().is_err_and(|e| e.outcome() == Outcome::Indeterminate) && self.commit_timestamp().is_none();
         if !is_undecided {

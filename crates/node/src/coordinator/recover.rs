@@ -10,6 +10,7 @@ use super::agents::Agents;
 use super::{
     Coordinator, RecoveredState, TransactionOptions, log, non_home_participants, participant_names, snapshot_driver,
 };
+use crate::audit;
 use crate::cluster::term::{Term, View};
 use crate::metadata::prepared_registry;
 use crate::sites::groups::decisions::{Lookup, commit_time};
@@ -390,10 +391,14 @@ pub(super) async fn finish_branch(
     commit: bool,
     at: Option<CommitTime>,
 ) -> Result<FinishOutcome> {
-    match at {
-        Some(at) if commit => site.finish_at(name, at).await,
-        _ => site.finish(name, commit).await,
+    let outcome = match at {
+        Some(at) if commit => site.finish_at(name, at).await?,
+        _ => site.finish(name, commit).await?,
+    };
+    if outcome == FinishOutcome::Resolved {
+        audit::report(|audit| audit.record_branch(name, commit, at));
     }
+    Ok(outcome)
 }
 
 /// Converts a global transaction ID to the name of its prepared branch.

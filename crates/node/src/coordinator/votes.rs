@@ -7,6 +7,7 @@
 use super::Coordinator;
 use super::agents::is_rejection;
 use super::recover::prepared_name;
+use crate::audit;
 use crate::cluster::term::{Term, term_ended};
 use crate::sites::groups::Inquiry;
 use atoll_model::{
@@ -92,7 +93,9 @@ impl Coordinator {
         match branch.commit_next_call(vote, terms).await {
             Err(error) if !is_rejection(&error) => {
                 probes::rare("shipped call: the response to its vote is lost");
-                Box::pin(commit.inquire(Tally::new([group]), sent_at)).await.map(Some)
+                let result = Box::pin(commit.inquire(Tally::new([group]), sent_at)).await;
+                commit.report_to_audit(&result);
+                result.map(Some)
             }
             result => result,
         }
@@ -154,6 +157,7 @@ impl GroupCommit {
         delay_point("group commit: between the floor and the votes").await;
         let started_at = Instant::now();
         let result = self.decide(floor).await;
+        self.report_to_audit(&result);
         let mut verdicts = None;
         if self.is_parallel() {
             self.coordinator.record_timestamp(self.id, Some(Timestamp(floor.micros)));
@@ -165,6 +169,17 @@ impl GroupCommit {
             }
         }
         result.map(|at| Committed { timestamp: Timestamp(at.micros), verdicts })
+    }
+
+    fn report_to_audit(&self, result: &Result<CommitTime>) {
+        audit::report(|audit| match result {
+            Ok(at) => {
+                audit.record_outcome(self.id, true);
+                audit.record_commit_time(self.id, *at);
+            }
+            Err(error) if error.outcome() == Outcome::Indeterminate => {}
+            Err(_) => audit.record_outcome(self.id, false),
+        });
     }
 
     /// Sends the verdicts of a commit now, so that they are ahead of the client's next requests.

@@ -4,6 +4,7 @@
 //! has been issued and the tickets of that time have been returned, no commit with a lower stamp is in progress.
 
 use super::home::Home;
+use crate::audit;
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::{ClusterLockGuard, NodeRequest, Resource};
 use atoll_model::{Result, SiteId, costly_invariant, invariant, probes};
@@ -93,7 +94,10 @@ impl CommitOrder {
     /// Returns a stamp that is greater than all that were issued before the call.
     pub(crate) async fn stamp(&self) -> Result<Stamp> {
         self.role.check_majority()?;
-        self.role.at_coordinator(&NodeRequest::Stamp, |epoch| self.next_stamp(epoch)).await
+        let audited = audit::lock().map_or_else(Stamp::default, |audit| audit.last_stamp());
+        let stamp = self.role.at_coordinator(&NodeRequest::Stamp, |epoch| self.next_stamp(epoch)).await?;
+        audit::report(|audit| audit.record_stamp(stamp, audited));
+        Ok(stamp)
     }
 
     /// Like [`CommitOrder::stamp`], for something that the change stream must pass.

@@ -9,6 +9,7 @@ use super::lease::RETRY_DELAY;
 use super::lock_cache::ClusterLocks;
 use super::wire::{self, CoordinatorMessage, MemberMessage, Resumption, StreamRequest, term_ended};
 use super::{ElectedCoordinator, Links, Term};
+use crate::audit;
 use atoll_model::{Result, probes};
 use atoll_ports::task;
 use atoll_ports::ticks;
@@ -231,6 +232,9 @@ impl Member {
 /// This also fences incarnations that left before this node joined, because incarnations join a term in numeric order.
 async fn install_view(term: &Term, members: Vec<Incarnation>) -> Result<()> {
     term.view.send_modify(|view| {
+        for departed in view.members.iter().filter(|member| !members.contains(member)) {
+            audit::report(|audit| audit.record_departure(*departed));
+        }
         if view.members.iter().any(|member| !members.contains(member)) {
             // Record this before installing the view, because reads no longer consult departed members afterwards.
             term.mark_unapplied(None);

@@ -45,6 +45,7 @@ pub(crate) use timestamps::TimestampHold;
 pub(crate) use view::View;
 pub(crate) use wire::{NodeRequest, ReadInstruction, Resource, term_ended};
 
+use crate::audit::{self, Membership};
 use crate::metadata::persist::Purge;
 use atoll_model::{CommitTime, NodeId, ParticipantId, Result};
 use atoll_ports::cluster::Release;
@@ -215,7 +216,7 @@ impl Term {
     /// # Errors
     /// `CoordinatorChanged` if the lease has expired or the term has ended.
     pub(crate) fn check_lease(&self) -> Result<()> {
-        if self.lease.is_valid() { Ok(()) } else { Err(term_ended()) }
+        if self.has_lease() { Ok(()) } else { Err(term_ended()) }
     }
 
     /// Checks that this node has been a member until now, and waits for a renewal if its lease has expired. Call it
@@ -224,7 +225,25 @@ impl Term {
     /// # Errors
     /// `CoordinatorChanged` if the node is no longer a member.
     pub(crate) async fn confirm_lease(&self) -> Result<()> {
-        if self.lease.is_valid() || Box::pin(self.lease.wait_for_renewal()).await { Ok(()) } else { Err(term_ended()) }
+        while !self.has_lease() {
+            if !Box::pin(self.lease.wait_for_renewal()).await {
+                return Err(term_ended());
+            }
+        }
+        Ok(())
+    }
+
+    fn has_lease(&self) -> bool {
+        // A node in minority mode grants itself a lease.
+        let Some(audit) = audit::lock().filter(|_| self.uses_timestamps()) else { return self.lease.is_valid() };
+        let member = Membership { me: self.me, term: self.links.epoch(), coordinator: self.role.epoch() };
+        let was_superseded = audit.is_superseded(member);
+        drop(audit);
+        let is_valid = self.lease.is_valid();
+        if is_valid {
+            audit::report(|audit| audit.record_lease(member, was_superseded));
+        }
+        is_valid
     }
 
     /// Returns the mode in which this node holds a cluster-wide lock, whether in use or only cached.

@@ -1,6 +1,7 @@
 //! A node's use of the timestamp service.
 
 use super::Term;
+use crate::audit;
 use atoll_model::{CommitTime, NodeId, Result, costly_invariant};
 use atoll_protocol::Incarnation;
 use std::sync::Arc;
@@ -38,7 +39,9 @@ impl Term {
     /// `SiteUnavailable`.
     pub(crate) async fn now(&self) -> Result<CommitTime> {
         let earlier = self.timestamps.highest.load(Ordering::Relaxed);
+        let audited = audit::lock().map_or(0, |audit| audit.last_timestamp());
         let micros = self.links.timestamp().await?.0;
+        audit::report(|audit| audit.record_timestamp(micros, audited));
         costly_invariant!(
             micros > earlier,
             "timestamp {micros} is above {earlier}, which was issued before its request"

@@ -11,6 +11,7 @@ use super::merge::{Merge, OutboxCursor};
 use super::orphans::Unsettled;
 use super::plan::{self, Coverage};
 use super::records::{self, CatalogRecord};
+use crate::audit;
 use crate::cluster::term::term_ended;
 use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::stream_entry;
@@ -136,7 +137,9 @@ impl CaptureService {
     async fn close_stamp(&self) -> Result<(Stamp, Unsettled)> {
         let stamp = self.node.commits.stamp().await?;
         delay_point("capture: between stamp and drain").await;
-        Ok((stamp, barrier::drain(&self.node).await?))
+        let unsettled = barrier::drain(&self.node).await?;
+        audit::report(|audit| audit.record_drain(stamp));
+        Ok((stamp, unsettled))
     }
 
     /// Returns the site of an outbox, once it has applied all decided commits.

@@ -6,6 +6,7 @@
 //! Invariant: a ticket is returned only when the commit is visible, decided, or unable to take effect. If its outcome
 //! is unknown or the caller is cancelled, its stamp is first sealed in the outboxes.
 
+use crate::audit;
 use crate::metadata::outbox::Outbox;
 use crate::shared::context::NodeContext;
 use atoll_model::{CommitTime, ErrorKind, Outcome, Result, probes};
@@ -55,6 +56,10 @@ impl CommitTicket {
 
     /// Returns the ticket of a commit whose outcome is known.
     pub(crate) fn finish(mut self) {
+        // A drain does not wait for a node that has left the term.
+        if self.node.role.term.as_ref().is_none_or(|term| term.check_lease().is_ok()) {
+            audit::report(|audit| audit.check_not_drained(self.stamp));
+        }
         self.outboxes.clear();
     }
 

@@ -14,6 +14,7 @@ use super::outcome_log::OutcomeLog;
 use super::rollback::RollbackDetector;
 use super::roster::Watermarks;
 use super::setup::DriverSetup;
+use crate::audit;
 use crate::sites::groups::errors::{unavailable, unknown_outcome};
 use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
 use atoll_model::{Error, Result, SiteId, costly_invariant, invariant, probes};
@@ -331,6 +332,7 @@ impl Driver {
             return Err(self.unknown_outcome("its driver has stopped"));
         };
         costly_invariant!(index <= self.with_state(|state| state.log.committed()), "batch {index} is committed");
+        audit::report(|audit| audit.record_batch(self.setup.group.id, self.epoch, index));
         let logged = LoggedEntry { driver: self, index };
         Ok((logged, continuation.finish().await))
     }

@@ -21,6 +21,7 @@ use super::leader::{Leader, PreparedSlot};
 use super::record::Record;
 use super::staged::{Origin, StagedCommit};
 use super::votes::sole_vote;
+use crate::audit;
 use crate::metadata::prepared_registry::{held_branch_of, is_held};
 use crate::sites::groups::log::clock::{PendingCommit, Writes};
 use crate::sites::groups::log::entry::{Ballot, CommitMarker, Entry, TransactionWork, parallel_commit};
@@ -154,6 +155,10 @@ impl Leader {
                     let outcome = at.and_then(|at| staged.parallel_outcome(&name, at));
                     staged.commit(&self, Some(name.clone()), at, outcome).await?;
                 }
+                audit::report(|audit| match resolution {
+                    Resolution::Commit(at) => audit.record_branch(&name, true, at),
+                    Resolution::Abort => audit.record_branch(&name, false, None),
+                });
                 *slot_guard = None;
                 self.prepared.lock().remove(&name);
                 // Wake serializable transactions that may be waiting for this one.

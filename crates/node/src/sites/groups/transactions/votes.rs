@@ -5,6 +5,7 @@
 
 use super::leader::Leader;
 use super::record::Record;
+use crate::audit;
 use crate::cluster::term::Term;
 use crate::sites::groups::log::clock::{Awaited, Scope};
 use crate::sites::groups::log::entry::parallel_commit;
@@ -110,6 +111,7 @@ impl Leader {
             let mut staged = leader.stage(branch, record, options, None, Some(sole_vote(floor))).await?;
             let at = staged.proposal().unwrap_or(floor);
             staged.commit(&leader, None, Some(at), Some(CommitOutcome { id, at, peers, is_parallel })).await?;
+            audit::report(|audit| audit.record_outcome(leader.transaction(id), true));
             Ok::<_, Error>(at)
         });
         let result = self.handle.unless_stalled(true, logging).await;

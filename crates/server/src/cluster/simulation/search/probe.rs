@@ -80,6 +80,7 @@ impl SearchProbe {
         };
         let probe = SearchProbe { seed, shares, state: Arc::new(Mutex::new(state)) };
         probes::install(Box::new(probe.clone()));
+        atoll_node::enable_audit();
         probe
     }
 
