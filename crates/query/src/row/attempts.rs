@@ -194,8 +194,9 @@ async fn repeat(
             && !uses_batches
             && cx.nesting.writes() == writes
             && recheck::may_keep_snapshot(plan, &*cx.txn);
-        if keeps_snapshot && let Some(changes) = backend.stale_changes.take() {
-            latest_versions = Box::pin(LatestVersions::of(*changes, &*cx.txn)).await?;
+        if keeps_snapshot && !backend.stale_changes.is_empty() {
+            let locked = std::mem::take(&mut backend.stale_changes);
+            latest_versions = Box::pin(LatestVersions::of(locked, &*cx.txn)).await?;
         }
         keeps_snapshot &= latest_versions.is_some() || backend.has_stale_shipment;
         if !keeps_snapshot {

@@ -81,8 +81,8 @@ pub(super) struct TransactionBackend<'a> {
     pub(super) matched_rows: Option<MatchedRows>,
     /// True if the host of a shipped change has found the stale snapshot. It does not report the changed rows.
     pub(super) has_stale_shipment: bool,
-    /// The locked changes that have revealed a stale snapshot, if the statement changes only one table.
-    pub(super) stale_changes: Option<Box<TableChanges>>,
+    /// The locked changes that have revealed a stale snapshot.
+    pub(super) stale_changes: Vec<TableChanges>,
     /// Present if this attempt continues on a stale snapshot.
     pub(super) latest_versions: Option<Box<LatestVersions>>,
     /// True if the statement has written changes before its end.
@@ -116,7 +116,7 @@ impl<'a> TransactionBackend<'a> {
             has_stale_snapshot: false,
             matched_rows: None,
             has_stale_shipment: false,
-            stale_changes: None,
+            stale_changes: Vec::new(),
             latest_versions: None,
             has_flushed: false,
         }
@@ -186,10 +186,10 @@ impl<'a> TransactionBackend<'a> {
             is_unchanged &= table.lock(&*self.cx.txn).await?;
         }
         if !is_unchanged {
-            if let [changes] = self.changes.as_mut_slice() {
+            if let [changes] = self.changes.as_slice() {
                 self.matched_rows = MatchedRows::of(self.plan, changes)?;
-                self.stale_changes = Some(Box::new(changes.take()));
             }
+            self.stale_changes = self.changes.iter_mut().map(TableChanges::take).collect();
             return Err(self.stale_snapshot());
         }
         let pending = std::mem::take(&mut self.changes);
@@ -242,8 +242,8 @@ impl<'a> TransactionBackend<'a> {
         // With several changes, the row that ON CONFLICT has locked may belong to another of them.
         let mut old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writes_in_with));
         // Unless the change was computed from the latest version, locking its row finds the stale snapshot again.
-        if let Some(latest) = self.latest_versions.as_ref().filter(|latest| latest.is_used && old.is_none()) {
-            old = latest.get(id)?.cloned();
+        if let Some(latest) = self.latest_versions.as_ref().filter(|_| old.is_none()) {
+            old = latest.rechecked(table, id)?.cloned();
         }
         self.usage.add(assigned.iter().flatten().map(|(_, value)| value).chain(old.iter().flatten()))?;
         self.changes_of(table)?.changed.push(Change { id: id.clone(), old, assigned });
@@ -454,8 +454,7 @@ impl Backend for TransactionBackend<'_> {
 
     fn latest_version(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<Vec<Datum>>> {
         let Some(latest) = &mut self.latest_versions else { return Ok(None) };
-        latest.is_used = true;
-        let Some(row) = latest.get(id)?.cloned() else { return Ok(None) };
+        let Some(row) = latest.recheck(table, id)?.cloned() else { return Ok(None) };
         self.plan.table(table)?.to_datums(row).map(Some)
     }
 
@@ -467,7 +466,7 @@ impl Backend for TransactionBackend<'_> {
         let frame = self.frame();
         let Some(stale) = self.locked_rows.lock(&frame, self.plan, change, rows).await? else { return Ok(()) };
         self.matched_rows = MatchedRows::of(self.plan, &stale)?;
-        self.stale_changes = Some(Box::new(stale));
+        self.stale_changes = vec![stale];
         Err(self.stale_snapshot())
     }
 

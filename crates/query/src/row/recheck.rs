@@ -1,4 +1,4 @@
-//! Decides how an UPDATE or DELETE continues in `READ COMMITTED` if rows have changed before it could lock them.
+//! Decides how an UPDATE, DELETE or MERGE continues in `READ COMMITTED` if rows have changed before it locks them.
 //!
 //! PostgreSQL checks only the new versions of the rows that the statement has matched. It ignores rows that have begun
 //! to match meanwhile, and reads all other inputs on the old snapshot. Another attempt gets that result in two ways:
@@ -16,10 +16,10 @@ use atoll_model::memory::Reservation;
 use atoll_model::{ColumnMask, Result, Row};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::Isolation;
-use atoll_sql::algebra::{Command, ExprKind, Relation};
+use atoll_sql::algebra::{self, Command, ExprKind, Relation};
 use atoll_sql::catalog::Volatility;
 use atoll_sql::eval::RowId;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The rows that an abandoned attempt has matched and locked.
 pub(super) struct MatchedRows {
@@ -45,43 +45,74 @@ impl MatchedRows {
 
 /// The rows that an abandoned attempt has matched and locked, as they are now.
 pub(super) struct LatestVersions {
+    /// By the OID of their table.
+    tables: BTreeMap<u32, LatestRows>,
+}
+
+struct LatestRows {
     key_columns: usize,
     rows: HashMap<RowId, Row>,
-    /// True once the evaluator has asked for a row. It does not if it cannot recheck the statement's operators.
-    pub(super) is_used: bool,
+    /// True once the evaluator has asked for a row. It does not if it cannot recheck the operators of the change.
+    is_used: bool,
     _memory: Reservation,
 }
 
 impl LatestVersions {
     /// Returns the rows of locked changes, or `None` if one of them is missing.
-    pub(super) async fn of(mut changes: TableChanges, txn: &dyn Transaction) -> Result<Option<Box<LatestVersions>>> {
-        // The statement's conditions may read large values that its write does not need.
-        if changes.has_unread_values() {
-            changes.needed = ColumnMask::ALL;
-            changes.changed.iter_mut().for_each(|change| change.old = None);
-            changes.lock(txn).await?;
+    pub(super) async fn of(locked: Vec<TableChanges>, txn: &dyn Transaction) -> Result<Option<Box<LatestVersions>>> {
+        let mut tables = BTreeMap::new();
+        for mut changes in locked {
+            // The statement's conditions may read large values that its write does not need.
+            if changes.has_unread_values() {
+                changes.needed = ColumnMask::ALL;
+                changes.changed.iter_mut().for_each(|change| change.old = None);
+                changes.lock(txn).await?;
+            }
+            let key_columns = changes.table.key.len();
+            let mut rows = HashMap::new();
+            for change in changes.changed {
+                let Some(row) = change.old else { return Ok(None) };
+                rows.insert(key_of(&change.id, key_columns)?, row);
+            }
+            let latest = LatestRows { key_columns, rows, is_used: false, _memory: changes.memory };
+            tables.insert(changes.table.id.0, latest);
         }
-        let key_columns = changes.table.key.len();
-        let mut rows = HashMap::new();
-        for change in changes.changed {
-            let Some(row) = change.old else { return Ok(None) };
-            rows.insert(key_of(&change.id, key_columns)?, row);
-        }
-        Ok(Some(Box::new(LatestVersions { key_columns, rows, is_used: false, _memory: changes.memory })))
+        Ok(Some(Box::new(LatestVersions { tables })))
     }
 
-    pub(super) fn get(&self, id: &RowId) -> Result<Option<&Row>> {
-        Ok(self.rows.get(&key_of(id, self.key_columns)?))
+    /// Returns a row for the evaluator, which then computes all changes of that table from the latest versions.
+    pub(super) fn recheck(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<&Row>> {
+        if let Some(latest) = self.tables.get_mut(&table.oid) {
+            latest.is_used = true;
+        }
+        self.rechecked(table, id)
+    }
+
+    /// Returns a row if the evaluator has computed its change from it.
+    pub(super) fn rechecked(&self, table: &algebra::Table, id: &RowId) -> Result<Option<&Row>> {
+        let Some(latest) = self.tables.get(&table.oid).filter(|latest| latest.is_used) else { return Ok(None) };
+        Ok(latest.rows.get(&key_of(id, latest.key_columns)?))
     }
 }
 
 /// Returns true if a statement may make another attempt on its snapshot. A routine could have renewed that, and an
 /// external database need not keep it.
 pub(super) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn Transaction) -> bool {
-    matches!(plan.algebra.command, Command::Update | Command::Delete)
+    plan.summary.changes_scanned_rows
         && txn.options().isolation == Isolation::ReadCommitted
-        && !(plan.writes_in_with || plan.has_effects || plan.summary.calls_routines)
+        && !(plan.has_effects || plan.summary.calls_routines)
         && plan.targets.iter().all(|table| crate::schema::is_embedded(&plan.catalog, table))
+        && has_one_change_per_table(plan)
+}
+
+/// Returns false if two changes could meet the same row. The evaluator might recheck only one of them.
+fn has_one_change_per_table(plan: &RowPlan) -> bool {
+    let mut tables = HashSet::new();
+    let is_first = |operator: &Relation| match operator {
+        Relation::Modify(_, modify) if modify.old_row.is_some() => tables.insert(modify.table.oid),
+        _ => true,
+    };
+    plan.updates_on_conflict != Some(true) && plan.algebra.root.operators().into_iter().all(is_first)
 }
 
 /// Returns the part of an ID that is the same in both executors.

@@ -2,7 +2,7 @@
 //!
 //! If a locked row has changed, the result row is *rechecked*, as by PostgreSQL's EvalPlanQual. It is computed again
 //! from the latest versions of the locked rows, and from the same rows of all other inputs. So is the input row of an
-//! UPDATE or DELETE whose target has changed.
+//! UPDATE, DELETE or MERGE whose target has changed.
 //!
 //! Invariants:
 //!
@@ -64,8 +64,11 @@ fn add_rechecked<'a>(
         Relation::Join(join) => match join.kind {
             JoinKind::Inner => add(&join.left, is_lateral) && add(&join.right, is_lateral || join.lateral),
             _ if is_lateral || join.lateral => false,
-            JoinKind::Left => !has_locked_scan(&join.right, row_ids) && add(&join.left, false),
-            JoinKind::Right => !has_locked_scan(&join.left, row_ids) && add(&join.right, false),
+            JoinKind::Left | JoinKind::Right => {
+                !(has_locked_scan(&join.left, row_ids) && has_locked_scan(&join.right, row_ids))
+                    && add(&join.left, false)
+                    && add(&join.right, false)
+            }
             JoinKind::Full => false,
         },
         _ => false,
@@ -198,18 +201,24 @@ impl<'a> Recheck<'a> {
         if self.original.is_none() {
             return Ok(true);
         }
+        let mut qualifies = true;
         for operator in self.operators.iter().copied() {
-            let qualifies = match operator {
+            qualifies = match operator {
+                Relation::Join(join) if !qualifies => self.can_pad_locked_row(join) && pad(m, join),
+                _ if !qualifies => false,
                 Relation::Filter(_, condition) => is_true(m, condition).await?,
                 Relation::Join(join) => is_true(m, &join.condition).await? || pad(m, join),
                 Relation::Map(_, columns) => compute(m, columns).await.map(|()| true)?,
                 _ => true,
             };
-            if !qualifies {
-                return Ok(false);
-            }
         }
-        Ok(true)
+        Ok(qualifies)
+    }
+
+    /// Returns true if the locked row is on the nullable side of an outer join. Only the target of MERGE can be there,
+    /// and its source row then has no match.
+    fn can_pad_locked_row(&self, join: &Join) -> bool {
+        nullable_input(join).is_some_and(|input| self.operators.iter().any(|own| std::ptr::eq(*own, input)))
     }
 
     /// Restores the registers that the relation has written, before it moves to its next row.
@@ -223,11 +232,15 @@ impl<'a> Recheck<'a> {
 /// Replaces a row that no longer matches with NULLs, if the join is an outer one. As in PostgreSQL, it looks for no
 /// other match.
 fn pad(m: &mut Machine<'_>, join: &Join) -> bool {
-    let nullable = match join.kind {
-        JoinKind::Left => &join.right,
-        JoinKind::Right => &join.left,
-        JoinKind::Inner | JoinKind::Full => return false,
-    };
+    let Some(nullable) = nullable_input(join) else { return false };
     m.set_row(&nullable.written_columns(), &[]);
     true
+}
+
+fn nullable_input(join: &Join) -> Option<&Relation> {
+    match join.kind {
+        JoinKind::Left => Some(&*join.right),
+        JoinKind::Right => Some(&*join.left),
+        JoinKind::Inner | JoinKind::Full => None,
+    }
 }

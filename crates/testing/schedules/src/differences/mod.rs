@@ -9,7 +9,7 @@ pub use case::Case;
 
 use crate::history::{Event, Layout, Outcome};
 use crate::schedule::schema::{PLAIN_UNIQUE, TableId};
-use crate::schedule::statement::{Change, Condition, Ddl, Input, Isolation, Join, Nesting, Statement, Targets, Wait};
+use crate::schedule::statement::{Change, Condition, Ddl, Input, Isolation, Join, Statement, Targets, Wait};
 
 const MANUAL: &str = "docs/reference/differences.md";
 const RARE_DIFFERENCES: &str = "tests/slt/README.md";
@@ -182,10 +182,8 @@ fn restarts(case: &Case<'_>) -> bool {
     }
     let is_subquery = |join: &Join| !matches!(join.form, Input::Table | Input::Values(_));
     let restarts_after_any_change = match &event.statement {
-        Statement::Merge(_) => true,
-        Statement::Change(Change { nesting: Nesting::With | Nesting::Logged, .. }) => true,
         Statement::Change(Change { targets: Targets::Matching(Some(source), _), .. }) if is_subquery(source) => true,
-        Statement::Change(_) => case.schedule.sessions[event.session].prefers_batch_executor(),
+        Statement::Change(_) | Statement::Merge(_) => case.schedule.sessions[event.session].prefers_batch_executor(),
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && join.form != Input::Table))
         }

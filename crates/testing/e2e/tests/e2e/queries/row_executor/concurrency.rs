@@ -238,15 +238,30 @@ fn blocked_change_rechecks_only_its_rows(deployment: &Deployment<'_>) {
     let mut client = deployment.create_table("tasks", 3);
     deployment.create_table("rates", 3);
     let change = "UPDATE tasks SET n = CASE id WHEN 1 THEN 1 WHEN 2 THEN 9 ELSE 0 END; UPDATE rates SET n = 500";
+    let reset = "DELETE FROM tasks; INSERT INTO tasks VALUES (1, 0), (2, 0), (3, 9); UPDATE rates SET n = 100";
     for (sql, expected) in [
         ("UPDATE tasks t SET n = t.n + 10 WHERE t.n < 5", "1,11"),
         ("UPDATE tasks t SET n = t.n + r.n FROM rates r WHERE r.id = t.id AND t.n < 5", "1,101"),
         ("UPDATE tasks t SET n = t.n + (SELECT max(n) FROM rates) WHERE t.n < 5", "1,101"),
         ("DELETE FROM tasks t USING rates r WHERE r.id = t.id AND t.n < 5", "1,1"),
+        (
+            "WITH w AS (UPDATE tasks SET n = n + 10 WHERE n < 5 RETURNING *)
+             UPDATE rates t SET n = t.n + w.n FROM w WHERE w.id = t.id",
+            "1,511",
+        ),
     ] {
-        run(&mut client, "UPDATE tasks SET n = CASE id WHEN 3 THEN 9 ELSE 0 END; UPDATE rates SET n = 100");
+        run(&mut client, reset);
         assert_eq!(deployment.run_blocked(change, &format!("{sql} RETURNING t.id, t.n")), [expected], "{sql}");
     }
+
+    // The source of task 2 loses its match during the wait, and that of task 3 has none in the snapshot.
+    run(&mut client, reset);
+    deployment.run_blocked(
+        change,
+        "MERGE INTO tasks t USING rates r ON t.id = r.id AND t.n < 5
+         WHEN MATCHED THEN UPDATE SET n = t.n + r.n WHEN NOT MATCHED THEN INSERT VALUES (r.id + 10, r.n)",
+    );
+    assert_eq!(rows(&mut client, "SELECT * FROM tasks ORDER BY id"), ["1,101", "2,9", "3,0", "12,100", "13,100"]);
 }
 
 fn cursor_over_a_view_sees_the_new_version(deployment: &Deployment<'_>) {
