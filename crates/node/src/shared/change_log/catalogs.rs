@@ -62,6 +62,10 @@ pub(super) fn write(
 }
 
 /// Reads the catalog of the record with a stamp. `last` holds the catalog that was read before, with its chain.
+///
+/// # Errors
+/// `DataCorrupted` if it is missing. Before a reader reports that, it must check that it still holds its slot or is
+/// still the coordinator, because the catalogs are kept only for such readers.
 pub(super) fn read(
     branch: &dyn Branch,
     log: RelationId,
@@ -69,7 +73,6 @@ pub(super) fn read(
     position: Option<ChainPosition>,
     last: &mut Option<(Stamp, Catalog)>,
 ) -> Result<Catalog> {
-    // The catalogs vanish under a reader whose slot is invalidated, or whose node is no longer the coordinator.
     let missing = || Error::new(ErrorKind::DataCorrupted, format!("the change log has no catalog with stamp {stamp}"));
     let (chain, version) = position.map_or((stamp, CatalogVersion(0)), |own| (own.chain, own.version));
     let mut catalog: Catalog = match last.take() {

@@ -404,7 +404,13 @@ impl ChangeCapture for CaptureService {
 
     async fn catalog(&self, status: &LogStatus, stamp: Stamp) -> Result<Catalog> {
         let home = self.node.home.branch().await?;
-        records::catalog(&*home, self.log_of(status)?, stamp, &mut self.last_catalog.lock())
+        let catalog = records::catalog(&*home, self.log_of(status)?, stamp, &mut self.last_catalog.lock());
+        if catalog.is_err() {
+            // The catalog may have been deleted by a later coordinator, or because the archive was turned off.
+            self.node.role.confirm_coordinator(self.epoch()?).await?;
+            self.log_of(status)?;
+        }
+        catalog
     }
 
     async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {
