@@ -244,7 +244,11 @@ fn exact(cx: &mut Context<'_>, function: query::Aggregate, value: &Value, collec
 
 fn quotient(cx: &Context<'_>, sum: Value, count: &Value) -> Option<Value> {
     match sum.codec.ty {
-        TypeId::FLOAT8 => apply(cx, "float8div", vec![sum.clone(), Value { expr: count.cast(sum.form()), ..sum }]),
+        TypeId::FLOAT8 => {
+            // Unlike a sum, an average starts at 0 and not at -0.
+            let dividend = Value { expr: sum.expr.clone() + lit(0_f64), ..sum.clone() };
+            apply(cx, "float8div", vec![dividend, Value { expr: count.cast(sum.form()), ..sum }])
+        }
         TypeId::INT8 => quotient(cx, decimal::from_integer(&sum), count),
         _ => apply(cx, "numeric_div", vec![sum, decimal::from_integer(count)]),
     }

@@ -4,6 +4,7 @@ mod accelerate;
 mod arithmetic;
 mod connective;
 mod decimal;
+mod float_sum;
 mod like;
 mod min_max;
 pub(crate) mod numbers;

@@ -3,6 +3,7 @@
 //! Invariant: a sum cannot wrap around. `smallint` and `integer` are summed as `bigint`, and `bigint` as `numeric`,
 //! whose overflow is an error.
 
+use super::float_sum::{FloatSum, FloatSums};
 use crate::read::external;
 use atoll_model::{Error, ErrorKind};
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
@@ -175,6 +176,9 @@ impl AggregateUDFImpl for ExactSum {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if *args.return_type() == DataType::Float64 && !args.is_distinct {
+            return Ok(Box::new(FloatSum::default()));
+        }
         let inner = self.inner.accumulator(args)?;
         Ok(Box::new(CheckedAccumulator(inner, Magnitude::default())))
     }
@@ -188,6 +192,9 @@ impl AggregateUDFImpl for ExactSum {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        if *args.return_type() == DataType::Float64 {
+            return Ok(Box::new(FloatSums::default()));
+        }
         let inner = self.inner.create_groups_accumulator(args)?;
         Ok(Box::new(CheckedAccumulator(inner, Magnitude::default())))
     }

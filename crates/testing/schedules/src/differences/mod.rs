@@ -41,7 +41,6 @@ static SEVERAL_ERRORS: Difference =
     harmless(RARE_DIFFERENCES, "A statement with several errors can report another one", reports_another_error);
 
 static DIFFERENCES: &[Difference] = &[
-    harmless(RARE_DIFFERENCES, "The batch executor returns 0 for a `sum` whose values are all", loses_sign_of_sum),
     diverging(MANUAL, "`ON CONFLICT DO UPDATE` checks the existing row against the policies before", |case| {
         let has_filter = case.event.statement.on_conflict().is_some_and(|conflict| !conflict.filter.is_empty());
         has_filter && case.event.subject_error() == Some("42501")
@@ -209,16 +208,6 @@ fn reports_another_error(case: &Case<'_>) -> bool {
         _ => ["21", "22", "23"].contains(&&sqlstate[..2]),
     };
     case.event.reference_error().is_some_and(is_about_row) && case.event.subject_error().is_some_and(is_about_row)
-}
-
-fn loses_sign_of_sum(case: &Case<'_>) -> bool {
-    let (Some(Outcome::Success { rows: expected, .. }), Some(Outcome::Success { rows: found, .. })) =
-        (&case.event.reference, &case.event.subject)
-    else {
-        return false;
-    };
-    let is_sum = case.event.statement.query().is_some_and(|select| select.output.contains("sum("));
-    is_sum && expected.concat().strip_suffix("-0").is_some_and(|rest| found.concat() == format!("{rest}0"))
 }
 
 /// Returns the table whose definition a statement changes.
