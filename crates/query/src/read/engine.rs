@@ -91,14 +91,14 @@ impl Engine {
     /// Plans the operators of a localized plan on this node.
     pub(crate) async fn plan(&self, localized: LocalizedPlan, interrupt: &Interrupt) -> Result<PhysicalPlan> {
         let localized = Arc::new(localized);
-        let operators = match (self.workspace.create_physical_plan(&localized.plan).await, &localized.fallback) {
+        let operators = match (self.workspace.plan_operators(&localized.plan).await, &localized.fallback) {
             // Fall back to the plan without pushdown. DataFusion mishandles some orderings over a union: it drops one
             // of two sort keys that are equal in every branch, and then rejects its own plan as unsorted.
             (Err(error), Some(fallback)) => {
                 tracing::debug!(%error, "could not plan query with pushdown to sites, planning without it");
                 self.workspace.create_physical_plan(fallback).await?
             }
-            (planned, _) => planned?,
+            (planned, _) => planned.map_err(map_error)?,
         };
         interrupt.check()?;
         Ok(PhysicalPlan { localized, operators, estimates: OperatorEstimates::default(), execution: None, views: None })

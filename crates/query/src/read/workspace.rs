@@ -152,11 +152,19 @@ impl Workspace {
     /// # Errors
     /// `NotSupported` if DataFusion cannot execute the plan.
     pub(super) async fn create_physical_plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+        self.plan_operators(plan).await.map_err(map_error)
+    }
+
+    /// Like [`Workspace::create_physical_plan`], for a caller that has another plan. A failure is then no defect.
+    pub(super) async fn plan_operators(
+        &self,
+        plan: &LogicalPlan,
+    ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
         // A routine that needs this executor is not short. The work of the plan's own tasks would not count for it.
         effort::add_steps(effort::MILLISECOND);
         let state = if reads_few_rows(plan) { &*self.state } else { &*self.parallel_state };
-        let rewritten = super::connectives::hide_boolean_ordering(plan).map_err(map_error)?;
-        let plan = &super::zeros::normalize_sort_keys(rewritten.unwrap_or_else(|| plan.clone())).map_err(map_error)?;
+        let rewritten = super::connectives::hide_boolean_ordering(plan)?;
+        let plan = &super::zeros::normalize_sort_keys(rewritten.unwrap_or_else(|| plan.clone()))?;
         let planner = state.query_planner();
         let planned = match planner.create_physical_plan(plan, state).await {
             Err(error) => {
@@ -170,7 +178,7 @@ impl Workspace {
             }
             planned => planned,
         };
-        planned.and_then(operators::install).map_err(map_error)
+        planned.and_then(operators::install)
     }
 
     /// Starts executing a physical plan.

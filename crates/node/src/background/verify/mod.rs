@@ -307,7 +307,7 @@ impl<'t> Verifier<'t> {
         else {
             return Ok(None);
         };
-        let missing = || Error::internal(format!("fragment {id} of table \"{}\" cannot be read", parent.name));
+        let missing = || Error::internal(format!("table \"{}\" has no fragment {id}", parent.name));
         let parent_index = parent.fragment_position(*id).ok_or_else(missing)?;
         let mut sites = parent.fragments[parent_index].replicas.clone();
         sites.sort_by_key(|site| *site != checked_replica.replica.site);
@@ -317,7 +317,8 @@ impl<'t> Verifier<'t> {
                 return Ok(Some(ParentReplica { replica, branch: open.branch.clone() }));
             }
         }
-        Err(missing())
+        let message = format!("fragment {id} of table \"{}\" cannot be read", parent.name);
+        Err(Error::new(ErrorKind::SiteUnavailable, message))
     }
 
     /// Compares the replicas of a fragment with a reference replica, which has the most common digest.

@@ -468,7 +468,8 @@ impl StagedCommit {
                 match site.finish(name, true).await? {
                     FinishOutcome::Resolved => Ok(wall_clock()),
                     FinishOutcome::Missing => {
-                        Err(Error::internal(format!("prepared transaction {name} was resolved by another session")))
+                        let message = format!("prepared transaction {name} was resolved by another session");
+                        Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
                     }
                 }
             };
