@@ -31,6 +31,17 @@ fn of_ticks(ticks: u64, random: u128) -> Uuid {
     Uuid::from_u128((millis << TIME_SHIFT) | VERSION | (fraction << 64) | random)
 }
 
+fn ticks_of(uuid: Uuid) -> u64 {
+    let (high, _) = uuid.as_u64_pair();
+    ((high >> (TIME_SHIFT - 64)) << FRACTION_BITS) | (high & ((1 << FRACTION_BITS) - 1))
+}
+
+/// Generates a UUID that is greater than `previous`, which may come from a clock that was ahead of this one.
+pub fn next_after(previous: Uuid) -> Uuid {
+    let next = next();
+    if next > previous { next } else { of_ticks(ticks_of(previous) + 1, next.as_u128() & u128::from(u64::MAX)) }
+}
+
 /// Generates the next UUID.
 pub fn next() -> Uuid {
     let now = ticks(clock::now());

@@ -8,7 +8,7 @@ use crate::ddl::public_name;
 use crate::jobs::internal::{Parameter, finish_transaction, run};
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
-use atoll_model::{Changefeed, EVENT_ID, Error, ErrorKind, Result, SqlType, Value};
+use atoll_model::{Changefeed, EVENT_ID, Result, SqlType, Value};
 use atoll_ports::broker::NewRecord;
 use atoll_ports::changefeed::FeedProgress;
 use atoll_query::broker::feeds;
@@ -19,6 +19,7 @@ use atoll_sql::syntax::tree::Select;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use uuid::Uuid;
 
 /// Publishes events and replaces the progress `old` with `new`.
 ///
@@ -48,7 +49,7 @@ pub(super) fn publish<'a>(
                     broker.send_without_gaps(&topic.name, records(events, feed.tombstones)).await
                 }
                 None => {
-                    let ids = event_ids(events.len(), old.last_event.as_ref())?;
+                    let ids = event_ids(events.len(), old.last_event.as_deref());
                     new.last_event = ids.last().cloned();
                     feeds::write(&*txn, feed.id, &new).await?;
                     insert(&mut session, &events_table(&txn, feed.topic)?.name, events, ids).await
@@ -74,13 +75,14 @@ fn records(events: Vec<Envelope>, has_tombstones: bool) -> Vec<NewRecord> {
     records
 }
 
-fn event_ids(count: usize, last: Option<&String>) -> Result<Vec<String>> {
-    let ids: Vec<String> = (0..count).map(|_| uuids::next().to_string()).collect();
-    if ids.first() <= last {
-        return Err(Error::new(ErrorKind::NotInPrerequisiteState, "the clock is behind the changefeed's last event")
-            .hint("The changefeed continues when the coordinator's clock has passed that event."));
-    }
-    Ok(ids)
+/// Returns ascending IDs after `last`, even if that comes from a coordinator whose clock was ahead.
+fn event_ids(count: usize, last: Option<&str>) -> Vec<String> {
+    let mut previous = last.and_then(|last| Uuid::parse_str(last).ok()).unwrap_or_default();
+    let next_id = |_: usize| {
+        previous = uuids::next_after(previous);
+        previous.to_string()
+    };
+    (0..count).map(next_id).collect()
 }
 
 /// Runs `INSERT INTO topic (…) SELECT unnest($1), …`.
@@ -100,4 +102,20 @@ async fn insert(session: &mut SqlSession, topic: &str, events: Vec<Envelope>, id
     let names = Changefeed::TOPIC_COLUMNS.map(|(name, _)| name).into_iter().chain([EVENT_ID]);
     let insert = build::insert(public_name(topic), names, Select { targets, ..Select::default() }.into());
     run(session, insert.into(), &parameters).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_model::clock;
+
+    #[test]
+    fn events_follow_one_from_a_clock_that_was_ahead() {
+        let future = clock::now() + 3_600_000_000;
+        let last = uuids::min_for_time(future);
+        let ids = event_ids(5000, Some(&last));
+        assert!(last < ids[0] && ids.is_sorted_by(|a, b| a < b));
+        assert!(ids[4999] < uuids::min_for_time(future + 2000), "the IDs advance no more than necessary");
+        assert!(event_ids(1, None)[0] < last, "other IDs still follow the clock");
+    }
 }
