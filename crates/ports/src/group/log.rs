@@ -151,6 +151,10 @@ pub enum LogCommand {
     DropTable,
     /// Clears the [`UNSURE_BIT`]. Send it only to a member that has reported that bit.
     Confirm,
+    /// Deletes the keys of a fragment. That need not be durable before `Remove`. Release 0.5.0 lacks this command.
+    Purge(FragmentId),
+    /// Removes the member's log and its own keys, which ends the seal. Release 0.5.0 lacks this command.
+    Remove,
 }
 
 /// The response to a [`LogRequest`].

@@ -24,6 +24,7 @@ use atoll_ports::group::{
     Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES, UNSURE_BIT,
 };
 use atoll_ports::task::{self, TaskError, TaskScope};
+use atoll_storage::kv::Priority;
 use atoll_storage::log::{LogChange, LogId, StoredLog};
 use atoll_storage::{Store, Txn, TxnOptions};
 use bytes::Bytes;
@@ -36,6 +37,9 @@ use tokio::sync::{Mutex as AsyncMutex, watch};
 
 /// How long [`LogCommand::Apply`] waits for the applier.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The epoch of a write that the member's own fence protects. The store never rejects it.
+const ANY_EPOCH: u64 = 0;
 
 /// What the applier keeps between steps.
 #[derive(Default)]
@@ -150,6 +154,14 @@ impl Member {
             }
             LogCommand::DropTable => self.exclusively(fence, self.clone().drop_table()).await,
             LogCommand::Confirm => self.write_log(fence, |_, _| Ok(LogChange::Confirm)).await,
+            LogCommand::Purge(fragment) => {
+                let member = self.clone();
+                self.exclusively(fence, async move { member.purge_rows(fragment.0, Priority::default()).await }).await
+            }
+            LogCommand::Remove => {
+                let member = self.clone();
+                self.exclusively(fence, async move { member.remove_contents(ANY_EPOCH).await }).await
+            }
         };
         outcome.map(|()| self.progress.borrow().position())
     }

@@ -5,7 +5,7 @@
 
 use super::progress::Progress;
 use super::promise::Promise;
-use super::{Applier, Member, blocking, task_error};
+use super::{ANY_EPOCH, Applier, Member, blocking, task_error};
 use atoll_model::{FragmentId, Result};
 use atoll_ports::group::{Applied, Blob, Fence};
 use atoll_ports::task::delay_point;
@@ -72,20 +72,25 @@ impl Member {
         let task = workers.spawn(async move {
             let _guard = self.seal_lock.lock().await;
             self.store.check_epoch(epoch)?;
-            let _applier = self.stop_applier().await;
-            self.store_position(None, &[]).await?;
-            self.keys.purge(&self.store, epoch).await?;
-            self.store.sync().await?;
-            let removed = self.store.log().write(self.id, |_| Ok(LogChange::Remove)).await;
-            self.progress.send_replace(Progress::default());
-            removed.map(drop)
+            self.remove_contents(epoch).await
         });
         task.await.map_err(task_error)?
     }
 
+    /// Removes the log and the member's own keys. The caller must hold `seal_lock`.
+    pub(super) async fn remove_contents(&self, epoch: u64) -> Result<()> {
+        let _applier = self.stop_applier().await;
+        self.store_position(None, &[]).await?;
+        self.keys.purge(&self.store, epoch).await?;
+        self.store.sync().await?;
+        let removed = self.store.log().write(self.id, |_| Ok(LogChange::Remove)).await;
+        self.progress.send_replace(Progress::default());
+        removed.map(drop)
+    }
+
     /// Deletes the keys of a fragment, without syncing the store.
     pub(super) async fn purge_rows(&self, fragment: u32, priority: Priority) -> Result<()> {
-        self.store.purge_fragment_with(&self.keys.space, fragment, 0, priority).await?;
+        self.store.purge_fragment_with(&self.keys.space, fragment, ANY_EPOCH, priority).await?;
         self.store.reset_size(&self.keys.space, fragment);
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use atoll_model::{FragmentId, Result, SiteId};
-use atoll_ports::group::{Blob, LogRequest, LogResponse, MemberId, MemberWatch};
+use atoll_ports::group::{Blob, LogCommand, LogRequest, LogResponse, MemberId, MemberWatch};
 use atoll_ports::task::TaskScope;
 use atoll_storage::TxnOptions;
 use parking_lot::Mutex;
@@ -55,6 +55,12 @@ impl Members {
                 member.seal(fence).await?;
                 self.inspect_member(member).await
             }
+            LogRequest::Fenced(fence, LogCommand::Remove) => {
+                let position = member.execute(fence, LogCommand::Remove).await?;
+                drop(member);
+                self.close_if_unused(id);
+                Ok(LogResponse::Done(position))
+            }
             LogRequest::Fenced(fence, command) => member.execute(fence, command).await.map(LogResponse::Done),
             LogRequest::LastLost => {
                 Ok(LogResponse::LastLost(member.store.log().unsure(member.id).unwrap_or_default().last_lost))
@@ -84,8 +90,12 @@ impl Members {
             return MemberKeys::new(&self.storage, id)?.purge(&self.storage.store, epoch).await;
         }
         self.member(id)?.remove(epoch).await?;
-        self.open.lock().retain(|other, member| *other != id || !member.is_unused());
+        self.close_if_unused(id);
         Ok(())
+    }
+
+    fn close_if_unused(&self, id: MemberId) {
+        self.open.lock().retain(|other, member| *other != id || !member.is_unused());
     }
 
     pub(super) fn member(&self, id: MemberId) -> Result<Arc<Member>> {

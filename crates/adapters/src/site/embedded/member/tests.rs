@@ -283,6 +283,28 @@ async fn only_a_purge_of_the_group_removes_the_member() -> TestResult {
 }
 
 #[tokio::test]
+async fn late_purge_spares_a_member_that_was_rebuilt() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::create(dir.path()).await?;
+    fixture.insert(1)?.0.commit().await?;
+    let purges = [LogCommand::Purge(FragmentId(FRAGMENT)), LogCommand::Remove];
+    for purge in purges.clone() {
+        fixture.run(purge).await?;
+    }
+    assert_eq!(fixture.rows()?, (vec![], 0));
+    assert_eq!(fixture.state(LogRequest::Inspect).await?, LogState::default());
+
+    let rebuilt = fixture.state(LogRequest::Seal(Fence { session: 2, ..FENCE })).await?;
+    fixture.insert(2)?.0.commit().await?;
+    for purge in purges {
+        assert_eq!(error_kind(fixture.run(purge).await), Some(ErrorKind::SiteUnavailable));
+    }
+    assert_eq!(fixture.rows()?, (vec![2], 1));
+    assert_eq!(fixture.state(LogRequest::Inspect).await?, rebuilt);
+    Ok(())
+}
+
+#[tokio::test]
 async fn commits_of_one_batch_keep_their_own_times() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::create(dir.path()).await?;

@@ -62,6 +62,8 @@ impl GroupDraft<'_> {
         let result = check_distinct_databases(&without_log).await;
         // Some servers keep a table even if the transaction that created it rolls back, so drop the log tables that the
         // check created. If that fails, a leftover table is replaced when a table with the same name is next created.
+        // An embedded site keeps nothing, and a delayed purge could remove it once it has become a member.
+        without_log.retain(|member| !member.is_embedded());
         join_all(without_log.iter().map(|member| member.store.purge())).await;
         result
     }

@@ -18,6 +18,7 @@ use crate::sites::groups::replication::driver::{Driver, DriverState, MemberState
 use crate::sites::groups::replication::member::Member;
 use crate::sites::groups::replication::replay::MemberReplicas;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, probes};
+use atoll_ports::cluster::Release;
 use atoll_ports::digest::whole_rows;
 use atoll_ports::group::{LogCommand, PhysicalRequest};
 use atoll_ports::pacing::Pacer;
@@ -118,8 +119,17 @@ pub(crate) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
     super::apply::abort_leftover_prepared(driver, member).await?;
     let definitions = member.log().definitions().await?;
     let implicit = member.decision_replica().map(|replica| replica.fragment);
-    for fragment in definitions.into_iter().map(|(fragment, _)| fragment).chain(implicit).collect::<Vec<_>>() {
-        // A member's promise to reject older epochs does not apply to purges, so check this node's lease instead.
+    let fragments: Vec<_> = definitions.into_iter().map(|(fragment, _)| fragment).chain(implicit).collect();
+    let has_fenced_purges = driver.setup.node.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_6));
+    if let Some(log) = member.node_log.as_ref().filter(|_| has_fenced_purges) {
+        // A request can outlive this driver. The fence keeps it from deleting what a later rebuild has copied.
+        for fragment in fragments {
+            log.execute(driver.epoch, LogCommand::Purge(fragment)).await?;
+        }
+        return log.execute(driver.epoch, LogCommand::Remove).await.map(drop);
+    }
+    for fragment in fragments {
+        // A member's promise to reject older epochs does not apply to these purges, so check this node's lease instead.
         driver.setup.confirm_lease().await?;
         member.site.purge(fragment).await?;
     }
