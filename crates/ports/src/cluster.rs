@@ -12,8 +12,8 @@ pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
-    FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, SharedLock, TableLock, Transaction,
-    UniqueLookup,
+    FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, OnConflict, SharedLock, TableLock,
+    Transaction, UniqueLookup,
 };
 
 use crate::branch_options::Isolation;

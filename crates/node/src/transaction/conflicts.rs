@@ -14,8 +14,8 @@ use super::savepoints::Savepoints;
 use super::unique_search::UniqueSearch;
 use crate::sites::route::{self, missing_fragment_error};
 use atoll_model::{ColumnMask, IndexId, Result, Row, Table, Value, probes};
-use atoll_ports::cluster::{FoundRow, UniqueLookup};
-use atoll_ports::site::{Branch, LockMode, LockWait, Replica};
+use atoll_ports::cluster::{FoundRow, OnConflict, UniqueLookup};
+use atoll_ports::site::{Branch, Isolation, LockMode, LockWait, Replica};
 use atoll_ports::task::delay_point;
 use atoll_ports::work::try_join_all;
 use std::collections::BTreeMap;
@@ -31,6 +31,8 @@ pub(super) struct ConflictLookup<'a> {
     pub(super) index: Option<IndexId>,
     pub(super) values: &'a [Value],
     pub(super) row_lock: Option<LockMode>,
+    /// False if the lookup releases its locks once it has found a row.
+    pub(super) keeps_locks: bool,
     pub(super) needed: ColumnMask,
 }
 
@@ -42,16 +44,38 @@ enum Attempt {
 }
 
 impl RowLocker<'_> {
+    /// Returns the lock that a conflicting row needs besides that of its unique values.
+    ///
+    /// Only the lock on a value of the primary key protects the row. Above READ COMMITTED, the row lock also rejects a
+    /// version that the snapshot does not see.
+    pub(super) fn row_lock(&self, action: OnConflict, has_secondary_index: bool) -> Option<LockMode> {
+        let checks_version = self.branches.options.isolation != Isolation::ReadCommitted;
+        match action {
+            OnConflict::Skip => checks_version.then_some(LockMode::KeyShared),
+            OnConflict::Update => (checks_version || has_secondary_index).then_some(LockMode::NoKeyExclusive),
+        }
+    }
+
+    /// Returns true if a conflicting row stays locked. A change of a skipped row would fail a serializable transaction.
+    pub(super) fn keeps_locks(&self, action: OnConflict) -> bool {
+        action == OnConflict::Update || self.branches.options.isolation == Isolation::Serializable
+    }
+
     /// See [`Transaction::find_conflict`](atoll_ports::cluster::Transaction::find_conflict).
     pub(super) async fn find_conflict(&self, lookup: ConflictLookup<'_>) -> Result<FoundRow> {
         // The lock on a value of the primary key is that of its row.
         let has_several_locks = lookup.index.is_some() || lookup.table.global_index(None).is_some();
         let max_restarts = probes::threshold("upsert: restarts of a lookup", 1, MAX_RESTARTS);
         for restarts in 0..=max_restarts {
-            let may_release = has_several_locks && restarts < max_restarts;
+            let may_release = (has_several_locks || !lookup.keeps_locks) && restarts < max_restarts;
             let mut held = if may_release { self.branches.savepoints_for(1) } else { Savepoints::new(false) };
             match self.attempt(lookup, &mut held).await? {
-                Attempt::Final(found) => return Ok(found),
+                Attempt::Final(found) => {
+                    if found.is_some() && !lookup.keeps_locks {
+                        held.undo();
+                    }
+                    return Ok(found);
+                }
                 Attempt::Outdated if held.is_enabled() => {
                     probes::rare("upsert: the row has lost its values during the lookup");
                     held.undo();
@@ -80,12 +104,7 @@ impl RowLocker<'_> {
         let Some((position, row)) = self.search(lookup, &fragments, held).await? else {
             return Ok(if has_entry { Attempt::Outdated } else { Attempt::Final(None) });
         };
-        let Some(mode) = row_lock else {
-            if index.is_some() {
-                held.undo();
-            }
-            return Ok(Attempt::Final(Some((position, row))));
-        };
+        let Some(mode) = row_lock else { return Ok(Attempt::Final(Some((position, row)))) };
         let columns = unique_columns(table, index)?;
         let has_values = |latest: &Row| {
             columns.iter().filter_map(|column| table.position(*column)).all(|at| latest[at].matches(&row[at]))
@@ -175,7 +194,7 @@ impl RowLocker<'_> {
         &self,
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
-        row_lock: Option<LockMode>,
+        action: OnConflict,
         needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>> {
         if !self.branches.has_remote_fragment(table) {
@@ -183,10 +202,9 @@ impl RowLocker<'_> {
         }
         // The phases count their own rows.
         let mut held = self.branches.savepoints_for(0);
+        let row_lock = self.row_lock(action, lookups.iter().any(|(index, _)| index.is_some()));
         let found = self.try_phases(table, lookups, row_lock, needed, &mut held).await?;
-        let needs_no_lock = |found: &Vec<FoundRow>| {
-            row_lock.is_none() && lookups.iter().zip(found).all(|((index, _), row)| index.is_some() && row.is_some())
-        };
+        let needs_no_lock = |found: &Vec<FoundRow>| !self.keeps_locks(action) && found.iter().all(Option::is_some);
         if found.as_ref().is_none_or(needs_no_lock) {
             held.undo();
         }

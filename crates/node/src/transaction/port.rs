@@ -22,8 +22,8 @@ use atoll_model::{
 };
 use atoll_ports::calls::{CallCommit, CallOutcome, CallStatement};
 use atoll_ports::cluster::{
-    DeferredTrigger, FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, ParentChanges, ReplicaAccess,
-    RowRules, SharedLock, SnapshotAt, SnapshotId, SnapshotIds, TableLock, Transaction, TransactionInfo,
+    DeferredTrigger, FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, OnConflict, ParentChanges,
+    ReplicaAccess, RowRules, SharedLock, SnapshotAt, SnapshotId, SnapshotIds, TableLock, Transaction, TransactionInfo,
     TransactionState, UniqueLookup,
 };
 use atoll_ports::counters::TransactionCounters;
@@ -422,13 +422,13 @@ impl Transaction for Txn {
         &self,
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
-        row_lock: Option<LockMode>,
+        action: OnConflict,
         needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>> {
         let locker = self.row_locks();
         self.node
             .deadlocks()
-            .with_deadlock_detection(self.id, locker.try_find_unique(table, lookups, row_lock, needed))
+            .with_deadlock_detection(self.id, locker.try_find_unique(table, lookups, action, needed))
             .await
     }
 
@@ -438,7 +438,10 @@ impl Transaction for Txn {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
-        self.find_conflict(table, index, values, None, ColumnMask::ALL).await
+        let locker = self.row_locks();
+        let needed = ColumnMask::ALL;
+        let lookup = ConflictLookup { table, index, values, row_lock: None, keeps_locks: index.is_none(), needed };
+        self.node.deadlocks().with_deadlock_detection(self.id, locker.find_conflict(lookup)).await
     }
 
     async fn find_conflict(
@@ -446,14 +449,15 @@ impl Transaction for Txn {
         table: &Arc<Table>,
         index: Option<IndexId>,
         values: &[Value],
-        row_lock: Option<LockMode>,
+        action: OnConflict,
         needed: ColumnMask,
     ) -> Result<FoundRow> {
+        let locker = self.row_locks();
+        let row_lock = locker.row_lock(action, index.is_some());
         if row_lock.is_some() {
             self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
         }
-        let locker = self.row_locks();
-        let lookup = ConflictLookup { table, index, values, row_lock, needed };
+        let lookup = ConflictLookup { table, index, values, row_lock, keeps_locks: locker.keeps_locks(action), needed };
         self.node.deadlocks().with_deadlock_detection(self.id, locker.find_conflict(lookup)).await
     }
 

@@ -31,6 +31,15 @@ pub type UniqueLookup = (Option<IndexId>, Vec<Value>);
 /// The row that a [`UniqueLookup`] has found, if any, with the position of its fragment.
 pub type FoundRow = Option<(usize, Row)>;
 
+/// What the caller of a [`UniqueLookup`] does with a row that it finds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OnConflict {
+    /// It ignores the row, which need not stay locked.
+    Skip,
+    /// It may update the row, which stays locked.
+    Update,
+}
+
 /// The mode of a table lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TableLock {
@@ -490,7 +499,8 @@ pub trait Transaction: Send + Sync {
         values: &[Value],
     ) -> Result<Option<(usize, Row)>>;
 
-    /// Like [`Transaction::find_unique`], for ON CONFLICT. With `row_lock`, it also locks the row that it returns.
+    /// Like [`Transaction::find_unique`], for ON CONFLICT. Above `ReadCommitted`, it rejects a row that has changed
+    /// since the snapshot.
     ///
     /// # Errors
     /// As `lock`.
@@ -499,7 +509,7 @@ pub trait Transaction: Send + Sync {
         table: &Arc<Table>,
         index: Option<IndexId>,
         values: &[Value],
-        row_lock: Option<LockMode>,
+        action: OnConflict,
         needed: ColumnMask,
     ) -> Result<FoundRow>;
 
@@ -512,7 +522,7 @@ pub trait Transaction: Send + Sync {
         &self,
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
-        row_lock: Option<LockMode>,
+        action: OnConflict,
         needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>>;
 

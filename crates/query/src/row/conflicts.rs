@@ -12,7 +12,7 @@ use super::prefetched::Prefetched;
 use super::stored_table::StoredTable;
 use crate::{datums, row_id};
 use atoll_model::{ColumnMask, Exclusion, Index, RelationId, Result, Row, Table, Value, hash_values};
-use atoll_ports::cluster::{Cluster, Transaction, UniqueLookup};
+use atoll_ports::cluster::{Cluster, OnConflict, Transaction, UniqueLookup};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, UniqueKey};
 use atoll_sql::eval::{RowId, StoredRow};
@@ -27,13 +27,12 @@ enum Conflict {
     Buffered(RowId),
     /// The position of the fragment, and a row that an exclusion constraint has found.
     Excluding((usize, Row)),
-    /// The same for a row that has its [row lock](Conflicts::row_lock).
+    /// The same for a row that has all the locks that it needs.
     Locked((usize, Row)),
 }
 
 pub(super) struct Conflicts {
-    /// True if the statement has DO UPDATE.
-    updates: bool,
+    action: OnConflict,
     /// The positions that are needed in a conflicting row.
     needed: ColumnMask,
     /// The rows that the statement has inserted or updated, by their table, a unique key and their value in it.
@@ -54,7 +53,7 @@ pub(super) struct Conflicts {
 impl Conflicts {
     pub(super) fn new(updates: bool, needed: ColumnMask) -> Self {
         Conflicts {
-            updates,
+            action: if updates { OnConflict::Update } else { OnConflict::Skip },
             needed,
             written: HashMap::new(),
             buckets: HashMap::new(),
@@ -108,11 +107,9 @@ impl Conflicts {
             self.prefetched.clear();
         }
         let mut lookups: Vec<UniqueLookup> = Vec::new();
-        let mut row_lock = None;
         for key in keys {
             let index = table.indexes.iter().find(|index| index.name == key.name);
             let id = index.map(|index| index.id);
-            row_lock = row_lock.or(self.row_lock(&*cx.txn, index));
             // A row whose values cannot be computed fails in its turn.
             for values in lookup_values(plan, cx, stored, key, index, rows).await.unwrap_or_default() {
                 if self.prefetched.get(table.id, id, &values).is_none() {
@@ -121,20 +118,20 @@ impl Conflicts {
             }
         }
         if !lookups.is_empty()
-            && let Some(found) = cx.txn.try_find_unique(table, &lookups, row_lock, self.needed).await?
+            && let Some(found) = cx.txn.try_find_unique(table, &lookups, self.action, self.needed).await?
         {
             lookups.into_iter().zip(found).for_each(|(lookup, found)| self.prefetched.insert(table.id, lookup, found));
         }
         Ok(())
     }
 
-    /// Returns the lock that a conflicting row needs besides that of its unique values.
-    ///
-    /// Only the lock on a value of the primary key protects the row. Above READ COMMITTED, the row lock also rejects a
-    /// version that the snapshot does not see.
-    fn row_lock(&self, txn: &dyn Transaction, index: Option<&Index>) -> Option<LockMode> {
-        let is_needed = (self.updates && index.is_some()) || txn.options().isolation != Isolation::ReadCommitted;
-        is_needed.then_some(if self.updates { LockMode::NoKeyExclusive } else { LockMode::KeyShared })
+    /// Returns the lock for a row that an exclusion constraint has found. Above READ COMMITTED, it rejects a version
+    /// that the snapshot does not see.
+    fn excluding_row_lock(&self, txn: &dyn Transaction) -> Option<LockMode> {
+        match self.action {
+            OnConflict::Skip => (txn.options().isolation != Isolation::ReadCommitted).then_some(LockMode::KeyShared),
+            OnConflict::Update => Some(LockMode::NoKeyExclusive),
+        }
     }
 
     /// Returns the latest row that conflicts with `row` under `key`.
@@ -158,7 +155,7 @@ impl Conflicts {
             None => return Ok(None),
             // The evaluator skips or rejects a row that it has written, so it needs no values.
             Some(Conflict::Buffered(id)) => return Ok(Some(StoredRow { id: Some(id), values: Vec::new() })),
-            Some(Conflict::Excluding(found)) => (found, self.row_lock(txn, index)),
+            Some(Conflict::Excluding(found)) => (found, self.excluding_row_lock(txn)),
             Some(Conflict::Locked(found)) => (found, None),
         };
         let keys = [table.key_of(&found)];
@@ -202,7 +199,7 @@ impl Conflicts {
         let id = index.map(|index| index.id);
         let found = match self.prefetched.get(table.id, id, values) {
             Some(found) => found.clone(),
-            None => txn.find_conflict(table, id, values, self.row_lock(txn, index), self.needed).await?,
+            None => txn.find_conflict(table, id, values, self.action, self.needed).await?,
         };
         Ok(found.map(Conflict::Locked))
     }

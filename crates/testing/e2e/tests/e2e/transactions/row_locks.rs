@@ -165,6 +165,7 @@ fn lookups_by_value_do_not_deadlock(server: &dyn Server, placement: &str, waits:
 
     // Skipping a row does not lock it, and a foreign key check does.
     run(&mut holder, "BEGIN; INSERT INTO coded VALUES (30, 1, 0) ON CONFLICT (code) DO NOTHING");
+    run(&mut holder, "INSERT INTO coded VALUES (20, 2, 0) ON CONFLICT (id) DO NOTHING");
     assert_blocked(&mut other, "DELETE FROM coded WHERE id = 20", false);
     run(&mut holder, "INSERT INTO uses VALUES (1)");
     assert_blocked(&mut other, "SELECT FROM coded WHERE id = 20 FOR UPDATE", true);
