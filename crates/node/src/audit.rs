@@ -3,10 +3,11 @@
 //!
 //! The checks assume that the process runs one cluster, and that no operator accepts a loss of data.
 
-use atoll_model::{CommitTime, SiteId, invariant};
+use atoll_model::{CatalogVersion, CommitTime, SiteId, invariant};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::site::PreparedName;
 use atoll_protocol::group::{Epoch, Index};
+use atoll_protocol::locks::Mode;
 use atoll_protocol::{Gid, Incarnation, TransactionId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,10 @@ pub(crate) struct Audit {
     departed: BTreeSet<Incarnation>,
     last_term: u64,
     last_coordinator: u64,
+    /// The users of each cluster-wide lock.
+    locks: BTreeMap<String, Vec<(Membership, Mode)>>,
+    /// The last catalog that all members have acknowledged.
+    catalog: Option<CatalogVersion>,
     timestamps: BTreeSet<u64>,
     last_stamp: Stamp,
     /// The stamp up to which the logged commits of all members were awaited.
@@ -74,6 +79,36 @@ impl Audit {
         invariant!(!was_superseded, "the lease of {member:?} ends before other nodes supersede it");
         self.last_term = self.last_term.max(member.term);
         self.last_coordinator = self.last_coordinator.max(member.coordinator.unwrap_or(0));
+    }
+
+    /// Records that a transaction has begun to use a cluster-wide lock.
+    pub(crate) fn record_lock(&mut self, resource: String, member: Membership, mode: Mode) {
+        let is_member = |user: Membership| user.term == member.term && !self.departed.contains(&user.me);
+        for (other, held) in self.locks.get(&resource).into_iter().flatten() {
+            let conflicts = other.me != member.me && (mode == Mode::Exclusive || *held == Mode::Exclusive);
+            invariant!(
+                !(conflicts && is_member(member) && is_member(*other)),
+                "{member:?} locks {resource} as {mode:?} only after {other:?} has released it as {held:?}"
+            );
+        }
+        self.locks.entry(resource).or_default().push((member, mode));
+    }
+
+    pub(crate) fn record_unlock(&mut self, resource: &str, me: Incarnation, mode: Mode) {
+        if let Some(users) = self.locks.get_mut(resource)
+            && let Some(position) = users.iter().position(|(user, held)| user.me == me && *held == mode)
+        {
+            users.swap_remove(position);
+        }
+    }
+
+    pub(crate) fn record_broadcast(&mut self, version: CatalogVersion) {
+        self.catalog = self.catalog.max(Some(version));
+    }
+
+    /// Checks the latest catalog of a node that has a lease.
+    pub(crate) fn check_catalog(&self, version: CatalogVersion) {
+        invariant!(self.catalog <= Some(version), "a member has catalog {:?}, and not only {version}", self.catalog);
     }
 
     pub(crate) fn last_timestamp(&self) -> u64 {

@@ -145,6 +145,11 @@ impl CatalogManager {
                 term.end();
             }
         }
+        if term.check_lease().is_ok()
+            && let Some(mut audit) = term.audit()
+        {
+            audit.record_broadcast(next.version());
+        }
     }
 
     pub(crate) fn remove_completed_purges(&self, purged: &[Purge]) {

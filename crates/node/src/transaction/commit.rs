@@ -231,6 +231,9 @@ impl Committer<'_> {
         };
         delay_point("commit: before the check of the lease").await;
         self.node.role.confirm_term().await?;
+        if let Some(audit) = self.node.role.term.as_ref().and_then(|term| term.audit()) {
+            audit.check_catalog(self.node.catalog.latest().version());
+        }
         Ok((serving, ticket))
     }
 

@@ -35,7 +35,7 @@ impl Term {
         timeout: Duration,
     ) -> Result<ClusterLockGuard> {
         if self.try_lock(resource, mode) {
-            return Ok(ClusterLockGuard { term: self.clone(), resource, mode });
+            return Ok(self.guard(resource, mode));
         }
         self.locks.cache.lock().add_waiter(resource, mode);
         let _waiting = WaitGuard(self, resource, mode);
@@ -59,11 +59,18 @@ impl Term {
         };
         tokio::select! {
             biased;
-            () = acquired => Ok(ClusterLockGuard { term: self.clone(), resource, mode }),
+            () = acquired => Ok(self.guard(resource, mode)),
             () = self.ended() => Err(term_ended()),
             () = timed_out => Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
                 .detail("A transaction on another node holds a conflicting lock.")),
         }
+    }
+
+    fn guard(self: &Arc<Self>, resource: Resource, mode: Mode) -> ClusterLockGuard {
+        if let Some(mut audit) = self.audit() {
+            audit.record_lock(format!("{resource:?}"), self.membership(), mode);
+        }
+        ClusterLockGuard { term: self.clone(), resource, mode }
     }
 
     fn try_lock(&self, resource: Resource, mode: Mode) -> bool {
@@ -112,6 +119,9 @@ impl ClusterLockGuard {
 
 impl Drop for ClusterLockGuard {
     fn drop(&mut self) {
+        if let Some(mut audit) = self.term.audit() {
+            audit.record_unlock(&format!("{:?}", self.resource), self.term.me, self.mode);
+        }
         let mut cache = self.term.locks.cache.lock();
         let downgrade = cache.release(self.resource, self.mode);
         self.term.locks.send_release(self.resource, downgrade);

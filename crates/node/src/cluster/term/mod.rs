@@ -45,7 +45,7 @@ pub(crate) use timestamps::TimestampHold;
 pub(crate) use view::View;
 pub(crate) use wire::{NodeRequest, ReadInstruction, Resource, term_ended};
 
-use crate::audit::{self, Membership};
+use crate::audit::{self, Audit, Membership};
 use crate::metadata::persist::Purge;
 use atoll_model::{CommitTime, NodeId, ParticipantId, Result};
 use atoll_ports::cluster::Release;
@@ -56,7 +56,7 @@ use atoll_protocol::locks::Mode;
 use coordinator_role::CoordinatorRole;
 use lease::{Lease, RETRY_DELAY};
 use lock_cache::ClusterLocks;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -234,9 +234,8 @@ impl Term {
     }
 
     fn has_lease(&self) -> bool {
-        // A node in minority mode grants itself a lease.
-        let Some(audit) = audit::lock().filter(|_| self.uses_timestamps()) else { return self.lease.is_valid() };
-        let member = Membership { me: self.me, term: self.links.epoch(), coordinator: self.role.epoch() };
+        let Some(audit) = self.audit() else { return self.lease.is_valid() };
+        let member = self.membership();
         let was_superseded = audit.is_superseded(member);
         drop(audit);
         let is_valid = self.lease.is_valid();
@@ -244,6 +243,15 @@ impl Term {
             audit::report(|audit| audit.record_lease(member, was_superseded));
         }
         is_valid
+    }
+
+    /// Returns the audit if it is enabled. It ignores a node in minority mode, which grants itself leases and locks.
+    pub(crate) fn audit(&self) -> Option<MutexGuard<'static, Audit>> {
+        audit::lock().filter(|_| self.uses_timestamps())
+    }
+
+    fn membership(&self) -> Membership {
+        Membership { me: self.me, term: self.links.epoch(), coordinator: self.role.epoch() }
     }
 
     /// Returns the mode in which this node holds a cluster-wide lock, whether in use or only cached.
