@@ -15,7 +15,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 /// How long an unexpected wait must last to be a failure. A reduction does not confirm it again.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const WAIT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How long one failure is reduced.
 const REDUCTION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -92,7 +92,7 @@ fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
     for seed in options.seeds.clone().take_while(has_time) {
         let (mut schedule, features) = draw(seed);
         schedule.sessions.iter_mut().for_each(|session| session.settings.extend_from_slice(&options.forced_settings));
-        let run = runner.compare(&schedule, PATIENCE);
+        let run = runner.compare(&schedule, WAIT_TIMEOUT);
         statistics.add(&features, &run);
         if options.is_replay {
             println!("{}\n", script(&schedule, &run.history));

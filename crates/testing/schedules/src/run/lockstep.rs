@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long an unexpected wait must last before it is compared with the documented differences.
-const SHORT_PATIENCE: Duration = Duration::from_millis(100);
+const SHORT_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Why a comparison has ended early.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub struct Lockstep<'a> {
     /// The steps that the reference starts again after their waits.
     pub restarted_steps: &'a [usize],
     /// How long an unexpected wait must last to be a failure.
-    pub patience: Duration,
+    pub wait_timeout: Duration,
     pub history: History,
     /// The differences after which the comparison has continued.
     pub tolerated: Vec<&'static Difference>,
@@ -119,7 +119,7 @@ impl Lockstep<'_> {
             finished_at: None,
         });
         self.send(now)?;
-        match self.settle().and_then(|()| self.compare()) {
+        match self.wait().and_then(|()| self.compare()) {
             Err(Stop::Failure(_)) if self.is_explained_by_race(earlier_waiters) => Err(Stop::Undetermined),
             result => result,
         }
@@ -140,7 +140,7 @@ impl Lockstep<'_> {
         let reference_sql = match statement {
             Statement::Begin(Isolation::Serializable) => Statement::Begin(Isolation::RepeatableRead).to_string(),
             Statement::Commit if isolation == Isolation::Serializable => {
-                self.settle_subject((0..SESSIONS).collect(), SHORT_PATIENCE)?;
+                self.wait_for_subject((0..SESSIONS).collect(), SHORT_WAIT_TIMEOUT)?;
                 if self.is_serialization_failure(now) { "ROLLBACK".to_owned() } else { sql }
             }
             _ if self.restarted_steps.contains(&step) => restarting(&sql),
@@ -151,14 +151,14 @@ impl Lockstep<'_> {
     }
 
     /// Waits until neither server can make progress, and lets the reference follow the subject's legal choices.
-    fn settle(&mut self) -> Result<(), Stop> {
+    fn wait(&mut self) -> Result<(), Stop> {
         loop {
             let waiters = (0..SESSIONS).collect();
-            let expectation = Expectation { waiters, patience: Duration::ZERO, resolves_deadlocks: false };
-            let deadlocked = self.reference.settle(&expectation)?;
+            let expectation = Expectation { waiters, wait_timeout: Duration::ZERO, resolves_deadlocks: false };
+            let deadlocked = self.reference.wait(&expectation)?;
             self.record_outcomes();
             self.note_races();
-            self.settle_subject(self.reference.running(), SHORT_PATIENCE)?;
+            self.wait_for_subject(self.reference.running(), SHORT_WAIT_TIMEOUT)?;
             if !deadlocked.is_empty() {
                 self.follow_deadlock_victim(&deadlocked)?;
             } else if !self.follow_serialization_failure()? {
@@ -167,8 +167,8 @@ impl Lockstep<'_> {
         }
     }
 
-    fn settle_subject(&mut self, waiters: BTreeSet<usize>, patience: Duration) -> Result<(), Stop> {
-        self.subject.settle(&Expectation { waiters, patience, resolves_deadlocks: true })?;
+    fn wait_for_subject(&mut self, waiters: BTreeSet<usize>, wait_timeout: Duration) -> Result<(), Stop> {
+        self.subject.wait(&Expectation { waiters, wait_timeout, resolves_deadlocks: true })?;
         self.record_outcomes();
         Ok(())
     }
@@ -253,7 +253,7 @@ impl Lockstep<'_> {
                 continue;
             }
             if self.history.events[time].subject.is_none() && matches!(self.judge(time), Err(Stop::Failure(_))) {
-                self.settle_subject(self.reference.running(), self.patience)?;
+                self.wait_for_subject(self.reference.running(), self.wait_timeout)?;
             }
             let difference = self.judge(time)?;
             let event = &mut self.history.events[time];

@@ -67,9 +67,9 @@ impl Runner {
 
     /// Compares a schedule. Where Atoll may restart statements, it can also agree with a reference that does so.
     ///
-    /// An unexpected wait is a failure once it has lasted for `patience`.
-    pub fn compare(&mut self, schedule: &Schedule, patience: Duration) -> Run {
-        let run = self.run(schedule, &[], patience);
+    /// An unexpected wait is a failure once it has lasted for `wait_timeout`.
+    pub fn compare(&mut self, schedule: &Schedule, wait_timeout: Duration) -> Run {
+        let run = self.run(schedule, &[], wait_timeout);
         if run.failure().is_none_or(|mismatch| mismatch.kind == INTERNAL_ERROR) {
             return run;
         }
@@ -82,7 +82,7 @@ impl Runner {
             }
             let steps = restartable.iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1);
             let steps: Vec<usize> = steps.map(|(_, step)| *step).collect();
-            let mut other = self.run(schedule, &steps, patience);
+            let mut other = self.run(schedule, &steps, wait_timeout);
             if other.failure().is_none() {
                 other.tolerated.push(&differences::RESTART);
                 return other;
@@ -91,7 +91,7 @@ impl Runner {
         run
     }
 
-    fn run(&mut self, schedule: &Schedule, restarted_steps: &[usize], patience: Duration) -> Run {
+    fn run(&mut self, schedule: &Schedule, restarted_steps: &[usize], wait_timeout: Duration) -> Run {
         let prepared = self.prepare(schedule);
         let mut lockstep = Lockstep {
             schedule,
@@ -99,7 +99,7 @@ impl Runner {
             reference: &mut self.reference,
             subject: &mut self.subject,
             restarted_steps,
-            patience,
+            wait_timeout,
             history: History::default(),
             tolerated: Vec::new(),
             has_raced: false,

@@ -48,12 +48,12 @@ struct Connection {
     outcome: Option<Outcome>,
 }
 
-/// Tells [`Sessions::settle`] which waits to believe.
+/// Tells [`Sessions::wait`] which waits to believe.
 pub struct Expectation {
     /// The sessions that are expected to wait.
     pub waiters: BTreeSet<usize>,
     /// How long any other session must be seen to wait. A lock can be released shortly after its holder's response.
-    pub patience: Duration,
+    pub wait_timeout: Duration,
     /// True if the server ends a deadlock by itself.
     pub resolves_deadlocks: bool,
 }
@@ -154,7 +154,7 @@ impl Sessions {
     }
 
     /// Waits until each statement has finished or is blocked. Returns the sessions that are in a deadlock.
-    pub fn settle(&mut self, expectation: &Expectation) -> Result<BTreeSet<usize>, Mismatch> {
+    pub fn wait(&mut self, expectation: &Expectation) -> Result<BTreeSet<usize>, Mismatch> {
         let started = Instant::now();
         let mut last_seen: Option<(Blockers, Instant)> = None;
         while !self.running().is_empty() {
@@ -174,7 +174,7 @@ impl Sessions {
             let since = last_seen.take().filter(|(last, _)| *last == blockers).map(|(_, since)| since);
             // The server samples several sessions at different times, so their waits must be seen twice.
             let is_certain = match since {
-                Some(since) => is_expected || since.elapsed() > expectation.patience,
+                Some(since) => is_expected || since.elapsed() > expectation.wait_timeout,
                 None => is_expected && blockers.len() == 1,
             };
             let deadlocked = deadlocked(&blockers);
@@ -232,9 +232,9 @@ impl Sessions {
     /// Ends all statements and transactions.
     pub fn roll_back(&mut self) -> Result<(), Mismatch> {
         let expectation =
-            Expectation { waiters: (0..SESSIONS).collect(), patience: Duration::ZERO, resolves_deadlocks: false };
+            Expectation { waiters: (0..SESSIONS).collect(), wait_timeout: Duration::ZERO, resolves_deadlocks: false };
         loop {
-            let deadlocked = self.settle(&expectation)?;
+            let deadlocked = self.wait(&expectation)?;
             let is_open = |connection: &Connection| connection.is_in_block && !connection.is_running;
             if let Some(victim) = deadlocked.first() {
                 self.cancel(*victim)?;
