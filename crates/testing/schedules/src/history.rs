@@ -121,6 +121,17 @@ impl Event {
         self.subject.as_ref()?.sqlstate()
     }
 
+    /// Returns true if the statement has undone a part of its transaction, or all of it.
+    pub fn rolls_back(&self) -> bool {
+        matches!(self.statement, Statement::Rollback | Statement::RollbackToSavepoint) || self.subject_error().is_some()
+    }
+
+    /// Returns the number of rows that the statement has returned or changed on the reference.
+    pub fn reference_count(&self) -> Option<usize> {
+        let Outcome::Success { tag, .. } = self.reference.as_ref()? else { return None };
+        tag.rsplit(' ').next()?.parse().ok()
+    }
+
     /// Returns true if the statement may write or lock rows.
     pub fn writes_or_locks(&self) -> bool {
         match &self.statement {
@@ -134,9 +145,29 @@ impl Event {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub events: Vec<Event>,
+    /// A query for each table, with its result on the subject after the last event.
+    pub final_rows: Vec<(String, Outcome)>,
 }
 
 impl History {
+    /// Returns true if the subject has done again what it did in an earlier run, as far as both have the same steps.
+    pub fn repeats(&self, earlier: &History) -> bool {
+        let pairs = || self.events.iter().zip(&earlier.events);
+        if pairs().any(|(event, other)| event.step != other.step) {
+            return true;
+        }
+        let is_alike = |(event, other): (&Event, &Event)| match (&event.subject, &other.subject) {
+            // A statement with several errors can report any of them.
+            (Some(Outcome::Error { .. }), Some(Outcome::Error { .. })) => true,
+            (Some(outcome), Some(other)) => outcome.agrees_with(other),
+            (None, _) => other.has_waited(),
+            (_, None) => event.has_waited(),
+        };
+        self.events.len() >= earlier.events.len()
+            && pairs().all(is_alike)
+            && self.final_rows.iter().zip(&earlier.final_rows).all(|(rows, other)| rows.1.agrees_with(&other.1))
+    }
+
     /// Returns the events of a transaction.
     pub fn transaction(&self, transaction: usize) -> impl Iterator<Item = &Event> {
         self.events.iter().filter(move |event| event.transaction == transaction)
@@ -171,11 +202,8 @@ impl History {
 
     /// Returns true if the transaction of a statement is open, and can have undone nothing since.
     pub fn holds_locks(&self, event: &Event) -> bool {
-        let may_undo = |later: &Event| {
-            later.subject_error().is_some() || matches!(later.statement, Statement::RollbackToSavepoint)
-        };
         self.end_of(event.transaction).is_none()
-            && !self.transaction(event.transaction).any(|later| later.time >= event.time && may_undo(later))
+            && !self.transaction(event.transaction).any(|later| later.time >= event.time && later.rolls_back())
     }
 }
 

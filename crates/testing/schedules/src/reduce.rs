@@ -9,7 +9,7 @@ use crate::schedule::schema::{Table, TableId};
 use crate::schedule::statement::{
     Change, Input, Insert, Isolation, Join, Lock, Merge, Nesting, NewRows, Select, Statement, Targets, Wait,
 };
-use crate::schedule::{SESSIONS, Schedule, Session};
+use crate::schedule::{Protocol, SESSIONS, Schedule, Session};
 
 /// Returns the smallest schedule found for which `fails` returns true.
 pub fn reduce(mut schedule: Schedule, mut fails: impl FnMut(&Schedule) -> bool) -> Schedule {
@@ -95,6 +95,10 @@ fn simpler_sessions(schedule: &Schedule) -> Vec<Schedule> {
     for position in (0..SESSIONS).filter(|position| schedule.uses(*position)) {
         let session = &schedule.sessions[position];
         variants.add_if(*session != Session::default(), |copy| copy.sessions[position] = Session::default());
+        variants.add_if(session.uses_views, |copy| copy.sessions[position].uses_views = false);
+        variants.add_if(session.is_restricted, |copy| copy.sessions[position].is_restricted = false);
+        variants
+            .add_if(session.protocol != Protocol::Simple, |copy| copy.sessions[position].protocol = Protocol::Simple);
         variants.add_each(shorter(&session.settings, 0), |copy, settings| copy.sessions[position].settings = settings);
     }
     variants.found
@@ -148,6 +152,7 @@ fn simpler_tables(table: &Table) -> Vec<Table> {
     variants.add_if(table.check.is_some(), |copy| copy.check = None);
     variants.add_if(table.unique.is_some(), |copy| copy.unique = None);
     variants.add_if(table.foreign_key.is_some(), |copy| copy.foreign_key = None);
+    variants.add_if(table.view.is_some(), |copy| copy.view = None);
     variants.add_if(!table.policies.is_empty(), |copy| copy.policies.clear());
     variants.add_each(shorter(&table.indexes, 0), |copy, indexes| copy.indexes = indexes);
     variants.add_each(shorter(&table.triggers, 0), |copy, triggers| copy.triggers = triggers);

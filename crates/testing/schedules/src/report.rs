@@ -4,13 +4,15 @@ use crate::differences::Difference;
 use crate::draw::features::Feature;
 use crate::history::{Event, History, Outcome};
 use crate::run::{Run, Stop};
-use crate::schedule::{SESSIONS, Schedule};
-use atoll_e2e::wire::Protocol;
+use crate::schedule::statement::{Condition, Isolation, Statement};
+use crate::schedule::{Protocol, SESSIONS, Schedule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Longer counts get a line each.
 const MAX_INLINE_LENGTH: usize = 48;
+
+const RECHECKS: &str = "schedules with a recheck";
 
 /// Returns the statements of a run with their outcomes. Sessions are numbered from 1, like the nodes that they use.
 pub fn script(schedule: &Schedule, history: &History) -> String {
@@ -18,9 +20,8 @@ pub fn script(schedule: &Schedule, history: &History) -> String {
     let mut lines: Vec<String> = setup.filter(|sql| !sql.starts_with("DELETE")).map(|sql| sql + ";").collect();
     for position in (0..SESSIONS).filter(|position| schedule.uses(*position)) {
         let session = &schedule.sessions[position];
-        let mut setup = session.settings_sql();
-        setup.extend(session.is_restricted.then(|| session.role_sql() + "; "));
-        setup.extend((session.protocol == Protocol::Extended).then_some("-- uses the extended protocol"));
+        let mut setup = format!("{}{}", session.settings_sql(), session.context_sql());
+        setup.extend((session.protocol != Protocol::Simple).then_some(session.protocol.comment()));
         lines.extend((!setup.is_empty()).then(|| format!("{}: {setup}", position + 1)));
     }
     // A statement that has ended the comparison has no time of its own for that.
@@ -68,8 +69,11 @@ impl Statistics {
         let history = &run.history;
         let waits: Vec<&Event> = history.events.iter().filter(|event| event.has_waited()).collect();
         self.count("schedules", "all");
-        if waits.iter().any(|waiter| has_waited_for_change(history, waiter)) {
-            self.count("schedules", "with a wait for a committed change");
+        let rechecks = waits.iter().filter(|waiter| has_rechecked(history, waiter));
+        let shapes: BTreeSet<&str> = rechecks.flat_map(|waiter| shapes_of(&waiter.statement)).collect();
+        shapes.iter().for_each(|shape| self.count(RECHECKS, shape));
+        if run.needs_other_plans {
+            self.count("tolerated", "other plans of the reference");
         }
         match &run.stop {
             None if waits.is_empty() => self.count("schedules", "complete, without a wait"),
@@ -93,12 +97,31 @@ fn citation(difference: &Difference) -> String {
     format!("\"{}\" ({})", difference.quote, difference.page)
 }
 
-/// Returns true if a transaction has changed a table of a statement, and committed while the statement waited.
-fn has_waited_for_change(history: &History, waiter: &Event) -> bool {
-    history.others_since(waiter.transaction, waiter.time).any(|other| {
-        let is_change = other.statement.target().is_some_and(|table| waiter.footprint.locked.contains(&table));
-        is_change && history.has_committed(other.transaction) && history.end_of(other.transaction) <= waiter.finished_at
-    })
+/// Returns true if a statement has continued after a wait, during which a change of its table was committed.
+fn has_rechecked(history: &History, waiter: &Event) -> bool {
+    let is_awaited_change = |other: &Event| {
+        other.statement.target().is_some_and(|table| waiter.footprint.locked.contains(&table))
+            && other.reference_count() != Some(0)
+            && history.has_committed(other.transaction)
+            && history.end_of(other.transaction) <= waiter.finished_at
+    };
+    waiter.isolation == Isolation::ReadCommitted
+        && waiter.reference_count().is_some()
+        && history.others_since(waiter.transaction, waiter.time).any(is_awaited_change)
+}
+
+/// Returns the names of the parts of a statement that make a recheck hard.
+fn shapes_of(statement: &Statement) -> impl Iterator<Item = &'static str> + use<> {
+    let joins = statement.joins();
+    let shapes = [
+        (true, "in all"),
+        (!joins.is_empty(), "under a join"),
+        (joins.iter().any(|join| !join.matches_one_row), "under a join with several matches"),
+        (joins.iter().any(|join| join.is_outer), "under an outer join"),
+        (statement.filter().iter().any(|condition| matches!(condition, Condition::Subquery(..))), "with a subquery"),
+        (statement.has_with_clause(), "with WITH"),
+    ];
+    shapes.into_iter().filter_map(|(is_present, name)| is_present.then_some(name))
 }
 
 impl fmt::Display for Statistics {

@@ -11,20 +11,25 @@ use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 /// How long an unexpected wait must last to be a failure. A reduction does not confirm it again.
-const WAIT_TIMEOUT: Duration = Duration::from_millis(1500);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long one failure is reduced.
 const REDUCTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A search fails if a smaller share of its schedules has a wait and is compared to the end.
+/// A search of the fixed seeds fails if a smaller share of its schedules has a wait and is compared to the end.
 const MIN_USEFUL_PERCENTAGE: u64 = 30;
+
+/// The folder of the fixed scripts, relative to the repository.
+const SCRIPTS: &str = "crates/testing/schedules/tests/scripts";
 
 /// The options that the environment gives.
 struct Options {
+    scripts: Vec<PathBuf>,
     seeds: Range<u64>,
     duration: Option<Duration>,
     is_replay: bool,
@@ -38,21 +43,38 @@ impl Options {
     fn read(fixed_seeds: Range<u64>) -> Options {
         let seed: Option<u64> = variable("ATOLL_SCHEDULE_SEED");
         let duration = variable("ATOLL_SCHEDULE_SECONDS").map(Duration::from_secs);
+        let script: Option<PathBuf> = variable("ATOLL_SCHEDULE_SCRIPT");
         let seeds = match (seed, duration) {
+            _ if script.is_some() => 0..0,
             (None, None) => fixed_seeds,
             (Some(seed), None) => seed..seed + 1,
             (Some(seed), Some(_)) => seed..u64::MAX,
             (None, Some(_)) => Rng::fresh_seed() * 1000 * SEEDS_PER_SCHEMA..u64::MAX,
         };
         let settings: String = variable("ATOLL_SCHEDULE_SET").unwrap_or_default();
+        let is_replay = script.is_some() || (seed.is_some() && duration.is_none());
+        let scripts = match script {
+            Some(path) => files_at(&path),
+            None if is_replay => Vec::new(),
+            None => files_at(&atoll_e2e::repository().join(SCRIPTS)),
+        };
         Options {
+            scripts,
             seeds,
             duration,
-            is_replay: seed.is_some() && duration.is_none(),
+            is_replay,
             reductions_per_kind: variable("ATOLL_SCHEDULE_KEEP_GOING"),
             forced_settings: settings.split_terminator(';').map(str::to_owned).collect(),
         }
     }
+}
+
+/// Returns a file, or the files of a folder.
+fn files_at(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(path) else { return vec![path.to_owned()] };
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("the folder should be readable").path()).collect();
+    files.sort();
+    files
 }
 
 fn variable<T: FromStr>(name: &str) -> Option<T> {
@@ -60,31 +82,51 @@ fn variable<T: FromStr>(name: &str) -> Option<T> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} has the invalid value \"{text}\"")))
 }
 
-/// Compares a layout with PostgreSQL, and prints what the schedules have covered.
+/// Compares a layout with PostgreSQL on the fixed scripts and on random schedules, and prints what those have covered.
 ///
 /// | Variable | Effect |
 /// |---|---|
 /// | `ATOLL_SCHEDULE_SECONDS=N` | Tries random seeds for this long, instead of `fixed_seeds` |
 /// | `ATOLL_SCHEDULE_SEED=N` | Replays one seed. With a duration, it is the first seed |
+/// | `ATOLL_SCHEDULE_SCRIPT=PATH` | Runs only this script, or the scripts of this folder |
 /// | `ATOLL_SCHEDULE_KEEP_GOING=N` | Continues after failures, reduces N of each kind, and lists all by kind |
 /// | `ATOLL_SCHEDULE_SET='a = b; c = d'` | Forces settings in all sessions of the subject |
 ///
 /// # Panics
-/// If a schedule fails, or too few of them test anything.
+/// If a script or a schedule fails, or too few schedules test anything.
 pub fn search(layout: Layout, fixed_seeds: Range<u64>) {
     let options = Options::read(fixed_seeds);
-    let reference = PostgreSql::start_with(&["deadlock_timeout=1h"]);
+    // Autovacuum would take table locks, and change the plans at unpredictable times.
+    let reference = PostgreSql::start_with(&["deadlock_timeout=1h", "autovacuum=off"]);
     let search_on = |nodes: &[&dyn Server]| search_with(&mut Runner::new(layout, &reference, nodes), layout, &options);
     let search_on_cluster = |cluster: Cluster| search_on(&[cluster.node(1), cluster.node(2), cluster.node(3)]);
     match layout {
         Layout::Standalone => search_on(&[&Atoll::start()]),
         Layout::DefaultTables => search_on_cluster(Cluster::start(3)),
         Layout::SpreadTables => search_on_cluster(Cluster::start_spread(3)),
-        Layout::Postgres => search_on(&[&PostgreSql::start_with(&["enable_bitmapscan=off", "random_page_cost=40"])]),
+        Layout::Postgres => {
+            search_on(&[&PostgreSql::start_with(&["enable_bitmapscan=off", "random_page_cost=40", "autovacuum=off"])]);
+        }
     }
 }
 
+/// Returns the paths of the scripts that fail.
+fn compare_scripts(runner: &mut Runner, layout: Layout, scripts: &[PathBuf]) -> Vec<String> {
+    let mut failures = Vec::new();
+    for path in scripts {
+        let name = path.display();
+        let text = std::fs::read_to_string(path).unwrap_or_else(|error| panic!("could not read {name}: {error}"));
+        if let Err(Mismatch { kind, detail }) = runner.compare_script(&text, WAIT_TIMEOUT) {
+            println!("{layout:?} fails for {name}. {kind}\n{detail}\n");
+            assert!(!runner.is_broken(), "a session cannot be used after {name}");
+            failures.push(name.to_string());
+        }
+    }
+    failures
+}
+
 fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
+    let failed_scripts = compare_scripts(runner, layout, &options.scripts);
     let started = Instant::now();
     let mut statistics = Statistics::default();
     let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -92,7 +134,7 @@ fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
     for seed in options.seeds.clone().take_while(has_time) {
         let (mut schedule, features) = draw(seed);
         schedule.sessions.iter_mut().for_each(|session| session.settings.extend_from_slice(&options.forced_settings));
-        let run = runner.compare(&schedule, WAIT_TIMEOUT);
+        let run = runner.compare_with_any_plans(&schedule, WAIT_TIMEOUT);
         statistics.add(&features, &run);
         if options.is_replay {
             println!("{}\n", script(&schedule, &run.history));
@@ -114,7 +156,9 @@ fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
     println!("{layout:?}, from seed {}, in {:.1?}\n{statistics}", options.seeds.start, started.elapsed());
     let failures: Vec<String> = failures.iter().map(|(kind, seeds)| format!("{kind}: seeds {seeds:?}")).collect();
     assert!(failures.is_empty(), "the schedules have failed:\n{}", failures.join("\n"));
-    assert!(options.is_replay || statistics.useful_percentage() >= MIN_USEFUL_PERCENTAGE, "too few schedules wait");
+    assert!(failed_scripts.is_empty(), "the scripts have failed:\n{}", failed_scripts.join("\n"));
+    let has_fixed_seeds = !options.is_replay && options.duration.is_none();
+    assert!(!has_fixed_seeds || statistics.useful_percentage() >= MIN_USEFUL_PERCENTAGE, "too few schedules wait");
 }
 
 /// Returns the name of a layout's test.

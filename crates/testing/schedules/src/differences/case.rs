@@ -2,7 +2,7 @@
 
 use crate::history::{Event, History, Layout};
 use crate::schedule::Schedule;
-use crate::schedule::schema::Table;
+use crate::schedule::schema::{Table, TableId};
 use crate::schedule::statement::{Statement, Wait};
 
 pub struct Case<'a> {
@@ -19,9 +19,25 @@ impl Case<'_> {
         others.filter(|other| !other.footprint.used.is_disjoint(&self.event.footprint.used))
     }
 
-    /// Returns true if the statement itself or a concurrent one satisfies a condition.
+    /// Returns the concurrent statements that lock in the same tables.
+    pub(super) fn rivals(&self) -> impl Iterator<Item = &Event> {
+        self.concurrent().filter(|other| !other.footprint.locked.is_disjoint(&self.event.footprint.locked))
+    }
+
+    /// Returns true if the statement itself or a rival satisfies a condition.
     pub(super) fn involves(&self, condition: impl Fn(&Event) -> bool) -> bool {
-        condition(self.event) || self.concurrent().any(condition)
+        condition(self.event) || self.rivals().any(condition)
+    }
+
+    /// Returns true if the statement and a rival, in either order, satisfy a condition.
+    pub(super) fn involves_pair(&self, condition: impl Fn(&Event, &Event) -> bool) -> bool {
+        self.rivals().any(|other| condition(self.event, other) || condition(other, self.event))
+    }
+
+    /// Returns true if an input of the statement is a view.
+    pub(super) fn is_view(&self, table: TableId) -> bool {
+        let has_view = self.schedule.schema.tables.get(table.0).is_some_and(|table| table.view.is_some());
+        has_view && self.schedule.sessions[self.event.session].uses_views
     }
 
     /// Returns true if only the subject can have found a row or a table locked.

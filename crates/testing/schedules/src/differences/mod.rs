@@ -1,15 +1,17 @@
 //! The documented differences from PostgreSQL that schedules meet. Any other difference is a failure.
 //!
-//! Each entry quotes the manual, and has a predicate that is as narrow as the history allows. Most excuse only a wait or
-//! an error.
+//! Each entry quotes the manual, and has a predicate that is as narrow as the history allows. Most excuse only a wait
+//! or an error.
 
 mod case;
 
 pub use case::Case;
 
 use crate::history::{Event, Layout, Outcome};
-use crate::schedule::schema::{PLAIN_UNIQUE, TableId};
-use crate::schedule::statement::{Change, Condition, Ddl, Input, Isolation, Join, Statement, Targets, Wait};
+use crate::schedule::schema::{COUNTING_TRIGGER, PLAIN_UNIQUE, TableId};
+use crate::schedule::statement::{
+    Change, Condition, Ddl, Input, Insert, Isolation, Join, NewRows, Statement, Targets, Wait,
+};
 
 const MANUAL: &str = "docs/reference/differences.md";
 const RARE_DIFFERENCES: &str = "tests/slt/README.md";
@@ -25,6 +27,13 @@ pub struct Difference {
     applies: fn(&Case<'_>) -> bool,
 }
 
+impl Difference {
+    /// Returns true if the subject is Atoll, and the statement meets the difference's conditions.
+    pub fn applies_to(&self, case: &Case<'_>) -> bool {
+        case.layout != Layout::Postgres && (self.applies)(case)
+    }
+}
+
 const fn harmless(page: &'static str, quote: &'static str, applies: fn(&Case<'_>) -> bool) -> Difference {
     Difference { page, quote, is_harmless: true, applies }
 }
@@ -36,6 +45,10 @@ const fn diverging(page: &'static str, quote: &'static str, applies: fn(&Case<'_
 /// This difference excuses no mismatch. The subject must instead agree with a reference that restarts the statement.
 pub static RESTART: Difference = harmless(MANUAL, "these changes instead start again on a new snapshot", restarts);
 
+/// This difference excuses no mismatch either. The subject must agree when the statement runs after a pause.
+pub static LATE_RELEASE: Difference =
+    harmless(MANUAL, "After a rollback, `NOWAIT` and `SKIP LOCKED` on another node can briefly", follows_rollback);
+
 /// PostgreSQL differs in this way even from itself, because the first error depends on the plan.
 static SEVERAL_ERRORS: Difference =
     harmless(RARE_DIFFERENCES, "A statement with several errors can report another one", reports_another_error);
@@ -46,17 +59,42 @@ static DIFFERENCES: &[Difference] = &[
         has_filter && case.event.subject_error() == Some("42501")
     }),
     diverging(RARE_DIFFERENCES, "A change can lock a row before it computes the new one", |case| {
-        let is_invalid_row = |sqlstate: &str| ["22003", "23502", "23514", "42501"].contains(&sqlstate);
+        let is_invalid_row = |sqlstate: &str| ["22003", "23502", "23514", "42501", "44000"].contains(&sqlstate);
         let Event { time, subject, has_waited_on_reference, .. } = case.event;
         let has_waited_on_subject = subject.is_none() || time + 1 < case.history.events.len();
-        has_waited_on_subject && !has_waited_on_reference && case.event.reference_error().is_some_and(is_invalid_row)
+        let has_updating_trigger =
+            case.target_of(case.event).is_some_and(|table| table.triggers.contains(&&COUNTING_TRIGGER));
+        let changes_old_row =
+            has_updating_trigger || matches!(case.event.statement, Statement::Change(_) | Statement::Merge(_));
+        changes_old_row
+            && has_waited_on_subject
+            && !has_waited_on_reference
+            && case.event.reference_error().is_some_and(is_invalid_row)
     }),
     // DDL and table locks.
     diverging(MANUAL, "conflicts only with an explicit `ACCESS EXCLUSIVE` lock, not with DDL", |case| {
         case.skips_wait() && reads_during_ddl(case)
     }),
     diverging(MANUAL, "Table locks have more conflicts than in PostgreSQL", |case| {
-        case.meets_extra_lock() && case.involves(|event| event.footprint.locks_whole_table)
+        let conflicts = |first: &Event, second: &Event| match first.statement {
+            Statement::Ddl(_, Ddl::Lock("SHARE")) => {
+                second.statement.lock().is_some() || case.locks_for_key_share(second)
+            }
+            _ => ddl_table(first).is_some(),
+        };
+        case.meets_extra_lock() && case.involves_pair(conflicts)
+    }),
+    diverging(MANUAL, "`ROLLBACK TO` keeps table locks", |case| {
+        let keeps_table_lock = |holder: &Event| {
+            let has_savepoint = case
+                .history
+                .transaction(holder.transaction)
+                .any(|event| matches!(event.statement, Statement::Savepoint));
+            (holder.footprint.locks_whole_table || case.event.footprint.locks_whole_table)
+                && has_savepoint
+                && !case.history.holds_locks(holder)
+        };
+        case.meets_extra_lock() && case.concurrent().any(keeps_table_lock)
     }),
     diverging(
         "docs/develop/indexes.md",
@@ -81,7 +119,9 @@ static DIFFERENCES: &[Difference] = &[
             && case.history.others_since(*transaction, *transaction).any(redefines_table)
     }),
     diverging(RARE_DIFFERENCES, "its snapshot can include the commits during that wait", |case| {
-        let takes_snapshot = |event: &&Event| !event.footprint.used.is_empty();
+        let takes_snapshot = |event: &&Event| {
+            !event.footprint.used.is_empty() && !matches!(event.statement, Statement::Ddl(_, Ddl::Lock(_)))
+        };
         let first = case.history.transaction(case.event.transaction).find(takes_snapshot);
         case.event.isolation != Isolation::ReadCommitted
             && first
@@ -89,7 +129,7 @@ static DIFFERENCES: &[Difference] = &[
     }),
     // Row locks.
     diverging(MANUAL, "`ON CONFLICT DO NOTHING` | Locks the conflicting row", |case| {
-        case.meets_extra_lock() && case.involves(does_nothing_on_conflict)
+        case.meets_extra_lock() && case.involves(may_skip_conflicting_row)
     }),
     diverging(MANUAL, "Need not wait for an update that keeps that key", |case| {
         let has_other_key = case.target_of(case.event).is_some_and(|t| t.unique.is_some() || t.lacks_primary_key);
@@ -98,14 +138,14 @@ static DIFFERENCES: &[Difference] = &[
         let updates = |other: &Event| {
             other.statement.target().is_some() && !matches!(other.statement.command(), "INSERT" | "DELETE")
         };
-        case.skips_wait() && has_other_key && finds_duplicate && case.concurrent().any(updates)
+        case.skips_wait() && has_other_key && finds_duplicate && case.rivals().any(updates)
     }),
     diverging(MANUAL, "Waits behind earlier requests that it conflicts with", |case| {
         let shares = |event: &Event| {
             event.statement.lock().is_some_and(|lock| lock.strength == "SHARE") || case.locks_for_key_share(event)
         };
         let is_queued = |other: &Event| other.time < case.event.time && other.subject.is_none();
-        case.meets_extra_lock() && case.concurrent().any(is_queued) && case.involves(shares)
+        case.meets_extra_lock() && case.rivals().any(is_queued) && case.involves(shares)
     }),
     diverging(RARE_DIFFERENCES, "`FOR KEY SHARE` with `NOWAIT` or `SKIP LOCKED` never waits for a row", |case| {
         let lock = case.event.statement.lock();
@@ -117,21 +157,21 @@ static DIFFERENCES: &[Difference] = &[
             event.statement.assigns("u") && key.is_some_and(|key| key != &PLAIN_UNIQUE)
         };
         case.meets_extra_lock()
-            && case.involves(changes_unique_value)
-            && case.involves(|event| case.locks_for_key_share(event))
+            && case.involves_pair(|first, second| changes_unique_value(first) && case.locks_for_key_share(second))
     }),
     harmless(MANUAL, "A statement waits for the row's lock before it fails with 40001", |case| {
         case.event.subject.is_none() && case.event.reference_error() == Some("40001")
     }),
     diverging(MANUAL, "Waits for the locks on that row before it fails", |case| {
-        case.meets_extra_lock() && case.event.reference_error() == Some("23505")
+        let Some(Outcome::Error { sqlstate, message }) = &case.event.reference else { return false };
+        case.meets_extra_lock() && sqlstate == "23505" && message.contains("_pkey")
     }),
     diverging(MANUAL, "which is then deleted or gets another key | Keeps the old key locked", |case| {
         let has_lost_row = |waiter: &Event| {
             let mut others = case.history.others_since(waiter.transaction, waiter.time);
             waiter.has_waited() && others.any(|other| may_remove_row(other, waiter))
         };
-        case.meets_extra_lock() && case.concurrent().any(has_lost_row)
+        case.meets_extra_lock() && case.rivals().any(has_lost_row)
     }),
     diverging(MANUAL, "`SERIALIZABLE` on embedded sites | `KEY SHARE` locks like `SHARE`", |case| {
         case.meets_extra_lock()
@@ -150,28 +190,27 @@ static DIFFERENCES: &[Difference] = &[
         };
         case.meets_extra_lock() && case.involves(moves_child)
     }),
-    diverging(MANUAL, "After a rollback, `NOWAIT` and `SKIP LOCKED` on another node can briefly", |case| {
-        let does_not_wait = case.event.statement.lock().is_some_and(|lock| lock.wait != Wait::Block);
-        let rolls_back = |event: &Event| {
-            let is_rollback = matches!(event.statement, Statement::Rollback | Statement::RollbackToSavepoint);
-            (is_rollback || event.subject_error().is_some()) && event.finished_at >= case.event.time.checked_sub(2)
-        };
-        case.layout != Layout::Standalone
-            && does_not_wait
-            && case.meets_extra_lock()
-            && case.history.events[..case.event.time].iter().any(rolls_back)
-    }),
 ];
 
 /// Returns the difference that explains a mismatch.
 pub fn find(case: &Case<'_>) -> Option<&'static Difference> {
-    let of_atoll = DIFFERENCES.iter().filter(|_| case.layout != Layout::Postgres);
-    [&SEVERAL_ERRORS].into_iter().chain(of_atoll).find(|difference| (difference.applies)(case))
+    if (SEVERAL_ERRORS.applies)(case) {
+        return Some(&SEVERAL_ERRORS);
+    }
+    DIFFERENCES.iter().find(|difference| difference.applies_to(case))
 }
 
-/// Returns true if [`RESTART`] applies.
-pub fn may_restart(case: &Case<'_>) -> bool {
-    case.layout != Layout::Postgres && (RESTART.applies)(case)
+fn follows_rollback(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let releases_locks = |rollback: &Event| {
+        let mut undone = case.history.transaction(rollback.transaction);
+        rollback.rolls_back()
+            && rollback.transaction != event.transaction
+            && undone.any(|other| !other.footprint.locked.is_disjoint(&event.footprint.locked))
+    };
+    case.layout != Layout::Standalone
+        && event.statement.lock().is_some_and(|lock| lock.wait != Wait::Block)
+        && case.history.events[..event.time].iter().any(releases_locks)
 }
 
 fn restarts(case: &Case<'_>) -> bool {
@@ -179,12 +218,13 @@ fn restarts(case: &Case<'_>) -> bool {
     if event.isolation != Isolation::ReadCommitted || !event.has_waited() {
         return false;
     }
-    let is_subquery = |join: &Join| !matches!(join.form, Input::Table | Input::Values(_));
+    let is_table = |join: &Join| join.form == Input::Table && !case.is_view(join.table);
+    let is_subquery = |join: &Join| !is_table(join) && !matches!(join.form, Input::Values(_));
     let restarts_after_any_change = match &event.statement {
         Statement::Change(Change { targets: Targets::Matching(Some(source), _), .. }) if is_subquery(source) => true,
         Statement::Change(_) | Statement::Merge(_) => case.schedule.sessions[event.session].prefers_batch_executor(),
         Statement::Select(select) => {
-            select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && join.form != Input::Table))
+            select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && !is_table(join)))
         }
         _ => false,
     };
@@ -204,7 +244,7 @@ fn reports_another_error(case: &Case<'_>) -> bool {
     let is_about_row = |sqlstate: &str| match sqlstate {
         "40001" => case.event.isolation != Isolation::ReadCommitted,
         "55P03" => case.event.statement.lock().is_some(),
-        "42501" | "P0001" => true,
+        "42501" | "44000" | "P0001" => true,
         _ => ["21", "22", "23"].contains(&&sqlstate[..2]),
     };
     case.event.reference_error().is_some_and(is_about_row) && case.event.subject_error().is_some_and(is_about_row)
@@ -240,13 +280,21 @@ fn does_nothing_on_conflict(event: &Event) -> bool {
     event.statement.on_conflict().is_some_and(|conflict| conflict.assignments.is_empty())
 }
 
+/// Returns true for `ON CONFLICT DO NOTHING`, unless it has inserted all its rows on the reference.
+fn may_skip_conflicting_row(event: &Event) -> bool {
+    let has_inserted_all = match &event.statement {
+        Statement::Insert(Insert { rows: NewRows::Values(rows), .. }) => event.reference_count() == Some(rows.len()),
+        _ => false,
+    };
+    does_nothing_on_conflict(event) && !has_inserted_all
+}
+
 /// Returns true for a change by key that finds no row on the reference.
 fn misses_row_by_key(event: &Event) -> bool {
     let Statement::Change(Change { targets: Targets::Matching(None, filter), .. }) = &event.statement else {
         return false;
     };
-    matches!(filter.as_slice(), [Condition::Key(_)])
-        && matches!(&event.reference, Some(Outcome::Success { tag, .. }) if tag.ends_with(" 0"))
+    matches!(filter.as_slice(), [Condition::Key(_)]) && event.reference_count() == Some(0)
 }
 
 #[cfg(test)]
@@ -255,7 +303,7 @@ mod tests {
 
     #[test]
     fn the_manual_documents_each_difference() {
-        for Difference { page, quote, .. } in DIFFERENCES.iter().chain([&RESTART, &SEVERAL_ERRORS]) {
+        for Difference { page, quote, .. } in DIFFERENCES.iter().chain([&RESTART, &LATE_RELEASE, &SEVERAL_ERRORS]) {
             let text = std::fs::read_to_string(atoll_e2e::repository().join(page)).expect("the page should exist");
             let words: Vec<&str> = text.split_whitespace().collect();
             assert!(words.join(" ").contains(quote), "{page} does not say \"{quote}\"");

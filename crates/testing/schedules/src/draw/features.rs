@@ -13,6 +13,7 @@ pub enum Feature {
     Indexes,
     Triggers,
     Policies,
+    Views,
     // Of statements.
     RowLocks,
     LocksWithoutWaiting,
@@ -40,6 +41,7 @@ pub const OF_SCHEMA: &[(Feature, usize)] = &[
     (Feature::Indexes, 60),
     (Feature::Triggers, 30),
     (Feature::Policies, 20),
+    (Feature::Views, 20),
 ];
 
 /// The features of statements, each with its probability in percent.
@@ -68,7 +70,10 @@ pub const THEMES: &[&[Feature]] = &[
     &[Feature::RowLocks, Feature::Subqueries],
     &[Feature::RowLocks, Feature::With],
     &[Feature::RowLocks, Feature::LocksWithoutWaiting],
+    &[Feature::RowLocks, Feature::Joins, Feature::Subqueries],
+    &[Feature::RowLocks, Feature::Joins, Feature::With],
     &[Feature::Joins],
+    &[Feature::Subqueries],
     &[Feature::Upserts],
     &[Feature::Merges],
     &[Feature::KeyChanges],

@@ -6,9 +6,8 @@ mod schema;
 mod statements;
 
 use crate::schedule::statement::{Isolation, Statement};
-use crate::schedule::{SESSIONS, Schedule, Session, Step};
+use crate::schedule::{Protocol, SESSIONS, Schedule, Session, Step};
 use atoll_e2e::rng::Rng;
-use atoll_e2e::wire::Protocol;
 use choice::Choose as _;
 use features::Feature;
 use statements::Statements;
@@ -53,7 +52,7 @@ pub fn draw(seed: u64) -> (Schedule, Vec<Feature>) {
 
     let rng = &mut Rng::new(seed);
     features.extend(features::draw(features::OF_STATEMENTS, rng));
-    let theme = if rng.chance(60) { rng.choose(features::THEMES) } else { &[] };
+    let theme = if rng.chance(70) { rng.choose(features::THEMES) } else { &[] };
     features.retain(|feature| !theme.contains(feature));
     features.extend(theme);
     let rows = schema::draw_rows(&schema, rng);
@@ -67,7 +66,8 @@ fn draw_session(features: &[Feature], rng: &mut Rng) -> Session {
     Session {
         settings: settings.map(ToString::to_string).collect(),
         is_restricted: features.contains(&Feature::Policies) && rng.chance(70),
-        protocol: rng.choose(&[Protocol::Simple, Protocol::Extended]),
+        uses_views: features.contains(&Feature::Views) && rng.chance(70),
+        protocol: rng.choose(&Protocol::ALL),
     }
 }
 
@@ -114,7 +114,7 @@ fn draw_transaction(isolation: Isolation, writes_first: bool, statements: &mut S
     }
     let mut transaction = vec![Statement::Begin(isolation)];
     if writes_first {
-        transaction.push(statements.write());
+        transaction.push(if statements.rng.chance(45) { statements.plain_update() } else { statements.write() });
     } else if isolation != Isolation::ReadCommitted && statements.rng.chance(60) {
         transaction.push(Statement::Select(statements.plain_query()));
     }

@@ -28,6 +28,14 @@ const POLICIES: [&[&str]; 4] = [
     ],
 ];
 
+/// A view with `security_barrier` is absent, because the rows that it locks depend on the plan.
+const VIEWS: [&str; 4] = [
+    "AS SELECT * FROM @",
+    "WITH (security_invoker) AS SELECT * FROM @",
+    "AS SELECT * FROM @ WHERE v IS DISTINCT FROM 2",
+    "WITH (security_invoker) AS SELECT * FROM @ WHERE v < 4 WITH CHECK OPTION",
+];
+
 pub fn draw(features: &[Feature], rng: &mut Rng) -> Schema {
     let mut schema = Schema { columns: vec![&HOT], tables: Vec::new() };
     for _ in 0..rng.between(0, 2) {
@@ -50,6 +58,7 @@ fn draw_table(id: TableId, schema: &Schema, features: &[Feature], rng: &mut Rng)
         lacks_primary_key: has(Feature::HiddenKeys, rng),
         has_generated_column: has(Feature::GeneratedColumns, rng),
         check: has(Feature::Checks, rng).then(|| rng.choose(&CHECKS)),
+        view: has(Feature::Views, rng).then(|| rng.choose(&VIEWS)),
         ..Table::default()
     };
     if has(Feature::UniqueKeys, rng) {

@@ -68,7 +68,10 @@ impl<'a> Statements<'a> {
     pub fn new(schema: &'a Schema, features: &'a [Feature], theme: &'a [Feature], rng: &'a mut Rng) -> Self {
         let hot_table = TableId(rng.below(schema.tables.len()));
         let hot_id = rng.between(1, 2);
-        let hot_column = if rng.chance(45) { &HOT } else { rng.choose(&schema.columns) };
+        // The conditions of joins and subqueries read only that column.
+        let has_other_inputs = theme.contains(&Feature::Joins) || theme.contains(&Feature::Subqueries);
+        let hot_column =
+            if rng.chance(if has_other_inputs { 80 } else { 35 }) { &HOT } else { rng.choose(&schema.columns) };
         Statements { rng, schema, features, theme, hot_table, hot_id, hot_column }
     }
 
@@ -103,6 +106,20 @@ impl<'a> Statements<'a> {
         } else {
             Statement::Change(self.change())
         }
+    }
+
+    /// Draws an update that seldom fails or misses its rows, so that other statements wait and then recheck them.
+    pub fn plain_update(&mut self) -> Statement {
+        let filter = if self.rng.chance(60) { vec![Condition::Key(self.hot_id)] } else { Vec::new() };
+        let column = self.hot_column;
+        let value = self.expression("t", column, column.changes);
+        Statement::Change(Change {
+            table: self.hot_table,
+            assignments: vec![Assignment { column: column.name, value, reads: None }],
+            targets: Targets::Matching(None, filter),
+            returns_rows: false,
+            nesting: Nesting::TopLevel,
+        })
     }
 
     fn table(&mut self) -> TableId {
@@ -179,7 +196,8 @@ impl<'a> Statements<'a> {
     fn join(&mut self, alias: &'static str, matches_one_row: bool) -> Join {
         let conditions: &[&str] = if matches_one_row { &UNIQUE_MATCHES } else { &OTHER_MATCHES };
         let condition = self.rng.choose(conditions);
-        Join { alias, table: self.any_table(), form: self.input(), is_outer: false, on: fill(condition, alias, "") }
+        let on = fill(condition, alias, "");
+        Join { alias, table: self.any_table(), form: self.input(), is_outer: false, on, matches_one_row }
     }
 
     fn query_of(&mut self, table: TableId, output: &str) -> Select {
@@ -285,7 +303,7 @@ impl<'a> Statements<'a> {
             let select = Select { lock: Some(self.lock()), ..self.query_of(table, "t.id") };
             if self.uses(Feature::With, 70) { Targets::LockedByWith(select) } else { Targets::LockedBySubquery(select) }
         } else {
-            let matches_one_row = self.rng.chance(70);
+            let matches_one_row = self.rng.chance(50);
             let source = self.uses(Feature::Joins, 35).then(|| self.join("s", matches_one_row));
             source_alias = source.as_ref().filter(|_| matches_one_row).map(|source| source.alias);
             Targets::Matching(source, self.filter())
@@ -339,7 +357,7 @@ impl<'a> Statements<'a> {
     fn merge(&mut self) -> Merge {
         let form = if self.rng.chance(50) { self.constant_input() } else { self.input() };
         let on = self.rng.pick(&["t.id = s.id", "t.id = s.id", "t.id = s.id AND t.v <= s.v"]).to_string();
-        let source = Join { alias: "s", table: self.any_table(), form, is_outer: false, on };
+        let source = Join { alias: "s", table: self.any_table(), form, is_outer: false, on, matches_one_row: true };
         let mut clauses = Vec::new();
         if self.rng.chance(50) {
             clauses.push(format!("MATCHED AND {} THEN {}", self.condition_on("t"), self.merge_action()));

@@ -9,8 +9,10 @@
 //! | The victim of a deadlock | The reference cancels the statement that the subject has chosen |
 //! | Failures in `SERIALIZABLE` | The reference runs in `REPEATABLE READ`, and fails where the subject may and does |
 //! | The order in which several waiters continue | A mismatch that it can explain ends the comparison |
+//! | Any other effect of a plan | The subject may agree with the reference in [another run](super::variants) |
 
 use super::sessions::{Expectation, Request, Sessions};
+use super::variants::Variant;
 use crate::differences::{self, Case, Difference};
 use crate::history::{Event, History, Layout, Mismatch, Outcome};
 use crate::schedule::footprint::Footprint;
@@ -21,6 +23,9 @@ use std::time::Duration;
 
 /// How long an unexpected wait must last before it is compared with the documented differences.
 const SHORT_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The pause before a delayed step.
+const DELAY: Duration = Duration::from_millis(500);
 
 /// Why a comparison has ended early.
 #[derive(Debug)]
@@ -42,8 +47,7 @@ pub struct Lockstep<'a> {
     pub layout: Layout,
     pub reference: &'a mut Sessions,
     pub subject: &'a mut Sessions,
-    /// The steps that the reference starts again after their waits.
-    pub restarted_steps: &'a [usize],
+    pub variant: &'a Variant,
     /// How long an unexpected wait must last to be a failure.
     pub wait_timeout: Duration,
     pub history: History,
@@ -136,6 +140,9 @@ impl Lockstep<'_> {
         let sql = statement.to_string();
         let is_ordered = statement.is_ordered();
         let protocol = self.schedule.sessions[session].protocol;
+        if self.variant.delayed_steps.contains(&step) {
+            std::thread::sleep(DELAY);
+        }
         self.subject.send(session, Request { sql: sql.clone(), protocol, is_ordered });
         let reference_sql = match statement {
             Statement::Begin(Isolation::Serializable) => Statement::Begin(Isolation::RepeatableRead).to_string(),
@@ -143,7 +150,7 @@ impl Lockstep<'_> {
                 self.wait_for_subject((0..SESSIONS).collect(), SHORT_WAIT_TIMEOUT)?;
                 if self.is_serialization_failure(now) { "ROLLBACK".to_owned() } else { sql }
             }
-            _ if self.restarted_steps.contains(&step) => restarting(&sql),
+            _ if self.variant.restarted_steps.contains(&step) => restarting(&sql),
             _ => sql,
         };
         self.reference.send(session, Request { is_ordered, ..Request::simple(&reference_sql) });
@@ -153,18 +160,24 @@ impl Lockstep<'_> {
     /// Waits until neither server can make progress, and lets the reference follow the subject's legal choices.
     fn wait(&mut self) -> Result<(), Stop> {
         loop {
-            let waiters = (0..SESSIONS).collect();
-            let expectation = Expectation { waiters, wait_timeout: Duration::ZERO, resolves_deadlocks: false };
-            let deadlocked = self.reference.wait(&expectation)?;
+            let deadlocked = self.reference.wait(&Expectation::any_wait())?;
             self.record_outcomes();
             self.note_races();
-            self.wait_for_subject(self.reference.running(), SHORT_WAIT_TIMEOUT)?;
+            self.wait_for_subject(self.expected_waiters(), SHORT_WAIT_TIMEOUT)?;
             if !deadlocked.is_empty() {
                 self.follow_deadlock_victim(&deadlocked)?;
             } else if !self.follow_serialization_failure()? {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns the sessions whose waits on the subject need no confirmation. After a rollback, a statement can appear
+    /// to wait for the lock that has been released, while it is on its way to the next one.
+    fn expected_waiters(&self) -> BTreeSet<usize> {
+        let rolls_back =
+            self.history.events.last().is_some_and(|last| last.rolls_back() || last.reference_error().is_some());
+        if rolls_back { BTreeSet::new() } else { self.reference.running() }
     }
 
     fn wait_for_subject(&mut self, waiters: BTreeSet<usize>, wait_timeout: Duration) -> Result<(), Stop> {

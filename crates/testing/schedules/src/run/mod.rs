@@ -1,12 +1,15 @@
 //! Runs a schedule on the reference and on the subject, from the setup to the final rows.
 
 mod lockstep;
+mod parameters;
+mod script;
 mod serial;
 mod sessions;
+mod variants;
 
 pub use lockstep::Stop;
 
-use crate::differences::{self, Case, Difference};
+use crate::differences::Difference;
 use crate::history::{History, Layout, Mismatch, Outcome};
 use crate::schedule::columns::fill;
 use crate::schedule::schema::{DROP_TABLES, PRELUDE, Schema};
@@ -16,8 +19,7 @@ use atoll_e2e::server::Server;
 use lockstep::Lockstep;
 use sessions::Sessions;
 use std::time::Duration;
-
-const INTERNAL_ERROR: &str = "an internal error";
+use variants::Variant;
 
 /// The result of comparing a schedule.
 #[derive(Debug)]
@@ -27,6 +29,10 @@ pub struct Run {
     pub tolerated: Vec<&'static Difference>,
     /// `None` if the servers have agreed to the end.
     pub stop: Option<Stop>,
+    /// True if the servers have agreed only when the reference had other plans.
+    pub needs_other_plans: bool,
+    /// True if the run has failed only because the reference has behaved differently.
+    is_disagreement: bool,
 }
 
 impl Run {
@@ -65,66 +71,94 @@ impl Runner {
         self.is_broken
     }
 
-    /// Compares a schedule. Where Atoll may restart statements, it can also agree with a reference that does so.
+    /// Compares a schedule, and then the variants that the documented differences permit.
     ///
     /// An unexpected wait is a failure once it has lasted for `wait_timeout`.
     pub fn compare(&mut self, schedule: &Schedule, wait_timeout: Duration) -> Run {
-        let run = self.run(schedule, &[], wait_timeout);
-        if run.failure().is_none_or(|mismatch| mismatch.kind == INTERNAL_ERROR) {
-            return run;
-        }
-        let history = &run.history;
-        let cases = history.events.iter().map(|event| Case { layout: self.layout, schedule, history, event });
-        let restartable: Vec<usize> = cases.filter(differences::may_restart).map(|case| case.event.step).collect();
-        for subset in 1..1_u32 << restartable.len() {
-            if self.is_broken {
-                break;
-            }
-            let steps = restartable.iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1);
-            let steps: Vec<usize> = steps.map(|(_, step)| *step).collect();
-            let mut other = self.run(schedule, &steps, wait_timeout);
-            if other.failure().is_none() {
-                other.tolerated.push(&differences::RESTART);
-                return other;
-            }
-        }
-        run
+        let run = self.run(schedule, &Variant::default(), wait_timeout);
+        let variants =
+            if run.is_disagreement { Variant::documented(self.layout, schedule, &run.history) } else { Vec::new() };
+        self.find_agreement(schedule, &run, &variants, wait_timeout).unwrap_or(run)
     }
 
-    fn run(&mut self, schedule: &Schedule, restarted_steps: &[usize], wait_timeout: Duration) -> Run {
-        let prepared = self.prepare(schedule);
+    /// Like [`Runner::compare`], but the reference can also use other plans.
+    pub fn compare_with_any_plans(&mut self, schedule: &Schedule, wait_timeout: Duration) -> Run {
+        let run = self.compare(schedule, wait_timeout);
+        let other = self.find_agreement(schedule, &run, &Variant::other_plans(), wait_timeout);
+        other.map_or(run, |other| Run { needs_other_plans: true, ..other })
+    }
+
+    /// Compares a fixed script.
+    pub fn compare_script(&mut self, text: &str, wait_timeout: Duration) -> Result<(), Mismatch> {
+        self.installed = None;
+        let result = script::compare(text, &mut self.reference, &mut self.subject, wait_timeout);
+        let rolled_back = self.roll_back();
+        check_defects().and(result).and(rolled_back)
+    }
+
+    /// Returns the first variant's run that resolves the disagreement of an earlier one.
+    fn find_agreement(
+        &mut self,
+        schedule: &Schedule,
+        earlier: &Run,
+        variants: &[Variant],
+        wait_timeout: Duration,
+    ) -> Option<Run> {
+        for variant in variants {
+            if self.is_broken || !earlier.is_disagreement {
+                break;
+            }
+            let run = self.run(schedule, variant, wait_timeout);
+            // Otherwise a bug that depends on timing would be forgiven for not happening again.
+            let is_repeated = !variant.delayed_steps.is_empty() || run.history.repeats(&earlier.history);
+            if run.failure().is_none() && is_repeated {
+                return Some(run);
+            }
+        }
+        None
+    }
+
+    fn run(&mut self, schedule: &Schedule, variant: &Variant, wait_timeout: Duration) -> Run {
+        let prepared = self.prepare(schedule, variant);
+        let is_prepared = prepared.is_ok();
         let mut lockstep = Lockstep {
             schedule,
             layout: self.layout,
             reference: &mut self.reference,
             subject: &mut self.subject,
-            restarted_steps,
+            variant,
             wait_timeout,
             history: History::default(),
-            tolerated: Vec::new(),
+            tolerated: variant.differences().collect(),
             has_raced: false,
         };
         let mut result = prepared.map_err(Stop::Failure).and_then(|()| lockstep.run());
-        let Lockstep { history, tolerated, has_raced, .. } = lockstep;
+        let Lockstep { mut history, tolerated, has_raced, .. } = lockstep;
 
-        let rolled_back = self.reference.roll_back().and_then(|()| self.subject.roll_back());
-        self.is_broken = rolled_back.is_err();
+        let rolled_back = self.roll_back();
         if history.events.iter().any(|event| event.footprint.locks_whole_table) {
             self.installed = None;
         }
-        result = result.and_then(|()| self.check_final_rows(schedule, &history, has_raced));
+        result = result.and_then(|()| self.compare_final_rows(&schedule.schema, &mut history, has_raced));
+        let mut is_disagreement = is_prepared && !self.subject.has_hung() && matches!(result, Err(Stop::Failure(_)));
+        result = result.and_then(|()| self.check_indexes_and_order(schedule, &history).map_err(Stop::Failure));
         if !matches!(result, Err(Stop::Failure(_))) {
             result = rolled_back.and_then(|()| self.verify(&schedule.schema)).map_err(Stop::Failure).and(result);
         }
-        // The server also reports the internal errors and panics that no client sees.
-        let defects = atoll_e2e::defects::take().expect("the file of defects should be readable");
-        if !defects.is_empty() {
-            result = Err(Mismatch::new(INTERNAL_ERROR, defects.join("\n")).into());
+        if let Err(defect) = check_defects() {
+            result = Err(defect.into());
+            is_disagreement = false;
         }
-        Run { history, tolerated, stop: result.err() }
+        Run { history, tolerated, stop: result.err(), needs_other_plans: false, is_disagreement }
     }
 
-    fn prepare(&mut self, schedule: &Schedule) -> Result<(), Mismatch> {
+    fn roll_back(&mut self) -> Result<(), Mismatch> {
+        let result = self.reference.roll_back().and_then(|()| self.subject.roll_back());
+        self.is_broken = result.is_err();
+        result
+    }
+
+    fn prepare(&mut self, schedule: &Schedule, variant: &Variant) -> Result<(), Mismatch> {
         let schema = &schedule.schema;
         if self.installed.take().as_ref() != Some(schema) {
             for server in [&mut self.reference, &mut self.subject] {
@@ -133,48 +167,51 @@ impl Runner {
             }
         }
         self.installed = Some(schema.clone());
-        self.reference.execute(&schema.load(&schedule.rows))?;
         // No result may depend on the order in which the rows are stored.
         let reversed: Vec<_> = schedule.rows.iter().rev().cloned().collect();
+        let reference_rows = if variant.reverses_reference_rows { &reversed } else { &schedule.rows };
+        self.reference.execute(&schema.load(reference_rows))?;
         self.subject.execute(&schema.load(&reversed))?;
 
         for position in (0..SESSIONS).filter(|position| schedule.uses(*position)) {
             let session = &schedule.sessions[position];
-            self.reference.run(position, &session.role_sql())?;
-            let sql = format!("RESET ALL; {}{}", session.settings_sql(), session.role_sql());
-            if let error @ Outcome::Error { .. } = self.subject.run(position, &sql)? {
-                return Err(Mismatch::new("the setup fails", format!("{sql}\n  {error}")));
-            }
+            let context = session.context_sql();
+            self.reference.set_up(position, &format!("{}{context}", variant.reference_settings))?;
+            self.subject.set_up(position, &format!("{}{context}", session.settings_sql()))?;
         }
         Ok(())
     }
 
-    fn check_final_rows(&mut self, schedule: &Schedule, history: &History, has_raced: bool) -> Result<(), Stop> {
-        let mut final_rows = Vec::new();
-        for table in schedule.schema.table_names() {
+    fn compare_final_rows(&mut self, schema: &Schema, history: &mut History, has_raced: bool) -> Result<(), Stop> {
+        for table in schema.table_names() {
             let sql = format!("SELECT * FROM {table}");
-            match self.compare_query("the final rows", &sql) {
-                Ok(rows) => final_rows.push((sql, rows)),
-                Err(_) if has_raced => return Err(Stop::Undetermined),
-                Err(mismatch) => return Err(mismatch.into()),
-            }
+            let rows = self.subject.observe(&sql);
+            let result = self.compare_result("the final rows", &sql, &rows);
+            history.final_rows.push((sql, rows));
+            result.map_err(|mismatch| if has_raced { Stop::Undetermined } else { Stop::Failure(mismatch) })?;
         }
-        for sql in index_queries(schedule, history) {
-            self.compare_query("the rows of an index", &format!("SET LOCAL enable_seqscan = off; {sql}"))?;
+        Ok(())
+    }
+
+    fn check_indexes_and_order(&mut self, schedule: &Schedule, history: &History) -> Result<(), Mismatch> {
+        for query in index_queries(schedule, history) {
+            let sql = format!("SET LOCAL enable_seqscan = off; {query}");
+            let rows = self.subject.observe(&sql);
+            self.compare_result("the rows of an index", &sql, &rows)?;
         }
         if serial::applies(history) {
-            serial::check(&mut self.reference, schedule, history, &final_rows)?;
+            serial::check(&mut self.reference, schedule, history)?;
         }
         Ok(())
     }
 
-    fn compare_query(&mut self, context: &str, sql: &str) -> Result<Outcome, Mismatch> {
+    /// Runs a query on the reference, and compares it with the subject's result.
+    fn compare_result(&mut self, context: &str, sql: &str, subject: &Outcome) -> Result<(), Mismatch> {
         let reference = self.reference.observe(sql);
-        let subject = self.subject.observe(sql);
-        if reference.sqlstate().is_some() || !reference.agrees_with(&subject) {
-            return Err(Mismatch::between(context, sql, Some(&reference), Some(&subject)));
+        if reference.sqlstate().is_some() || !reference.agrees_with(subject) {
+            return Err(Mismatch::between(context, sql, Some(&reference), Some(subject)));
         }
-        Ok(subject)
+        Ok(())
     }
 
     /// Lets Atoll check its replicas and indexes. This needs no reference, so it also follows an incomplete comparison.
@@ -188,6 +225,12 @@ impl Runner {
             report => Err(Mismatch::new("VERIFY finds a problem", format!("{report:#?}"))),
         }
     }
+}
+
+/// Fails if the subject has had an internal error or a panic, even one that no client has seen.
+fn check_defects() -> Result<(), Mismatch> {
+    let defects = atoll_e2e::defects::take().expect("the file of defects should be readable");
+    if defects.is_empty() { Ok(()) } else { Err(Mismatch::new("an internal error", defects.join("\n"))) }
 }
 
 /// Returns a query for each index of a table that the history may have changed.

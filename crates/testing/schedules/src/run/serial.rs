@@ -4,9 +4,9 @@
 //! result of each statement, and the final rows.
 
 use super::sessions::Sessions;
-use crate::history::{Event, History, Mismatch, Outcome};
-use crate::schedule::Schedule;
+use crate::history::{Event, History, Mismatch};
 use crate::schedule::statement::{Isolation, Statement, Wait};
+use crate::schedule::{RESET_SESSION, Schedule};
 
 /// Returns true if the history must have a serial order.
 pub fn applies(history: &History) -> bool {
@@ -17,13 +17,8 @@ pub fn applies(history: &History) -> bool {
     })
 }
 
-/// `final_rows` has a query for each table, with its result on the subject.
-pub fn check(
-    reference: &mut Sessions,
-    schedule: &Schedule,
-    history: &History,
-    final_rows: &[(String, Outcome)],
-) -> Result<(), Mismatch> {
+/// Fails unless a serial order reproduces the history.
+pub fn check(reference: &mut Sessions, schedule: &Schedule, history: &History) -> Result<(), Mismatch> {
     let is_committed = |time: &usize| history.is_block(*time) && history.has_committed(*time);
     let mut committed: Vec<usize> = (0..history.events.len()).filter(is_committed).collect();
     // The order of the commits is the most likely one.
@@ -31,7 +26,7 @@ pub fn check(
 
     reference.execute(&["BEGIN".to_owned()])?;
     reference.execute(&schedule.schema.load(&schedule.rows))?;
-    let is_serializable = Replay { reference, schedule, history, final_rows }.finds_order(&committed);
+    let is_serializable = Replay { reference, schedule, history }.finds_order(&committed);
     reference.execute(&["ROLLBACK".to_owned()])?;
     if is_serializable? {
         return Ok(());
@@ -43,14 +38,13 @@ struct Replay<'a> {
     reference: &'a mut Sessions,
     schedule: &'a Schedule,
     history: &'a History,
-    final_rows: &'a [(String, Outcome)],
 }
 
 impl Replay<'_> {
     /// Returns true if the remaining transactions can follow those that have run.
     fn finds_order(&mut self, remaining: &[usize]) -> Result<bool, Mismatch> {
         if remaining.is_empty() {
-            return Ok(self.final_rows.iter().all(|(sql, rows)| self.reference.observe(sql).agrees_with(rows)));
+            return Ok(self.history.final_rows.iter().all(|(sql, rows)| self.reference.observe(sql).agrees_with(rows)));
         }
         let savepoint = format!("before_{}", remaining.len());
         self.reference.execute(&[format!("SAVEPOINT {savepoint}")])?;
@@ -67,7 +61,7 @@ impl Replay<'_> {
     /// Runs a transaction. Returns true if it has the same results as on the subject.
     fn reproduces(&mut self, transaction: usize) -> Result<bool, Mismatch> {
         let session = &self.schedule.sessions[self.history.events[transaction].session];
-        self.reference.execute(&[session.role_sql()])?;
+        self.reference.execute(&[session.context_sql()])?;
         // A failed statement was rolled back to a savepoint, and its error may have come from a concurrent transaction.
         let is_repeated = |event: &&Event| {
             event.subject_error().is_none() && !matches!(event.statement, Statement::Begin(_) | Statement::Commit)
@@ -80,7 +74,7 @@ impl Replay<'_> {
                 return Ok(false);
             }
         }
-        self.reference.execute(&["RESET ROLE".to_owned()])?;
+        self.reference.execute(&[RESET_SESSION.to_owned()])?;
         Ok(true)
     }
 }

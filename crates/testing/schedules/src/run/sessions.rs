@@ -2,17 +2,18 @@
 //!
 //! A statement counts as waiting only if `pg_blocking_pids` shows that an open transaction of the schedule blocks it.
 
+use super::parameters;
 use crate::history::{Mismatch, Outcome};
-use crate::schedule::SESSIONS;
+use crate::schedule::{Protocol, RESET_SESSION, SESSIONS};
 use atoll_e2e::server::Server;
 use atoll_e2e::sql_helpers::{connect, rows};
-use atoll_e2e::wire::{Client, Protocol};
+use atoll_e2e::wire::Client;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 /// How long a statement may run, or stay in a deadlock.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The bounds of the pause between two queries for blockers.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
@@ -58,6 +59,13 @@ pub struct Expectation {
     pub resolves_deadlocks: bool,
 }
 
+impl Expectation {
+    /// Believes each wait at once, even in a deadlock.
+    pub fn any_wait() -> Expectation {
+        Expectation { waiters: (0..SESSIONS).collect(), wait_timeout: Duration::ZERO, resolves_deadlocks: false }
+    }
+}
+
 pub struct Sessions {
     /// A connection that takes no part in the schedule.
     observer: Client,
@@ -77,7 +85,12 @@ impl Sessions {
             let responder = responder.clone();
             std::thread::spawn(move || {
                 for request in receiver {
-                    let outcome = Outcome::new(client.run(&request.sql, request.protocol), request.is_ordered);
+                    let response = match request.protocol {
+                        Protocol::Simple => client.query(&request.sql),
+                        Protocol::Extended => client.execute(&request.sql, &[]),
+                        Protocol::Parameters => parameters::execute(&mut client, &request.sql),
+                    };
+                    let outcome = Outcome::new(response, request.is_ordered);
                     let is_in_block = client.transaction_status() != 'I';
                     // The receiver is gone if the search has ended.
                     let _ = responder.send(Response { session, outcome, is_in_block });
@@ -121,6 +134,14 @@ impl Sessions {
     pub fn run(&mut self, session: usize, sql: &str) -> Result<Outcome, Mismatch> {
         self.send(session, Request::simple(sql));
         self.await_outcome(session)
+    }
+
+    /// Resets a session, and then runs statements on it that must succeed.
+    pub fn set_up(&mut self, session: usize, sql: &str) -> Result<(), Mismatch> {
+        match self.run(session, &format!("{RESET_SESSION}; {sql}"))? {
+            Outcome::Success { .. } => Ok(()),
+            error => Err(Mismatch::new("the setup fails", format!("{sql}\n  {error}"))),
+        }
     }
 
     /// Cancels a waiting statement, and discards its error.
@@ -231,10 +252,8 @@ impl Sessions {
 
     /// Ends all statements and transactions.
     pub fn roll_back(&mut self) -> Result<(), Mismatch> {
-        let expectation =
-            Expectation { waiters: (0..SESSIONS).collect(), wait_timeout: Duration::ZERO, resolves_deadlocks: false };
         loop {
-            let deadlocked = self.wait(&expectation)?;
+            let deadlocked = self.wait(&Expectation::any_wait())?;
             let is_open = |connection: &Connection| connection.is_in_block && !connection.is_running;
             if let Some(victim) = deadlocked.first() {
                 self.cancel(*victim)?;

@@ -78,7 +78,7 @@ pub static HOT: Column = Column {
 };
 
 /// The columns of which a schema has a few.
-pub static OPTIONAL: [Column; 12] = [
+pub static OPTIONAL: [Column; 14] = [
     Column {
         name: "big",
         sql_type: "bigint",
@@ -191,6 +191,29 @@ pub static OPTIONAL: [Column; 12] = [
         conditions: &["@ && #", "@ @> 2", "@ <@ #", "@ = #"],
         aggregates: &["range_agg(@)"],
         indexes: &[index("USING gist (@)", "@ && #"), index("USING spgist (@)", "@ <@ #")],
+    },
+    Column {
+        name: "terms",
+        sql_type: "tsvector",
+        values: &["''::tsvector", "'cat'::tsvector", "'cat:1 dog:2'::tsvector", "'dog:1 catalog:2'::tsvector"],
+        changes: &["#", "@ || #", "ts_delete(@, 'cat')"],
+        conditions: &["@ @@ 'cat'", "@ @@ 'cat:*'", "@ @@ '!dog'", "@ @@ 'cat <-> dog'", "@ = #"],
+        aggregates: &["sum(length(@))"],
+        indexes: &[index("USING gin (@)", "@ @@ 'cat:*' AND @ <> #"), index("USING gist (@)", "@ @@ 'dog' AND @ <> #")],
+    },
+    Column {
+        name: "moment",
+        sql_type: "timestamp",
+        values: &[
+            "timestamp 'epoch'",
+            "timestamp '1999-12-31 23:59:59.999999'",
+            "timestamp 'infinity'",
+            "timestamp '-infinity'",
+        ],
+        changes: &["#", "@ + interval '1 microsecond'", "date_trunc('day', @)"],
+        conditions: COMPARISONS,
+        aggregates: &["min(@)", "max(@)"],
+        indexes: ORDERED_INDEXES,
     },
     Column {
         name: "pause",

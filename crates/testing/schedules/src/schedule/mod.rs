@@ -6,12 +6,14 @@ pub mod schema;
 mod sql;
 pub mod statement;
 
-use atoll_e2e::wire::Protocol;
-use schema::{ROLE, Row, Schema};
+use schema::{ROLE, Row, Schema, VIEW_SCHEMA};
 use statement::Statement;
 
 /// The number of connections to each server. A schedule uses two or more of them.
 pub const SESSIONS: usize = 4;
+
+/// Gives a connection the default role and settings.
+pub const RESET_SESSION: &str = "RESET ROLE; RESET ALL";
 
 /// Everything that a seed determines.
 #[derive(Clone, Debug)]
@@ -31,27 +33,48 @@ impl Schedule {
     }
 }
 
+/// How a statement is sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Protocol {
+    #[default]
+    Simple,
+    Extended,
+    /// The extended protocol, with parameters in place of the integer constants.
+    Parameters,
+}
+
+impl Protocol {
+    pub const ALL: [Protocol; 3] = [Protocol::Simple, Protocol::Extended, Protocol::Parameters];
+
+    /// Returns the comment that selects the protocol in a script.
+    pub fn comment(self) -> &'static str {
+        match self {
+            Protocol::Simple => "-- uses the simple protocol",
+            Protocol::Extended => "-- uses the extended protocol",
+            Protocol::Parameters => "-- uses parameters",
+        }
+    }
+}
+
 /// How a session is set up.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Session {
     /// True if the session has the role to which policies apply.
     pub is_restricted: bool,
+    /// True if the name of a table refers to its view, where it has one.
+    pub uses_views: bool,
     /// The protocol with which the subject gets the statements.
     pub protocol: Protocol,
     /// Assignments for `SET` that choose how the subject runs a statement. None of them may change a result.
     pub settings: Vec<String>,
 }
 
-impl Default for Session {
-    fn default() -> Self {
-        Session { is_restricted: false, protocol: Protocol::Simple, settings: Vec::new() }
-    }
-}
-
 impl Session {
-    /// Returns the statement that gives a connection the session's role.
-    pub fn role_sql(&self) -> String {
-        if self.is_restricted { format!("SET ROLE {ROLE}") } else { "RESET ROLE".to_owned() }
+    /// Returns the statements that give a connection the session's role and search path, if it has the default ones.
+    pub fn context_sql(&self) -> String {
+        let role = self.is_restricted.then(|| format!("SET ROLE {ROLE}; "));
+        let search_path = self.uses_views.then(|| format!("SET search_path = {VIEW_SCHEMA}, public; "));
+        role.into_iter().chain(search_path).collect()
     }
 
     /// Returns true if a setting makes Atoll treat small statements like large ones.

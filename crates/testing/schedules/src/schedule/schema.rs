@@ -10,9 +10,12 @@ use std::fmt;
 /// The role to which policies apply.
 pub const ROLE: &str = "member";
 
+/// The namespace of the views. Each has the name of its table.
+pub const VIEW_SCHEMA: &str = "views";
+
 /// What every schema needs.
-pub const PRELUDE: &str =
-    "CREATE ROLE member; CREATE EXTENSION btree_gin; CREATE EXTENSION btree_gist; CREATE EXTENSION pg_trgm";
+pub const PRELUDE: &str = "CREATE ROLE member; CREATE SCHEMA views; GRANT USAGE ON SCHEMA views TO member; \
+                           CREATE EXTENSION btree_gin; CREATE EXTENSION btree_gist; CREATE EXTENSION pg_trgm";
 
 /// Removes the tables of any schema.
 pub const DROP_TABLES: &str = "DROP TABLE IF EXISTS a, b, c, log CASCADE";
@@ -45,6 +48,8 @@ pub struct Table {
     pub triggers: Vec<&'static Trigger>,
     /// What follows the table in `CREATE POLICY`.
     pub policies: Vec<&'static str>,
+    /// What follows the name in `CREATE VIEW`. `@` stands for the table.
+    pub view: Option<&'static str>,
 }
 
 /// A way to make `u` unique.
@@ -241,6 +246,10 @@ impl Schema {
         }
         for (position, policy) in table.policies.iter().enumerate() {
             statements.push(format!("CREATE POLICY p{position} ON {id} {policy}"));
+        }
+        if let Some(view) = table.view {
+            statements.push(format!("CREATE VIEW {VIEW_SCHEMA}.{id} {}", fill(view, &name, "")));
+            statements.push(format!("GRANT ALL ON {VIEW_SCHEMA}.{id} TO {ROLE}"));
         }
         statements
     }

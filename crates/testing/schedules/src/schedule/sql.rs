@@ -1,4 +1,6 @@
 //! Prints statements as SQL.
+//!
+//! DDL and `MERGE` qualify their table, so that it is never a view. `MERGE` into a view needs PostgreSQL 17.
 
 use super::columns::fill;
 use super::statement::{
@@ -74,7 +76,7 @@ impl Display for Statement {
             Statement::Merge(Merge { table, source, clauses }) => {
                 write!(
                     f,
-                    "{}MERGE INTO {table} t USING {} ON {}",
+                    "{}MERGE INTO public.{table} t USING {} ON {}",
                     with_clause([source]),
                     source.input_sql(),
                     source.on
@@ -82,12 +84,12 @@ impl Display for Statement {
                 clauses.iter().try_for_each(|clause| write!(f, " WHEN {clause}"))
             }
             Statement::Ddl(table, Ddl::CreateIndex(column, index)) => {
-                write!(f, "CREATE INDEX {table}_new ON {table} {}", fill(index.definition, column.name, ""))
+                write!(f, "CREATE INDEX {table}_new ON public.{table} {}", fill(index.definition, column.name, ""))
             }
             Statement::Ddl(table, Ddl::DropIndex) => write!(f, "DROP INDEX {table}_0"),
-            Statement::Ddl(table, Ddl::Alter(subcommand)) => write!(f, "ALTER TABLE {table} {subcommand}"),
-            Statement::Ddl(table, Ddl::Truncate) => write!(f, "TRUNCATE {table}"),
-            Statement::Ddl(table, Ddl::Lock(mode)) => write!(f, "LOCK TABLE {table} IN {mode} MODE"),
+            Statement::Ddl(table, Ddl::Alter(subcommand)) => write!(f, "ALTER TABLE public.{table} {subcommand}"),
+            Statement::Ddl(table, Ddl::Truncate) => write!(f, "TRUNCATE public.{table}"),
+            Statement::Ddl(table, Ddl::Lock(mode)) => write!(f, "LOCK TABLE public.{table} IN {mode} MODE"),
         }
     }
 }

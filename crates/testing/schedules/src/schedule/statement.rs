@@ -50,6 +50,8 @@ pub struct Join {
     /// True for a left join. Only a query can have one.
     pub is_outer: bool,
     pub on: String,
+    /// True if at most one row of the input satisfies the condition.
+    pub matches_one_row: bool,
 }
 
 /// The way in which a join reads its table. Each has at least the columns `id`, `u`, `p` and `v`, and `id` is unique.
@@ -213,6 +215,35 @@ impl Statement {
             }) => Some(select),
             _ => None,
         }
+    }
+
+    /// Returns the other inputs of the statement or of its query.
+    pub fn joins(&self) -> &[Join] {
+        match self {
+            Statement::Change(Change { targets: Targets::Matching(source, _), .. }) => source.as_slice(),
+            Statement::Merge(merge) => std::slice::from_ref(&merge.source),
+            _ => self.query().map(|select| select.joins.as_slice()).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the conditions with which the statement finds its rows.
+    pub fn filter(&self) -> &[Condition] {
+        match self {
+            Statement::Change(Change { targets: Targets::Matching(_, filter), .. }) => filter.as_slice(),
+            _ => self.query().map(|select| select.filter.as_slice()).unwrap_or_default(),
+        }
+    }
+
+    /// Returns true if the statement has a `WITH` clause.
+    pub fn has_with_clause(&self) -> bool {
+        let is_nested = match self {
+            Statement::Change(Change { targets: Targets::LockedByWith(_), .. }) => true,
+            Statement::Select(Select { nesting, .. }) | Statement::Change(Change { nesting, .. }) => {
+                *nesting != Nesting::TopLevel
+            }
+            _ => false,
+        };
+        is_nested || self.joins().iter().any(|join| matches!(join.form, Input::With(_)))
     }
 
     /// Returns the locking clause.
