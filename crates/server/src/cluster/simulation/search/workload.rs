@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+pub use atoll_e2e::list_append::Outcome;
 use atoll_macros::dyn_async;
 use atoll_model::Error;
 use atoll_sim::Rng;
@@ -151,22 +152,12 @@ pub fn record_clock_drift() {
     HAS_CLOCK_DRIFT.store(true, Ordering::Relaxed);
 }
 
-/// What a client was told about a transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fate {
-    Committed,
-    Aborted,
-    #[default]
-    Unknown,
-}
-
-impl Fate {
-    pub fn of<T>(result: &atoll_model::Result<T>) -> Fate {
-        match result {
-            Ok(_) => Fate::Committed,
-            // A client sees only the SQLSTATE, and the manual promises that no other one follows a commit.
-            Err(error) if matches!(error.sqlstate(), "40003" | "57P01") => Fate::Unknown,
-            Err(_) => Fate::Aborted,
-        }
+/// Returns what the response to a request for a commit tells the client.
+pub fn outcome_of<T>(result: &atoll_model::Result<T>) -> Outcome {
+    match result {
+        Ok(_) => Outcome::Committed,
+        // A client sees only the SQLSTATE, and the manual promises that no other one follows a commit.
+        Err(error) if matches!(error.sqlstate(), "40003" | "57P01") => Outcome::Unknown,
+        Err(_) => Outcome::Aborted,
     }
 }

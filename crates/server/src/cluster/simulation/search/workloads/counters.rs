@@ -10,8 +10,8 @@ use atoll_model::{Row, probes};
 use atoll_sim::Rng;
 use parking_lot::Mutex;
 
-use super::application::{Application, Isolation, Transaction, TransactionId, index_at, integer_at, some_of};
-use crate::cluster::simulation::search::draw::one_of;
+use super::application::{Application, Isolation, Transaction, TransactionId, index_at, integer_at};
+use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Shape, SharedTable, Verdict, Workload};
 
@@ -56,7 +56,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     Some(Box::new(Counters {
         application: Application::draw("counters", rng),
         placement: Placement::draw(shape, rng),
-        forms: some_of(rng, &INCREMENTS),
+        forms: subset(rng, &INCREMENTS),
         hot_count: one_of(rng, &[1, 2, 4]),
         increments: Mutex::new(vec![vec![]; COUNTERS]),
     }))

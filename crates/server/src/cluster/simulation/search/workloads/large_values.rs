@@ -7,8 +7,8 @@ use atoll_macros::dyn_async;
 use atoll_model::{MAX_INLINE_BYTES, Row, probes};
 use atoll_sim::Rng;
 
-use super::application::{Application, Transaction, TransactionId, index_at, some_of, text_at};
-use crate::cluster::simulation::search::draw::{one_of, scaled_between};
+use super::application::{Application, Transaction, TransactionId, index_at, text_at};
+use crate::cluster::simulation::search::draw::{one_of, scaled_between, subset};
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Shape, SharedTable, Verdict, Workload};
 
@@ -48,8 +48,8 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     Some(Box::new(LargeValues {
         application: Application::draw("large_values", rng),
         placement: Placement::draw(shape, rng),
-        forms: some_of(rng, &[Form::Update, Form::Update, Form::Upsert, Form::Detour, Form::Overwritten]),
-        boundaries: some_of(rng, &[MAX_INLINE_BYTES, MAX_INLINE_BYTES, CHUNK_BYTES, 2 * CHUNK_BYTES]),
+        forms: subset(rng, &[Form::Update, Form::Update, Form::Upsert, Form::Detour, Form::Overwritten]),
+        boundaries: subset(rng, &[MAX_INLINE_BYTES, MAX_INLINE_BYTES, CHUNK_BYTES, 2 * CHUNK_BYTES]),
     }))
 }
 

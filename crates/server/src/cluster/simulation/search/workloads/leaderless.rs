@@ -16,7 +16,7 @@ use super::layouts::{self, fragments::FragmentChange};
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::placement;
 use crate::cluster::simulation::search::workload::{
-    Context, Failure, Fate, Shape, SharedTable, Verdict, Workload, ensure,
+    Context, Failure, Outcome, Shape, SharedTable, Verdict, Workload, ensure, outcome_of,
 };
 
 const TABLE: &str = "leaderless_rows";
@@ -37,7 +37,7 @@ enum Change {
 #[derive(Clone, Copy, Debug)]
 struct Write {
     change: Change,
-    fate: Fate,
+    outcome: Outcome,
     /// The number of writes that had begun when this one was acknowledged.
     acknowledged_at: Option<usize>,
 }
@@ -118,7 +118,7 @@ impl Workload for Leaderless {
 impl Leaderless {
     fn begin(&self, change: Change) -> usize {
         let mut writes = self.writes.lock();
-        writes.push(Write { change, fate: Fate::Unknown, acknowledged_at: None });
+        writes.push(Write { change, outcome: Outcome::Unknown, acknowledged_at: None });
         writes.len() - 1
     }
 
@@ -126,15 +126,15 @@ impl Leaderless {
     async fn run(&self, cx: &mut Context, number: usize, statement: &str) -> Verdict {
         let result = cx.client.execute(statement).await;
         let has_missed = result.as_ref().is_ok_and(|reply| reply.count == 0);
-        self.finish(number, if has_missed { Fate::Aborted } else { Fate::of(&result) });
+        self.finish(number, if has_missed { Outcome::Aborted } else { outcome_of(&result) });
         result?;
         Ok(())
     }
 
-    fn finish(&self, number: usize, fate: Fate) {
+    fn finish(&self, number: usize, outcome: Outcome) {
         let mut writes = self.writes.lock();
-        writes[number].acknowledged_at = (fate == Fate::Committed).then_some(writes.len());
-        writes[number].fate = fate;
+        writes[number].acknowledged_at = (outcome == Outcome::Committed).then_some(writes.len());
+        writes[number].outcome = outcome;
     }
 
     /// Picks an earlier write.
@@ -162,15 +162,16 @@ impl Leaderless {
 
     /// Adds one to the counter, or retries an earlier increment, which may even be running on another node.
     async fn increment(&self, cx: &mut Context) -> Verdict {
-        let retried = self.pick(&mut cx.rng, |write| write.change == Change::Increment && write.fate == Fate::Unknown);
+        let retried =
+            self.pick(&mut cx.rng, |write| write.change == Change::Increment && write.outcome == Outcome::Unknown);
         let number = retried.unwrap_or_else(|| self.begin(Change::Increment));
         cx.client.query(&format!("SET atoll.request_id = '{number}'")).await?;
         match cx.client.execute(&format!("UPDATE {TABLE} SET n = n + 1 WHERE id = {COUNTER}")).await {
-            Ok(_) => self.finish(number, Fate::Committed),
+            Ok(_) => self.finish(number, Outcome::Committed),
             Err(error) if error.kind() == ErrorKind::UniqueViolation => {
                 probes::rare("workload leaderless: a retry is recognized");
             }
-            // The fate stays unknown, because another attempt may succeed.
+            // The outcome stays unknown, because another attempt may succeed.
             Err(error) => return Err(error.into()),
         }
         cx.client.query("RESET atoll.request_id").await?;
@@ -222,17 +223,17 @@ impl Read<'_> {
     fn acknowledged(&self, change: Change) -> impl Iterator<Item = usize> {
         let writes = self.required.iter().enumerate();
         writes
-            .filter(move |(_, write)| write.change == change && write.fate == Fate::Committed)
+            .filter(move |(_, write)| write.change == change && write.outcome == Outcome::Committed)
             .map(|(number, _)| number)
     }
 
     fn possible(&self, change: Change) -> usize {
-        self.all.iter().filter(|write| write.change == change && write.fate != Fate::Aborted).count()
+        self.all.iter().filter(|write| write.change == change && write.outcome != Outcome::Aborted).count()
     }
 
     fn wrong_row(&self) -> Option<String> {
         for key in self.rows.keys().filter_map(|key| usize::try_from(*key).ok()) {
-            if self.all[key].fate == Fate::Aborted || self.acknowledged(Change::Delete(key)).next().is_some() {
+            if self.all[key].outcome == Outcome::Aborted || self.acknowledged(Change::Delete(key)).next().is_some() {
                 return Some(format!("the rejected or deleted row {key} exists"));
             }
         }
@@ -244,7 +245,7 @@ impl Read<'_> {
     fn wrong_register(&self) -> Option<String> {
         let Some(value) = self.rows.get(&REGISTER) else { return Some("the register is missing".into()) };
         let write = value.map(|number| self.all[number as usize]);
-        if write.is_some_and(|write| write.fate == Fate::Aborted) {
+        if write.is_some_and(|write| write.outcome == Outcome::Aborted) {
             return Some("the register has a rejected value".into());
         }
         let superseded_from = match write {

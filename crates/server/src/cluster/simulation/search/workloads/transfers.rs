@@ -9,8 +9,8 @@ use atoll_macros::dyn_async;
 use atoll_model::{Row, probes};
 use atoll_sim::Rng;
 
-use super::application::{Application, Transaction, TransactionId, index_at, integer_at, some_of};
-use crate::cluster::simulation::search::draw::one_of;
+use super::application::{Application, Transaction, TransactionId, index_at, integer_at};
+use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Shape, SharedTable, Verdict, Workload};
 
@@ -63,7 +63,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     Some(Box::new(Transfers {
         application: Application::draw("transfers", rng),
         placements: [(); 3].map(|()| Placement::draw(shape, rng)),
-        forms: some_of(rng, &[Form::Block, Form::Block, Form::Batch, Form::WithQuery, Form::Procedure]),
+        forms: subset(rng, &[Form::Block, Form::Block, Form::Batch, Form::WithQuery, Form::Procedure]),
         accounts: one_of(rng, &[4, 8, 20]),
         locking_share: one_of(rng, &[0, 0, 200]),
     }))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use atoll_sim::Rng;
 
-use crate::cluster::simulation::search::draw::{millis_between, one_of, scaled_between};
+use crate::cluster::simulation::search::draw::{millis_between, one_of, scaled_between, subset};
 
 /// The settings that send a statement along another path.
 const SETTINGS: [&str; 9] = [
@@ -66,8 +66,8 @@ impl Habits {
     pub fn draw(rng: &mut Rng) -> Habits {
         let levels = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
         Habits {
-            levels: if rng.chance(500) { vec![one_of(rng, &levels)] } else { some_of(rng, &levels) },
-            snapshot_sources: some_of(rng, &[SnapshotSource::Present, SnapshotSource::Past, SnapshotSource::Shared]),
+            levels: if rng.chance(500) { vec![one_of(rng, &levels)] } else { subset(rng, &levels) },
+            snapshot_sources: subset(rng, &[SnapshotSource::Present, SnapshotSource::Past, SnapshotSource::Shared]),
             prepared_share: one_of(rng, &[0, 0, 100, 500]),
             rollback_share: one_of(rng, &[0, 50, 150]),
             settings: SETTINGS.into_iter().filter(|_| rng.chance(250)).collect(),
@@ -95,11 +95,4 @@ impl Habits {
         }
         rng.chance(self.short_pause_share).then(|| millis_between(rng, 1, 20))
     }
-}
-
-/// Returns about half of the choices, and at least one.
-pub fn some_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> Vec<T> {
-    let certain = rng.below(choices.len());
-    let chosen = choices.iter().enumerate().filter(|(position, _)| *position == certain || rng.chance(400));
-    chosen.map(|(_, choice)| *choice).collect()
 }

@@ -8,10 +8,10 @@ use std::fmt::Debug;
 use atoll_model::probes;
 use parking_lot::Mutex;
 
-use super::fates::{Fates, TransactionId};
+use super::outcomes::{Outcomes, TransactionId};
 use super::results::text_at;
 use crate::cluster::simulation::client::Client;
-use crate::cluster::simulation::search::workload::{Fate, Verdict};
+use crate::cluster::simulation::search::workload::{Outcome, Verdict};
 
 pub(super) struct TransactionManager {
     /// The start of the identifiers.
@@ -39,14 +39,15 @@ impl TransactionManager {
     }
 
     /// Applies the decision of a transaction, or rolls back one that has none.
-    pub async fn finish<W: Debug>(&self, client: &mut Client, fates: &Fates<W>, id: TransactionId) -> Verdict {
+    pub async fn finish<W: Debug>(&self, client: &mut Client, outcomes: &Outcomes<W>, id: TransactionId) -> Verdict {
         let commits = self.decide(id, false);
         if commits {
-            fates.submit(id);
+            outcomes.submit(id);
         }
         let sql = format!("{} PREPARED '{}{id}'", if commits { "COMMIT" } else { "ROLLBACK" }, self.prefix);
         let result = client.execute(&sql).await;
-        fates.note(id, &format!("{sql} -> {:?}", result.as_ref().map(|reply| reply.tag).map_err(ToString::to_string)));
+        outcomes
+            .note(id, &format!("{sql} -> {:?}", result.as_ref().map(|reply| reply.tag).map_err(ToString::to_string)));
         match result {
             Ok(_) => probes::rare("workload: a prepared transaction ends"),
             // An earlier attempt has ended it. If it was lost instead, the next read finds that.
@@ -54,23 +55,23 @@ impl TransactionManager {
             Err(error) => return Err(error.into()),
         }
         self.open.lock().remove(&id);
-        if commits { fates.end(id, Fate::Committed) } else { Ok(()) }
+        if commits { outcomes.end(id, Outcome::Committed) } else { Ok(()) }
     }
 
     /// Ends the transactions that other clients have left, or are still preparing.
-    pub async fn finish_open<W: Debug>(&self, client: &mut Client, fates: &Fates<W>) -> Verdict {
+    pub async fn finish_open<W: Debug>(&self, client: &mut Client, outcomes: &Outcomes<W>) -> Verdict {
         let open = self.open.lock().clone();
         for id in open {
-            self.finish(client, fates, id).await?;
+            self.finish(client, outcomes, id).await?;
         }
         Ok(())
     }
 
     /// Like [`TransactionManager::finish_open`], but also finds a transaction that was prepared after its rollback.
-    pub async fn finish_all<W: Debug>(&self, client: &mut Client, fates: &Fates<W>) -> Verdict {
+    pub async fn finish_all<W: Debug>(&self, client: &mut Client, outcomes: &Outcomes<W>) -> Verdict {
         let rows = client.query("SELECT gid FROM pg_prepared_xacts").await?;
         let numbers = rows.iter().filter_map(|row| text_at(row, 0).strip_prefix(&self.prefix));
         self.open.lock().extend(numbers.filter_map(|number| number.parse::<TransactionId>().ok()));
-        self.finish_open(client, fates).await
+        self.finish_open(client, outcomes).await
     }
 }

@@ -1,4 +1,4 @@
-//! Runs one transaction according to the run's habits, records its fate, and checks what it has seen.
+//! Runs one transaction according to the run's habits, records its outcome, and checks what it has seen.
 //!
 //! A step can return any error at once. Its session is then closed, and the transaction's record is already correct.
 
@@ -12,13 +12,13 @@ use atoll_sim::Rng;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::fates::{Fates, Record, TransactionId, Window};
 use super::habits::{Habits, Isolation, SnapshotSource};
+use super::outcomes::{Outcomes, Record, TransactionId, Window};
 use super::prepared::TransactionManager;
 use super::results::{has_sqlstate, text_at};
 use crate::cluster::simulation::client::{Client, Reply};
 use crate::cluster::simulation::search::draw::{millis_between, one_of, scaled_between};
-use crate::cluster::simulation::search::workload::{Context, Failure, Fate, Verdict, ensure};
+use crate::cluster::simulation::search::workload::{Context, Failure, Outcome, Verdict, ensure, outcome_of};
 
 /// Shortly after a start, a commit can count as up to five seconds later than it was.
 const MAX_COMMIT_LEAD_MICROS: i64 = 6_000_000;
@@ -29,7 +29,7 @@ const MAX_NOTED_CHARS: usize = 600;
 /// The state that the transactions of one workload share. `W` describes what one of them writes.
 pub struct Application<W> {
     habits: Habits,
-    fates: Fates<W>,
+    outcomes: Outcomes<W>,
     manager: TransactionManager,
     /// The snapshot that a transaction has exported and probably still holds.
     export: Mutex<Option<(String, Window)>>,
@@ -41,7 +41,7 @@ impl<W: Debug> Application<W> {
     pub fn draw(workload: &str, rng: &mut Rng) -> Self {
         Application {
             habits: Habits::draw(rng),
-            fates: Fates::new(),
+            outcomes: Outcomes::new(),
             manager: TransactionManager::new(workload),
             export: Mutex::default(),
             set_up_by: OnceLock::new(),
@@ -59,12 +59,12 @@ impl<W: Debug> Application<W> {
 
     /// Ends the prepared transactions that remain after the last step.
     pub async fn conclude(&self, cx: &mut Context) -> Verdict {
-        self.manager.finish_all(&mut cx.client, &self.fates).await
+        self.manager.finish_all(&mut cx.client, &self.outcomes).await
     }
 
     /// Reads the records of all transactions, in the order of their IDs.
     pub fn with_records<T>(&self, read: impl FnOnce(&[Record<W>]) -> T) -> T {
-        self.fates.with_records(read)
+        self.outcomes.with_records(read)
     }
 
     /// Returns a transaction that consists of one statement, unless the caller begins a block.
@@ -73,10 +73,10 @@ impl<W: Debug> Application<W> {
         let settings = self.habits.draw_settings(isolation, &mut cx.rng);
         cx.client.execute(&settings).await?;
         if cx.rng.chance(300) {
-            self.manager.finish_open(&mut cx.client, &self.fates).await?;
+            self.manager.finish_open(&mut cx.client, &self.outcomes).await?;
         }
-        let id = self.fates.open(write);
-        self.fates.note(id, &format!("at node {}: {settings}", cx.node));
+        let id = self.outcomes.open(write);
+        self.outcomes.note(id, &format!("at node {}: {settings}", cx.node));
         Ok(Transaction { application: self, cx, id, isolation, kind: Kind::Statement, window: None })
     }
 }
@@ -112,12 +112,12 @@ impl<W: Debug> Transaction<'_, W> {
 
     /// Changes the description of what the transaction writes. Describe a write before sending it.
     pub fn change_write(&self, change: impl FnOnce(&mut W)) {
-        self.application.fates.change_write(self.id, change);
+        self.application.outcomes.change_write(self.id, change);
     }
 
     /// Returns the present instant.
     pub fn now(&self) -> usize {
-        self.application.fates.now()
+        self.application.outcomes.now()
     }
 
     pub fn window(&self) -> Window {
@@ -181,20 +181,20 @@ impl<W: Debug> Transaction<'_, W> {
 
     /// Runs a statement that uses a snapshot. Outside a block, it also requests the commit.
     pub async fn query(&mut self, sql: &str) -> Verdict<Reply> {
-        let fates = &self.application.fates;
+        let outcomes = &self.application.outcomes;
         if self.kind == Kind::Statement {
-            fates.submit(self.id);
+            outcomes.submit(self.id);
         } else if let Some(pause) = self.application.habits.draw_pause(&mut self.cx.rng) {
             sleep(pause).await;
         }
         // The clocks say too little about the past to require any commit after the setup.
-        let after = if self.kind == Kind::Past { 0 } else { fates.now() };
+        let after = if self.kind == Kind::Past { 0 } else { outcomes.now() };
         let result = self.send(sql).await;
         if self.isolation == Isolation::ReadCommitted || self.window.is_none() {
-            self.window = Some(Window { after, before: fates.now() });
+            self.window = Some(Window { after, before: outcomes.now() });
         }
         if self.kind == Kind::Statement && result.is_err() {
-            fates.end(self.id, Fate::of(&result))?;
+            outcomes.end(self.id, outcome_of(&result))?;
         }
         self.allow_expired_snapshot(result)
     }
@@ -215,23 +215,23 @@ impl<W: Debug> Transaction<'_, W> {
     }
 
     async fn send(&mut self, sql: &str) -> atoll_model::Result<Reply> {
-        let fates = &self.application.fates;
+        let outcomes = &self.application.outcomes;
         let shorten = |text: &str| text.chars().take(MAX_NOTED_CHARS).collect::<String>();
-        fates.note(self.id, &shorten(sql));
+        outcomes.note(self.id, &shorten(sql));
         let result = self.cx.client.execute(sql).await;
         let response = match &result {
             Ok(Reply { rows, tag, count, .. }) => format!("-> {tag} {count} {rows:?}"),
             Err(error) => format!("-> {} {error}", error.sqlstate()),
         };
-        fates.note(self.id, &shorten(&response));
+        outcomes.note(self.id, &shorten(&response));
         result
     }
 
     /// Ends a transaction whose statements have succeeded. A block may instead be rolled back, or stay prepared.
     pub async fn end(&mut self) -> Verdict {
-        let Application { habits, fates, .. } = self.application;
+        let Application { habits, outcomes, .. } = self.application;
         match self.kind {
-            Kind::Statement => return fates.end(self.id, Fate::Committed),
+            Kind::Statement => return outcomes.end(self.id, Outcome::Committed),
             Kind::Block if self.cx.rng.chance(habits.rollback_share) => return self.roll_back().await,
             Kind::Block if self.isolation != Isolation::Serializable && self.cx.rng.chance(habits.prepared_share) => {
                 return self.prepare().await;
@@ -239,9 +239,9 @@ impl<W: Debug> Transaction<'_, W> {
             Kind::Past => probes::rare("workload: reads at a past time"),
             Kind::Block | Kind::ReadOnly => {}
         }
-        fates.submit(self.id);
+        outcomes.submit(self.id);
         let result = self.send("COMMIT").await;
-        fates.end(self.id, Fate::of(&result))?;
+        outcomes.end(self.id, outcome_of(&result))?;
         let tag = result?.tag;
         self.ensure(tag == "COMMIT", || format!("COMMIT has returned {tag}"))
     }
@@ -251,7 +251,7 @@ impl<W: Debug> Transaction<'_, W> {
     }
 
     async fn prepare(&mut self) -> Verdict {
-        let Application { manager, fates, .. } = self.application;
+        let Application { manager, outcomes, .. } = self.application;
         let result = self.command(&manager.enlist(self.id)).await;
         if has_sqlstate(&result, "0A000") {
             return Err(Failure::Pending("the sites of the transaction cannot keep it prepared".into()));
@@ -262,7 +262,7 @@ impl<W: Debug> Transaction<'_, W> {
             // Another client ends it, probably on another node.
             return Ok(());
         }
-        manager.finish(&mut self.cx.client, fates, self.id).await
+        manager.finish(&mut self.cx.client, outcomes, self.id).await
     }
 
     /// Returns a violation with the transaction's statements and results, unless the condition holds.
@@ -272,17 +272,17 @@ impl<W: Debug> Transaction<'_, W> {
 
     /// Like [`Transaction::ensure`], with the evidence about further transactions.
     pub fn ensure_about(&self, others: &[TransactionId], condition: bool, message: impl FnOnce() -> String) -> Verdict {
-        ensure(condition, || self.application.fates.evidence(&message(), &[&[self.id], others].concat()))
+        ensure(condition, || self.application.outcomes.evidence(&message(), &[&[self.id], others].concat()))
     }
 
     /// Checks that the last query may have seen another transaction.
     pub fn confirm_seen(&self, id: TransactionId) -> Verdict {
-        self.application.fates.confirm_seen(self.id, self.window(), id)
+        self.application.outcomes.confirm_seen(self.id, self.window(), id)
     }
 
     /// Checks that the last query may have missed the transactions for which `is_missing` returns true.
     pub fn confirm_missed(&self, is_missing: impl Fn(TransactionId, &W) -> bool) -> Verdict {
-        self.application.fates.confirm_missed(self.id, self.window(), is_missing)
+        self.application.outcomes.confirm_missed(self.id, self.window(), is_missing)
     }
 
     /// Checks a query that has seen exactly these transactions, among those whose writes `concern` its result.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::tables::Tables;
 use super::writes::{Number, Write};
-use crate::cluster::simulation::search::workload::{Failure, Fate, Verdict};
+use crate::cluster::simulation::search::workload::{Failure, Outcome, Verdict};
 use crate::cluster::simulation::world;
 
 #[derive(Clone, Debug)]
 pub struct Record {
     pub(super) writes: Vec<Write>,
-    pub fate: Fate,
+    pub outcome: Outcome,
     /// The time at which its client asked to commit.
     pub sent_at: Duration,
     /// The number of transactions that were acknowledged by then.
@@ -31,12 +31,12 @@ impl History {
     /// Records a transaction that is about to commit.
     pub(super) fn begin_commit(&mut self, number: Number, writes: Vec<Write>) {
         let predecessors = self.acknowledged.len();
-        self.records.insert(number, Record { writes, fate: Fate::Unknown, sent_at: world::now(), predecessors });
+        self.records.insert(number, Record { writes, outcome: Outcome::Unknown, sent_at: world::now(), predecessors });
     }
 
-    pub(super) fn end_commit(&mut self, number: Number, fate: Fate) {
-        self.records.entry(number).and_modify(|record| record.fate = fate);
-        if fate == Fate::Committed {
+    pub(super) fn end_commit(&mut self, number: Number, outcome: Outcome) {
+        self.records.entry(number).and_modify(|record| record.outcome = outcome);
+        if outcome == Outcome::Committed {
             self.acknowledged.push((number, world::now()));
         }
     }
@@ -44,7 +44,7 @@ impl History {
     /// Returns the record of a transaction that a consumer has seen.
     pub fn visible(&self, number: Number) -> Verdict<&Record> {
         match self.records.get(&number) {
-            Some(record) if record.fate != Fate::Aborted => Ok(record),
+            Some(record) if record.outcome != Outcome::Aborted => Ok(record),
             record => Err(Failure::Violation(format!("transaction {number} is visible without a commit: {record:?}"))),
         }
     }

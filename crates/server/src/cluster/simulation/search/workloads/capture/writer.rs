@@ -16,7 +16,7 @@ use super::writes::{COLUMNS, Number, Operation, Write};
 use crate::cluster::simulation::client::Client;
 use crate::cluster::simulation::search::draw::{millis_between, one_of};
 use crate::cluster::simulation::search::placement::Placement;
-use crate::cluster::simulation::search::workload::{Context, Fate, Shape, SharedTable, Verdict};
+use crate::cluster::simulation::search::workload::{Context, Outcome, Shape, SharedTable, Verdict, outcome_of};
 
 /// The initial keys of a table are `1..=LAST_KEY`. The multiples of [`KEY_STEP`] stay, and the others come and go.
 const LAST_KEY: i64 = 18;
@@ -137,11 +137,11 @@ impl Writer {
         let mut last_query = plan.writes.iter().map(|write| write.sql(plan.number)).collect::<Vec<_>>().join("; ");
         if cx.rng.chance(self.shares.blocks) {
             if let Err(error) = self.run_block(&plan, &mut cx.client, &mut cx.rng).await {
-                self.release(plan.claims, Fate::Aborted);
+                self.release(plan.claims, Outcome::Aborted);
                 return Err(error.into());
             }
             if cx.rng.chance(50) {
-                self.release(plan.claims, Fate::Aborted);
+                self.release(plan.claims, Outcome::Aborted);
                 cx.client.query("ROLLBACK").await?;
                 return Ok(());
             }
@@ -149,13 +149,13 @@ impl Writer {
         }
         self.history().begin_commit(plan.number, plan.writes);
         let result = cx.client.query(&last_query).await;
-        let fate = Fate::of(&result);
-        self.history().end_commit(plan.number, fate);
-        self.release(plan.claims, fate);
-        match fate {
-            Fate::Committed => probes::rare("workload capture: a transaction has committed"),
-            Fate::Unknown => probes::rare("workload capture: a transaction has an unknown outcome"),
-            Fate::Aborted => {}
+        let outcome = outcome_of(&result);
+        self.history().end_commit(plan.number, outcome);
+        self.release(plan.claims, outcome);
+        match outcome {
+            Outcome::Committed => probes::rare("workload capture: a transaction has committed"),
+            Outcome::Unknown => probes::rare("workload capture: a transaction has an unknown outcome"),
+            Outcome::Aborted => {}
         }
         result?;
         Ok(())
@@ -179,10 +179,10 @@ impl Writer {
         Ok(())
     }
 
-    fn release(&self, claims: Vec<Claim>, fate: Fate) {
+    fn release(&self, claims: Vec<Claim>, outcome: Outcome) {
         let mut state = self.state.lock();
-        for Claim { table, key, had_row, has_row } in claims.into_iter().filter(|_| fate != Fate::Unknown) {
-            state.unclaimed.insert((table, key), if fate == Fate::Committed { has_row } else { had_row });
+        for Claim { table, key, had_row, has_row } in claims.into_iter().filter(|_| outcome != Outcome::Unknown) {
+            state.unclaimed.insert((table, key), if outcome == Outcome::Committed { has_row } else { had_row });
         }
     }
 

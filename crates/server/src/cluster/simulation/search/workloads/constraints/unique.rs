@@ -9,11 +9,11 @@ use atoll_macros::dyn_async;
 use atoll_model::probes;
 use atoll_sim::Rng;
 
-use crate::cluster::simulation::search::draw::one_of;
+use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Shape, SharedTable, Verdict, Workload};
 use crate::cluster::simulation::search::workloads::application::{
-    Application, Transaction, has_sqlstate, index_at, some_of, text_at,
+    Application, Transaction, has_sqlstate, index_at, text_at,
 };
 
 const TABLE: &str = "constraints_tokens";
@@ -63,8 +63,8 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Box<dyn Workload> {
     Box::new(Tokens {
         application: Application::draw("constraints", rng),
         placement: Placement::draw(shape, rng),
-        inserts: some_of(rng, &INSERTS),
-        moves: some_of(rng, &MOVES),
+        inserts: subset(rng, &INSERTS),
+        moves: subset(rng, &MOVES),
         transactions_per_token: one_of(rng, &[4, 10, 30]),
     })
 }

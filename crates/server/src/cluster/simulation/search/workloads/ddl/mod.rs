@@ -22,7 +22,7 @@ use crate::cluster::simulation::client::number;
 use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{
-    Context, Failure, Fate, Shape, SharedTable, Verdict, Workload, ensure,
+    Context, Failure, Outcome, Shape, SharedTable, Verdict, Workload, ensure, outcome_of,
 };
 use schema::{Kind, PARENTS, ROWS, Schema};
 
@@ -40,16 +40,16 @@ struct Ddl {
 
 struct History {
     /// The versions by number. Numbers are assigned under the lock, so those of the committed versions ascend.
-    versions: Vec<(Schema, Fate)>,
+    versions: Vec<(Schema, Outcome)>,
     /// The latest version that was acknowledged or has been read under the lock.
     latest: usize,
-    /// The fate of each insertion into [`ROWS`], by key.
-    rows: Vec<Fate>,
+    /// The outcome of each insertion into [`ROWS`], by key.
+    rows: Vec<Outcome>,
 }
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     let history =
-        History { versions: vec![(Schema::default(), Fate::Committed)], latest: 0, rows: vec![Fate::Committed] };
+        History { versions: vec![(Schema::default(), Outcome::Committed)], latest: 0, rows: vec![Outcome::Committed] };
     Some(Box::new(Ddl {
         placement: Placement::draw(shape, rng),
         kinds: subset(rng, &Kind::ALL),
@@ -110,9 +110,9 @@ impl Ddl {
 
     /// Checks a version from a read that began when the `latest` one was known.
     fn check_version(&self, version: usize, latest: usize, subject: &str) -> Verdict {
-        let fate = self.history.lock().versions[version].1;
+        let outcome = self.history.lock().versions[version].1;
         ensure(version >= latest, || format!("{subject} is {version}, although {latest} had committed"))?;
-        ensure(fate != Fate::Aborted, || format!("{subject} is {version}, which was rolled back"))
+        ensure(outcome != Outcome::Aborted, || format!("{subject} is {version}, which was rolled back"))
     }
 
     async fn change(&self, cx: &mut Context) -> Verdict {
@@ -134,11 +134,11 @@ impl Ddl {
             cx.client.query("ROLLBACK").await?;
             return Ok(());
         }
-        self.history.lock().versions[version].1 = Fate::Unknown;
+        self.history.lock().versions[version].1 = Outcome::Unknown;
         let result = cx.client.query("COMMIT").await;
         let mut history = self.history.lock();
-        history.versions[version].1 = Fate::of(&result);
-        ensure(Fate::of(&result) != Fate::Aborted || history.latest != version, || {
+        history.versions[version].1 = outcome_of(&result);
+        ensure(outcome_of(&result) != Outcome::Aborted || history.latest != version, || {
             format!("version {version} has been read, but its COMMIT has failed: {result:?}")
         })?;
         result.map_err(excuse_rejected_change)?;
@@ -149,7 +149,7 @@ impl Ddl {
 
     fn add_version(&self, schema: Schema) -> usize {
         let versions = &mut self.history.lock().versions;
-        versions.push((schema, Fate::Aborted));
+        versions.push((schema, Outcome::Aborted));
         versions.len() - 1
     }
 
@@ -157,13 +157,13 @@ impl Ddl {
     async fn insert(&self, cx: &mut Context) -> Verdict {
         let key = {
             let rows = &mut self.history.lock().rows;
-            rows.push(Fate::Unknown);
+            rows.push(Outcome::Unknown);
             rows.len() - 1
         };
         let parent = cx.rng.between(0, MAX_PARENT) as i64;
         let value = one_of(&mut cx.rng, &[parent, parent, 0, -1, 1000]);
         let result = cx.client.query(&format!("INSERT INTO {ROWS} (id, v) VALUES ({key}, {value})")).await;
-        self.history.lock().rows[key] = Fate::of(&result);
+        self.history.lock().rows[key] = outcome_of(&result);
         match result {
             Err(error) if is_violation(&error) => probes::rare("workload ddl: a new constraint rejects a row"),
             result => drop(result?),
@@ -176,14 +176,14 @@ impl Ddl {
         let version = cx.client.number(&format!("SELECT version FROM {DEFINED_VERSION}")).await?;
         self.check_version(version as usize, latest, "the version in the catalog")?;
 
-        let earlier_fates = self.history.lock().rows.clone();
+        let earlier_outcomes = self.history.lock().rows.clone();
         let rows = cx.client.query(&format!("SELECT id::bigint FROM {ROWS}")).await?;
         let keys: BTreeSet<usize> = rows.iter().filter_map(number).map(|key| key as usize).collect();
         ensure(keys.len() == rows.len(), || format!("{ROWS} has a key twice: {rows:?}"))?;
-        for (key, fate) in self.history.lock().rows.iter().enumerate() {
-            let is_required = earlier_fates.get(key) == Some(&Fate::Committed);
-            let is_correct = if keys.contains(&key) { *fate != Fate::Aborted } else { !is_required };
-            ensure(is_correct, || format!("the insertion of {key} is {fate:?}, but {ROWS} has {keys:?}"))?;
+        for (key, outcome) in self.history.lock().rows.iter().enumerate() {
+            let is_required = earlier_outcomes.get(key) == Some(&Outcome::Committed);
+            let is_correct = if keys.contains(&key) { *outcome != Outcome::Aborted } else { !is_required };
+            ensure(is_correct, || format!("the insertion of {key} is {outcome:?}, but {ROWS} has {keys:?}"))?;
         }
         Ok(())
     }

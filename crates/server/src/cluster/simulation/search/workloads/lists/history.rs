@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_e2e::list_append::{self, History, LEVELS, Operation, Outcome, Transaction};
 
-use crate::cluster::simulation::search::workload::{Failure, Fate, Verdict};
+use crate::cluster::simulation::search::workload::{Failure, Verdict};
 use crate::cluster::simulation::search::workloads::application::{Isolation, Record};
 
 /// One statement.
@@ -72,11 +72,7 @@ pub fn check(records: &[Record<Accesses>], lists: BTreeMap<usize, Vec<usize>>) -
         let Some(isolation) = record.write.0.first().map(|access| access.isolation) else { continue };
         let mut whole = transaction_of(id, &record.write.0);
         whole.ended_at = record.acknowledged_at.unwrap_or(whole.ended_at);
-        whole.outcome = match record.fate {
-            Fate::Committed => Outcome::Committed,
-            Fate::Aborted => Outcome::Aborted,
-            Fate::Unknown => Outcome::Unknown,
-        };
+        whole.outcome = record.outcome;
         read_committed.push(whole.clone());
         let reads = record.write.snapshot_reads();
         if isolation == Isolation::ReadCommitted {

@@ -14,9 +14,9 @@ use atoll_macros::dyn_async;
 use atoll_model::probes;
 use atoll_sim::Rng;
 
-use super::application::{Application, Transaction, has_sqlstate, index_at, some_of, text_at};
+use super::application::{Application, Transaction, has_sqlstate, index_at, text_at};
 use crate::cluster::simulation::client::Reply;
-use crate::cluster::simulation::search::draw::one_of;
+use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Failure, Shape, SharedTable, Verdict, Workload};
 use history::{Access, Accesses};
@@ -29,8 +29,8 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         application: Application::draw("lists", rng),
         placement: Placement::draw(shape, rng),
         // Without a form that inserts, all lists would stay empty.
-        appends: [some_of(rng, &APPENDS), vec![one_of(rng, &inserting_forms())]].concat(),
-        reads: some_of(rng, &READS[1..]),
+        appends: [subset(rng, &APPENDS), vec![one_of(rng, &inserting_forms())]].concat(),
+        reads: subset(rng, &READS[1..]),
         active_keys: one_of(rng, &[2, 3, 6]),
         appends_per_key: one_of(rng, &[4, 12, 40]),
         append_count: AtomicUsize::new(0),

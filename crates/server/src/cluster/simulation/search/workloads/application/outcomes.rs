@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use atoll_model::probes;
 use parking_lot::Mutex;
 
-use crate::cluster::simulation::search::workload::{Failure, Fate, Verdict, ensure};
+use crate::cluster::simulation::search::workload::{Failure, Outcome, Verdict, ensure};
 use crate::cluster::simulation::world;
 
 /// Numbers the transactions of a workload from 0.
@@ -26,7 +26,7 @@ pub struct Window {
 #[derive(Clone, Debug)]
 pub struct Record<W> {
     pub write: W,
-    pub fate: Fate,
+    pub outcome: Outcome,
     pub acknowledged_at: Option<usize>,
     submitted_at: Option<usize>,
     /// The instant of the acknowledgement, or of the first read that has returned the write.
@@ -36,7 +36,7 @@ pub struct Record<W> {
 
 impl<W> Record<W> {
     pub fn may_be_in(&self, window: Window) -> bool {
-        self.fate != Fate::Aborted && self.submitted_at.is_some_and(|at| at < window.before)
+        self.outcome != Outcome::Aborted && self.submitted_at.is_some_and(|at| at < window.before)
     }
 
     pub fn must_be_in(&self, window: Window) -> bool {
@@ -45,14 +45,14 @@ impl<W> Record<W> {
 }
 
 /// The transactions of a workload.
-pub(super) struct Fates<W> {
+pub(super) struct Outcomes<W> {
     records: Mutex<Vec<Record<W>>>,
     next_instant: AtomicUsize,
 }
 
-impl<W: Debug> Fates<W> {
+impl<W: Debug> Outcomes<W> {
     pub fn new() -> Self {
-        Fates { records: Mutex::default(), next_instant: AtomicUsize::new(1) }
+        Outcomes { records: Mutex::default(), next_instant: AtomicUsize::new(1) }
     }
 
     pub fn now(&self) -> usize {
@@ -60,9 +60,16 @@ impl<W: Debug> Fates<W> {
     }
 
     pub fn open(&self, write: W) -> TransactionId {
-        let fate = Fate::Aborted;
+        let outcome = Outcome::Aborted;
         let mut records = self.records.lock();
-        records.push(Record { write, fate, acknowledged_at: None, submitted_at: None, visible_at: None, log: vec![] });
+        records.push(Record {
+            write,
+            outcome,
+            acknowledged_at: None,
+            submitted_at: None,
+            visible_at: None,
+            log: vec![],
+        });
         records.len() - 1
     }
 
@@ -84,23 +91,25 @@ impl<W: Debug> Fates<W> {
         let record = &mut self.records.lock()[id];
         if record.submitted_at.is_none() {
             record.submitted_at = Some(self.now());
-            record.fate = Fate::Unknown;
+            record.outcome = Outcome::Unknown;
         }
     }
 
     /// Records the response to the request for the commit.
-    pub fn end(&self, id: TransactionId, fate: Fate) -> Verdict {
+    pub fn end(&self, id: TransactionId, outcome: Outcome) -> Verdict {
         let was_seen = {
             let record = &mut self.records.lock()[id];
-            record.fate = fate;
-            if fate == Fate::Committed {
+            record.outcome = outcome;
+            if outcome == Outcome::Committed {
                 let now = self.now();
                 record.acknowledged_at.get_or_insert(now);
                 record.visible_at.get_or_insert(now);
             }
             record.visible_at.is_some()
         };
-        ensure(fate != Fate::Aborted || !was_seen, || self.evidence("a transaction that was seen has failed", &[id]))
+        ensure(outcome != Outcome::Aborted || !was_seen, || {
+            self.evidence("a transaction that was seen has failed", &[id])
+        })
     }
 
     /// Checks that a snapshot may contain a transaction. All later snapshots must then contain it too.
@@ -141,8 +150,8 @@ impl<W: Debug> Fates<W> {
         let records = self.records.lock();
         let mut lines = vec![message.to_owned()];
         for id in ids {
-            let Some(Record { write, fate, log, .. }) = records.get(*id) else { continue };
-            lines.push(format!("transaction {id} ({fate:?}): {write:?}"));
+            let Some(Record { write, outcome, log, .. }) = records.get(*id) else { continue };
+            lines.push(format!("transaction {id} ({outcome:?}): {write:?}"));
             lines.extend(log.iter().map(|line| format!("    {line}")));
         }
         lines.join("\n")
@@ -151,18 +160,18 @@ impl<W: Debug> Fates<W> {
 
 #[test]
 fn reads_are_checked_against_what_clients_knew() {
-    let fates = Fates::new();
-    let [writer, reader] = [(); 2].map(|()| fates.open(()));
-    let window = || Window { after: fates.now(), before: fates.now() };
+    let outcomes = Outcomes::new();
+    let [writer, reader] = [(); 2].map(|()| outcomes.open(()));
+    let window = || Window { after: outcomes.now(), before: outcomes.now() };
     let is_writer = |id: TransactionId, (): &()| id == writer;
     let early = window();
-    assert!(fates.confirm_seen(reader, window(), writer).is_err(), "the write is uncommitted");
-    fates.submit(writer);
-    assert!(fates.confirm_seen(reader, early, writer).is_err(), "the snapshot precedes the commit");
-    assert!(fates.confirm_missed(reader, window(), is_writer).is_ok(), "the commit may be in progress");
-    fates.records.lock()[writer].visible_at = Some(fates.now());
-    assert!(fates.confirm_seen(reader, window(), writer).is_ok());
-    assert!(fates.confirm_missed(reader, early, is_writer).is_ok());
-    assert!(fates.confirm_missed(reader, window(), is_writer).is_err(), "the commit has been seen");
-    assert!(fates.end(writer, Fate::Aborted).is_err());
+    assert!(outcomes.confirm_seen(reader, window(), writer).is_err(), "the write is uncommitted");
+    outcomes.submit(writer);
+    assert!(outcomes.confirm_seen(reader, early, writer).is_err(), "the snapshot precedes the commit");
+    assert!(outcomes.confirm_missed(reader, window(), is_writer).is_ok(), "the commit may be in progress");
+    outcomes.records.lock()[writer].visible_at = Some(outcomes.now());
+    assert!(outcomes.confirm_seen(reader, window(), writer).is_ok());
+    assert!(outcomes.confirm_missed(reader, early, is_writer).is_ok());
+    assert!(outcomes.confirm_missed(reader, window(), is_writer).is_err(), "the commit has been seen");
+    assert!(outcomes.end(writer, Outcome::Aborted).is_err());
 }
