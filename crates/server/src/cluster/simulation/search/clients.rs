@@ -29,6 +29,7 @@ pub enum Job {
     SetUp(NamedWorkload),
     PartitionTables,
     Step(NamedWorkload),
+    ReadLatest(NamedWorkload),
     Write,
     Conclude(NamedWorkload),
     CheckSettled,
@@ -47,6 +48,7 @@ impl Job {
             Job::SetUp(named) => named.workload.set_up(cx).await,
             Job::PartitionTables => placement::partition_tables(cx).await,
             Job::Step(named) => named.workload.step(cx).await,
+            Job::ReadLatest(named) => named.workload.read_latest(cx).await,
             Job::Write => {
                 cx.client.query(&format!("INSERT INTO liveness VALUES ({})", cx.node)).await?;
                 Ok(())
@@ -54,13 +56,22 @@ impl Job {
             Job::Conclude(named) => named.workload.conclude(cx).await,
             Job::CheckSettled => placement::check_settled(cx).await,
             Job::Check(named) => named.workload.check(cx).await,
-            Job::CheckReplicas => placement::check_replicas(cx).await,
+            Job::CheckReplicas => {
+                placement::verify(cx, "ALL").await?;
+                // This comes last, because it overwrites the rows in which replicas could differ.
+                placement::check_writable(cx).await
+            }
         }
     }
 
     /// Returns the name of the workload, if the job is a step.
     pub fn step_of(&self) -> Option<&'static str> {
         if let Job::Step(named) = self { Some(named.name) } else { None }
+    }
+
+    /// Returns the name of the workload, if the job is a read of its latest writes.
+    pub fn read_of(&self) -> Option<&'static str> {
+        if let Job::ReadLatest(named) = self { Some(named.name) } else { None }
     }
 }
 
@@ -72,7 +83,7 @@ pub struct Assignment {
     pub id: JobId,
     pub job: Job,
     pub node: u16,
-    sent_at: Duration,
+    pub sent_at: Duration,
     seed: u64,
 }
 
@@ -107,6 +118,8 @@ pub struct Clients {
     shared: Arc<Shared>,
     processes: BTreeMap<u16, Process>,
     running: BTreeMap<JobId, Assignment>,
+    /// The steps that have succeeded since the last call of [`Clients::take_successful_steps`].
+    successful_steps: Vec<(NamedWorkload, u16)>,
     last_id: JobId,
     rng: Rng,
 }
@@ -115,7 +128,14 @@ impl Clients {
     pub fn new(roster: Arc<Roster>, workloads: &[NamedWorkload], rng: Rng) -> Clients {
         let tables = workloads.iter().flat_map(|named| named.workload.tables()).collect();
         let shared = Arc::new(Shared { roster, tables, results: Mutex::default() });
-        Clients { shared, processes: BTreeMap::new(), running: BTreeMap::new(), last_id: 0, rng }
+        Clients {
+            shared,
+            processes: BTreeMap::new(),
+            running: BTreeMap::new(),
+            successful_steps: vec![],
+            last_id: 0,
+            rng,
+        }
     }
 
     /// Returns the clients for a new process of a node.
@@ -149,24 +169,35 @@ impl Clients {
     /// Returns the jobs that have ended. Call it before a node gets a new process.
     pub fn take_results(&mut self, world: &World) -> Vec<(Assignment, Verdict)> {
         let results = std::mem::take(&mut *self.shared.results.lock());
-        let mut ended: Vec<_> =
+        let mut ended: Vec<(Assignment, Verdict)> =
             results.into_iter().filter_map(|(id, verdict)| Some((self.running.remove(&id)?, verdict))).collect();
+        for (assignment, verdict) in &ended {
+            if let (Job::Step(named), Ok(())) = (&assignment.job, verdict) {
+                self.successful_steps.push((named.clone(), assignment.node));
+            }
+        }
         self.processes.retain(|node, _| world.is_running(*node));
         let lost = self.running.extract_if(.., |_, assignment| !world.is_running(assignment.node));
         ended.extend(lost.map(|(_, assignment)| (assignment, Err(Failure::Pending("its process has ended".into())))));
         ended
     }
+
+    /// Returns the workload and the node of each step that has just succeeded.
+    pub fn take_successful_steps(&mut self) -> Vec<(NamedWorkload, u16)> {
+        std::mem::take(&mut self.successful_steps)
+    }
 }
 
 impl NodeClients {
-    /// Runs each job in a task of its own. The steps of a workload reuse their sessions, until one fails.
+    /// Runs each job in a task of its own. The steps and reads of a workload reuse their sessions, until one fails.
     pub async fn run(mut self, node: NodeHandle) {
         self.has_started.store(true, Ordering::Relaxed);
         let idle_clients = Arc::new(Mutex::new(BTreeMap::<_, Vec<_>>::new()));
         // A shutdown drops this future, and with it the sessions.
         let mut tasks = TaskSet::default();
         while let Some(Assignment { id, job, seed, .. }) = self.jobs.recv().await {
-            let idle_client = idle_clients.lock().get_mut(&job.step_of()).and_then(Vec::pop);
+            let workload = job.step_of().or(job.read_of());
+            let idle_client = idle_clients.lock().get_mut(&workload).and_then(Vec::pop);
             let mut cx = Context {
                 node: node.node,
                 client: idle_client.unwrap_or_else(|| node.client()),
@@ -179,8 +210,8 @@ impl NodeClients {
             let idle_clients = idle_clients.clone();
             tasks.spawn(async move {
                 let verdict = job.run(&mut cx).await;
-                if verdict.is_ok() && job.step_of().is_some() {
-                    idle_clients.lock().entry(job.step_of()).or_default().push(cx.client);
+                if verdict.is_ok() && workload.is_some() {
+                    idle_clients.lock().entry(workload).or_default().push(cx.client);
                 }
                 shared.results.lock().push((id, verdict));
                 world::interrupt();

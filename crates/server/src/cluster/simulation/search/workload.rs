@@ -33,7 +33,8 @@ static HAS_CLOCK_DRIFT: AtomicBool = AtomicBool::new(false);
 /// Clients that use some tables, and a checker for what they have seen.
 #[dyn_async]
 pub trait Workload: Send + Sync {
-    /// Returns the number of steps that may run at a time in the whole cluster.
+    /// Returns the number of steps that may run at a time in the whole cluster. An application can have twice as many
+    /// if some of them are blocked.
     fn clients(&self) -> usize;
 
     /// Returns the tables that other workloads may move, index and capture. They exist from the setup to the end, keep
@@ -45,6 +46,12 @@ pub trait Workload: Send + Sync {
 
     /// Runs one operation, such as a transaction, on a random node. The session is new after a failure.
     async fn step(&self, cx: &mut Context) -> Verdict;
+
+    /// Reads what the latest steps have written, and checks it at once. It runs on another node right after a step, and
+    /// on nodes that resume after a pause, because these reads are the most likely to be stale.
+    async fn read_latest(&self, _cx: &mut Context) -> Verdict {
+        Ok(())
+    }
 
     /// Ends what only a client can end, such as a prepared transaction. It runs after the last step, with retries.
     async fn conclude(&self, _cx: &mut Context) -> Verdict {

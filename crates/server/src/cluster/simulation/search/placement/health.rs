@@ -42,9 +42,19 @@ fn unfinished_change(catalog: &Catalog) -> Option<String> {
     building.map(|entries| format!("global index {} is being built", entries.name()))
 }
 
-/// Checks that all replicas and indexes of all tables agree.
-pub async fn check_replicas(cx: &mut Context) -> Verdict {
-    verify(cx, "ALL").await
+/// Checks that no lock of an ended transaction remains on the shared tables, and that all their fragments can commit.
+pub async fn check_writable(cx: &mut Context) -> Verdict {
+    let mut statements = vec![];
+    for table in cx.tables.iter() {
+        let name = &table.name;
+        let column = table.indexable.last().unwrap_or(&table.key);
+        statements.push(format!("SELECT 1 FROM {name} FOR UPDATE"));
+        statements.push(format!("UPDATE {name} SET {column} = {column}; LOCK {name} IN ACCESS EXCLUSIVE MODE"));
+    }
+    if !statements.is_empty() {
+        cx.client.query(&format!("BEGIN; {}; COMMIT", statements.join("; "))).await?;
+    }
+    Ok(())
 }
 
 /// Returns true if a finding of `VERIFY` only passes on the error of a read that a disk was made to fail.
@@ -53,7 +63,8 @@ fn has_met_damage(finding: &Row) -> bool {
     world::has_failed_reads() && finding.iter().any(is_read_error)
 }
 
-/// Runs `VERIFY` on `ALL` or on a `TABLE t`. Returns [`Failure::Pending`] for findings that a fault explains.
+/// Checks that the replicas and indexes of `ALL` tables or of a `TABLE t` agree.
+/// Returns [`Failure::Pending`] for findings that a fault explains.
 pub async fn verify(cx: &mut Context, scope: &str) -> Verdict {
     let report = cx.client.query(&format!("VERIFY {scope}")).await?;
     let has_kind = |row: &Row, kind: &str| matches!(&row[KIND], Value::Text(own) if own == kind);

@@ -110,6 +110,12 @@ impl Workload for Counters {
         self.read(cx, read, counter).await
     }
 
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        let counter = self.draw_counter(&mut cx.rng).unwrap_or(COUNTERS - 1);
+        let read = one_of(&mut cx.rng, &READS);
+        self.read(cx, read, counter).await
+    }
+
     async fn conclude(&self, cx: &mut Context) -> Verdict {
         self.application.conclude(cx).await
     }

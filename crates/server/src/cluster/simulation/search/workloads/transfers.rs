@@ -110,6 +110,10 @@ impl Workload for Transfers {
         }
     }
 
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        self.check(cx).await
+    }
+
     async fn conclude(&self, cx: &mut Context) -> Verdict {
         self.application.conclude(cx).await
     }

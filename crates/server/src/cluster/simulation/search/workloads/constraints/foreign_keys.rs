@@ -103,6 +103,10 @@ impl Workload for ForeignKeys {
         }
     }
 
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        self.check(cx).await
+    }
+
     async fn conclude(&self, cx: &mut Context) -> Verdict {
         self.application.conclude(cx).await
     }

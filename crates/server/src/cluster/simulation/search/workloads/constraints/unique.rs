@@ -99,15 +99,18 @@ impl Workload for Tokens {
         match cx.rng.below(10) {
             0..3 => self.insert(cx, token).await,
             3..7 => self.move_token(cx, token).await,
-            _ => {
-                let mut txn = self.application.start(cx, None).await?;
-                if txn.rng().chance(300) {
-                    txn.begin_snapshot().await?;
-                }
-                look_up(&mut txn, token).await?;
-                txn.end().await
-            }
+            _ => self.read_latest(cx).await,
         }
+    }
+
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        let token = self.oldest_token() + cx.rng.below(2);
+        let mut txn = self.application.start(cx, None).await?;
+        if txn.rng().chance(300) {
+            txn.begin_snapshot().await?;
+        }
+        look_up(&mut txn, token).await?;
+        txn.end().await
     }
 
     async fn conclude(&self, cx: &mut Context) -> Verdict {

@@ -90,6 +90,10 @@ impl Workload for Ddl {
         }
     }
 
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        self.read_without_lock(cx).await
+    }
+
     async fn check(&self, cx: &mut Context) -> Verdict {
         self.read_without_lock(cx).await?;
         self.inspect(cx).await

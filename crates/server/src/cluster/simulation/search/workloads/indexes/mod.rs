@@ -86,6 +86,10 @@ impl Workload for Indexes {
         }
     }
 
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        rows::look_up_permanent_value(cx).await
+    }
+
     async fn check(&self, cx: &mut Context) -> Verdict {
         for number in self.numbers(|state| state == State::Valid) {
             self.compare(cx, number).await?;

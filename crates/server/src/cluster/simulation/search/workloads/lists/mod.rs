@@ -34,6 +34,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         active_keys: one_of(rng, &[2, 3, 6]),
         appends_per_key: one_of(rng, &[4, 12, 40]),
         append_count: AtomicUsize::new(0),
+        latest_key: AtomicUsize::new(0),
         transactions_per_step: one_of(rng, &[1, 2, 3]),
     }))
 }
@@ -69,6 +70,8 @@ struct Lists {
     /// The number of appends after which a new key replaces the oldest.
     appends_per_key: usize,
     append_count: AtomicUsize,
+    /// The key of the last append that has returned.
+    latest_key: AtomicUsize,
     transactions_per_step: usize,
 }
 
@@ -91,6 +94,13 @@ impl Workload for Lists {
             self.run_transaction(cx).await?;
         }
         Ok(())
+    }
+
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        let mut txn = self.application.start(cx, Accesses::default()).await?;
+        let query = one_of(txn.rng(), &self.reads);
+        read(&mut txn, query, self.latest_key.load(Ordering::Relaxed)).await?;
+        txn.end().await
     }
 
     async fn conclude(&self, cx: &mut Context) -> Verdict {
@@ -159,6 +169,7 @@ impl Lists {
         if is_missing {
             txn.change_write(|accesses| accesses.last_mut().operations.clear());
         } else {
+            self.latest_key.store(key, Ordering::Relaxed);
             probes::rare("workload lists: appends an element");
         }
         let lists_read = usize::from(is_missing || !reply.rows.is_empty());
