@@ -91,7 +91,7 @@ impl Habits {
     /// short pauses few transactions would overlap. A long pause lets a fault or a move intervene.
     pub fn draw_pause(&self, rng: &mut Rng) -> Option<Duration> {
         if rng.chance(self.long_pause_share) {
-            return Some(millis_between(rng, 20, 2000));
+            return Some(millis_between(rng, 50, 5000));
         }
         rng.chance(self.short_pause_share).then(|| millis_between(rng, 1, 20))
     }

@@ -42,6 +42,11 @@ impl<W> Record<W> {
     pub fn must_be_in(&self, window: Window) -> bool {
         self.visible_at.is_some_and(|at| at < window.after)
     }
+
+    /// Returns true if this transaction was visible before another one requested its commit.
+    pub fn precedes(&self, other: &Record<W>) -> bool {
+        self.visible_at.zip(other.submitted_at).is_some_and(|(visible_at, submitted_at)| visible_at < submitted_at)
+    }
 }
 
 /// The transactions of a workload.

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 
 use atoll_e2e::list_append::forms::parse_list;
 use atoll_model::{clock, probes};
+use atoll_ports::task::delay_point;
 use atoll_sim::Rng;
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -184,8 +185,8 @@ impl<W: Debug> Transaction<'_, W> {
         let outcomes = &self.application.outcomes;
         if self.kind == Kind::Statement {
             outcomes.submit(self.id);
-        } else if let Some(pause) = self.application.habits.draw_pause(&mut self.cx.rng) {
-            sleep(pause).await;
+        } else {
+            self.pause().await;
         }
         // The clocks say too little about the past to require any commit after the setup.
         let after = if self.kind == Kind::Past { 0 } else { outcomes.now() };
@@ -197,6 +198,12 @@ impl<W: Debug> Transaction<'_, W> {
             outcomes.end(self.id, outcome_of(&result))?;
         }
         self.allow_expired_snapshot(result)
+    }
+
+    async fn pause(&mut self) {
+        if let Some(pause) = self.application.habits.draw_pause(&mut self.cx.rng) {
+            sleep(pause).await;
+        }
     }
 
     /// Runs a statement of a block that takes no snapshot.
@@ -224,12 +231,23 @@ impl<W: Debug> Transaction<'_, W> {
             Err(error) => format!("-> {} {error}", error.sqlstate()),
         };
         outcomes.note(self.id, &shorten(&response));
+        match (self.kind, result.as_ref().map(|reply| reply.tag)) {
+            (Kind::Statement, Ok("INSERT" | "UPDATE" | "DELETE" | "MERGE" | "CALL")) | (Kind::Block, Ok("COMMIT")) => {
+                probes::rare("client: a commit is acknowledged");
+            }
+            _ => {}
+        }
         result
     }
 
     /// Ends a transaction whose statements have succeeded. A block may instead be rolled back, or stay prepared.
     pub async fn end(&mut self) -> Verdict {
         let Application { habits, outcomes, .. } = self.application;
+        if self.kind == Kind::Block {
+            // Only the commit can notice a failover at this point.
+            self.pause().await;
+            delay_point("client: before COMMIT").await;
+        }
         match self.kind {
             Kind::Statement => return outcomes.end(self.id, Outcome::Committed),
             Kind::Block if self.cx.rng.chance(habits.rollback_share) => return self.roll_back().await,
@@ -262,6 +280,7 @@ impl<W: Debug> Transaction<'_, W> {
             // Another client ends it, probably on another node.
             return Ok(());
         }
+        delay_point("client: before a prepared transaction is ended").await;
         manager.finish(&mut self.cx.client, outcomes, self.id).await
     }
 

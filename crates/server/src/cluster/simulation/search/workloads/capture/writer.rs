@@ -153,7 +153,7 @@ impl Writer {
         self.history().end_commit(plan.number, outcome);
         self.release(plan.claims, outcome);
         match outcome {
-            Outcome::Committed => probes::rare("workload capture: a transaction has committed"),
+            Outcome::Committed => probes::rare("client: a commit is acknowledged"),
             Outcome::Unknown => probes::rare("workload capture: a transaction has an unknown outcome"),
             Outcome::Aborted => {}
         }

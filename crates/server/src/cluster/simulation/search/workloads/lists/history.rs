@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_e2e::list_append::{self, History, LEVELS, Operation, Outcome, Transaction};
 
-use crate::cluster::simulation::search::workload::{Failure, Verdict};
+use crate::cluster::simulation::search::workload::{Failure, Verdict, ensure};
 use crate::cluster::simulation::search::workloads::application::{Isolation, Record};
 
 /// One statement.
@@ -65,6 +65,7 @@ impl Accesses {
 }
 
 pub fn check(records: &[Record<Accesses>], lists: BTreeMap<usize, Vec<usize>>) -> Verdict {
+    records.iter().try_for_each(|holder| check_row_locks(holder, records))?;
     let mut read_committed = vec![];
     let mut repeatable_read = vec![];
     let mut serializable = vec![];
@@ -90,6 +91,27 @@ pub fn check(records: &[Record<Accesses>], lists: BTreeMap<usize, Vec<usize>>) -
     check_level(&History { transactions: read_committed, lists: lists.clone() }, Isolation::ReadCommitted)?;
     check_level(&History { transactions: repeatable_read, lists: lists.clone() }, Isolation::RepeatableRead)?;
     check_level(&without_other_elements(History { transactions: serializable, lists }), Isolation::Serializable)
+}
+
+/// Checks that a transaction has kept its row locks until its commit. One that only reads need not notice their loss.
+fn check_row_locks(holder: &Record<Accesses>, records: &[Record<Accesses>]) -> Verdict {
+    let accesses = &holder.write.0;
+    if holder.outcome != Outcome::Committed || accesses.iter().all(|access| access.appended_key().is_none()) {
+        return Ok(());
+    }
+    let locking = accesses.iter().filter(|access| access.sql.ends_with("FOR SHARE"));
+    for operation in locking.flat_map(|access| &access.operations) {
+        let Operation::Read(key, list) = operation else { continue };
+        let is_unseen = |access: &Access| match access.operations.first() {
+            Some(Operation::Append(own, element)) => own == key && !list.contains(element),
+            _ => false,
+        };
+        let intruder = records.iter().find(|other| other.precedes(holder) && other.write.0.iter().any(is_unseen));
+        ensure(list.is_empty() || intruder.is_none(), || {
+            format!("list {key} was changed while it was locked:\n{holder:#?}\n{intruder:#?}")
+        })?;
+    }
+    Ok(())
 }
 
 /// Removes the elements that no transaction of a history has appended.

@@ -6,6 +6,7 @@
 mod history;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use atoll_e2e::list_append::Operation;
@@ -35,6 +36,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         appends_per_key: one_of(rng, &[4, 12, 40]),
         append_count: AtomicUsize::new(0),
         latest_key: AtomicUsize::new(0),
+        final_lists: OnceLock::new(),
         transactions_per_step: one_of(rng, &[1, 2, 3]),
     }))
 }
@@ -72,6 +74,7 @@ struct Lists {
     append_count: AtomicUsize,
     /// The key of the last append that has returned.
     latest_key: AtomicUsize,
+    final_lists: OnceLock<BTreeMap<usize, Vec<usize>>>,
     transactions_per_step: usize,
 }
 
@@ -112,6 +115,11 @@ impl Workload for Lists {
         let reply = txn.query("SELECT k, v FROM lists").await?;
         let lists = parse_lists(&txn, &reply)?;
         txn.end().await?;
+        // The other nodes have the same history, and only need to show the same lists.
+        if let Some(first) = self.final_lists.get() {
+            return txn.ensure(*first == lists, || format!("another node has returned the lists {first:?}"));
+        }
+        self.final_lists.get_or_init(|| lists.clone());
         self.application.with_records(|records| history::check(records, lists))
     }
 }
@@ -122,9 +130,14 @@ impl Lists {
         let length = txn.rng().between(2, 4) as usize;
         let plan = match txn.rng().below(10) {
             0..3 => vec![draw_action(txn.rng())],
-            3..6 => {
+            3..5 => {
                 txn.begin().await?;
                 (0..length).map(|_| draw_action(txn.rng())).collect()
+            }
+            // A participant that only holds a lock must vote too.
+            5 => {
+                txn.begin().await?;
+                vec![Action::Lock, Action::Append]
             }
             // Two such transactions are likely to attempt a write skew.
             6..8 => {
