@@ -142,7 +142,9 @@ impl Workload for Changefeeds {
         let start = self.take_start(&tables, &mut deliveries)?;
         let history = self.writer.history();
         let deliveries = deliveries.iter().collect();
-        Feed { history: &history, tables: &tables, start: &start, deliveries, is_complete: true }.check(&last)?;
+        let acknowledged = history.acknowledged.len();
+        Feed { history: &history, tables: &tables, start: &start, deliveries, acknowledged, is_complete: true }
+            .check(&last)?;
         probes::rare("workload changefeeds: the events have rebuilt the tables");
         self.is_checked.store(true, Ordering::Relaxed);
         Ok(())

@@ -45,6 +45,8 @@ pub struct Feed<'a> {
     pub tables: &'a [SharedTable],
     pub start: &'a Start,
     pub deliveries: Vec<&'a Delivery>,
+    /// The number of acknowledged transactions that the consumer must have in the end.
+    pub acknowledged: usize,
     /// False if the consumer has stopped early, which needs a snapshot.
     pub is_complete: bool,
 }
@@ -59,10 +61,10 @@ impl<'a> Feed<'a> {
                 .map_err(|failure| Failure::Violation(format!("in the commit at {}: {failure}", delivery.position)))?;
         }
         replay.require_within(&last_replay)?;
+        replay.require_acknowledged(self.acknowledged, "at the end")?;
         if !self.is_complete {
             return Ok(());
         }
-        replay.require_acknowledged(self.history.acknowledged.len(), "at the end")?;
         let mut originals = last.clone();
         originals.retain(|name, _| self.tables.iter().any(|table| table.name == *name));
         tables::compare(&originals, &copy, "the copy differs from the final tables")

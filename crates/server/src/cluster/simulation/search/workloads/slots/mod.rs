@@ -67,10 +67,10 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     Some(Box::new(Slots {
         writer: Writer::draw("slots", shape, rng),
         plugins: one_of(rng, &PLUGINS),
-        has_full_identity: rng.chance(600),
-        starts_late: rng.chance(200),
-        create_share: one_of(rng, &[0, 20, 60]),
-        drop_share: one_of(rng, &[0, 0, 0, 20]),
+        has_full_identity: rng.chance(750),
+        starts_late: rng.chance(300),
+        create_share: one_of(rng, &[10, 30, 60]),
+        drop_share: one_of(rng, &[0, 0, 30]),
         read_share: one_of(rng, &[30, 150, 250]),
         stream_share: one_of(rng, &[0, 500, 500, 1000]),
         attempts: AtomicUsize::new(0),
@@ -87,7 +87,7 @@ impl Slots {
     async fn subscribe(&self, cx: &mut Context, snapshot: Snapshot) -> Verdict {
         let name = format!("slots_{}", self.attempts.fetch_add(1, Ordering::Relaxed));
         let plugin = one_of(&mut cx.rng, self.plugins);
-        let has_foreign_tables = !matches!(snapshot, Snapshot::Nothing) && cx.rng.chance(800);
+        let has_foreign_tables = !matches!(snapshot, Snapshot::Nothing) && cx.rng.chance(700);
         let tables = if has_foreign_tables { self.writer.tables_with_earlier(cx) } else { self.writer.tables() };
         let slot = NewSlot { name: &name, plugin, tables: &tables };
         let acknowledged = self.writer.acknowledged();
@@ -97,6 +97,16 @@ impl Slots {
             Snapshot::Nothing => slot.create_without_snapshot(&mut cx.client).await?,
         };
         self.subscriptions.lock().push(Arc::new(Subscription::new(name, plugin, tables, start, position)));
+        Ok(())
+    }
+
+    /// Reads a slot to its end and drops it. That narrows the scope of the log, or turns it off.
+    async fn unsubscribe(&self, cx: &mut Context, subscription: &Subscription) -> Verdict {
+        let name = &subscription.name;
+        reads::peek_all(subscription, &mut cx.client, self.writer.acknowledged()).await?;
+        subscription.mark_dropped();
+        cx.client.query(&format!("SELECT pg_drop_replication_slot('{name}')")).await?;
+        cx.client.query(&format!("DROP PUBLICATION IF EXISTS {name}")).await?;
         Ok(())
     }
 
@@ -216,10 +226,7 @@ impl Workload for Slots {
                 self.read(cx, &subscription).await.map_err(|failure| allow_contention(failure, &subscription))
             }
             Some(subscription) if cx.rng.chance(self.drop_share) => {
-                subscription.mark_dropped();
-                let result =
-                    cx.client.query(&format!("SELECT pg_drop_replication_slot('{}')", subscription.name)).await;
-                result.map(drop).map_err(|error| allow_contention(error.into(), &subscription))
+                self.unsubscribe(cx, &subscription).await.map_err(|failure| allow_contention(failure, &subscription))
             }
             _ => self.writer.write(cx).await,
         }

@@ -11,7 +11,7 @@ use atoll_ports::slots::Lsn;
 use atoll_sim::Rng;
 use futures::TryStreamExt as _;
 
-use super::subscription::Subscription;
+use super::subscription::{Receiver, Subscription};
 use crate::cluster::simulation::client::Client;
 use crate::cluster::simulation::search::draw::{millis_between, one_of};
 use crate::cluster::simulation::search::workload::{Failure, Verdict};
@@ -25,7 +25,8 @@ pub fn parse_lsn(value: &Value) -> Verdict<Lsn> {
 
 /// Reads up to the end of the stream, which must have the first `acknowledged` transactions.
 pub async fn peek_all(subscription: &Subscription, client: &mut Client, acknowledged: usize) -> Verdict {
-    call(subscription, client, "peek", "NULL, NULL").await?;
+    let known = subscription.position();
+    call(subscription, client, "peek", "NULL, NULL").await?.reach(known)?;
     subscription.catch_up(acknowledged);
     Ok(())
 }
@@ -37,7 +38,8 @@ pub async fn poll(subscription: &Subscription, client: &mut Client, acknowledged
     } else {
         call(subscription, client, "peek", &format!("NULL, {}", rng.between(1, 30))).await?;
     }
-    let position = subscription.position();
+    let position = subscription.draw_position(rng);
+    subscription.release(position);
     if rng.chance(300) {
         call(subscription, client, "get", &format!("'{position}', NULL")).await?;
     } else {
@@ -49,7 +51,12 @@ pub async fn poll(subscription: &Subscription, client: &mut Client, acknowledged
 }
 
 /// Calls a function that returns changes. `limits` are its arguments for the last LSN and the number of rows.
-async fn call(subscription: &Subscription, client: &mut Client, verb: &str, limits: &str) -> Verdict {
+async fn call<'a>(
+    subscription: &'a Subscription,
+    client: &mut Client,
+    verb: &str,
+    limits: &str,
+) -> Verdict<Receiver<'a>> {
     let options: String = subscription.options().iter().map(|(name, value)| format!(", '{name}', '{value}'")).collect();
     let function = format!("pg_logical_slot_{verb}_binary_changes('{}', {limits}{options})", subscription.name);
     let mut receiver = subscription.receiver(Lsn(0));
@@ -58,14 +65,14 @@ async fn call(subscription: &Subscription, client: &mut Client, verb: &str, limi
         let Value::Bytea(data) = &row[1] else { return Err(Failure::Violation(format!("{function} returns {row:?}"))) };
         receiver.receive(parse_lsn(&row[0])?, data)?;
     }
-    receiver.finish()
+    receiver.finish().map(|()| receiver)
 }
 
 /// Follows the slot through a replication connection for some time.
 pub async fn stream(subscription: &Subscription, mut connection: Client, rng: &mut Rng) -> Verdict {
-    let Lsn(position) = subscription.position();
+    let Lsn(position) = subscription.draw_position(rng);
     // From zero, the slot begins at its confirmed position.
-    let from = Lsn(one_of(rng, &[0, position, position, position + 1]));
+    let from = Lsn(one_of(rng, &[0, 0, position, position + 1]));
     let options: Vec<_> = subscription.options().iter().map(|(name, value)| format!("{name} '{value}'")).collect();
     let options = if options.is_empty() { String::new() } else { format!("({})", options.join(", ")) };
     let command = format!("START_REPLICATION SLOT {} LOGICAL {from} {options}", subscription.name);
@@ -74,6 +81,9 @@ pub async fn stream(subscription: &Subscription, mut connection: Client, rng: &m
     else {
         return Err(Failure::Violation(format!("{command} returns no stream")));
     };
+    // A slow consumer has flushed less than it has received.
+    let flush_share = one_of(rng, &[0, 300, 1000, 1000]);
+    let mut flushed = Lsn(0);
     let mut confirming = sender.confirm_continuously();
     let mut ended = pin!(tokio::time::sleep(millis_between(rng, 100, 6000)));
     loop {
@@ -87,11 +97,14 @@ pub async fn stream(subscription: &Subscription, mut connection: Client, rng: &m
         for message in &batch.messages {
             receiver.receive(message.lsn, &message.data)?;
         }
-        subscription.reach(batch.end);
+        receiver.reach(batch.end)?;
         // Clients also report positions within a transaction, which must not confirm that transaction.
         let last = batch.messages.iter().rfind(|message| !message.is_preamble).map(|message| message.lsn);
-        let flushed = last.filter(|_| rng.chance(500)).unwrap_or(batch.end);
-        sender.receive(Feedback { written: flushed, flushed, applied: flushed, sent_at: 0 });
+        if rng.chance(flush_share) {
+            flushed = last.filter(|_| rng.chance(500)).unwrap_or(batch.end);
+            subscription.release(flushed);
+        }
+        sender.receive(Feedback { written: batch.end, flushed, applied: flushed, sent_at: 0 });
     }
     drop(confirming);
     drop(batches);

@@ -1,12 +1,15 @@
 //! What the consumer of one slot has received. It survives the nodes, as a subscriber's database does.
 //!
-//! Invariant under test: the stream before a position that the consumer has reached never changes.
+//! Invariants under test:
+//! - The stream before a position that the consumer has reached never changes.
+//! - The slot keeps each transaction until the consumer confirms it, however often it has been delivered.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use atoll_model::probes;
 use atoll_ports::slots::Lsn;
+use atoll_sim::Rng;
 use parking_lot::Mutex;
 
 use super::plugins::{Message, Parser, Plugin};
@@ -30,6 +33,8 @@ struct Progress {
     position: Lsn,
     /// The slot is known to have advanced this far.
     confirmed: Lsn,
+    /// The consumer has not asked the slot to advance any further.
+    released: Lsn,
     /// The transactions by their ends.
     deliveries: BTreeMap<Lsn, Delivery>,
     /// The number of transactions that were acknowledged before a read that has reached the end of the stream.
@@ -38,8 +43,13 @@ struct Progress {
 
 impl Subscription {
     pub fn new(name: String, plugin: Plugin, tables: Vec<SharedTable>, start: Start, position: Lsn) -> Subscription {
-        let progress =
-            Mutex::new(Progress { position, confirmed: position, deliveries: BTreeMap::new(), acknowledged: 0 });
+        let progress = Mutex::new(Progress {
+            position,
+            confirmed: position,
+            released: position,
+            deliveries: BTreeMap::new(),
+            acknowledged: 0,
+        });
         Subscription { name, plugin, tables, start, is_dropped: AtomicBool::new(false), progress }
     }
 
@@ -64,10 +74,17 @@ impl Subscription {
         self.progress.lock().position
     }
 
-    /// Records that the server has sent all transactions before a position.
-    pub fn reach(&self, position: Lsn) {
+    /// Returns the consumer's position, or the end of an earlier transaction that it has not released.
+    pub fn draw_position(&self, rng: &mut Rng) -> Lsn {
+        let progress = self.progress.lock();
+        let ends: Vec<Lsn> = progress.deliveries.range(progress.released..).map(|(end, _)| *end).collect();
+        rng.pick(&ends).copied().filter(|_| rng.chance(400)).unwrap_or(progress.position)
+    }
+
+    /// Records that the consumer is about to confirm a position.
+    pub fn release(&self, position: Lsn) {
         let mut progress = self.progress.lock();
-        progress.position = position.max(progress.position);
+        progress.released = position.max(progress.released);
     }
 
     /// Records that a read has reached the end, after beginning when this many transactions had been acknowledged.
@@ -122,7 +139,14 @@ impl Subscription {
         }
         let progress = self.progress.lock();
         let deliveries = progress.deliveries.values().collect();
-        let feed = Feed { history, tables: &self.tables, start: &self.start, deliveries, is_complete };
+        let feed = Feed {
+            history,
+            tables: &self.tables,
+            start: &self.start,
+            deliveries,
+            acknowledged: progress.acknowledged,
+            is_complete,
+        };
         feed.check(last).map_err(|failure| Failure::Violation(format!("slot {}: {failure}", self.name)))
     }
 }
@@ -149,6 +173,7 @@ impl Receiver<'_> {
                 self.open = Some(changes);
             }
             (Some(Message::Commit), Some(changes)) if self.last_end < lsn => {
+                self.require_received(Lsn(lsn.0 - 1))?;
                 self.last_end = lsn;
                 subscription.deliver(lsn, changes)?;
             }
@@ -161,8 +186,29 @@ impl Receiver<'_> {
         Ok(())
     }
 
+    /// Records that the server has sent all transactions up to a position.
+    pub fn reach(&self, position: Lsn) -> Verdict {
+        self.require_received(position)?;
+        let mut progress = self.subscription.progress.lock();
+        progress.position = position.max(progress.position);
+        Ok(())
+    }
+
+    /// Checks that the read has not skipped an unreleased transaction that an earlier one has delivered.
+    fn require_received(&self, position: Lsn) -> Verdict {
+        let progress = self.subscription.progress.lock();
+        let start = self.last_end.max(progress.released);
+        let skipped = progress.deliveries.keys().find(|end| start < **end && **end <= position);
+        ensure(skipped.is_none(), || {
+            format!(
+                "slot {} has skipped the unconfirmed commit at {skipped:?}, after {start:?}",
+                self.subscription.name
+            )
+        })
+    }
+
     /// Checks that the read has ended between two transactions.
-    pub fn finish(self) -> Verdict {
+    pub fn finish(&self) -> Verdict {
         ensure(self.open.is_none(), || format!("a read of slot {} ends within a transaction", self.subscription.name))
     }
 }
