@@ -10,6 +10,8 @@ mod definitions;
 mod reads;
 mod rows;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, probes};
 use atoll_sim::Rng;
@@ -19,6 +21,7 @@ use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::{self, Placement};
 use crate::cluster::simulation::search::workload::{Context, Failure, Shape, SharedTable, Verdict, Workload, ensure};
 use definitions::{Index, Kind};
+use reads::View;
 use rows::{TABLE, Write};
 
 /// The most indexes that exist or are being built at a time, apart from the permanent one.
@@ -42,6 +45,7 @@ struct Indexes {
     shared_share: usize,
     /// All indexes so far, starting with the permanent one. Names are not reused, so a late statement harms no other.
     indexes: Mutex<Vec<(Index, State)>>,
+    is_checked: AtomicBool,
 }
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
@@ -51,6 +55,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         writes: subset(rng, &Write::ALL),
         shared_share: one_of(rng, &[0, 300, 700]),
         indexes: Mutex::new(vec![(Index::permanent(), State::Valid)]),
+        is_checked: AtomicBool::new(false),
     }))
 }
 
@@ -76,10 +81,16 @@ impl Workload for Indexes {
     async fn step(&self, cx: &mut Context) -> Verdict {
         match cx.rng.below(20) {
             0..10 => rows::write(cx, &self.writes).await,
-            10..12 => rows::look_up_permanent_value(cx).await,
+            10 => rows::look_up_permanent_value(cx).await,
+            11 => {
+                let number = one_of(&mut cx.rng, &self.numbers(|state| state == State::Valid));
+                verify_entries(cx, &self.get(number).0).await
+            }
             12..15 => {
                 let number = one_of(&mut cx.rng, &self.numbers(|state| state != State::Dropped));
-                self.compare(cx, number).await
+                let write = one_of(&mut cx.rng, &self.writes);
+                let view = one_of(&mut cx.rng, &[View::Present, View::Aged, View::Past, View::Changed(write)]);
+                self.compare(cx, number, view).await
             }
             15..17 => self.rebuild(cx).await,
             _ => self.build_or_drop(cx).await,
@@ -91,8 +102,12 @@ impl Workload for Indexes {
     }
 
     async fn check(&self, cx: &mut Context) -> Verdict {
-        for number in self.numbers(|state| state == State::Valid) {
-            self.compare(cx, number).await?;
+        // A build or a drop whose client has failed may have left a valid index too.
+        if !self.is_checked.load(Ordering::Relaxed) {
+            for number in self.numbers(|state| state != State::Dropped) {
+                self.compare(cx, number, View::Present).await?;
+            }
+            self.is_checked.store(true, Ordering::Relaxed);
         }
         rows::look_up_permanent_value(cx).await
     }
@@ -137,27 +152,29 @@ impl Indexes {
         if is_concurrent {
             probes::rare("workload indexes: a concurrent build");
         }
-        Ok(())
+        // The next write of a row would repair what the build has missed.
+        self.compare(cx, index.number, View::Present).await
     }
 
     /// Rebuilds an index, or makes it global or local.
     async fn rebuild(&self, cx: &mut Context) -> Verdict {
         let number = one_of(&mut cx.rng, &self.numbers(|state| state == State::Valid));
         let (index, _) = self.get(number);
-        verify_before_replacing(cx, &index).await?;
+        verify_entries(cx, &index).await?;
         let name = index.name();
         let statement = match cx.rng.below(4) {
             0 | 1 if index.can_be_global => format!("ALTER INDEX {name} SET (global = {})", cx.rng.chance(700)),
             0 | 2 => format!("REINDEX INDEX CONCURRENTLY {name}"),
             _ => format!("REINDEX INDEX {name}"),
         };
-        self.alter(cx, &index, &statement).await
+        self.alter(cx, &index, &statement).await?;
+        self.compare(cx, number, View::Present).await
     }
 
     async fn drop_index(&self, cx: &mut Context, number: usize) -> Verdict {
         let (index, state) = self.get(number);
         if state == State::Valid {
-            verify_before_replacing(cx, &index).await?;
+            verify_entries(cx, &index).await?;
         }
         self.indexes.lock()[number].1 = State::Dropping;
         let manner = one_of(&mut cx.rng, &["", "CONCURRENTLY"]);
@@ -180,9 +197,9 @@ impl Indexes {
         Err(if is_excused { Failure::Pending(format!("{statement}: {error}")) } else { error.into() })
     }
 
-    async fn compare(&self, cx: &mut Context, number: usize) -> Verdict {
+    async fn compare(&self, cx: &mut Context, number: usize, view: View) -> Verdict {
         let (index, state) = self.get(number);
-        let observation = reads::compare(cx, &index).await?;
+        let observation = reads::compare(cx, &index, view).await?;
         if state != State::Valid || self.get(number).1 != State::Valid {
             return Ok(());
         }
@@ -196,8 +213,8 @@ impl Indexes {
     }
 }
 
-/// Checks the entries of an index, because dropping or rebuilding it would hide wrong ones from the final checks.
-async fn verify_before_replacing(cx: &mut Context, index: &Index) -> Verdict {
+/// Checks the entries of an index, because writes, a rebuild or a drop would hide wrong ones from the final checks.
+async fn verify_entries(cx: &mut Context, index: &Index) -> Verdict {
     match placement::verify(cx, &format!("TABLE {}", index.table)).await {
         // DDL should also run while a replica is down.
         Err(Failure::Pending(_)) => Ok(()),

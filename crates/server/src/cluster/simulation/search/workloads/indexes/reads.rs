@@ -2,34 +2,72 @@
 
 use std::collections::BTreeSet;
 
-use atoll_model::{Row, Value};
+use atoll_model::{Row, Value, clock};
 
 use super::definitions::Index;
-use crate::cluster::simulation::search::draw::one_of;
-use crate::cluster::simulation::search::workload::{Context, Verdict, ensure};
+use super::rows::Write;
+use crate::cluster::simulation::search::draw::{millis_between, one_of};
+use crate::cluster::simulation::search::workload::{Context, Failure, Verdict, ensure};
 
 const AVOID_INDEXES: &str = "SET LOCAL enable_indexscan = off; SET LOCAL enable_indexonlyscan = off";
 const AVOID_SCANS: &str = "SET LOCAL enable_indexscan = on; SET LOCAL enable_seqscan = off";
 
+/// The state in which a comparison reads.
+#[derive(Clone, Copy, Debug)]
+pub enum View {
+    Present,
+    /// The transaction waits after it has taken its snapshot, so the index may be built, rebuilt or dropped meanwhile.
+    Aged,
+    /// AS OF SYSTEM TIME, which may precede the index.
+    Past,
+    /// The transaction first makes a change of its own.
+    Changed(Write),
+}
+
 /// What a comparison has seen, and only a valid index must rule out.
 pub struct Observation {
     pub has_duplicates: bool,
-    /// The plan of a lookup, unless the index has no rows to look up.
+    /// The plan of a lookup, unless the index has no rows to look up, or need not serve the view.
     pub plan: Option<String>,
 }
 
-pub async fn compare(cx: &mut Context, index: &Index) -> Verdict<Observation> {
-    let Index { table, key, value, predicate, .. } = index;
-    let mode = one_of(&mut cx.rng, &["REPEATABLE READ", "REPEATABLE READ READ ONLY"]);
+pub async fn compare(cx: &mut Context, index: &Index, view: View) -> Verdict<Observation> {
+    let result = compare_in_transaction(cx, index, view).await;
+    let Err(Failure::Statement(error)) = &result else { return result };
+    match (view, error.sqlstate()) {
+        // The time precedes the table or the retention, or the clock has stepped back.
+        (View::Past, "72000" | "22023") | (View::Changed(_), "23505") => Err(Failure::Pending(error.to_string())),
+        _ => result,
+    }
+}
+
+async fn begin(cx: &mut Context, view: View) -> Verdict {
+    let mode = match view {
+        View::Past => {
+            let age = millis_between(&mut cx.rng, 20, 8000).as_micros() as i64;
+            format!("AS OF SYSTEM TIME {}000", clock::now() - age)
+        }
+        View::Present | View::Aged if cx.rng.chance(500) => "ISOLATION LEVEL REPEATABLE READ READ ONLY".to_owned(),
+        _ => "ISOLATION LEVEL REPEATABLE READ".to_owned(),
+    };
     // The batch executor ignores the settings of the planner.
-    let begin = format!("BEGIN ISOLATION LEVEL {mode}; SET LOCAL atoll.executor = rows; {AVOID_INDEXES}");
+    cx.client.query(&format!("BEGIN {mode}; SET LOCAL atoll.executor = rows")).await?;
+    if let View::Changed(write) = view {
+        cx.client.query(&write.draw_statement(&mut cx.rng)).await?;
+    }
+    Ok(())
+}
+
+async fn compare_in_transaction(cx: &mut Context, index: &Index, view: View) -> Verdict<Observation> {
+    let Index { table, key, value, predicate, .. } = index;
+    begin(cx, view).await?;
     let sample = if index.is_inverted { format!("{value}[1]") } else { value.clone() };
-    let samples = format!("{begin}; SELECT quote_literal({sample}) FROM {table} WHERE {predicate}");
+    let samples = format!("{AVOID_INDEXES}; SELECT quote_literal({sample}) FROM {table} WHERE {predicate}");
     let rows = cx.client.query(&samples).await?;
     let literals: Vec<&str> = rows.iter().filter_map(text).collect();
-    let has_duplicates = literals.iter().collect::<BTreeSet<_>>().len() < literals.len();
+    let has_duplicates = !matches!(view, View::Past) && literals.iter().collect::<BTreeSet<_>>().len() < literals.len();
     let Some(literal) = cx.rng.pick(&literals) else {
-        cx.client.query("COMMIT").await?;
+        cx.client.query("ROLLBACK").await?;
         return Ok(Observation { has_duplicates, plan: None });
     };
     let conditions = conditions(index, literal);
@@ -38,6 +76,9 @@ pub async fn compare(cx: &mut Context, index: &Index) -> Verdict<Observation> {
     let flags = conditions.clone().map(|condition| format!("{predicate} AND {condition}")).join(", ");
     let scanned = cx.client.query(&format!("SELECT {columns}, {flags} FROM {table} ORDER BY {key}")).await?;
 
+    if matches!(view, View::Aged) {
+        tokio::time::sleep(millis_between(&mut cx.rng, 100, 3000)).await;
+    }
     let index_only = one_of(&mut cx.rng, &["on", "off"]);
     cx.client.query(&format!("{AVOID_SCANS}; SET LOCAL enable_indexonlyscan = {index_only}")).await?;
     let lookups =
@@ -47,7 +88,13 @@ pub async fn compare(cx: &mut Context, index: &Index) -> Verdict<Observation> {
         found.sort_by(|a, b| a[0].compare(&b[0]).expect("keys are comparable"));
         let matching = scanned.iter().filter(|row| row[2 + position] == Value::Bool(true));
         let expected: Vec<Row> = matching.map(|row| row[..2].to_vec()).collect();
-        ensure(found == expected, || format!("{lookup} returns {found:?}, but a scan finds {expected:?} ({index:?})"))?;
+        ensure(found == expected, || {
+            format!("{lookup} returns {found:?}, but a scan finds {expected:?} ({view:?}, {index:?})")
+        })?;
+    }
+    if !matches!(view, View::Present) {
+        cx.client.query("ROLLBACK").await?;
+        return Ok(Observation { has_duplicates, plan: None });
     }
     let plan = cx.client.query(&format!("EXPLAIN (COSTS OFF) {}; COMMIT", lookups[0])).await?;
     let plan: Vec<&str> = plan.iter().filter_map(text).collect();

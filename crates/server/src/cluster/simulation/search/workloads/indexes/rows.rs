@@ -48,7 +48,7 @@ impl Write {
         Write::Rotate,
     ];
 
-    fn draw_statement(self, rng: &mut Rng) -> String {
+    pub fn draw_statement(self, rng: &mut Rng) -> String {
         let key = rng.between(0, MAX_KEY);
         let other_key = rng.between(0, MAX_KEY);
         let temporary = rng.between(0, MAX_TEMPORARY_VALUE);
