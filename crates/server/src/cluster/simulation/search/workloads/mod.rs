@@ -3,9 +3,9 @@
 mod application;
 mod capture;
 mod changefeeds;
-mod constraints;
 mod counters;
 mod ddl;
+mod foreign_keys;
 mod indexes;
 mod large_values;
 mod layouts;
@@ -16,6 +16,7 @@ mod restores;
 mod savepoints;
 mod slots;
 mod transfers;
+mod unique;
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,20 +37,21 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 14] = [
-    ("lists", Role::Application, 350, lists::draw),
-    ("counters", Role::Application, 150, counters::draw),
-    ("transfers", Role::Application, 250, transfers::draw),
-    ("constraints", Role::Application, 200, constraints::draw),
-    ("savepoints", Role::Application, 120, savepoints::draw),
-    ("large_values", Role::Application, 100, large_values::draw),
+const WORKLOADS: [(&str, Role, usize, Draw); 15] = [
+    ("lists", Role::Application, 500, lists::draw),
+    ("counters", Role::Application, 200, counters::draw),
+    ("transfers", Role::Application, 400, transfers::draw),
+    ("unique", Role::Application, 200, unique::draw),
+    ("foreign_keys", Role::Application, 150, foreign_keys::draw),
+    ("savepoints", Role::Application, 80, savepoints::draw),
+    ("large_values", Role::Application, 60, large_values::draw),
     ("ddl", Role::Application, 150, ddl::draw),
-    ("indexes", Role::Application, 250, indexes::draw),
-    ("leaderless", Role::Application, 80, leaderless::draw),
-    ("layouts", Role::Operator, 350, layouts::draw),
+    ("indexes", Role::Application, 450, indexes::draw),
+    ("leaderless", Role::Application, 50, leaderless::draw),
+    ("layouts", Role::Operator, 400, layouts::draw),
     ("membership", Role::Operator, 150, membership::draw),
-    ("slots", Role::Application, 250, slots::draw),
-    ("changefeeds", Role::Application, 100, changefeeds::draw),
+    ("slots", Role::Application, 420, slots::draw),
+    ("changefeeds", Role::Application, 180, changefeeds::draw),
     ("restores", Role::Application, 150, restores::draw),
 ];
 

@@ -9,12 +9,10 @@ use atoll_macros::dyn_async;
 use atoll_model::probes;
 use atoll_sim::Rng;
 
+use super::application::{Application, Transaction, has_sqlstate, index_at, text_at};
 use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Shape, SharedTable, Verdict, Workload};
-use crate::cluster::simulation::search::workloads::application::{
-    Application, Transaction, has_sqlstate, index_at, text_at,
-};
 
 const TABLE: &str = "constraints_tokens";
 
@@ -59,14 +57,14 @@ const LOOKUPS: [(&str, usize); 5] = [
 /// The token that a transaction inserts or moves.
 type Token = Option<usize>;
 
-pub fn draw(shape: Shape, rng: &mut Rng) -> Box<dyn Workload> {
-    Box::new(Tokens {
-        application: Application::draw("constraints", rng),
+pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
+    Some(Box::new(Tokens {
+        application: Application::draw("unique", rng),
         placement: Placement::draw(shape, rng),
         inserts: subset(rng, &INSERTS),
         moves: subset(rng, &MOVES),
         transactions_per_token: one_of(rng, &[4, 10, 30]),
-    })
+    }))
 }
 
 struct Tokens {
@@ -147,7 +145,7 @@ impl Tokens {
         } else {
             return txn.end().await;
         }
-        probes::rare("workload constraints: a token is taken");
+        probes::rare("workload unique: a token is taken");
         let rejected = txn.id;
         let mut txn = self.application.start(cx, None).await?;
         let exists = look_up(&mut txn, token).await?;
@@ -165,7 +163,7 @@ impl Tokens {
             txn.change_write(|token| *token = None);
             txn.observe(&[], |written| *written == Some(token))?;
         } else {
-            probes::rare("workload constraints: moves a token");
+            probes::rare("workload unique: moves a token");
         }
         txn.end().await
     }

@@ -9,12 +9,10 @@ use atoll_macros::dyn_async;
 use atoll_model::{Row, probes};
 use atoll_sim::Rng;
 
+use super::application::{Application, Record, Transaction, TransactionId, Window, has_sqlstate, index_at};
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Shape, SharedTable, Verdict, Workload};
-use crate::cluster::simulation::search::workloads::application::{
-    Application, Record, Transaction, TransactionId, Window, has_sqlstate, index_at,
-};
 
 const TABLES: [&str; 3] = ["constraints_parents", "constraints_children", "constraints_grandchildren"];
 
@@ -40,14 +38,14 @@ enum Change {
     Delete(Vec<TransactionId>),
 }
 
-pub fn draw(shape: Shape, rng: &mut Rng) -> Box<dyn Workload> {
-    Box::new(ForeignKeys {
-        application: Application::draw("constraints", rng),
+pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
+    Some(Box::new(ForeignKeys {
+        application: Application::draw("foreign_keys", rng),
         placements: [(); 3].map(|()| Placement::draw(shape, rng)),
         action: if rng.chance(400) { ACTIONS[0] } else { one_of(rng, &ACTIONS) },
         referenced_column: one_of(rng, &["id", "code"]),
         has_indexes: rng.chance(500),
-    })
+    }))
 }
 
 struct ForeignKeys {
@@ -145,7 +143,7 @@ impl ForeignKeys {
             Err(failure) => Err(failure),
         };
         let Some(parent) = parent.filter(|_| has_sqlstate(&result, "23503")) else { return result };
-        probes::rare("workload constraints: a parent is missing");
+        probes::rare("workload foreign_keys: a parent is missing");
         let window = Window { after, before: txn.now() };
         let exists = self.application.with_records(|records| self.must_exist(records, parent, window));
         txn.ensure_about(&[parent], !exists, || format!("row {parent} was reported missing, but exists"))?;
@@ -160,7 +158,7 @@ impl ForeignKeys {
         if self.cascades() || !has_sqlstate(&result, "23503") {
             return result;
         }
-        probes::rare("workload constraints: a parent has children");
+        probes::rare("workload foreign_keys: a parent has children");
         let window = Window { after, before: txn.now() };
         let has_child = self.application.with_records(|records| {
             let is_child = |id: &usize| parent_of(records, *id).is_some_and(|parent| rows.contains(&parent));
