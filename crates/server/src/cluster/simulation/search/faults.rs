@@ -22,9 +22,9 @@ pub enum FaultKind {
     Blackout,
     Shutdown,
     Pause,
-    /// The nodes form two sides.
+    /// The nodes form two sides. The victims are on the same one.
     Partition,
-    /// A node cannot reach some of the others, nor they it.
+    /// The victims cannot reach some of the others, nor they them.
     Cut,
     OneWayCut,
     HeldMessages,
@@ -89,11 +89,15 @@ impl FaultKind {
         FaultKind::ClockDrift,
     ];
 
+    /// The kinds that always cause a failover if they last long enough.
+    pub const FAILOVERS: [FaultKind; 3] = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::Pause];
+
     /// Returns the relative frequency. Faults that end a process or a role start the most recovery code.
     pub fn weight(self) -> usize {
         match self {
             FaultKind::Kill | FaultKind::PowerLoss => 4,
-            FaultKind::Pause | FaultKind::Partition | FaultKind::Cut | FaultKind::OneWayCut | FaultKind::SlowDisk => 2,
+            FaultKind::Pause | FaultKind::Partition => 3,
+            FaultKind::Cut | FaultKind::OneWayCut | FaultKind::HeldMessages | FaultKind::SlowDisk => 2,
             _ => 1,
         }
     }
@@ -103,32 +107,47 @@ impl FaultKind {
         matches!(self, Partition | Cut | OneWayCut | HeldMessages | SlowLinks | RefusedConnections | ResetConnections)
     }
 
-    /// Draws the conditions of a fault that affects `node`, and possibly some of the `others`.
-    pub fn draw_conditions(self, node: u16, others: &[u16], rng: &mut Rng) -> Vec<Condition> {
+    pub fn loses_power(self) -> bool {
+        matches!(self, FaultKind::PowerLoss | FaultKind::Blackout)
+    }
+
+    /// Returns true if the fault does little by itself, but makes the next one more harmful.
+    pub fn only_prepares(self) -> bool {
+        matches!(self, FaultKind::SlowLinks | FaultKind::SlowDisk | FaultKind::ClockStep | FaultKind::ClockDrift)
+    }
+
+    /// Draws the conditions of a fault that affects the `victims`, and possibly some of the `others`. Clocks and errors
+    /// of disks affect only the first victim.
+    pub fn draw_conditions(self, victims: &[u16], others: &[u16], rng: &mut Rng) -> Vec<Condition> {
+        let node = victims[0];
         let peers = draw_peers(others, rng);
+        let stop = |stop: Stop| victims.iter().map(move |node| Condition::Down(*node, stop));
         let disk = |faults: DiskFaults| vec![Condition::Disk(node, faults)];
         let sign = one_of(rng, &[-1, 1]);
         match self {
-            FaultKind::Kill => vec![Condition::Down(node, Stop::Kill)],
-            FaultKind::PowerLoss => vec![Condition::Down(node, Stop::PowerLoss)],
+            FaultKind::Kill => stop(Stop::Kill).collect(),
+            FaultKind::PowerLoss => stop(Stop::PowerLoss).collect(),
             FaultKind::Blackout => {
-                peers.into_iter().chain([node]).map(|node| Condition::Down(node, Stop::PowerLoss)).collect()
+                victims.iter().chain(&peers).map(|node| Condition::Down(*node, Stop::PowerLoss)).collect()
             }
-            FaultKind::Shutdown => vec![Condition::Down(node, Stop::Shutdown)],
-            FaultKind::Pause => vec![Condition::Paused(node)],
+            FaultKind::Shutdown => stop(Stop::Shutdown).collect(),
+            FaultKind::Pause => victims.iter().copied().map(Condition::Paused).collect(),
             FaultKind::Partition => {
-                let (mut side, other_side): (Vec<u16>, Vec<u16>) = others.iter().partition(|_| rng.chance(300));
-                side.push(node);
+                let (mut side, other_side): (Vec<u16>, Vec<u16>) = others.iter().partition(|_| rng.chance(150));
+                side.extend(victims);
                 both_ways(&side, &other_side, Link::Cut)
             }
-            FaultKind::Cut => both_ways(&[node], &peers, Link::Cut),
-            FaultKind::OneWayCut => either_way(node, &peers, Link::Cut, rng),
-            FaultKind::HeldMessages => either_way(node, &peers, Link::Held, rng),
-            FaultKind::SlowLinks => either_way(node, &peers, Link::Slow(millis_between(rng, 10, 1000)), rng),
-            FaultKind::RefusedConnections => either_way(node, &peers, Link::Refusing, rng),
-            FaultKind::ResetConnections => peers.into_iter().map(|peer| Condition::Reset(node, peer)).collect(),
+            FaultKind::Cut => both_ways(victims, &peers, Link::Cut),
+            FaultKind::OneWayCut => either_way(victims, &peers, Link::Cut, rng),
+            FaultKind::HeldMessages => either_way(victims, &peers, Link::Held, rng),
+            FaultKind::SlowLinks => either_way(victims, &peers, Link::Slow(millis_between(rng, 10, 1000)), rng),
+            FaultKind::RefusedConnections => either_way(victims, &peers, Link::Refusing, rng),
+            FaultKind::ResetConnections => {
+                victims.iter().flat_map(|node| peers.iter().map(move |peer| Condition::Reset(*node, *peer))).collect()
+            }
             FaultKind::SlowDisk => {
-                disk(DiskFaults { flush_latency: millis_between(rng, 20, 8000), ..DiskFaults::default() })
+                let faults = DiskFaults { flush_latency: millis_between(rng, 20, 8000), ..DiskFaults::default() };
+                victims.iter().map(|node| Condition::Disk(*node, faults)).collect()
             }
             FaultKind::FailingDisk => {
                 disk(DiskFaults { errors_per_mille: scaled_between(rng, 10, 1000) as u16, ..DiskFaults::default() })
@@ -168,6 +187,6 @@ fn both_ways(side: &[u16], other_side: &[u16], state: Link) -> Vec<Condition> {
     [one_way(side, other_side, state), one_way(other_side, side, state)].concat()
 }
 
-fn either_way(node: u16, peers: &[u16], state: Link, rng: &mut Rng) -> Vec<Condition> {
-    if rng.chance(500) { one_way(&[node], peers, state) } else { one_way(peers, &[node], state) }
+fn either_way(side: &[u16], peers: &[u16], state: Link, rng: &mut Rng) -> Vec<Condition> {
+    if rng.chance(500) { one_way(side, peers, state) } else { one_way(peers, side, state) }
 }

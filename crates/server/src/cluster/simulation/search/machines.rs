@@ -61,6 +61,11 @@ impl Machines {
         self.conditions.iter().map(|(_, end)| *end).min()
     }
 
+    /// Returns the time at which the last condition ends.
+    pub fn last_end(&self) -> Option<Duration> {
+        self.conditions.iter().map(|(_, end)| *end).max()
+    }
+
     pub fn is_paused(&self, node: u16) -> bool {
         self.latest(|condition| matches!(condition, Condition::Paused(other) if other == node).then_some(())).is_some()
     }

@@ -14,6 +14,8 @@ mod report;
 mod roster;
 mod run;
 mod scenario;
+mod topology;
+mod victims;
 mod workload;
 mod workloads;
 

@@ -1,8 +1,9 @@
-//! Decides when and where faults begin.
+//! Decides when faults begin, and how they follow each other.
 //!
 //! Most bugs need a fault within the few milliseconds of one protocol step, often during the recovery from another
-//! fault. The nemesis therefore works in *strikes*. Each one starts clients, and waits for a short time or until a node
-//! reaches a [target](Target). Its fault then lasts long enough to overlap with the next strikes.
+//! fault. The nemesis therefore works in *strikes*. A strike begins when the cluster serves clients. It starts more of
+//! them, and injects a fault after a short time, or when a node [triggers](Trigger) it. Further faults may follow at
+//! once, during the recovery, or when the previous one ends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,119 +11,218 @@ use std::time::Duration;
 use atoll_sim::Rng;
 
 use super::draw::{millis_between, one_of};
-use super::faults::FaultKind;
+use super::faults::{Condition, FaultKind};
 use super::machines::Machines;
-use super::probe::{SearchProbe, Target};
+use super::probe::{Hit, SearchProbe, Trigger};
 use super::scenario::FaultPlan;
+use super::topology::Surveys;
+use super::victims::{Role, Victims};
+
+const MAX_FAULTS_PER_STRIKE: usize = 4;
+
+/// The longest time for which a strike waits for the cluster to serve clients.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub struct Nemesis {
     /// The kinds of the run, each as often as its weight.
     kinds: Vec<FaultKind>,
     plan: FaultPlan,
     probe: SearchProbe,
+    surveys: Surveys,
     rng: Rng,
+    phase: Phase,
+    /// The time at which the phase ends at the latest.
+    due_at: Duration,
     strike: Strike,
-    last_victim: Option<u16>,
     /// The number of faults by kind.
     pub counts: BTreeMap<String, u64>,
 }
 
-/// The state of the next strike.
 #[derive(Clone, Copy)]
-enum Strike {
-    /// It begins at this time.
-    Planned(Duration),
-    /// Its clients have started. The fault begins when a node reaches the target, and at this time at the latest.
-    Begun(Duration),
+enum Phase {
+    /// Between two strikes.
+    Resting,
+    /// The next strike waits for a step to succeed. A cluster that is down has no commits to interrupt.
+    Recovering,
+    /// The next fault will wait for this trigger, if any.
+    Planned(Option<Trigger>),
+    /// The next fault waits for this trigger, if any.
+    Armed(Option<Trigger>),
+    /// A node has triggered the fault. Further tasks are held at their points until it begins.
+    Gathering(Trigger),
+}
+
+#[derive(Default)]
+struct Strike {
+    faults: usize,
+    victims: Victims,
 }
 
 impl Nemesis {
-    pub fn new(plan: FaultPlan, probe: SearchProbe, mut rng: Rng, now: Duration) -> Nemesis {
-        let kinds = plan.kinds.iter().flat_map(|kind| vec![*kind; kind.weight()]).collect();
-        let strike = Strike::Planned(now + millis_between(&mut rng, 200, 2000));
-        Nemesis { kinds, plan, probe, rng, strike, last_victim: None, counts: BTreeMap::new() }
+    pub fn new(plan: FaultPlan, probe: SearchProbe, surveys: Surveys, mut rng: Rng, now: Duration) -> Nemesis {
+        Nemesis {
+            kinds: plan.kinds.iter().flat_map(|kind| vec![*kind; kind.weight()]).collect(),
+            phase: Phase::Resting,
+            due_at: now + millis_between(&mut rng, 200, 2000),
+            strike: Strike::default(),
+            counts: BTreeMap::new(),
+            plan,
+            probe,
+            surveys,
+            rng,
+        }
     }
 
     /// Returns the time by which [`Nemesis::advance`] must be called again.
     pub fn due_at(&self) -> Duration {
-        let (Strike::Planned(time) | Strike::Begun(time)) = self.strike;
-        time
+        self.due_at
     }
 
-    /// Takes the next step of a strike if it is due. Returns true if the caller should start clients now.
-    pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16]) -> bool {
+    /// Enters the next phase if it is due. `serving` is a node at which a step has just succeeded. Returns true if the
+    /// caller should start clients now.
+    pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16], serving: Option<u16>) -> bool {
         let now = machines.world.elapsed();
-        let hit = self.probe.take_hit();
-        if now < self.due_at() && hit.is_none() {
-            return false;
+        let is_due = now >= self.due_at;
+        match self.phase {
+            Phase::Resting if is_due => {
+                self.enter(Phase::Recovering, now + RECOVERY_TIMEOUT);
+                false
+            }
+            Phase::Recovering if is_due || serving.is_some() => {
+                self.surveys.request(serving.unwrap_or_else(|| one_of(&mut self.rng, nodes)));
+                self.strike = Strike::default();
+                let trigger = self.draw_trigger();
+                let delay = millis_between(&mut self.rng, 20, 500);
+                self.enter(Phase::Planned(trigger), now + delay);
+                false
+            }
+            Phase::Planned(trigger) if is_due => {
+                self.arm(trigger, now);
+                true
+            }
+            Phase::Armed(Some(trigger @ Trigger::Steps { window })) if self.probe.is_triggered() => {
+                self.enter(Phase::Gathering(trigger), now + window);
+                true
+            }
+            Phase::Armed(trigger) if is_due || self.probe.is_triggered() => {
+                self.inject_faults(trigger, machines, nodes)
+            }
+            Phase::Gathering(trigger) if is_due => self.inject_faults(Some(trigger), machines, nodes),
+            _ => false,
         }
-        if let Strike::Planned(_) = self.strike {
-            self.strike = Strike::Begun(now + self.aim());
+    }
+
+    fn enter(&mut self, phase: Phase, due_at: Duration) {
+        self.phase = phase;
+        self.due_at = due_at;
+    }
+
+    fn draw_trigger(&mut self) -> Option<Trigger> {
+        let trigger = match self.rng.below(10) {
+            0 => Trigger::Unusual,
+            1 | 2 => Trigger::Acknowledgement,
+            3..6 => Trigger::Step,
+            _ => Trigger::Steps { window: millis_between(&mut self.rng, 16, 120) },
+        };
+        self.rng.chance(self.plan.triggered_share).then_some(trigger)
+    }
+
+    fn arm(&mut self, trigger: Option<Trigger>, now: Duration) {
+        self.probe.arm(trigger);
+        let timeout = match trigger {
+            None => millis_between(&mut self.rng, 4, 100),
+            Some(Trigger::Unusual) => Duration::from_secs(3),
+            Some(_) => Duration::from_millis(600),
+        };
+        self.enter(Phase::Armed(trigger), now + timeout);
+    }
+
+    /// Injects the faults of this instant, and plans the next. Returns true if clients should start.
+    fn inject_faults(&mut self, trigger: Option<Trigger>, machines: &mut Machines, nodes: &[u16]) -> bool {
+        let now = machines.world.elapsed();
+        let hits = self.probe.disarm();
+        if !hits.is_empty() {
+            tracing::info!(?hits, "a fault is triggered");
+            *self.counts.entry("(triggered)".into()).or_default() += 1;
+        }
+        let follows_commit = trigger == Some(Trigger::Acknowledgement);
+        loop {
+            let Some(kind) = self.draw_kind(follows_commit) else {
+                self.rest(machines);
+                return false;
+            };
+            let role = if follows_commit { Role::draw_after_commit(&mut self.rng) } else { Role::draw(&mut self.rng) };
+            let end = now + self.inject(kind, role, &hits, machines, nodes);
+            let is_followed = self.rng.chance(if kind.only_prepares() { 900 } else { self.plan.follow_up_share });
+            if !is_followed || self.strike.faults >= MAX_FAULTS_PER_STRIKE {
+                self.rest(machines);
+                return self.rng.chance(400);
+            }
+            match self.rng.below(10) {
+                0..3 if !kind.only_prepares() => continue,
+                3..6 if !kind.only_prepares() => self.arm(Some(Trigger::Unusual), now),
+                // The victims still lag, or are recovering.
+                6 | 7 if !kind.only_prepares() => {
+                    let trigger = one_of(&mut self.rng, &[None, Some(Trigger::Unusual)]);
+                    self.enter(Phase::Planned(trigger), end);
+                }
+                // Commits pile up behind this fault, and are still in flight at the next.
+                _ => {
+                    let trigger = self.draw_trigger();
+                    self.arm(trigger, now);
+                }
+            }
             return true;
         }
-        self.probe.disarm();
-        if let Some(hit) = hit {
-            tracing::info!(hit.node, hit.point, "a node has reached the target");
-            *self.counts.entry("(aimed at a point)".into()).or_default() += 1;
-        }
-        // The victim is often not the node at the target, but the one that it is about to need.
-        let mut victim = hit.map(|hit| hit.node).filter(|_| self.rng.chance(700));
-        loop {
-            self.inject(machines, victim.take(), nodes);
-            if !self.rng.chance(self.plan.simultaneous_share) {
-                break;
-            }
-        }
-        self.strike = Strike::Planned(now + self.draw_interval());
-        false
     }
 
-    /// Chooses the moment of a strike's fault, and returns the longest time to wait for it.
-    fn aim(&mut self) -> Duration {
-        if !self.rng.chance(self.plan.aimed_share) {
-            return millis_between(&mut self.rng, 1, 100);
-        }
-        let target = self.probe.draw_target(&mut self.rng);
-        // A long hold lets the other nodes react to the fault before the task continues.
-        self.probe.arm(target, millis_between(&mut self.rng, 1, 4000));
-        match target {
-            Target::Point(_) => Duration::from_millis(600),
-            Target::Unusual(_) => Duration::from_millis(2500),
-        }
+    fn draw_kind(&mut self, follows_commit: bool) -> Option<FaultKind> {
+        let outages: Vec<FaultKind> = self.kinds.iter().copied().filter(|kind| kind.loses_power()).collect();
+        let kinds = if follows_commit && !outages.is_empty() { &outages } else { &self.kinds };
+        self.rng.pick(kinds).copied()
     }
 
-    fn inject(&mut self, machines: &mut Machines, victim: Option<u16>, nodes: &[u16]) {
-        let Some(&kind) = self.rng.pick(&self.kinds) else { return };
-        // A second fault at one node interrupts its recovery, or loses what its slow disk has not flushed.
-        let repeated = self.last_victim.filter(|_| self.rng.chance(150));
-        let victim = victim.or(repeated).filter(|node| nodes.contains(node));
-        let node = victim.unwrap_or_else(|| one_of(&mut self.rng, nodes));
-        let others: Vec<u16> = nodes.iter().copied().filter(|other| *other != node).collect();
+    /// Begins one fault, and returns its duration.
+    fn inject(
+        &mut self,
+        kind: FaultKind,
+        role: Role,
+        hits: &[Hit],
+        machines: &mut Machines,
+        nodes: &[u16],
+    ) -> Duration {
+        let trigger = self.rng.pick(hits).map(|hit| hit.node);
+        let victims = self.strike.victims.choose(role, trigger, &self.surveys.latest(), nodes, &mut self.rng);
+        let others: Vec<u16> = nodes.iter().copied().filter(|node| !victims.contains(node)).collect();
         let duration = self.draw_duration();
-        tracing::info!(?kind, node, ?duration, "fault begins");
-        for condition in kind.draw_conditions(node, &others, &mut self.rng) {
-            tracing::debug!(?condition, "condition begins");
+        tracing::info!(?kind, ?role, ?victims, ?duration, "fault begins");
+        // The nodes that return first then go on without what only the others have.
+        let is_staggered = self.rng.chance(600);
+        for (position, condition) in kind.draw_conditions(&victims, &others, &mut self.rng).into_iter().enumerate() {
+            let stops_node = matches!(condition, Condition::Down(..) | Condition::Paused(_));
+            let duration = if is_staggered && stops_node && position > 0 { self.draw_duration() } else { duration };
+            tracing::debug!(?condition, ?duration, "condition begins");
             machines.begin(condition, duration);
         }
-        self.last_victim = Some(node);
+        self.strike.faults += 1;
         *self.counts.entry(format!("{kind:?}")).or_default() += 1;
+        duration
     }
 
     /// Returns a duration that is shorter than a failover, about as long, or long enough for all reactions.
     fn draw_duration(&mut self) -> Duration {
-        match self.rng.below(4) {
-            0 => millis_between(&mut self.rng, 5, 500),
-            1 => millis_between(&mut self.rng, 500, 2500),
+        match self.rng.below(10) {
+            0..3 => millis_between(&mut self.rng, 5, 500),
+            3..6 => Duration::from_millis(self.rng.between(500, 2500)),
             _ => millis_between(&mut self.rng, 2500, self.plan.longest.as_millis() as u64),
         }
     }
 
-    fn draw_interval(&mut self) -> Duration {
-        let mean = self.plan.mean_interval.as_millis() as u64;
-        if self.rng.chance(250) {
-            millis_between(&mut self.rng, 1, 1000)
-        } else {
-            Duration::from_millis(self.rng.between(mean / 2, mean * 2))
-        }
+    /// Ends the strike. Unless the next one overlaps with it, that waits until the faults have ended.
+    fn rest(&mut self, machines: &Machines) {
+        let now = machines.world.elapsed();
+        let healed_at = machines.last_end().filter(|_| !self.rng.chance(self.plan.overlapping_share));
+        let pause = millis_between(&mut self.rng, 100, 1500);
+        self.enter(Phase::Resting, healed_at.unwrap_or(now + pause) + pause);
     }
 }

@@ -1,9 +1,10 @@
 //! The search's side of the server's [probes](atoll_model::probes). It draws thresholds, delays tasks, counts the
-//! points that they pass, and lets the scenario aim a fault at one of them.
+//! points that they pass, and lets those points trigger faults.
 //!
 //! Invariant: a point's threshold and its kind of delay depend only on the seed and the point's name.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +12,14 @@ use atoll_model::probes::{self, Probe};
 use atoll_sim::Rng;
 use parking_lot::Mutex;
 
-use super::draw::{duration_between, millis_between, scaled_between};
+use super::draw::{duration_between, millis_between, one_of, scaled_between};
 use crate::cluster::simulation::world;
 
-/// The prefix of the marks in workloads. Nothing is aimed at them.
-const WORKLOAD_PREFIX: &str = "workload ";
+/// The prefix of the marks in workloads. They trigger no faults.
+const WORKLOAD_PREFIX: &str = "workload";
+
+/// The mark that a client reaches when its commit has succeeded.
+const ACKNOWLEDGEMENT: &str = "client: a commit is acknowledged";
 
 /// The prefix of branches that repair what only damaged data or a bug can cause. Reaching one fails the run, unless
 /// a disk has failed a read.
@@ -33,19 +37,30 @@ pub struct ProbeShares {
     pub race_interval: Duration,
 }
 
-/// The event at which a fault is aimed.
+/// The event for which a fault waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    Point(&'static str),
-    /// Any point that the run has passed at most this often. Such points belong to recovery and background work.
-    Unusual(u64),
+pub enum Trigger {
+    /// A task reaches a random point. One that every commit passes is hardly more likely than a seldom passed one.
+    Step,
+    /// Like `Step`, but more tasks are held at random points for this long. One fault then interrupts all of them.
+    Steps { window: Duration },
+    /// A task reaches a seldom passed point. Such points belong to recovery and background work.
+    Unusual,
+    /// A client learns that its commit has succeeded.
+    Acknowledgement,
 }
 
-/// A node that has reached the target.
-#[derive(Clone, Copy, Debug)]
+/// A node that has triggered a fault at a point.
+#[derive(Clone, Copy)]
 pub struct Hit {
     pub node: u16,
     pub point: &'static str,
+}
+
+impl fmt::Debug for Hit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} at {:?}", self.node, self.point)
+    }
 }
 
 #[derive(Clone)]
@@ -59,9 +74,12 @@ struct State {
     rng: Rng,
     passes: BTreeMap<&'static str, u64>,
     has_delays: bool,
-    /// The target, and the time for which the task that reaches it waits there.
-    trap: Option<(Target, Duration)>,
-    hit: Option<Hit>,
+    /// The passes before the faults began.
+    setup_passes: BTreeMap<&'static str, u64>,
+    trigger: Option<Trigger>,
+    /// The number of times that a fault has been armed.
+    rounds: u64,
+    hits: Vec<Hit>,
     last_race: Duration,
     /// True if a race has begun, and its clients have not been started yet.
     needs_clients: bool,
@@ -73,8 +91,10 @@ impl SearchProbe {
             rng: Rng::new(seed),
             passes: BTreeMap::new(),
             has_delays: false,
-            trap: None,
-            hit: None,
+            setup_passes: BTreeMap::new(),
+            trigger: None,
+            rounds: 0,
+            hits: vec![],
             last_race: Duration::ZERO,
             needs_clients: false,
         };
@@ -84,8 +104,15 @@ impl SearchProbe {
         probe
     }
 
-    pub fn set_delays(&self, has_delays: bool) {
-        self.state.lock().has_delays = has_delays;
+    /// Begins to delay tasks, once the setup has ended.
+    pub fn start_delays(&self) {
+        let mut state = self.state.lock();
+        state.has_delays = true;
+        state.setup_passes = state.passes.clone();
+    }
+
+    pub fn stop_delays(&self) {
+        self.state.lock().has_delays = false;
     }
 
     /// Returns how often each point was passed.
@@ -93,26 +120,22 @@ impl SearchProbe {
         self.state.lock().passes.clone()
     }
 
-    /// Draws a target. A point that was passed once is as likely as one that every commit passes.
-    pub fn draw_target(&self, rng: &mut Rng) -> Target {
-        let points: Vec<_> = self.passes().into_keys().filter(|point| !point.starts_with(WORKLOAD_PREFIX)).collect();
-        match rng.pick(&points) {
-            Some(point) if rng.chance(750) => Target::Point(point),
-            _ => Target::Unusual(rng.between(1, 4)),
-        }
+    /// Interrupts the world when the event next occurs, and holds its task there if the point allows that.
+    pub fn arm(&self, trigger: Option<Trigger>) {
+        let mut state = self.state.lock();
+        state.trigger = trigger;
+        state.rounds += 1;
     }
 
-    /// Interrupts the world when a node next reaches the target, and holds its task there if the point allows that.
-    pub fn arm(&self, target: Target, hold: Duration) {
-        self.state.lock().trap = Some((target, hold));
+    pub fn is_triggered(&self) -> bool {
+        !self.state.lock().hits.is_empty()
     }
 
-    pub fn disarm(&self) {
-        self.state.lock().trap = None;
-    }
-
-    pub fn take_hit(&self) -> Option<Hit> {
-        self.state.lock().hit.take()
+    /// Returns the hits since the call of [`SearchProbe::arm`].
+    pub fn disarm(&self) -> Vec<Hit> {
+        let mut state = self.state.lock();
+        state.trigger = None;
+        std::mem::take(&mut state.hits)
     }
 
     /// Returns true if the caller must start clients, because a task is waiting to race with them.
@@ -127,20 +150,36 @@ impl SearchProbe {
 }
 
 impl State {
-    /// Counts a pass. If it springs the trap, returns the time for which to hold the task.
+    /// Counts a pass. If it triggers a fault, returns the time for which to hold the task.
     fn pass(&mut self, point: &'static str) -> Option<Duration> {
-        let passes = self.passes.entry(point).or_default();
-        *passes += 1;
-        let (target, hold) = self.trap?;
-        let is_target = match target {
-            Target::Point(name) => name == point,
-            Target::Unusual(limit) => *passes <= limit && !point.starts_with(WORKLOAD_PREFIX),
-        };
-        let node = world::current_node().filter(|_| is_target)?;
-        self.trap = None;
-        self.hit = Some(Hit { node, point });
+        *self.passes.entry(point).or_default() += 1;
+        let trigger = self.trigger?;
+        let chance = self.chance_of(trigger, point);
+        let node = world::current_node().filter(|_| self.rng.chance(chance))?;
+        self.hits.push(Hit { node, point });
         world::interrupt();
+        // A long hold lets the other nodes react to the fault before the task continues.
+        let longest = one_of(&mut self.rng, &[50, 4000]);
+        let hold = millis_between(&mut self.rng, longest / 50, longest);
+        if let Trigger::Steps { window } = trigger {
+            return Some(window + hold);
+        }
+        self.trigger = None;
         Some(hold)
+    }
+
+    /// Returns the probability that a pass triggers the fault, in thousandths.
+    fn chance_of(&self, trigger: Trigger, point: &'static str) -> usize {
+        let passes = self.passes[point] - self.setup_passes.get(point).copied().unwrap_or(0);
+        let inverse_to_frequency = |factor: u64, most: u64| (factor * self.rounds / passes).min(most) as usize;
+        match trigger {
+            Trigger::Acknowledgement if point == ACKNOWLEDGEMENT => 500,
+            _ if point.starts_with(WORKLOAD_PREFIX) => 0,
+            Trigger::Step => inverse_to_frequency(250, 150),
+            Trigger::Steps { .. } => inverse_to_frequency(1000, 300),
+            Trigger::Unusual if passes <= self.rounds => 150,
+            Trigger::Unusual | Trigger::Acknowledgement => 0,
+        }
     }
 
     /// Sometimes holds a task while clients start, the more likely the rarer its point is. A backfill or an index build

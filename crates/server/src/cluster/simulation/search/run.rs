@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atoll_sim::Rng;
+use futures::future::join;
 
 use super::clients::{Assignment, Clients, Job};
 use super::draw::one_of;
@@ -20,6 +21,7 @@ use super::probe::SearchProbe;
 use super::report::Report;
 use super::roster::Roster;
 use super::scenario::Scenario;
+use super::topology::Surveys;
 use super::workload::{self, Failure, Verdict, is_transient};
 use super::workloads::Role;
 use crate::cluster::simulation::node::{self, NodeOptions};
@@ -31,6 +33,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest time for which the scenario does not notice that a process has ended or that the roster has changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The time during which steps begin after the recovery.
+const LAST_STEPS_TIME: Duration = Duration::from_millis(100);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 
@@ -52,6 +56,7 @@ struct Run {
     /// The seed of the nodes' options, which stay the same across restarts.
     options_seed: u64,
     probe: SearchProbe,
+    surveys: Surveys,
     roster: Arc<Roster>,
     machines: Machines,
     clients: Clients,
@@ -67,6 +72,7 @@ impl Run {
             machines: Machines::new(World::new(seed, scenario.latency), scenario.flush_latency),
             clients: Clients::new(roster.clone(), &scenario.workloads, Rng::new(rng.bits())),
             report: Report::default(),
+            surveys: Surveys::default(),
             roster,
             scenario,
             rng,
@@ -98,22 +104,24 @@ impl Run {
         }
         let end = self.now() + *duration;
         let mut load = Load::new(*load, workloads.clone(), Rng::new(self.rng.bits()));
-        let mut nemesis = Nemesis::new(faults.clone(), self.probe.clone(), Rng::new(self.rng.bits()), self.now());
-        self.probe.set_delays(true);
+        let nemesis_rng = Rng::new(self.rng.bits());
+        let mut nemesis =
+            Nemesis::new(faults.clone(), self.probe.clone(), self.surveys.clone(), nemesis_rng, self.now());
+        self.probe.start_delays();
         while self.now() < end {
             let next_end = self.machines.next_end().unwrap_or(end);
-            self.advance(load.due_at().min(nemesis.due_at()).min(next_end))?;
+            let results = self.advance(load.due_at().min(nemesis.due_at()).min(next_end))?;
+            let success = results.iter().find(|(ended, verdict)| ended.job.step_of().is_some() && verdict.is_ok());
+            let serving = success.map(|(ended, _)| ended.node);
             let now = self.now();
             let has_healed = self.machines.end_until(now);
-            let is_striking = nemesis.advance(&mut self.machines, &self.roster.nodes());
+            let is_striking = nemesis.advance(&mut self.machines, &self.roster.nodes(), serving);
             if self.probe.take_race() || has_healed || is_striking {
                 load.surge(now);
             }
-            let mut nodes = self.clients.started_nodes();
-            nodes.retain(|node| self.machines.world.is_running(*node) && !self.machines.is_paused(*node));
-            load.advance(now, &nodes, &mut self.clients);
+            load.advance(now, &self.responsive_nodes(), &mut self.clients);
         }
-        self.probe.set_delays(false);
+        self.probe.stop_delays();
         self.probe.disarm();
         self.machines.end_until(Duration::MAX);
         self.report.faults = nemesis.counts;
@@ -126,6 +134,7 @@ impl Run {
         let healed_at = self.now();
         self.complete_on_all_nodes(&Job::Write, WRITE_TIMEOUT)?;
         self.report.longest_recovery = self.now() - healed_at;
+        self.run_last_steps()?;
         let deadline = self.now() + JOB_TIMEOUT;
         loop {
             let nodes = self.roster.staying();
@@ -135,6 +144,26 @@ impl Run {
             }
             self.advance(deadline)?;
         }
+    }
+
+    /// Lets the applications build on what the last recovery has left.
+    fn run_last_steps(&mut self) -> Result<(), String> {
+        let mut applications = self.scenario.workloads.clone();
+        applications.retain(|named| named.role == Role::Application);
+        let mut load = Load::new(self.scenario.load, applications, Rng::new(self.rng.bits()));
+        load.surge(self.now());
+        let end = self.now() + LAST_STEPS_TIME;
+        while self.now() < end {
+            self.advance(load.due_at().min(end))?;
+            load.advance(self.now(), &self.responsive_nodes(), &mut self.clients);
+        }
+        Ok(())
+    }
+
+    fn responsive_nodes(&self) -> Vec<u16> {
+        let mut nodes = self.clients.started_nodes();
+        nodes.retain(|node| self.machines.world.is_running(*node) && !self.machines.is_paused(*node));
+        nodes
     }
 
     fn check(&mut self) -> Result<(), String> {
@@ -235,7 +264,10 @@ impl Run {
         options.config.lock_timeout = Span(self.scenario.lock_timeout);
         tracing::info!(node, "starting a process");
         let clients = self.clients.connect(node);
-        node::start(&mut self.machines.world, node, options, move |handle| clients.run(handle));
+        let surveys = self.surveys.clone();
+        node::start(&mut self.machines.world, node, options, move |handle| async move {
+            join(surveys.serve(node, handle.process.clone()), clients.run(handle)).await;
+        });
     }
 
     fn member(&self, node: u16) -> NodeOptions {

@@ -16,8 +16,9 @@ use super::workloads::{self, NamedWorkload};
 use crate::cluster::simulation::world::Latency;
 use crate::config::Election;
 
-/// The sizes of clusters, each as often as it is drawn. Zero is a standalone server.
-const SIZES: [u16; 20] = [0, 0, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 5, 6, 7];
+/// The sizes of clusters, each as often as it is drawn. Zero is a standalone server. Only from five nodes on can
+/// a group lose its quorum while the cluster keeps its majority.
+const SIZES: [u16; 20] = [0, 0, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 5, 6, 7];
 
 #[derive(Debug)]
 pub struct Scenario {
@@ -45,14 +46,14 @@ pub struct LoadPlan {
 #[derive(Clone, Debug)]
 pub struct FaultPlan {
     pub kinds: Vec<FaultKind>,
-    /// The mean time between two strikes.
-    pub mean_interval: Duration,
     /// The longest duration of a fault.
     pub longest: Duration,
-    /// The share of the strikes that wait for a target, in thousandths.
-    pub aimed_share: usize,
-    /// The probability of a further fault at the same instant, in thousandths.
-    pub simultaneous_share: usize,
+    /// The share of the faults that wait for a trigger, in thousandths.
+    pub triggered_share: usize,
+    /// The probability that a strike has a further fault, in thousandths.
+    pub follow_up_share: usize,
+    /// The share of the strikes that do not wait for the faults of the previous one to end, in thousandths.
+    pub overlapping_share: usize,
 }
 
 impl Scenario {
@@ -77,7 +78,7 @@ impl Scenario {
                 slow_points: one_of(rng, &[0, 50, 150, 400]),
                 race_interval: Duration::from_millis(one_of(rng, &[500, 1500, 5000])),
             },
-            duration: Duration::from_secs(rng.between(10, 30)),
+            duration: Duration::from_secs(rng.between(15, 35)),
             load: LoadPlan {
                 mean_interval: millis_between(rng, 150, 500),
                 favorite_share: one_of(rng, &[0, 0, 0, 950]),
@@ -93,10 +94,9 @@ impl FaultPlan {
         let possible: Vec<_> =
             FaultKind::ALL.into_iter().filter(|kind| shape.nodes > 1 || !kind.needs_peers()).collect();
         let share = one_of(rng, &[80, 150, 300]);
-        let mut kinds = vec![];
-        while kinds.is_empty() {
-            kinds.extend(possible.iter().filter(|kind| rng.chance(share * kind.weight())));
-        }
+        let failover = one_of(rng, &FaultKind::FAILOVERS);
+        let mut kinds: Vec<FaultKind> =
+            possible.into_iter().filter(|kind| *kind == failover || rng.chance(share * kind.weight())).collect();
         if let Some(names) = selection("ATOLL_SIM_FAULTS") {
             let named = |name: &String| {
                 let kind = FaultKind::ALL.into_iter().find(|kind| format!("{kind:?}") == *name);
@@ -104,14 +104,12 @@ impl FaultPlan {
             };
             kinds = names.iter().map(named).collect::<Result<_, _>>()?;
         }
-        // A larger cluster stays available under more faults.
-        let interval_millis = 12_000 / u64::from(shape.nodes.clamp(3, 5));
         Ok(FaultPlan {
             kinds,
-            mean_interval: millis_between(rng, interval_millis / 3, interval_millis),
-            longest: Duration::from_secs(one_of(rng, &[4, 8, 8, 20])),
-            aimed_share: one_of(rng, &[300, 800, 800]),
-            simultaneous_share: one_of(rng, &[0, 150, 400]),
+            longest: Duration::from_secs(one_of(rng, &[4, 6, 8, 8, 16])),
+            triggered_share: one_of(rng, &[600, 900, 900]),
+            follow_up_share: one_of(rng, &[200, 500, 700]),
+            overlapping_share: one_of(rng, &[200, 500, 900]),
         })
     }
 }
