@@ -3,6 +3,7 @@
 mod application;
 mod capture;
 mod changefeeds;
+mod coordination;
 mod counters;
 mod ddl;
 mod foreign_keys;
@@ -37,12 +38,13 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 15] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 16] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
     ("unique", Role::Application, 200, unique::draw),
     ("foreign_keys", Role::Application, 150, foreign_keys::draw),
+    ("coordination", Role::Application, 200, coordination::draw),
     ("savepoints", Role::Application, 80, savepoints::draw),
     ("large_values", Role::Application, 60, large_values::draw),
     ("ddl", Role::Application, 150, ddl::draw),

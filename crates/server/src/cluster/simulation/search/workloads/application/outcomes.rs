@@ -43,9 +43,14 @@ impl<W> Record<W> {
         self.visible_at.is_some_and(|at| at < window.after)
     }
 
+    /// Returns true if the client had not requested the commit at an instant.
+    pub fn was_open_at(&self, instant: usize) -> bool {
+        self.submitted_at.is_none_or(|at| instant < at)
+    }
+
     /// Returns true if this transaction was visible before another one requested its commit.
     pub fn precedes(&self, other: &Record<W>) -> bool {
-        self.visible_at.zip(other.submitted_at).is_some_and(|(visible_at, submitted_at)| visible_at < submitted_at)
+        self.visible_at.is_some_and(|at| other.was_open_at(at))
     }
 }
 
