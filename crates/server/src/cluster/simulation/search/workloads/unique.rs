@@ -29,6 +29,15 @@ const ROUTINE: &str = "
         END IF;
     END $$";
 
+/// The ways to keep the tokens unique. Only the first is an arbiter of ON CONFLICT.
+const CONSTRAINTS: [&str; 5] = [
+    "ALTER TABLE constraints_tokens ADD UNIQUE (token)",
+    "ALTER TABLE constraints_tokens ADD UNIQUE (token) DEFERRABLE",
+    "ALTER TABLE constraints_tokens ADD EXCLUDE (token WITH =)",
+    "CREATE UNIQUE INDEX ON constraints_tokens (token) WHERE token IS NOT NULL",
+    "CREATE UNIQUE INDEX ON constraints_tokens ((token + 0))",
+];
+
 /// Statements that insert token `:t` in row `:id`, unless it exists. They then fail or change nothing.
 const INSERTS: [&str; 2] = [
     "INSERT INTO constraints_tokens VALUES (:id, :t, ' :id')",
@@ -58,11 +67,16 @@ const LOOKUPS: [(&str, usize); 5] = [
 type Token = Option<usize>;
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
+    let constraint = if rng.chance(550) { CONSTRAINTS[0] } else { one_of(rng, &CONSTRAINTS) };
+    let usable = |forms: &[&'static str]| -> Vec<&'static str> {
+        forms.iter().copied().filter(|form| constraint == CONSTRAINTS[0] || !form.contains("ON CONFLICT")).collect()
+    };
     Some(Box::new(Tokens {
         application: Application::draw("unique", rng),
         placement: Placement::draw(shape, rng),
-        inserts: subset(rng, &INSERTS),
-        moves: subset(rng, &MOVES),
+        constraint,
+        inserts: subset(rng, &usable(&INSERTS)),
+        moves: subset(rng, &usable(&MOVES)),
         transactions_per_token: one_of(rng, &[4, 10, 30]),
     }))
 }
@@ -70,6 +84,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
 struct Tokens {
     application: Application<Token>,
     placement: Placement,
+    constraint: &'static str,
     inserts: Vec<&'static str>,
     moves: Vec<&'static str>,
     /// The number of transactions after which a new token replaces the oldest of the two in use.
@@ -87,9 +102,9 @@ impl Workload for Tokens {
     }
 
     async fn set_up(&self, cx: &mut Context) -> Verdict {
-        let columns = "id int PRIMARY KEY, token int UNIQUE, writers text";
+        let columns = "id int PRIMARY KEY, token int, writers text";
         let create = format!("CREATE TABLE {TABLE} ({columns}) {}", self.placement.clause("id"));
-        self.application.set_up(cx, &[create, ROUTINE.to_owned()]).await
+        self.application.set_up(cx, &[create, self.constraint.to_owned(), ROUTINE.to_owned()]).await
     }
 
     async fn step(&self, cx: &mut Context) -> Verdict {
@@ -137,7 +152,8 @@ impl Tokens {
         txn.begin_sometimes().await?;
         let sql = fill(one_of(txn.rng(), &self.inserts), token, txn.id);
         let result = txn.query(&sql).await;
-        if has_sqlstate(&result, "23505") && !sql.contains("ON CONFLICT") {
+        let is_rejected = has_sqlstate(&result, "23505") || has_sqlstate(&result, "23P01");
+        if is_rejected && !sql.contains("ON CONFLICT") {
             txn.roll_back().await?;
         } else if result?.count == 0 {
             txn.change_write(|token| *token = None);
