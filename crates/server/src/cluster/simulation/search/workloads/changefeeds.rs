@@ -60,7 +60,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
 impl Changefeeds {
     async fn create(&self, cx: &mut Context) -> Verdict {
         self.acknowledged.get_or_init(|| self.writer.acknowledged());
-        repository::create(&mut cx.client).await?;
+        repository::create(&mut cx.client, repository::NAME).await?;
         let names: Vec<String> = self.writer.tables_with_earlier(cx).into_iter().map(|table| table.name).collect();
         let names = names.join(", ");
         let initial = self.creation != Creation::Plain;

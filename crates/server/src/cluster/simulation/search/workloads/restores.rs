@@ -14,13 +14,16 @@ use atoll_sim::Rng;
 use parking_lot::Mutex;
 
 use super::capture::replay::Replay;
-use super::capture::repository::{self, EndOfHistory, NAME as REPOSITORY};
+use super::capture::repository::{self, EndOfHistory};
 use super::capture::tables::{self, Format, Tables};
 use super::capture::writer::Writer;
 use crate::cluster::simulation::client::Client;
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::workload::{self, Context, Failure, Shape, SharedTable, Verdict, Workload};
 use crate::cluster::simulation::world;
+
+/// A repository without the change log. Its backups take their snapshots in another way.
+const PLAIN_REPOSITORY: &str = "plain";
 
 /// The number of earlier states that the check restores.
 const CHECKED_STATES: usize = 2;
@@ -65,7 +68,8 @@ struct Records {
 
 struct Restores {
     writer: Writer,
-    /// True if the log is turned on during the faults.
+    has_log: bool,
+    /// True if the repository is created during the faults.
     starts_late: bool,
     /// The shares of the steps that take a backup and that restore a state, in thousandths.
     backup_share: usize,
@@ -81,8 +85,9 @@ struct Restores {
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     Some(Box::new(Restores {
         writer: Writer::draw("restores", shape, rng),
+        has_log: rng.chance(800),
         starts_late: rng.chance(250),
-        backup_share: one_of(rng, &[10, 50]),
+        backup_share: one_of(rng, &[20, 60]),
         restore_share: one_of(rng, &[0, 0, 20]),
         epoch: OnceLock::new(),
         last_copy: AtomicU64::new(0),
@@ -93,16 +98,20 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
 }
 
 impl Restores {
+    fn repository(&self) -> &'static str {
+        if self.has_log { repository::NAME } else { PLAIN_REPOSITORY }
+    }
+
     fn has_backup(&self) -> bool {
         !self.records.lock().backups.is_empty()
     }
 
     async fn back_up(&self, client: &mut Client) -> Verdict {
         if !self.has_backup() {
-            repository::create(client).await?;
+            repository::create(client, self.repository()).await?;
         }
         let acknowledged = self.writer.acknowledged();
-        let rows = client.query(&format!("BACKUP TO {REPOSITORY}")).await?;
+        let rows = client.query(&format!("BACKUP TO {}", self.repository())).await?;
         let Some([Value::Text(id), Value::TimestampTz(taken_at), ..]) = rows.first().map(Vec::as_slice) else {
             return Err(Failure::Violation(format!("BACKUP returns {rows:?}")));
         };
@@ -117,7 +126,7 @@ impl Restores {
         let backup = &records.backups[rng.below(records.backups.len())];
         let times: Vec<i64> = records.times.iter().copied().filter(|time| *time >= backup.taken_at).collect();
         match rng.pick(&times) {
-            Some(time) if rng.chance(750) => {
+            Some(time) if self.has_log && rng.chance(750) => {
                 Target::Log { time: Some(*time), backup: rng.chance(700).then(|| backup.id.clone()) }
             }
             _ => Target::Backup(backup.clone()),
@@ -137,7 +146,7 @@ impl Restores {
         for table in tables {
             let name = format!("restores_copy_{}", self.last_copy.fetch_add(1, Ordering::Relaxed));
             let option = backup.as_ref().map(|id| format!("WITH (backup = '{id}')")).unwrap_or_default();
-            let sql = format!("RESTORE TABLE {} AS {name} FROM {REPOSITORY} {as_of} {option}", table.name);
+            let sql = format!("RESTORE TABLE {} AS {name} FROM {} {as_of} {option}", table.name, self.repository());
             // A backup that completes meanwhile must not change the choice.
             if let Some(Value::Text(id)) = client.query(&sql).await?.first().and_then(|row| row.first()) {
                 backup = Some(id.clone());
@@ -167,8 +176,11 @@ impl Restores {
         }
         // The first backup needs the most of the log.
         let backup = self.records.lock().backups.first().map(|backup| backup.id.clone());
-        let target = Target::Log { time: None, backup: backup.filter(|_| cx.rng.chance(800)) };
         let last = tables::read_all(&mut cx.client, &tables, Format::Text).await?;
+        if !self.has_log {
+            return Ok(last);
+        }
+        let target = Target::Log { time: None, backup: backup.filter(|_| cx.rng.chance(800)) };
         let restored = self.restore(&mut cx.client, &target, &tables).await?;
         tables::compare(&last, &restored, &format!("the restore of {target:?} differs from the final tables"))?;
         Ok(last)
@@ -250,7 +262,9 @@ impl Workload for Restores {
         if !self.has_backup() {
             self.back_up(&mut cx.client).await?;
         }
-        self.end.require_passed(&mut cx.client, "SELECT archived_until, error FROM atoll.change_log").await?;
+        if self.has_log {
+            self.end.require_passed(&mut cx.client, "SELECT archived_until, error FROM atoll.change_log").await?;
+        }
         for _ in 0..CHECKED_STATES {
             match self.restore_earlier(cx).await? {
                 Ok(restored) => self.records.lock().restored.push(restored),

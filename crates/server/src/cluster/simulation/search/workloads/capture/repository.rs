@@ -1,4 +1,4 @@
-//! The repository that archives the change log. It is a directory that all nodes share.
+//! The repositories of backups and the change log. Each is a directory that all nodes share.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -8,16 +8,18 @@ use atoll_model::{Value, clock};
 use crate::cluster::simulation::client::Client;
 use crate::cluster::simulation::search::workload::{self, Failure, Verdict};
 
+/// The repository that archives the change log.
 pub const NAME: &str = "capture";
 
 /// Once the faults have ended, a stamp can be this far from a node's clock. Stamps follow a larger step at once.
 const MAX_STAMP_ERROR: Duration = Duration::from_secs(3);
 
-/// Creates the repository and turns the log on, unless that has happened.
-pub async fn create(client: &mut Client) -> Verdict {
-    let directory = std::path::absolute("repository").expect("a run has a working directory");
-    let options = format!("url '{}', log 'on'", directory.display());
-    client.query(&format!("CREATE REPOSITORY IF NOT EXISTS {NAME} OPTIONS ({options})")).await?;
+/// Creates a repository, unless it exists. The one called [`NAME`] turns the log on.
+pub async fn create(client: &mut Client, name: &str) -> Verdict {
+    let directory = std::path::absolute(format!("{name}_repository")).expect("a run has a working directory");
+    let log = if name == NAME { "on" } else { "off" };
+    let options = format!("url '{}', log '{log}'", directory.display());
+    client.query(&format!("CREATE REPOSITORY IF NOT EXISTS {name} OPTIONS ({options})")).await?;
     Ok(())
 }
 
