@@ -77,17 +77,17 @@ pub fn draw(shape: Shape, names: Option<&[String]>, rng: &mut Rng) -> Result<Vec
         return Err(format!("unknown workload {name}, expected one of {known:?}"));
     }
     loop {
+        let mut chosen = WORKLOADS.to_vec();
+        chosen.retain(|(name, _, share, _)| {
+            let is_drawn = rng.chance(*share);
+            names.map_or(is_drawn, |names| names.iter().any(|other| other == name))
+        });
+        // Only this workload loses nodes. Without it, the tables can have any layout.
+        let may_lose_node = shape.may_lose_node && chosen.iter().any(|(name, ..)| *name == "membership");
         let mut drawn = vec![];
-        for (name, role, share, draw) in WORKLOADS {
-            let is_drawn = rng.chance(share);
-            let mut own_rng = Rng::new(rng.bits());
-            if names.map_or(is_drawn, |names| names.iter().any(|other| other == name)) {
-                drawn.extend(draw(shape, &mut own_rng).map(|workload| NamedWorkload {
-                    name,
-                    role,
-                    workload: workload.into(),
-                }));
-            }
+        for (name, role, _, draw) in chosen {
+            let workload = draw(Shape { may_lose_node, ..shape }, &mut Rng::new(rng.bits()));
+            drawn.extend(workload.map(|workload| NamedWorkload { name, role, workload: workload.into() }));
         }
         if names.is_some() || drawn.iter().any(|workload| workload.role == Role::Application) {
             return Ok(drawn);
