@@ -49,6 +49,11 @@ impl<W: Debug> Application<W> {
         }
     }
 
+    /// Makes all transactions use one isolation level.
+    pub fn restrict_to(&mut self, isolation: Isolation) {
+        self.habits.levels = vec![isolation];
+    }
+
     pub async fn set_up(&self, cx: &mut Context, statements: &[String]) -> Verdict {
         tracing::info!(habits = ?self.habits, ?statements, "setting up a workload");
         for sql in statements {

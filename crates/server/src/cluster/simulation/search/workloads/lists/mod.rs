@@ -15,7 +15,7 @@ use atoll_macros::dyn_async;
 use atoll_model::probes;
 use atoll_sim::Rng;
 
-use super::application::{Application, Transaction, has_sqlstate, index_at, text_at};
+use super::application::{Application, Isolation, Transaction, has_sqlstate, index_at, text_at};
 use crate::cluster::simulation::client::Reply;
 use crate::cluster::simulation::search::draw::{one_of, subset};
 use crate::cluster::simulation::search::placement::Placement;
@@ -26,8 +26,16 @@ use history::{Access, Accesses};
 const MAX_STATEMENTS: usize = 10;
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
+    let mut application = Application::draw("lists", rng);
+    let mut patterns = [PATTERNS.to_vec(), subset(rng, &PATTERNS)].concat();
+    // No other workload checks serializability, and a write skew needs two suitable transactions at once.
+    if rng.chance(300) {
+        application.restrict_to(Isolation::Serializable);
+        patterns.extend([Pattern::Skew; 10]);
+    }
     Some(Box::new(Lists {
-        application: Application::draw("lists", rng),
+        application,
+        patterns,
         placement: Placement::draw(shape, rng),
         // Without a form that inserts, all lists would stay empty.
         appends: [subset(rng, &APPENDS), vec![one_of(rng, &inserting_forms())]].concat(),
@@ -44,6 +52,21 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
 fn inserting_forms() -> Vec<&'static str> {
     APPENDS.into_iter().filter(|form| form.contains("INSERT")).collect()
 }
+
+/// The form of a transaction.
+#[derive(Clone, Copy)]
+enum Pattern {
+    Statement,
+    Block,
+    /// Reads, and then an append. Two such transactions are likely to attempt a write skew.
+    Skew,
+    /// A lock, and then an append. A participant that only holds the lock must vote too.
+    Guarded,
+    Snapshot,
+}
+
+const PATTERNS: [Pattern; 6] =
+    [Pattern::Statement, Pattern::Statement, Pattern::Block, Pattern::Skew, Pattern::Guarded, Pattern::Snapshot];
 
 #[derive(Clone, Copy)]
 enum Action {
@@ -63,6 +86,8 @@ fn draw_action(rng: &mut Rng) -> Action {
 
 struct Lists {
     application: Application<Accesses>,
+    /// The patterns, each as often as it is drawn.
+    patterns: Vec<Pattern>,
     placement: Placement,
     appends: Vec<&'static str>,
     /// The queries that lock nothing.
@@ -128,26 +153,18 @@ impl Lists {
     async fn run_transaction(&self, cx: &mut Context) -> Verdict {
         let mut txn = self.application.start(cx, Accesses::default()).await?;
         let length = txn.rng().between(2, 4) as usize;
-        let plan = match txn.rng().below(10) {
-            0..3 => vec![draw_action(txn.rng())],
-            3..5 => {
-                txn.begin().await?;
-                (0..length).map(|_| draw_action(txn.rng())).collect()
-            }
-            // A participant that only holds a lock must vote too.
-            5 => {
-                txn.begin().await?;
-                vec![Action::Lock, Action::Append]
-            }
-            // Two such transactions are likely to attempt a write skew.
-            6..8 => {
-                txn.begin().await?;
-                vec![Action::Read, Action::Read, Action::Append]
-            }
-            _ => {
-                txn.begin_snapshot().await?;
-                vec![Action::Read; length]
-            }
+        let pattern = one_of(txn.rng(), &self.patterns);
+        match pattern {
+            Pattern::Statement => {}
+            Pattern::Block | Pattern::Skew | Pattern::Guarded => txn.begin().await?,
+            Pattern::Snapshot => txn.begin_snapshot().await?,
+        }
+        let plan = match pattern {
+            Pattern::Statement => vec![draw_action(txn.rng())],
+            Pattern::Block => (0..length).map(|_| draw_action(txn.rng())).collect(),
+            Pattern::Skew => vec![Action::Read, Action::Read, Action::Append],
+            Pattern::Guarded => vec![Action::Lock, Action::Append],
+            Pattern::Snapshot => vec![Action::Read; length],
         };
         for (position, action) in plan.into_iter().enumerate() {
             let oldest_key = self.append_count.load(Ordering::Relaxed) / self.appends_per_key;
