@@ -42,6 +42,8 @@ pub struct Index {
     pub key: &'static str,
     /// The first indexed column or expression.
     pub value: String,
+    /// Another column whose value the entries hold.
+    pub other_column: &'static str,
     /// The condition of a partial index, or `true`.
     pub predicate: String,
     /// The text between the table's name and the condition in `CREATE INDEX`.
@@ -63,9 +65,10 @@ impl Index {
     pub fn draw(number: usize, kind: Kind, rng: &mut Rng) -> Index {
         let on = |value: &str| Index::on(number, TABLE, "id", value);
         match kind {
-            Kind::Plain => on(one_of(rng, &["a", "t"])).with_shape(one_of(rng, &["({})", "({} DESC, w)"])),
+            Kind::Plain if rng.chance(500) => on(one_of(rng, &["a", "t"])),
+            Kind::Plain => Index { other_column: "w", ..on(one_of(rng, &["a", "t"])).with_shape("({} DESC, w)") },
             Kind::Global => on(one_of(rng, &["a", "t", "w"])).with_shape("({}) WITH (global = true)"),
-            Kind::Covering => on("a").with_shape("({}) INCLUDE (t)"),
+            Kind::Covering => Index { other_column: "t", ..on("a").with_shape("({}) INCLUDE (t)") },
             Kind::Collated => Index { can_be_global: false, ..on("t COLLATE \"de-x-icu\"") },
             Kind::Partial => on("a").with_predicate("w IS NULL".to_owned()),
             Kind::Expression => Index { can_be_global: false, ..on(one_of(rng, &["(a + w)", "lower(t)"])) },
@@ -96,6 +99,7 @@ impl Index {
             table: table.to_owned(),
             key,
             value: value.to_owned(),
+            other_column: key,
             predicate: "true".to_owned(),
             shape: format!("({value})"),
             is_unique: false,

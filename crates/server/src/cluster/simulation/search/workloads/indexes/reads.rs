@@ -59,7 +59,7 @@ async fn begin(cx: &mut Context, view: View) -> Verdict {
 }
 
 async fn compare_in_transaction(cx: &mut Context, index: &Index, view: View) -> Verdict<Observation> {
-    let Index { table, key, value, predicate, .. } = index;
+    let Index { table, key, value, other_column, predicate, .. } = index;
     begin(cx, view).await?;
     let sample = if index.is_inverted { format!("{value}[1]") } else { value.clone() };
     let samples = format!("{AVOID_INDEXES}; SELECT quote_literal({sample}) FROM {table} WHERE {predicate}");
@@ -71,8 +71,8 @@ async fn compare_in_transaction(cx: &mut Context, index: &Index, view: View) -> 
         return Ok(Observation { has_duplicates, plan: None });
     };
     let conditions = conditions(index, literal);
-    // The scan has no WHERE clause that could use an index. The value shows whether an entry is outdated.
-    let columns = format!("{key}, {value}");
+    // The scan has no WHERE clause that could use an index. The values show whether an entry is outdated.
+    let columns = format!("{key}, {value}, {other_column} AS other");
     let flags = conditions.clone().map(|condition| format!("{predicate} AND {condition}")).join(", ");
     let scanned = cx.client.query(&format!("SELECT {columns}, {flags} FROM {table} ORDER BY {key}")).await?;
 
@@ -86,8 +86,8 @@ async fn compare_in_transaction(cx: &mut Context, index: &Index, view: View) -> 
     for (position, lookup) in lookups.iter().enumerate() {
         let mut found = cx.client.query(lookup).await?;
         found.sort_by(|a, b| a[0].compare(&b[0]).expect("keys are comparable"));
-        let matching = scanned.iter().filter(|row| row[2 + position] == Value::Bool(true));
-        let expected: Vec<Row> = matching.map(|row| row[..2].to_vec()).collect();
+        let matching = scanned.iter().filter(|row| row[3 + position] == Value::Bool(true));
+        let expected: Vec<Row> = matching.map(|row| row[..3].to_vec()).collect();
         ensure(found == expected, || {
             format!("{lookup} returns {found:?}, but a scan finds {expected:?} ({view:?}, {index:?})")
         })?;
