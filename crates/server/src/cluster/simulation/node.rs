@@ -1,6 +1,6 @@
 //! A simulated node: the lifecycle of a server process as in `atoll serve`, without client listeners.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -39,6 +39,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stop signal of each node's latest process.
 static STOP_SIGNALS: Mutex<BTreeMap<u16, Arc<Notify>>> = Mutex::new(BTreeMap::new());
+
+/// The nodes whose latest process has begun to shut down.
+static STOPPING_NODES: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Returns a node's data directory. The path is relative, so that it is the same in every run.
 pub fn directory(node: u16) -> PathBuf {
@@ -103,6 +106,7 @@ pub fn start<F: Future<Output = ()> + 'static>(
 ) {
     let stop = Arc::new(Notify::new());
     STOP_SIGNALS.lock().insert(node, stop.clone());
+    STOPPING_NODES.lock().remove(&node);
     world.start(node, move || run(node, options, stop, Box::new(move |handle| clients(handle).boxed_local())));
 }
 
@@ -111,6 +115,11 @@ pub fn request_shutdown(node: u16) {
     if let Some(stop) = STOP_SIGNALS.lock().get(&node) {
         stop.notify_one();
     }
+}
+
+/// Returns true if the node's latest process has begun to shut down, for whatever reason.
+pub fn is_stopping(node: u16) -> bool {
+    STOPPING_NODES.lock().contains(&node)
 }
 
 type Clients = LocalBoxFuture<'static, ()>;
@@ -136,6 +145,7 @@ async fn run(node: u16, options: NodeOptions, stop: Arc<Notify>, clients: Box<dy
         () = &mut clients => None,
     };
     tracing::info!(node, ?trouble, "stopping");
+    STOPPING_NODES.lock().insert(node);
     if timeout(SHUTDOWN_TIMEOUT, Box::pin(server.shutdown(clients))).await.is_err() {
         tracing::info!(node, "exiting before the shutdown is complete");
     }

@@ -31,6 +31,7 @@ pub enum Job {
     Step(NamedWorkload),
     ReadLatest(NamedWorkload),
     Write,
+    CheckAvailable,
     Conclude(NamedWorkload),
     CheckSettled,
     Check(NamedWorkload),
@@ -53,6 +54,7 @@ impl Job {
                 cx.client.query(&format!("INSERT INTO liveness VALUES ({})", cx.node)).await?;
                 Ok(())
             }
+            Job::CheckAvailable => placement::check_available(cx).await,
             Job::Conclude(named) => named.workload.conclude(cx).await,
             Job::CheckSettled => placement::check_settled(cx).await,
             Job::Check(named) => named.workload.check(cx).await,

@@ -24,7 +24,7 @@ type Counts = BTreeMap<String, u64>;
 pub struct Report {
     pub runs: u64,
     pub simulated_time: Duration,
-    /// The longest time from the end of the faults until every node had written.
+    /// The longest time from the end of the faults until the database was available.
     pub longest_recovery: Duration,
     pub faults: Counts,
     /// All steps by workload.

@@ -1,12 +1,13 @@
 //! The phases of one run: the setup, the faults, the recovery and the checks.
 //!
-//! Invariant under test: once the faults have ended, every node writes again within [`WRITE_TIMEOUT`], and every
-//! statement returns. An operator only restarts a node whose disk has returned errors.
+//! Invariant under test: within [`WRITE_TIMEOUT`] of the end of the faults, every node writes again, and every group
+//! and table is available. Every statement returns. An operator only restarts a node whose disk has returned errors.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use atoll_model::{DefaultReplication, Error, ErrorKind};
 use atoll_sim::Rng;
 use futures::future::join;
 
@@ -48,6 +49,11 @@ pub fn simulate(seed: u64) -> Result<Report, String> {
         run.set_up().and_then(|()| run.inject_faults()).and_then(|()| run.recover()).and_then(|()| run.check());
     result.map_err(|error| format!("{error}\nat {:.3?} in {:?}", run.now(), run.scenario))?;
     Ok(run.into_report())
+}
+
+/// Returns true if an error says that the session has ended, although its node goes on.
+fn is_false_shutdown(error: &Error, node: u16) -> bool {
+    error.kind() == ErrorKind::AdminShutdown && !node::is_stopping(node)
 }
 
 struct Run {
@@ -128,11 +134,12 @@ impl Run {
         Ok(())
     }
 
-    /// Waits until every node has written, and the last steps have ended.
+    /// Waits until the database is available again, and the last steps have ended.
     fn recover(&mut self) -> Result<(), String> {
         tracing::info!("the faults have ended");
         let healed_at = self.now();
         self.complete_on_all_nodes(&Job::Write, WRITE_TIMEOUT)?;
+        self.complete_on_any_node(&Job::CheckAvailable, healed_at + WRITE_TIMEOUT)?;
         self.report.longest_recovery = self.now() - healed_at;
         self.run_last_steps()?;
         let deadline = self.now() + JOB_TIMEOUT;
@@ -169,7 +176,7 @@ impl Run {
     fn check(&mut self) -> Result<(), String> {
         tracing::info!("the checks begin");
         for named in self.scenario.workloads.clone() {
-            self.complete_on_any_node(&Job::Conclude(named))?;
+            self.complete_on_any_node(&Job::Conclude(named), self.now() + JOB_TIMEOUT)?;
         }
         let checks_of = |role: Role| -> Vec<Job> {
             self.scenario.workloads.iter().filter(|named| named.role == role).cloned().map(Job::Check).collect()
@@ -177,12 +184,12 @@ impl Run {
         for job in [checks_of(Role::Operator), vec![Job::CheckSettled], checks_of(Role::Application)].concat() {
             self.complete_on_all_nodes(&job, JOB_TIMEOUT)?;
         }
-        self.complete_on_any_node(&Job::CheckReplicas)
+        self.complete_on_any_node(&Job::CheckReplicas, self.now() + JOB_TIMEOUT)
     }
 
-    fn complete_on_any_node(&mut self, job: &Job) -> Result<(), String> {
+    fn complete_on_any_node(&mut self, job: &Job, deadline: Duration) -> Result<(), String> {
         let node = one_of(&mut self.rng, &self.roster.staying());
-        self.complete(node, job, self.now() + JOB_TIMEOUT)
+        self.complete(node, job, deadline)
     }
 
     /// Completes a job on each node in turn, also on those that join meanwhile.
@@ -238,19 +245,22 @@ impl Run {
         self.machines.world.run_for(time);
         let due = self.machines.due_to_start(&self.roster.nodes());
         let results = self.clients.take_results(&self.machines.world);
-        for node in due {
-            self.start_node(node);
-        }
         for (assignment, verdict) in &results {
             self.report.count(&assignment.job, verdict);
             match verdict {
                 Ok(()) => {}
+                Err(failure @ Failure::Statement(error)) if is_false_shutdown(error, assignment.node) => {
+                    return Err(format!("{assignment}: the node is not shutting down: {failure}"));
+                }
                 Err(failure @ Failure::Statement(error)) if is_transient(error) => {
                     tracing::debug!("{assignment}: {failure}")
                 }
                 Err(failure @ Failure::Pending(_)) => tracing::debug!("{assignment}: {failure}"),
                 Err(failure) => return Err(format!("{assignment}: {failure}")),
             }
+        }
+        for node in due {
+            self.start_node(node);
         }
         Ok(results)
     }
@@ -272,7 +282,7 @@ impl Run {
 
     fn member(&self, node: u16) -> NodeOptions {
         let mut options = NodeOptions::member(node);
-        options.config.default_replication = atoll_model::DefaultReplication::Quorum;
+        options.config.default_replication = DefaultReplication::Quorum;
         options.config.cluster.election = self.scenario.election;
         // The first node founds the cluster.
         if node > 1 {
