@@ -4,6 +4,7 @@
 //! or an error.
 
 mod case;
+mod foreign_keys;
 
 pub use case::Case;
 
@@ -190,6 +191,16 @@ static DIFFERENCES: &[Difference] = &[
         };
         case.meets_extra_lock() && case.involves(moves_child)
     }),
+    // Foreign keys.
+    diverging(MANUAL, "A deferred key locks its rows at once", foreign_keys::locks_before_deferred_check),
+    diverging(MANUAL, "A check waits for a referenced row that is being inserted", foreign_keys::waits_for_new_parent),
+    diverging(
+        MANUAL,
+        "`NO ACTION` and `RESTRICT` lock the referencing rows `FOR SHARE`",
+        foreign_keys::waits_for_child,
+    ),
+    diverging(MANUAL, "accepts a referenced row that is newer than the snapshot", foreign_keys::accepts_later_parent),
+    diverging(MANUAL, "if a row that references it in the snapshot has changed", foreign_keys::misses_former_child),
 ];
 
 /// Returns the difference that explains a mismatch.
@@ -233,11 +244,8 @@ fn restarts(case: &Case<'_>) -> bool {
 
 /// Returns true if a statement may delete a row that `waiter` locks, or give it another key.
 fn may_remove_row(event: &Event, waiter: &Event) -> bool {
-    let deletes = match &event.statement {
-        Statement::Merge(merge) => merge.clauses.iter().any(|clause| clause.ends_with("DELETE")),
-        statement => statement.command() == "DELETE",
-    };
-    (deletes || event.statement.assigns("id")) && !event.footprint.locked.is_disjoint(&waiter.footprint.locked)
+    (event.statement.may_delete() || event.statement.assigns("id"))
+        && !event.footprint.locked.is_disjoint(&waiter.footprint.locked)
 }
 
 fn reports_another_error(case: &Case<'_>) -> bool {

@@ -268,6 +268,14 @@ impl Statement {
         }
     }
 
+    /// Returns true for `DELETE`, and for `MERGE` with such an action.
+    pub fn may_delete(&self) -> bool {
+        match self {
+            Statement::Merge(merge) => merge.clauses.iter().any(|clause| clause.ends_with("DELETE")),
+            statement => statement.command() == "DELETE",
+        }
+    }
+
     /// Returns true if an `UPDATE` or an upsert sets a column.
     pub fn assigns(&self, column: &str) -> bool {
         let assignments = match self {
