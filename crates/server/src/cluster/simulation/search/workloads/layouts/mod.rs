@@ -1,4 +1,4 @@
-//! An operator who moves, splits, merges and rebuilds fragments, changes layouts, and starts elections.
+//! An operator who moves, splits, merges and rebuilds fragments, changes layouts, rewrites tables and starts elections.
 //!
 //! Invariant under test: none of this changes what the other workloads see, and each change that has begun ends without
 //! further help. The other workloads and [`placement::check_settled`] check that.
@@ -22,13 +22,14 @@ enum Action {
     Fragments(FragmentChange),
     Replicate,
     Partition,
+    Rewrite,
     Cancel,
     SplitByLoad,
     ElectLeader,
     ElectCoordinator,
 }
 
-const ACTIONS: [Action; 11] = [
+const ACTIONS: [Action; 12] = [
     Action::Fragments(FragmentChange::Move),
     Action::Fragments(FragmentChange::Split),
     Action::Fragments(FragmentChange::Merge),
@@ -36,6 +37,7 @@ const ACTIONS: [Action; 11] = [
     Action::Fragments(FragmentChange::Rebuild),
     Action::Replicate,
     Action::Partition,
+    Action::Rewrite,
     Action::Cancel,
     Action::SplitByLoad,
     Action::ElectLeader,
@@ -118,6 +120,11 @@ impl Layouts {
                     ),
                 })
             }
+            Action::Rewrite => {
+                let key = shared.key;
+                can_change_key(catalog, table)
+                    .then(|| format!("ALTER TABLE {name} ALTER {key} TYPE int USING {key} + 0"))
+            }
             Action::Cancel => draw_cancellation(table),
             Action::SplitByLoad if matches!(table.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_)) => {
                 Some(format!("ALTER TABLE {name} SET (auto_split = {})", !table.repartitioning.auto))
@@ -135,6 +142,14 @@ impl Layouts {
             }
         }
     }
+}
+
+/// Returns false if declared partitions or the rows of another table may depend on the values of the key.
+fn can_change_key(catalog: &Catalog, table: &Table) -> bool {
+    let id = table.id;
+    let is_child = |other: &Table| matches!(other.fragmentation, Fragmentation::Derived { parent, .. } if parent == id);
+    matches!(table.fragmentation, Fragmentation::None | Fragmentation::Hash(_))
+        && !catalog.tables().values().any(|other| is_child(other))
 }
 
 fn draw_cancellation(table: &Table) -> Option<String> {
@@ -156,7 +171,7 @@ pub(super) async fn rearrange(cx: &mut Context, planned: &Catalog, statement: &s
     let is_excused = match error.kind() {
         // Another change is running or has cancelled this one, or a replica is stale or not purged yet.
         NotInPrerequisiteState | ObjectInUse => true,
-        UndefinedTable | UndefinedObject | InvalidParameterValue | NotSupported => {
+        UndefinedTable | UndefinedObject | InvalidParameterValue | InvalidTableDefinition | NotSupported => {
             placement::catalog(cx).await?.version() != planned.version()
         }
         _ => false,
@@ -173,6 +188,7 @@ fn mark_success(action: Action) {
         Action::Fragments(FragmentChange::Rebuild) => probes::rare("workload layouts: a rebuild"),
         Action::Replicate => probes::rare("workload layouts: a change of replication"),
         Action::Partition => probes::rare("workload layouts: a change of fragmentation"),
+        Action::Rewrite => probes::rare("workload layouts: a rewrite"),
         Action::Cancel => probes::rare("workload layouts: a cancellation"),
         Action::SplitByLoad => probes::rare("workload layouts: a change of auto_split"),
         Action::ElectLeader => probes::rare("workload layouts: the election of a leader"),
