@@ -80,6 +80,20 @@ pub const THEMES: &[&[Feature]] = &[
     &[Feature::Savepoints],
 ];
 
+/// The features of statements that must recheck a changed row together with their other inputs.
+pub const RECHECK_THEMES: &[&[Feature]] = &[
+    &[Feature::RowLocks, Feature::Joins],
+    &[Feature::RowLocks, Feature::Joins, Feature::OuterJoins],
+    &[Feature::RowLocks, Feature::Joins, Feature::Subqueries],
+    &[Feature::RowLocks, Feature::Joins, Feature::With],
+    &[Feature::RowLocks, Feature::Subqueries, Feature::With],
+    &[Feature::Joins, Feature::Deletes],
+    &[Feature::Joins, Feature::Subqueries],
+    &[Feature::Joins, Feature::With],
+    &[Feature::Subqueries],
+    &[Feature::Merges, Feature::Subqueries],
+];
+
 pub fn draw(features: &[(Feature, usize)], rng: &mut Rng) -> Vec<Feature> {
     features.iter().filter(|(_, percent)| rng.chance(*percent)).map(|(feature, _)| *feature).collect()
 }

@@ -78,12 +78,28 @@ fn draw_steps(statements: &mut Statements<'_>) -> Vec<Step> {
         sessions.remove(statements.rng.below(sessions.len()));
     }
     let mut steps = Vec::new();
-    for _ in 0..statements.rng.between(2, 3) {
+    let rechecks = if levels.contains(&Isolation::ReadCommitted) { statements.rng.between(1, 3) } else { 0 };
+    for _ in 0..rechecks {
+        sessions.rotate_left(1);
+        steps.extend(draw_recheck(sessions[0], sessions[1], statements));
+    }
+    for _ in 0..statements.rng.between(2, 3) - i64::from(rechecks > 1) {
         // Each round begins with another session.
         sessions.rotate_left(1);
         steps.extend(draw_round(&sessions, levels, statements));
     }
     steps
+}
+
+/// Draws a short round in which a statement waits for an update. Longer rounds seldom get that far without an error.
+fn draw_recheck(holder: usize, waiter: usize, statements: &mut Statements<'_>) -> [Step; 4] {
+    let (update, recheck) = statements.recheck();
+    [
+        Step { session: holder, statement: Statement::Begin(Isolation::ReadCommitted) },
+        Step { session: holder, statement: update },
+        Step { session: waiter, statement: recheck },
+        Step { session: holder, statement: Statement::Commit },
+    ]
 }
 
 /// Draws a transaction for each session, and interleaves them. The first session writes early, and tends to end last.

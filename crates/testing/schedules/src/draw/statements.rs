@@ -9,7 +9,7 @@
 //!   earlier match, whereas `IS TRUE` makes PostgreSQL run the subquery again.
 
 use super::choice::Choose as _;
-use super::features::Feature;
+use super::features::{Feature, RECHECK_THEMES};
 use super::schema::{LAST_ID, draw_values};
 use crate::schedule::columns::{Column, HOT, fill};
 use crate::schedule::schema::{Row, Schema, TableId};
@@ -105,6 +105,19 @@ impl<'a> Statements<'a> {
             Statement::Insert(self.insert())
         } else {
             Statement::Change(self.change())
+        }
+    }
+
+    /// Draws an update, and a statement that is likely to wait for it and then to recheck a row. The features of the
+    /// schedule do not apply to them.
+    pub fn recheck(&mut self) -> (Statement, Statement) {
+        let theme = self.rng.choose(RECHECK_THEMES);
+        let mut statements = Statements::new(self.schema, theme, theme, self.rng);
+        let update = statements.plain_update();
+        if theme.contains(&Feature::RowLocks) {
+            (update, Statement::Select(statements.locking_query()))
+        } else {
+            (update, statements.write())
         }
     }
 
