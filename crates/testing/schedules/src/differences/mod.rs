@@ -230,9 +230,7 @@ fn restarts(case: &Case<'_>) -> bool {
         return false;
     }
     let is_table = |join: &Join| join.form == Input::Table && !case.is_view(join.table);
-    let is_subquery = |join: &Join| !is_table(join) && !matches!(join.form, Input::Values(_));
     let restarts_after_any_change = match &event.statement {
-        Statement::Change(Change { targets: Targets::Matching(Some(source), _), .. }) if is_subquery(source) => true,
         Statement::Change(_) | Statement::Merge(_) => case.schedule.sessions[event.session].prefers_batch_executor(),
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && !is_table(join)))
