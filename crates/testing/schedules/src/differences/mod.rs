@@ -152,6 +152,18 @@ static DIFFERENCES: &[Difference] = &[
         let lock = case.event.statement.lock();
         case.skips_wait() && lock.is_some_and(|lock| lock.strength == "KEY SHARE" && lock.wait != Wait::Block)
     }),
+    diverging(RARE_DIFFERENCES, "After a wait, `FOR KEY SHARE` returns the latest version", |case| {
+        let event = case.event;
+        let has_updated = |other: &Event| {
+            let may_update = other.statement.target().is_some() && other.statement.command() != "INSERT";
+            may_update && case.history.has_committed(other.transaction)
+        };
+        event.statement.lock().is_some_and(|lock| lock.strength == "KEY SHARE")
+            && event.isolation == Isolation::ReadCommitted
+            && event.has_waited_on_reference
+            && event.reference.is_some()
+            && case.rivals().any(has_updated)
+    }),
     diverging(MANUAL, "in a unique index that no foreign key could refer to | Locks like `FOR UPDATE` too", |case| {
         let changes_unique_value = |event: &Event| {
             let key = case.target_of(event).and_then(|table| table.unique);
