@@ -60,6 +60,22 @@ fn write_nested(f: &mut Formatter<'_>, nesting: Nesting, sql: &str) -> fmt::Resu
     }
 }
 
+impl Statement {
+    /// With some locking clauses, a documented difference can change the rows that a query passes on to a write. The
+    /// statement then returns them, because nothing could explain a difference in the final rows.
+    fn added_returning(&self) -> &'static str {
+        let hides_rows = match self {
+            Statement::Select(select) => select.nesting == Nesting::Logged,
+            Statement::Change(change) if change.nesting == Nesting::TopLevel => !change.returns_rows,
+            Statement::Change(change) => change.nesting == Nesting::Logged,
+            Statement::Insert(insert) => !insert.returns_rows,
+            _ => false,
+        };
+        let may_differ = self.lock().is_some_and(|lock| lock.strength == "KEY SHARE" || lock.wait == Wait::SkipLocked);
+        if hides_rows && may_differ { " RETURNING *" } else { "" }
+    }
+}
+
 impl Display for Statement {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
@@ -70,9 +86,9 @@ impl Display for Statement {
             Statement::Savepoint | Statement::RollbackToSavepoint | Statement::ReleaseSavepoint => {
                 write!(f, "{} point", self.command())
             }
-            Statement::Select(select) => select.fmt(f),
-            Statement::Change(change) => change.fmt(f),
-            Statement::Insert(insert) => insert.fmt(f),
+            Statement::Select(select) => write!(f, "{select}{}", self.added_returning()),
+            Statement::Change(change) => write!(f, "{change}{}", self.added_returning()),
+            Statement::Insert(insert) => write!(f, "{insert}{}", self.added_returning()),
             Statement::Merge(Merge { table, source, clauses }) => {
                 write!(
                     f,
