@@ -78,6 +78,11 @@ impl Nemesis {
         self.due_at
     }
 
+    /// Returns true if the last strike has run its course, and the next has not been planned.
+    pub fn is_between_strikes(&self) -> bool {
+        matches!(self.phase, Phase::Recovering)
+    }
+
     /// Enters the next phase if it is due. `serving` is a node at which a step has just succeeded. Returns true if the
     /// caller should start clients now.
     pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16], serving: Option<u16>) -> bool {
@@ -86,13 +91,13 @@ impl Nemesis {
         match self.phase {
             Phase::Resting if is_due => {
                 self.enter(Phase::Recovering, now + RECOVERY_TIMEOUT);
-                false
+                true
             }
             Phase::Recovering if is_due || serving.is_some() => {
                 self.surveys.request(serving.unwrap_or_else(|| one_of(&mut self.rng, nodes)));
                 self.strike = Strike::default();
                 let trigger = self.draw_trigger();
-                let delay = millis_between(&mut self.rng, 20, 500);
+                let delay = millis_between(&mut self.rng, 20, 1500);
                 self.enter(Phase::Planned(trigger), now + delay);
                 false
             }
@@ -145,7 +150,7 @@ impl Nemesis {
             tracing::info!(?hits, "a fault is triggered");
             *self.counts.entry("(triggered)".into()).or_default() += 1;
         }
-        let follows_commit = trigger == Some(Trigger::Acknowledgement);
+        let mut follows_commit = trigger == Some(Trigger::Acknowledgement) && !hits.is_empty();
         loop {
             let Some(kind) = self.draw_kind(follows_commit) else {
                 self.rest(machines);
@@ -153,6 +158,7 @@ impl Nemesis {
             };
             let role = if follows_commit { Role::draw_after_commit(&mut self.rng) } else { Role::draw(&mut self.rng) };
             let end = now + self.inject(kind, role, &hits, machines, nodes);
+            follows_commit = false;
             let is_followed = self.rng.chance(if kind.only_prepares() { 900 } else { self.plan.follow_up_share });
             if !is_followed || self.strike.faults >= MAX_FAULTS_PER_STRIKE {
                 self.rest(machines);
@@ -192,15 +198,17 @@ impl Nemesis {
         nodes: &[u16],
     ) -> Duration {
         let trigger = self.rng.pick(hits).map(|hit| hit.node);
-        let victims = self.strike.victims.choose(role, trigger, &self.surveys.latest(), nodes, &mut self.rng);
+        let running: Vec<u16> = nodes.iter().copied().filter(|node| machines.world.is_running(*node)).collect();
+        let candidates = if running.is_empty() { nodes } else { &running };
+        let victims = self.strike.victims.choose(role, trigger, &self.surveys.latest(), candidates, &mut self.rng);
         let others: Vec<u16> = nodes.iter().copied().filter(|node| !victims.contains(node)).collect();
-        let duration = self.draw_duration();
+        let duration = self.draw_duration(kind);
         tracing::info!(?kind, ?role, ?victims, ?duration, "fault begins");
         // The nodes that return first then go on without what only the others have.
         let is_staggered = self.rng.chance(600);
         for (position, condition) in kind.draw_conditions(&victims, &others, &mut self.rng).into_iter().enumerate() {
             let stops_node = matches!(condition, Condition::Down(..) | Condition::Paused(_));
-            let duration = if is_staggered && stops_node && position > 0 { self.draw_duration() } else { duration };
+            let duration = if is_staggered && stops_node && position > 0 { self.draw_duration(kind) } else { duration };
             tracing::debug!(?condition, ?duration, "condition begins");
             machines.begin(condition, duration);
         }
@@ -210,10 +218,10 @@ impl Nemesis {
     }
 
     /// Returns a duration that is shorter than a failover, about as long, or long enough for all reactions.
-    fn draw_duration(&mut self) -> Duration {
+    fn draw_duration(&mut self, kind: FaultKind) -> Duration {
         match self.rng.below(10) {
-            0..3 => millis_between(&mut self.rng, 5, 500),
-            3..6 => Duration::from_millis(self.rng.between(500, 2500)),
+            0..2 if !kind.only_prepares() => millis_between(&mut self.rng, 30, 500),
+            0..5 => Duration::from_millis(self.rng.between(500, 2500)),
             _ => millis_between(&mut self.rng, 2500, self.plan.longest.as_millis() as u64),
         }
     }
@@ -222,7 +230,7 @@ impl Nemesis {
     fn rest(&mut self, machines: &Machines) {
         let now = machines.world.elapsed();
         let healed_at = machines.last_end().filter(|_| !self.rng.chance(self.plan.overlapping_share));
-        let pause = millis_between(&mut self.rng, 100, 1500);
-        self.enter(Phase::Resting, healed_at.unwrap_or(now + pause) + pause);
+        let pause = millis_between(&mut self.rng, 300, 2500);
+        self.enter(Phase::Resting, healed_at.unwrap_or(now + pause));
     }
 }

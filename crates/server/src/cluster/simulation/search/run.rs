@@ -114,8 +114,8 @@ impl Run {
         let mut nemesis =
             Nemesis::new(faults.clone(), self.probe.clone(), self.surveys.clone(), nemesis_rng, self.now());
         self.probe.start_delays();
-        while self.now() < end {
-            let next_end = self.machines.next_end().unwrap_or(end);
+        while self.now() < end || !nemesis.is_between_strikes() {
+            let next_end = self.machines.next_end().unwrap_or(Duration::MAX);
             let results = self.advance(load.due_at().min(nemesis.due_at()).min(next_end))?;
             let success = results.iter().find(|(ended, verdict)| ended.job.step_of().is_some() && verdict.is_ok());
             let serving = success.map(|(ended, _)| ended.node);

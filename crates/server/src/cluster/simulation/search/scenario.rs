@@ -28,7 +28,7 @@ pub struct Scenario {
     pub lock_timeout: Duration,
     pub election: Election,
     pub probes: ProbeShares,
-    /// The time during which clients run and faults begin.
+    /// The time during which strikes begin. Many short runs try more combinations than a few long ones.
     pub duration: Duration,
     pub load: LoadPlan,
     pub faults: FaultPlan,
@@ -37,7 +37,7 @@ pub struct Scenario {
 
 #[derive(Clone, Copy, Debug)]
 pub struct LoadPlan {
-    /// The mean time between two bursts of steps.
+    /// The mean time between two bursts of steps. Steps cost far more than faults, so most belong to strikes and races.
     pub mean_interval: Duration,
     /// The share of the steps that go to one node, in thousandths. Leases and leaders follow such a node.
     pub favorite_share: usize,
@@ -76,11 +76,11 @@ impl Scenario {
             probes: ProbeShares {
                 lowered_thresholds: one_of(rng, &[0, 300, 700, 1000]),
                 slow_points: one_of(rng, &[0, 50, 150, 400]),
-                race_interval: Duration::from_millis(one_of(rng, &[500, 1500, 5000])),
+                race_interval: Duration::from_millis(one_of(rng, &[800, 2000, 5000])),
             },
-            duration: Duration::from_secs(rng.between(15, 35)),
+            duration: millis_between(rng, 8400, 30_000),
             load: LoadPlan {
-                mean_interval: millis_between(rng, 150, 500),
+                mean_interval: millis_between(rng, 300, 2000),
                 favorite_share: one_of(rng, &[0, 0, 0, 950]),
             },
             faults: FaultPlan::draw(shape, rng)?,
