@@ -39,11 +39,13 @@ pub struct Client {
     availability: AvailabilityWatch,
     is_replication: bool,
     session: Option<Box<dyn Session>>,
+    /// The statements with which [`Client::configure`] has set up the session.
+    settings: String,
 }
 
 impl Client {
     pub fn new(availability: AvailabilityWatch) -> Self {
-        Client { availability, is_replication: false, session: None }
+        Client { availability, is_replication: false, session: None, settings: String::new() }
     }
 
     /// Returns a client of the same node, with its own session.
@@ -110,6 +112,18 @@ impl Client {
     /// Closes the session, which rolls back its transaction.
     pub fn disconnect(&mut self) {
         self.session = None;
+        self.settings.clear();
+    }
+
+    /// Runs `SET` statements, and remembers them for as long as the session lasts.
+    pub async fn configure(&mut self, settings: String) -> Result<()> {
+        self.query(&settings).await?;
+        self.settings = settings;
+        Ok(())
+    }
+
+    pub fn settings(&self) -> &str {
+        &self.settings
     }
 
     /// Runs a replication command, and disconnects after an error.

@@ -6,17 +6,18 @@ use atoll_sim::Rng;
 
 use crate::cluster::simulation::search::draw::{millis_between, one_of, scaled_between, subset};
 
-/// The settings that send a statement along another path.
-const SETTINGS: [&str; 9] = [
-    "atoll.relay = on",
-    "atoll.relay = off",
-    "atoll.read_consistency = follower",
-    "atoll.local_reads = on",
-    "atoll.local_reads = off",
-    "atoll.small_plans = off",
-    "atoll.distribute = on",
-    "atoll.executor = rows",
-    "lock_timeout = 20",
+/// The settings that send a statement along another path, with the thousandths of the runs that use them.
+const SETTINGS: [(&str, usize); 9] = [
+    ("atoll.relay = on", 250),
+    ("atoll.relay = off", 250),
+    ("atoll.read_consistency = follower", 350),
+    ("atoll.local_reads = on", 350),
+    ("atoll.local_reads = off", 250),
+    // The batch executor needs ten times as long for a small query.
+    ("atoll.small_plans = off", 80),
+    ("atoll.distribute = on", 250),
+    ("atoll.executor = rows", 250),
+    ("lock_timeout = 20", 250),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +56,7 @@ pub(super) struct Habits {
     /// The share of the transaction blocks that end with ROLLBACK.
     pub rollback_share: usize,
     settings: Vec<&'static str>,
-    /// The share of the transactions with a short `statement_timeout`, which cancels a statement at any of its waits.
+    /// The share of the sessions with a short `statement_timeout`, which cancels a statement at any of its waits.
     timeout_share: usize,
     /// The shares of the statements in a block before which the client pauses.
     short_pause_share: usize,
@@ -70,21 +71,27 @@ impl Habits {
             snapshot_sources: subset(rng, &[SnapshotSource::Present, SnapshotSource::Past, SnapshotSource::Shared]),
             prepared_share: one_of(rng, &[0, 0, 100, 500]),
             rollback_share: one_of(rng, &[0, 50, 150]),
-            settings: SETTINGS.into_iter().filter(|_| rng.chance(250)).collect(),
+            settings: SETTINGS.into_iter().filter(|(_, share)| rng.chance(*share)).map(|(name, _)| name).collect(),
             timeout_share: one_of(rng, &[0, 0, 150]),
             short_pause_share: one_of(rng, &[0, 400, 900]),
             long_pause_share: one_of(rng, &[0, 30, 100]),
         }
     }
 
-    /// Returns the statements that give a session the settings for its next transaction.
-    pub fn draw_settings(&self, isolation: Isolation, rng: &mut Rng) -> String {
-        let mut statements = vec![format!("RESET ALL; SET default_transaction_isolation = '{}'", isolation.name())];
+    /// Returns the statements that give a new session its settings.
+    pub fn draw_settings(&self, rng: &mut Rng) -> String {
+        let isolation = one_of(rng, &self.levels);
+        let mut statements = vec![format!("SET default_transaction_isolation = '{}'", isolation.name())];
         statements.extend(self.settings.iter().filter(|_| rng.chance(500)).map(|setting| format!("SET {setting}")));
         if rng.chance(self.timeout_share) {
             statements.push(format!("SET statement_timeout = {}", scaled_between(rng, 1, 50)));
         }
         statements.join("; ")
+    }
+
+    /// Returns the isolation level that the statements of [`Habits::draw_settings`] have set.
+    pub fn isolation_in(&self, settings: &str) -> Isolation {
+        *self.levels.iter().find(|level| settings.contains(level.name())).expect("the settings name a level")
     }
 
     /// Returns the time for which a client in a transaction block is idle. Computing takes no virtual time, so without

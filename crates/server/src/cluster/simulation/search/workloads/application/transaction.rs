@@ -75,14 +75,16 @@ impl<W: Debug> Application<W> {
 
     /// Returns a transaction that consists of one statement, unless the caller begins a block.
     pub async fn start<'a>(&'a self, cx: &'a mut Context, write: W) -> Verdict<Transaction<'a, W>> {
-        let isolation = one_of(&mut cx.rng, &self.habits.levels);
-        let settings = self.habits.draw_settings(isolation, &mut cx.rng);
-        cx.client.execute(&settings).await?;
+        // New settings would cost more than most statements, so a session keeps its first ones.
+        if cx.client.settings().is_empty() {
+            cx.client.configure(self.habits.draw_settings(&mut cx.rng)).await?;
+        }
+        let isolation = self.habits.isolation_in(cx.client.settings());
         if cx.rng.chance(300) {
             self.manager.finish_open(&mut cx.client, &self.outcomes).await?;
         }
         let id = self.outcomes.open(write);
-        self.outcomes.note(id, &format!("at node {}: {settings}", cx.node));
+        self.outcomes.note(id, &format!("at node {}: {}", cx.node, cx.client.settings()));
         Ok(Transaction { application: self, cx, id, isolation, kind: Kind::Statement, window: None })
     }
 }

@@ -27,7 +27,7 @@ pub enum View {
 /// What a comparison has seen, and only a valid index must rule out.
 pub struct Observation {
     pub has_duplicates: bool,
-    /// The plan of a lookup, unless the index has no rows to look up, or need not serve the view.
+    /// The plan of a lookup, for some of the comparisons in the present.
     pub plan: Option<String>,
 }
 
@@ -92,7 +92,8 @@ async fn compare_in_transaction(cx: &mut Context, index: &Index, view: View) -> 
             format!("{lookup} returns {found:?}, but a scan finds {expected:?} ({view:?}, {index:?})")
         })?;
     }
-    if !matches!(view, View::Present) {
+    // EXPLAIN is costly, and only shows that the comparison is meaningful.
+    if !matches!(view, View::Present) || cx.rng.chance(750) {
         cx.client.query("ROLLBACK").await?;
         return Ok(Observation { has_duplicates, plan: None });
     }
