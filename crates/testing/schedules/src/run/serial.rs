@@ -1,12 +1,13 @@
 //! Checks that the `SERIALIZABLE` transactions which the subject has committed are equivalent to a serial order.
 //!
 //! The reference tries the orders in one transaction, and backtracks with savepoints. An order must reproduce the
-//! result of each statement, and the final rows.
+//! result of each statement, and the final rows. A transaction must follow those that had ended when it began.
 
 use super::sessions::Sessions;
 use crate::history::{Event, History, Mismatch};
 use crate::schedule::statement::{Isolation, Statement, Wait};
 use crate::schedule::{RESET_SESSION, Schedule};
+use std::collections::BTreeSet;
 
 /// Returns true if the history must have a serial order.
 pub fn applies(history: &History) -> bool {
@@ -26,7 +27,7 @@ pub fn check(reference: &mut Sessions, schedule: &Schedule, history: &History) -
 
     reference.execute(&["BEGIN".to_owned()])?;
     reference.execute(&schedule.schema.load(&schedule.rows))?;
-    let is_serializable = Replay { reference, schedule, history }.finds_order(&committed);
+    let is_serializable = Replay { reference, schedule, history, visited: BTreeSet::new() }.finds_order(&committed);
     reference.execute(&["ROLLBACK".to_owned()])?;
     if is_serializable? {
         return Ok(());
@@ -38,6 +39,8 @@ struct Replay<'a> {
     reference: &'a mut Sessions,
     schedule: &'a Schedule,
     history: &'a History,
+    /// The states that have been tried: the remaining transactions, and the rows. Many orders lead to the same one.
+    visited: BTreeSet<(Vec<usize>, String)>,
 }
 
 impl Replay<'_> {
@@ -46,9 +49,17 @@ impl Replay<'_> {
         if remaining.is_empty() {
             return Ok(self.history.final_rows.iter().all(|(sql, rows)| self.reference.observe(sql).agrees_with(rows)));
         }
+        let tables = self.history.final_rows.iter().map(|(sql, _)| format!("{:?}", self.reference.observe(sql)));
+        let rows: String = tables.collect();
+        if !self.visited.insert((remaining.to_vec(), rows)) {
+            return Ok(false);
+        }
         let savepoint = format!("before_{}", remaining.len());
         self.reference.execute(&[format!("SAVEPOINT {savepoint}")])?;
         for &next in remaining {
+            if remaining.iter().any(|other| self.history.end_of(*other).is_some_and(|end| end < next)) {
+                continue;
+            }
             let others: Vec<usize> = remaining.iter().copied().filter(|other| *other != next).collect();
             if self.reproduces(next)? && self.finds_order(&others)? {
                 return Ok(true);
