@@ -105,7 +105,7 @@ impl Nemesis {
                 self.arm(trigger, now);
                 true
             }
-            Phase::Armed(Some(trigger @ Trigger::Steps { window })) if self.probe.is_triggered() => {
+            Phase::Armed(Some(trigger @ Trigger::Commits { window })) if self.probe.is_triggered() => {
                 self.enter(Phase::Gathering(trigger), now + window);
                 true
             }
@@ -125,9 +125,9 @@ impl Nemesis {
     fn draw_trigger(&mut self) -> Option<Trigger> {
         let trigger = match self.rng.below(10) {
             0 => Trigger::Unusual,
-            1 | 2 => Trigger::Acknowledgement,
-            3..6 => Trigger::Step,
-            _ => Trigger::Steps { window: millis_between(&mut self.rng, 16, 120) },
+            1 => Trigger::Acknowledgement,
+            2..5 => Trigger::Step,
+            _ => Trigger::Commits { window: millis_between(&mut self.rng, 16, 250) },
         };
         self.rng.chance(self.plan.triggered_share).then_some(trigger)
     }

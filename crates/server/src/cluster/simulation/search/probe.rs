@@ -42,8 +42,9 @@ pub struct ProbeShares {
 pub enum Trigger {
     /// A task reaches a random point. One that every commit passes is hardly more likely than a seldom passed one.
     Step,
-    /// Like `Step`, but more tasks are held at random points for this long. One fault then interrupts all of them.
-    Steps { window: Duration },
+    /// A commit reaches a random step. For this long, most other commits and some background tasks are also held at
+    /// random steps, so that one fault interrupts all of them.
+    Commits { window: Duration },
     /// A task reaches a seldom passed point. Such points belong to recovery and background work.
     Unusual,
     /// A client learns that its commit has succeeded.
@@ -161,7 +162,7 @@ impl State {
         // A long hold lets the other nodes react to the fault before the task continues.
         let longest = one_of(&mut self.rng, &[50, 4000]);
         let hold = millis_between(&mut self.rng, longest / 50, longest);
-        if let Trigger::Steps { window } = trigger {
+        if let Trigger::Commits { window } = trigger {
             return Some(window + hold);
         }
         self.trigger = None;
@@ -176,9 +177,10 @@ impl State {
             Trigger::Acknowledgement if point == ACKNOWLEDGEMENT => 500,
             _ if point.starts_with(WORKLOAD_PREFIX) => 0,
             Trigger::Step => inverse_to_frequency(250, 150),
-            Trigger::Steps { .. } => inverse_to_frequency(1000, 300),
+            Trigger::Commits { .. } if is_step_of_commit(point) => inverse_to_frequency(2500, 250),
+            Trigger::Commits { .. } if !self.hits.is_empty() => inverse_to_frequency(250, 150),
             Trigger::Unusual if passes <= self.rounds => 150,
-            Trigger::Unusual | Trigger::Acknowledgement => 0,
+            Trigger::Commits { .. } | Trigger::Unusual | Trigger::Acknowledgement => 0,
         }
     }
 
@@ -194,6 +196,10 @@ impl State {
         world::interrupt();
         Some(millis_between(&mut self.rng, 10, 150))
     }
+}
+
+fn is_step_of_commit(point: &str) -> bool {
+    point != ACKNOWLEDGEMENT && ["commit", "prepare", "vote", "stamp of"].iter().any(|word| point.contains(word))
 }
 
 impl Probe for SearchProbe {

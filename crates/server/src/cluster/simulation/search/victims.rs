@@ -28,7 +28,7 @@ pub enum Role {
 
 /// The roles with their relative frequencies.
 const ROLES: [(Role, usize); 9] = [
-    (Role::Trigger, 7),
+    (Role::Trigger, 10),
     (Role::Leader, 3),
     (Role::Follower, 1),
     (Role::Followers, 2),
