@@ -38,6 +38,7 @@ pub struct Reply {
 pub struct Client {
     availability: AvailabilityWatch,
     is_replication: bool,
+    retries_if_busy: bool,
     session: Option<Box<dyn Session>>,
     /// The statements with which [`Client::configure`] has set up the session.
     settings: String,
@@ -45,7 +46,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(availability: AvailabilityWatch) -> Self {
-        Client { availability, is_replication: false, session: None, settings: String::new() }
+        Client { availability, is_replication: false, retries_if_busy: false, session: None, settings: String::new() }
     }
 
     /// Returns a client of the same node, with its own session.
@@ -56,6 +57,11 @@ impl Client {
     /// Like [`Client::another`], with a replication connection.
     pub fn for_replication(&self) -> Client {
         Client { is_replication: true, ..self.another() }
+    }
+
+    /// Makes [`Client::query`] repeat a statement while an object is in use, such as a site that is leaving a group.
+    pub fn retry_if_busy(&mut self) {
+        self.retries_if_busy = true;
     }
 
     pub async fn number(&mut self, sql: &str) -> Result<i64> {
@@ -89,7 +95,11 @@ impl Client {
 
     /// Like [`Client::execute`], but returns only the rows, and disconnects after an error.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
-        let result = self.execute(sql).await;
+        let mut result = self.execute(sql).await;
+        while self.retries_if_busy && result.as_ref().is_err_and(|error| error.kind() == ErrorKind::ObjectInUse) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            result = self.execute(sql).await;
+        }
         if result.is_err() {
             self.disconnect();
         }

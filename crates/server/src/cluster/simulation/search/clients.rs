@@ -40,6 +40,10 @@ pub enum Job {
 
 impl Job {
     async fn run(&self, cx: &mut Context) -> Verdict {
+        // These jobs cannot be repeated as a whole, and a new cluster may still be balancing its groups.
+        if matches!(self, Job::SetUp(_) | Job::PartitionTables) {
+            cx.client.retry_if_busy();
+        }
         match self {
             Job::SetUpCluster(shape) => {
                 placement::set_up_cluster(*shape, cx).await?;
