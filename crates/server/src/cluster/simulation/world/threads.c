@@ -10,6 +10,7 @@
 #include <limits.h>
 #include <linux/futex.h>
 #include <pthread.h>
+#include <sched.h>
 #include <semaphore.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -202,7 +203,18 @@ static void leave_thread(void *thread) {
     give_turn(choose_next());
 }
 
+// Makes a change of turns cheap: the next thread finds the caches warm, and does not preempt the one that is about to
+// block. Later threads inherit both settings. They affect only the speed, so errors do not matter.
+static void share_one_processor(void) {
+    cpu_set_t processors;
+    CPU_ZERO(&processors);
+    CPU_SET(sched_getcpu(), &processors);
+    sched_setaffinity(0, sizeof processors, &processors);
+    sched_setscheduler(0, SCHED_BATCH, &(struct sched_param){0});
+}
+
 void initialize_threads(void) {
+    share_one_processor();
     sem_init(&main_thread.turn, 0, 0);
     pthread_key_create(&exit_key, leave_thread);
     real_process = REAL(getpid)();
