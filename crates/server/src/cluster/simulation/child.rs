@@ -27,7 +27,7 @@ use super::world;
 const SEED_VARIABLE: &str = "ATOLL_SIM_CHILD_SEED";
 const FILTER_VARIABLE: &str = "ATOLL_LOG_LEVEL";
 
-/// The default log filter. The LSM engine logs absolute paths, which differ between runs.
+/// The default log filter.
 const LOG_FILTER: &str = "info,openraft=warn,lsm_tree=warn,fjall=warn";
 
 /// Adds the bytes of each network segment and the result of each statement to the log.

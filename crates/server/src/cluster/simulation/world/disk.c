@@ -19,6 +19,9 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+// A name of the working directory that is the same in every run.
+#define WORKING_DIRECTORY "/proc/self/cwd"
+
 #define MAX_DESCRIPTORS 65536
 #define BLOCK 4096
 #define MIB (INT64_C(1) << 20)
@@ -127,23 +130,33 @@ void disk_lose_power(int machine) {
 
 // Paths
 
+// The real name differs between runs, and would reach the catalog and the messages as a part of absolute paths.
+char *getcwd(char *buffer, size_t size) {
+    if (!buffer || size < sizeof WORKING_DIRECTORY) fail("unsupported call of getcwd");
+    return strcpy(buffer, WORKING_DIRECTORY);
+}
+
+static bool starts_with(const char *text, const char *prefix) { return strncmp(text, prefix, strlen(prefix)) == 0; }
+
 // Makes `path` absolute, and returns the machine whose directory contains it, or 0.
 static int resolve(int directory, const char *path, char absolute[PATH_MAX]) {
-    char root[PATH_MAX];
-    if (!getcwd(root, sizeof root)) return 0;
     char base[PATH_MAX] = "";
     if (path[0] != '/' && directory == AT_FDCWD) {
-        strcpy(base, root);
+        strcpy(base, WORKING_DIRECTORY);
     } else if (path[0] != '/') {
         char link[32];
+        char target[PATH_MAX] = "";
+        char root[PATH_MAX];
         snprintf(link, sizeof link, "/proc/self/fd/%d", directory);
-        if (readlink(link, base, sizeof base - 1) < 0) return 0;
+        if (readlink(link, target, sizeof target - 1) < 0 || !REAL(getcwd)(root, sizeof root)) return 0;
+        if (!starts_with(target, root)) return 0;
+        snprintf(base, sizeof base, "%s%s", WORKING_DIRECTORY, target + strlen(root));
     }
     if (snprintf(absolute, PATH_MAX, "%s%s%s", base, *base ? "/" : "", path) >= PATH_MAX) return 0;
-    size_t length = strlen(root);
-    if (strncmp(absolute, root, length) != 0 || strncmp(absolute + length, "/node", 5) != 0) return 0;
+    const char *prefix = WORKING_DIRECTORY "/node";
+    if (!starts_with(absolute, prefix)) return 0;
     char *rest;
-    long machine = strtol(absolute + length + 5, &rest, 10);
+    long machine = strtol(absolute + strlen(prefix), &rest, 10);
     return machine > 0 && machine < MACHINES && (*rest == '/' || *rest == '\0') ? machine : 0;
 }
 
@@ -208,7 +221,8 @@ static int set_descriptor(int fd, struct descriptor descriptor) {
 
 static int open_file(int directory, const char *path, int flags, va_list arguments) {
     // The process must not observe the real machine.
-    if (strncmp(path, "/proc/", 6) == 0 || strncmp(path, "/sys/", 5) == 0) return fail_with(ENOENT);
+    bool is_system_file = starts_with(path, "/proc/") || starts_with(path, "/sys/");
+    if (is_system_file && !starts_with(path, WORKING_DIRECTORY)) return fail_with(ENOENT);
     mode_t mode = flags & O_CREAT || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(arguments, mode_t) : 0;
     char absolute[PATH_MAX];
     struct device *device = device_at(directory, path, (flags & O_ACCMODE) != O_RDONLY, absolute);
