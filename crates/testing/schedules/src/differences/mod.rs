@@ -4,11 +4,11 @@
 //! or an error.
 
 mod case;
-mod foreign_keys;
+mod constraints;
 
 pub use case::Case;
 
-use crate::history::{Event, Layout, Outcome};
+use crate::history::{Event, Layout};
 use crate::schedule::schema::{COUNTING_TRIGGER, PLAIN_UNIQUE, TableId};
 use crate::schedule::statement::{
     Change, Condition, Ddl, Input, Insert, Isolation, Join, NewRows, Statement, Targets, Wait,
@@ -175,10 +175,6 @@ static DIFFERENCES: &[Difference] = &[
     harmless(MANUAL, "A statement waits for the row's lock before it fails with 40001", |case| {
         case.event.subject.is_none() && case.event.reference_error() == Some("40001")
     }),
-    diverging(MANUAL, "Waits for the locks on that row before it fails", |case| {
-        let Some(Outcome::Error { sqlstate, message }) = &case.event.reference else { return false };
-        case.meets_extra_lock() && sqlstate == "23505" && message.contains("_pkey")
-    }),
     diverging(MANUAL, "which is then deleted or gets another key | Keeps the old key locked", |case| {
         let has_lost_row = |waiter: &Event| {
             let mut others = case.history.others_since(waiter.transaction, waiter.time);
@@ -203,16 +199,23 @@ static DIFFERENCES: &[Difference] = &[
         };
         case.meets_extra_lock() && case.involves(moves_child)
     }),
-    // Foreign keys.
-    diverging(MANUAL, "A deferred key locks its rows at once", foreign_keys::locks_before_deferred_check),
-    diverging(MANUAL, "A check waits for a referenced row that is being inserted", foreign_keys::waits_for_new_parent),
+    // Unique keys and exclusion constraints.
+    diverging(MANUAL, "Waits for the locks on that row before it fails", constraints::waits_for_duplicate),
+    diverging(MANUAL, "First locks like `NO KEY UPDATE`", constraints::locks_key_in_two_steps),
+    diverging(MANUAL, "Does not wait for an uncommitted duplicate", constraints::ignores_uncommitted_duplicate),
+    diverging(RARE_DIFFERENCES, "only if it changes the value of a key", constraints::assigns_same_key),
     diverging(
-        MANUAL,
-        "`NO ACTION` and `RESTRICT` lock the referencing rows `FOR SHARE`",
-        foreign_keys::waits_for_child,
+        RARE_DIFFERENCES,
+        "if a conflicting row of the snapshot has changed",
+        constraints::misses_former_conflict,
     ),
-    diverging(MANUAL, "accepts a referenced row that is newer than the snapshot", foreign_keys::accepts_later_parent),
-    diverging(MANUAL, "if a row that references it in the snapshot has changed", foreign_keys::misses_former_child),
+    diverging(RARE_DIFFERENCES, "The new row then hides the old one", constraints::replaces_deleted_row),
+    // Foreign keys.
+    diverging(MANUAL, "A deferred key locks its rows at once", constraints::locks_before_deferred_check),
+    diverging(MANUAL, "A check waits for a referenced row that is being inserted", constraints::waits_for_new_parent),
+    diverging(MANUAL, "`NO ACTION` and `RESTRICT` lock the referencing rows `FOR SHARE`", constraints::waits_for_child),
+    diverging(MANUAL, "accepts a referenced row that is newer than the snapshot", constraints::accepts_later_parent),
+    diverging(MANUAL, "if a row that references it in the snapshot has changed", constraints::misses_former_child),
 ];
 
 /// Returns the difference that explains a mismatch.

@@ -1,0 +1,142 @@
+//! The conditions of the documented differences in the locks and checks of keys and exclusion constraints.
+
+use super::case::Case;
+use crate::history::{Event, Outcome};
+use crate::schedule::schema::{EXCLUSION, Table};
+use crate::schedule::statement::{Isolation, Statement, Wait};
+
+/// The start of PostgreSQL's message for a row without a parent.
+const MISSING_PARENT: &str = "insert or update";
+/// The start of its message for a removed row that has children.
+const STILL_REFERENCED: &str = "update or delete";
+
+/// A statement has locked rows for a check that PostgreSQL leaves to the commit.
+pub(super) fn locks_before_deferred_check(case: &Case<'_>) -> bool {
+    case.meets_extra_lock()
+        && locks_in(case, |table| table.foreign_key.as_ref().is_some_and(|key| key.is_deferred))
+        && case.involves(|event| sets_reference(event) || removes_key(event))
+}
+
+pub(super) fn waits_for_new_parent(case: &Case<'_>) -> bool {
+    fails_on_reference(case, MISSING_PARENT) && case.event.has_waited() && case.rivals().any(adds_key)
+}
+
+pub(super) fn waits_for_child(case: &Case<'_>) -> bool {
+    fails_on_reference(case, STILL_REFERENCED)
+        && case.event.has_waited()
+        && case.rivals().any(|other| !matches!(other.statement.command(), "INSERT" | "DELETE"))
+}
+
+pub(super) fn accepts_later_parent(case: &Case<'_>) -> bool {
+    fails_on_reference(case, MISSING_PARENT) && has_committed_since_snapshot(case, adds_key)
+}
+
+pub(super) fn misses_former_child(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let removes_child = |other: &Event| {
+        case.target_of(other).is_some_and(|table| table.foreign_key.is_some())
+            && (other.statement.assigns("p") || removes_key(other))
+    };
+    removes_key(event) && event.subject_error() == Some("40001") && has_committed_since_snapshot(case, removes_child)
+}
+
+pub(super) fn waits_for_duplicate(case: &Case<'_>) -> bool {
+    let Some(Outcome::Error { sqlstate, message }) = &case.event.reference else { return false };
+    let locks_row = message.contains("_pkey")
+        || locks_in(case, is_checked_as_exclusion)
+        || case.rivals().any(|other| other.statement.on_conflict().is_some());
+    ["23505", "23P01"].contains(&sqlstate.as_str()) && locks_row && case.meets_extra_lock()
+}
+
+pub(super) fn ignores_uncommitted_duplicate(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let commits = matches!(event.statement, Statement::Commit) || !case.history.is_block(event.transaction);
+    commits
+        && case.skips_wait()
+        && locks_in(case, |table| table.unique.is_some_and(|key| key.is_deferred))
+        && case.rivals().any(adds_key)
+}
+
+pub(super) fn misses_former_conflict(case: &Case<'_>) -> bool {
+    case.event.subject_error() == Some("40001")
+        && locks_in(case, is_checked_as_exclusion)
+        && case.history.transaction(case.event.transaction).any(adds_key)
+        && has_committed_since_snapshot(case, removes_key)
+}
+
+pub(super) fn replaces_deleted_row(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let takes_key = |own: &Event| {
+        let Some(table) = own.statement.target() else { return false };
+        let frees_key = |other: &Event| {
+            other.footprint.locked.contains(&table)
+                && (other.statement.may_delete() || other.statement.assigns("id"))
+                && other.finished_at <= own.finished_at
+                && case.history.has_committed(other.transaction)
+        };
+        own.time < event.time
+            && adds_key(own)
+            && event.footprint.used.contains(&table)
+            && case.history.others_since(event.transaction, event.transaction).any(frees_key)
+    };
+    event.isolation != Isolation::ReadCommitted && case.history.transaction(event.transaction).any(takes_key)
+}
+
+/// An update holds its first lock while it waits for the stronger one.
+pub(super) fn locks_key_in_two_steps(case: &Case<'_>) -> bool {
+    let upgrades = |event: &Event| changes_key(event) || matches!(event.statement, Statement::Merge(_));
+    case.meets_extra_lock()
+        && case.rivals().any(|other| other.has_waited() && upgrades(other))
+        && case.history.events.iter().any(|event| case.locks_for_key_share(event))
+}
+
+pub(super) fn assigns_same_key(case: &Case<'_>) -> bool {
+    let has_early_trigger = |table: &Table| table.triggers.iter().any(|own| own.definition.contains("BEFORE"));
+    let locks_by_columns = |event: &Event| {
+        (changes_key(event) || event.statement.assigns("p"))
+            && (event.statement.on_conflict().is_some() || case.target_of(event).is_some_and(has_early_trigger))
+    };
+    let never_waits = case.event.statement.lock().is_some_and(|lock| lock.wait != Wait::Block);
+    (case.skips_wait() || never_waits)
+        && case.involves_pair(|first, second| locks_by_columns(first) && case.locks_for_key_share(second))
+}
+
+/// Returns true if the statement may lock rows in such a table.
+fn locks_in(case: &Case<'_>, is_such: impl Fn(&Table) -> bool) -> bool {
+    case.event.footprint.locked.iter().filter_map(|id| case.schedule.schema.tables.get(id.0)).any(is_such)
+}
+
+fn is_checked_as_exclusion(table: &Table) -> bool {
+    table.unique.is_some_and(|key| key == &EXCLUSION || key.is_deferred)
+}
+
+fn fails_on_reference(case: &Case<'_>, start: &str) -> bool {
+    matches!(&case.event.reference, Some(Outcome::Error { sqlstate, message })
+        if sqlstate == "23503" && message.starts_with(start))
+}
+
+/// Returns true above `READ COMMITTED`, if a concurrent transaction has committed such a change of related tables.
+fn has_committed_since_snapshot(case: &Case<'_>, is_such: impl Fn(&Event) -> bool) -> bool {
+    let Event { transaction, isolation, footprint, .. } = case.event;
+    let is_committed = |other: &Event| {
+        case.history.has_committed(other.transaction) && !other.footprint.locked.is_disjoint(&footprint.locked)
+    };
+    *isolation != Isolation::ReadCommitted
+        && case.history.others_since(*transaction, *transaction).any(|other| is_committed(other) && is_such(other))
+}
+
+fn sets_reference(event: &Event) -> bool {
+    matches!(event.statement, Statement::Insert(_)) || event.statement.assigns("p")
+}
+
+fn changes_key(event: &Event) -> bool {
+    event.statement.assigns("id") || event.statement.assigns("u")
+}
+
+fn adds_key(event: &Event) -> bool {
+    matches!(event.statement, Statement::Insert(_) | Statement::Merge(_)) || changes_key(event)
+}
+
+fn removes_key(event: &Event) -> bool {
+    event.statement.may_delete() || changes_key(event)
+}
