@@ -117,6 +117,8 @@ pub(super) async fn check_writers(node: &NodeContext) -> Result<()> {
     let others = call_others::<bool>(node, &NodeRequest::UncapturedWriters(log)).await?;
     // A transaction stays open until its prepared record is stored, so the records come last.
     if others.contains(&true) || has_uncaptured_writers(node, log) || has_uncaptured_prepared(node).await? {
+        // A node that has left the term keeps its stale catalog, so the caller could retry forever.
+        node.role.confirm_term().await?;
         probes::rare("capture: an open transaction bypasses the log");
         let message = "a transaction that began to write before the change log was turned on is still open";
         return Err(Error::new(ErrorKind::LockTimeout, message).hint("Find it in pg_stat_activity, and end it."));

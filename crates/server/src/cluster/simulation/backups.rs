@@ -5,8 +5,10 @@ use std::time::Duration;
 use atoll_sim::{Run, Trace};
 
 use super::child;
+use super::console::Console;
 use super::fixture::{fixed_latency, run_on_first_node};
-use super::world::World;
+use super::node::NODES;
+use super::world::{Link, World};
 
 /// Returns the number of restored rows.
 fn back_up_remote_leaderless_table(seed: u64) -> Result<i64, String> {
@@ -59,4 +61,27 @@ fn merge_groups_of_one_host(seed: u64) -> Result<i64, String> {
 fn simultaneous_commits_to_groups_of_one_host_are_distinct() -> Result<(), String> {
     assert_eq!(child::run(Run { seed: 1, trace: Trace::Printed }, merge_groups_of_one_host)?, 6);
     Ok(())
+}
+
+fn fence_creator_of_slot(seed: u64) -> Result<(), String> {
+    let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
+    console.query(2, "CREATE TABLE t (id int PRIMARY KEY)")?;
+    console.query(2, "BEGIN; INSERT INTO t VALUES (1)")?;
+    // This waits for the open transaction.
+    console.submit(1, "SELECT lsn::text FROM pg_create_logical_replication_slot('s', 'test_decoding')".to_owned());
+    console.cluster.run_for(Duration::from_secs(1));
+    // The partition outlasts the node's lease, but not its connections.
+    for link in [Link::Held, Link::Open] {
+        console.cluster.set_links(1, 2, link);
+        console.cluster.set_links(1, 3, link);
+        console.cluster.run_for(Duration::from_secs(3));
+    }
+    // The statement has started again in the node's next incarnation.
+    console.query(2, "ROLLBACK")?;
+    console.await_number(1, "SELECT count(*) FROM pg_replication_slots", 1)
+}
+
+#[test]
+fn creation_of_slot_finishes_after_its_node_was_fenced() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Printed }, fence_creator_of_slot)
 }
