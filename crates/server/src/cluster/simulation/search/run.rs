@@ -42,7 +42,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Runs the scenario of a seed.
 pub fn simulate(seed: u64) -> Result<Report, String> {
     let mut rng = Rng::new(seed);
-    let scenario = Scenario::draw(&mut rng)?;
+    let scenario = Scenario::draw(seed, &mut rng)?;
     tracing::info!("{scenario:?}");
     let mut run = Run::new(seed, scenario, rng);
     let result =

@@ -58,7 +58,7 @@ pub struct FaultPlan {
 
 impl Scenario {
     /// Draws a scenario. `ATOLL_SIM_NODES`, `ATOLL_SIM_WORKLOADS` and `ATOLL_SIM_FAULTS` replace parts of it.
-    pub fn draw(rng: &mut Rng) -> Result<Scenario, String> {
+    pub fn draw(seed: u64, rng: &mut Rng) -> Result<Scenario, String> {
         let drawn_size = one_of(rng, &SIZES);
         let size = match env::var("ATOLL_SIM_NODES") {
             Ok(text) => text.parse().map_err(|error| format!("ATOLL_SIM_NODES={text}: {error}"))?,
@@ -84,7 +84,7 @@ impl Scenario {
                 favorite_share: one_of(rng, &[0, 0, 0, 950]),
             },
             faults: FaultPlan::draw(shape, rng)?,
-            workloads: workloads::draw(shape, selection("ATOLL_SIM_WORKLOADS").as_deref(), rng)?,
+            workloads: workloads::draw(seed, shape, selection("ATOLL_SIM_WORKLOADS").as_deref(), rng)?,
         })
     }
 }

@@ -48,14 +48,17 @@ const WORKLOADS: [(&str, Role, usize, Draw); 16] = [
     ("savepoints", Role::Application, 80, savepoints::draw),
     ("large_values", Role::Application, 60, large_values::draw),
     ("ddl", Role::Application, 150, ddl::draw),
-    ("indexes", Role::Application, 450, indexes::draw),
+    ("indexes", Role::Application, 500, indexes::draw),
     ("leaderless", Role::Application, 50, leaderless::draw),
     ("layouts", Role::Operator, 400, layouts::draw),
     ("membership", Role::Operator, 150, membership::draw),
-    ("slots", Role::Application, 420, slots::draw),
-    ("changefeeds", Role::Application, 180, changefeeds::draw),
+    ("slots", Role::Application, 500, slots::draw),
+    ("changefeeds", Role::Application, 200, changefeeds::draw),
     ("restores", Role::Application, 150, restores::draw),
 ];
+
+/// The number of seeds after which the workloads form other combinations.
+const SEEDS_PER_ROTATION: u64 = 16;
 
 #[derive(Clone)]
 pub struct NamedWorkload {
@@ -71,15 +74,20 @@ impl fmt::Debug for NamedWorkload {
 }
 
 /// Draws the workloads of a scenario, or returns those of `names` that fit its shape.
-pub fn draw(shape: Shape, names: Option<&[String]>, rng: &mut Rng) -> Result<Vec<NamedWorkload>, String> {
+///
+/// Consecutive seeds take turns, so that a short search misses no frequent workload. One that a third of the scenarios
+/// have comes with every third seed.
+pub fn draw(seed: u64, shape: Shape, names: Option<&[String]>, rng: &mut Rng) -> Result<Vec<NamedWorkload>, String> {
     let known = WORKLOADS.map(|(name, ..)| name);
     if let Some(name) = names.into_iter().flatten().find(|name| !known.contains(&name.as_str())) {
         return Err(format!("unknown workload {name}, expected one of {known:?}"));
     }
+    let turn = (seed % SEEDS_PER_ROTATION) as usize;
+    let mut phases = Rng::new(seed / SEEDS_PER_ROTATION);
     loop {
         let mut chosen = WORKLOADS.to_vec();
         chosen.retain(|(name, _, share, _)| {
-            let is_drawn = rng.chance(*share);
+            let is_drawn = (phases.below(1000) + turn * share) % 1000 < *share;
             names.map_or(is_drawn, |names| names.iter().any(|other| other == name))
         });
         // Only this workload loses nodes. Without it, the tables can have any layout.
