@@ -24,8 +24,8 @@ use definitions::{Index, Kind};
 use reads::View;
 use rows::{TABLE, Write};
 
-/// The most indexes that exist or are being built at a time, apart from the permanent one.
-const MAX_INDEXES: usize = 4;
+/// The number of indexes from which a new one replaces another, apart from the permanent one.
+const MAX_INDEXES: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -53,7 +53,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         placement: if rng.chance(400) { Placement::draw_sharded(shape, rng) } else { Placement::draw(shape, rng) },
         kinds: subset(rng, &Kind::ALL),
         writes: subset(rng, &Write::ALL),
-        shared_share: one_of(rng, &[0, 300, 700]),
+        shared_share: one_of(rng, &[0, 200, 500]),
         indexes: Mutex::new(vec![(Index::permanent(), State::Valid)]),
         is_checked: AtomicBool::new(false),
     }))
@@ -93,7 +93,7 @@ impl Workload for Indexes {
                 self.compare(cx, number, view).await
             }
             15..17 => self.rebuild(cx).await,
-            _ => self.build_or_drop(cx).await,
+            _ => self.add_index(cx).await,
         }
     }
 
@@ -123,12 +123,13 @@ impl Indexes {
         self.indexes.lock()[number].clone()
     }
 
-    async fn build_or_drop(&self, cx: &mut Context) -> Verdict {
+    /// Builds an index, after dropping one if there are enough.
+    async fn add_index(&self, cx: &mut Context) -> Verdict {
         let existing = self.numbers(|state| state != State::Dropped);
         let droppable = &existing[1..];
-        if cx.rng.below(MAX_INDEXES) < droppable.len() {
+        if droppable.len() >= MAX_INDEXES {
             let number = one_of(&mut cx.rng, droppable);
-            return self.drop_index(cx, number).await;
+            self.drop_index(cx, number).await?;
         }
         let number = self.indexes.lock().len();
         let shared = cx.rng.pick(&cx.tables).filter(|_| cx.rng.chance(self.shared_share));
@@ -185,6 +186,8 @@ impl Indexes {
 
     /// Runs DDL on an index, and tells its expected errors from the others.
     async fn alter(&self, cx: &mut Context, index: &Index, statement: &str) -> Verdict {
+        // With the short timeouts of most runs, few builds would get past the open transactions.
+        cx.client.query("SET lock_timeout = '4s'").await?;
         let Err(error) = cx.client.query(statement).await else { return Ok(()) };
         let (_, state) = self.get(index.number);
         let is_excused = match error.kind() {

@@ -71,7 +71,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
         starts_late: rng.chance(300),
         create_share: one_of(rng, &[10, 30, 60]),
         drop_share: one_of(rng, &[0, 0, 30]),
-        read_share: one_of(rng, &[30, 150, 250]),
+        read_share: one_of(rng, &[80, 200]),
         stream_share: one_of(rng, &[0, 500, 500, 1000]),
         attempts: AtomicUsize::new(0),
         subscriptions: Mutex::default(),
@@ -230,6 +230,12 @@ impl Workload for Slots {
             }
             _ => self.writer.write(cx).await,
         }
+    }
+
+    async fn read_latest(&self, cx: &mut Context) -> Verdict {
+        let chosen = cx.rng.pick(&self.live_subscriptions()).cloned();
+        let Some(subscription) = chosen.filter(|_| cx.rng.chance(400)) else { return Ok(()) };
+        self.read(cx, &subscription).await.map_err(|failure| allow_contention(failure, &subscription))
     }
 
     async fn check(&self, cx: &mut Context) -> Verdict {
