@@ -16,9 +16,10 @@ use super::workloads::{self, NamedWorkload};
 use crate::cluster::simulation::world::Latency;
 use crate::config::Election;
 
-/// The sizes of clusters, each as often as it is drawn. Zero is a standalone server. Only from five nodes on can
-/// a group lose its quorum while the cluster keeps its majority.
-const SIZES: [u16; 20] = [0, 0, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 5, 6, 7];
+/// The sizes of the clusters of consecutive seeds, so that a short search has several. Zero is a standalone server.
+/// Only from five nodes on can a group lose its quorum while the cluster keeps its majority. The length is a prime,
+/// so that each size meets each workload.
+const SIZES: [u16; 19] = [5, 3, 0, 3, 5, 3, 4, 5, 3, 2, 3, 5, 3, 0, 6, 3, 5, 1, 7];
 
 #[derive(Debug)]
 pub struct Scenario {
@@ -59,7 +60,7 @@ pub struct FaultPlan {
 impl Scenario {
     /// Draws a scenario. `ATOLL_SIM_NODES`, `ATOLL_SIM_WORKLOADS` and `ATOLL_SIM_FAULTS` replace parts of it.
     pub fn draw(seed: u64, rng: &mut Rng) -> Result<Scenario, String> {
-        let drawn_size = one_of(rng, &SIZES);
+        let drawn_size = SIZES[(seed % SIZES.len() as u64) as usize];
         let size = match env::var("ATOLL_SIM_NODES") {
             Ok(text) => text.parse().map_err(|error| format!("ATOLL_SIM_NODES={text}: {error}"))?,
             Err(_) => drawn_size,
