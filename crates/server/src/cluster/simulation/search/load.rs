@@ -21,6 +21,15 @@ const BLOCKED_AGE: Duration = Duration::from_secs(1);
 /// The most reads of one workload that wait at one node.
 const MAX_READS: usize = 2;
 
+/// Steps of all workloads at about the same time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Surge {
+    /// One step of each workload.
+    Small,
+    /// A burst of each workload.
+    Full,
+}
+
 pub struct Load {
     plan: LoadPlan,
     workloads: Vec<NamedWorkload>,
@@ -43,10 +52,10 @@ impl Load {
         self.planned_steps.iter().map(|(time, _)| *time).fold(self.next_burst, Duration::min)
     }
 
-    /// Plans a burst of each workload.
-    pub fn surge(&mut self, now: Duration) {
-        for workload in self.workloads.clone() {
-            self.plan_burst(&workload, now);
+    pub fn surge(&mut self, surge: Surge, now: Duration) {
+        for named in self.workloads.clone() {
+            let most_steps = if surge == Surge::Full { named.workload.clients() } else { 1 };
+            self.plan_burst(&named, most_steps, now);
         }
     }
 
@@ -54,8 +63,8 @@ impl Load {
     pub fn advance(&mut self, now: Duration, nodes: &[u16], clients: &mut Clients) {
         if self.next_burst <= now {
             self.next_burst = now + self.plan.mean_interval * self.rng.between(1, 200) as u32 / 100;
-            if let Some(workload) = self.rng.pick(&self.workloads).cloned() {
-                self.plan_burst(&workload, now);
+            if let Some(named) = self.rng.pick(&self.workloads).cloned() {
+                self.plan_burst(&named, named.workload.clients(), now);
             }
         }
         let due: Vec<_> = self.planned_steps.extract_if(.., |(time, _)| *time <= now).collect();
@@ -95,8 +104,8 @@ impl Load {
         }
     }
 
-    fn plan_burst(&mut self, named: &NamedWorkload, now: Duration) {
-        for _ in 0..self.rng.between(1, named.workload.clients() as u64) {
+    fn plan_burst(&mut self, named: &NamedWorkload, most_steps: usize, now: Duration) {
+        for _ in 0..self.rng.between(1, most_steps as u64) {
             let offset = duration_between(&mut self.rng, Duration::from_micros(100), BURST_TIME);
             self.planned_steps.push((now + offset, named.clone()));
         }

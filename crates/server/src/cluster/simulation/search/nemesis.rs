@@ -12,6 +12,7 @@ use atoll_sim::Rng;
 
 use super::draw::{millis_between, one_of};
 use super::faults::{Condition, FaultKind};
+use super::load::Surge;
 use super::machines::Machines;
 use super::probe::{Hit, SearchProbe, Trigger};
 use super::scenario::FaultPlan;
@@ -83,15 +84,15 @@ impl Nemesis {
         matches!(self.phase, Phase::Recovering)
     }
 
-    /// Enters the next phase if it is due. `serving` is a node at which a step has just succeeded. Returns true if the
-    /// caller should start clients now.
-    pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16], serving: Option<u16>) -> bool {
+    /// Enters the next phase if it is due. `serving` is a node at which a step has just succeeded. Returns the steps
+    /// that the caller should start now.
+    pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16], serving: Option<u16>) -> Option<Surge> {
         let now = machines.world.elapsed();
         let is_due = now >= self.due_at;
         match self.phase {
             Phase::Resting if is_due => {
                 self.enter(Phase::Recovering, now + RECOVERY_TIMEOUT);
-                true
+                Some(Surge::Small)
             }
             Phase::Recovering if is_due || serving.is_some() => {
                 self.surveys.request(serving.unwrap_or_else(|| one_of(&mut self.rng, nodes)));
@@ -99,21 +100,18 @@ impl Nemesis {
                 let trigger = self.draw_trigger();
                 let delay = millis_between(&mut self.rng, 20, 1500);
                 self.enter(Phase::Planned(trigger), now + delay);
-                false
+                None
             }
-            Phase::Planned(trigger) if is_due => {
-                self.arm(trigger, now);
-                true
-            }
+            Phase::Planned(trigger) if is_due => Some(self.arm(trigger, now)),
             Phase::Armed(Some(trigger @ Trigger::Commits { window })) if self.probe.is_triggered() => {
                 self.enter(Phase::Gathering(trigger), now + window);
-                true
+                Some(Surge::Small)
             }
             Phase::Armed(trigger) if is_due || self.probe.is_triggered() => {
                 self.inject_faults(trigger, machines, nodes)
             }
             Phase::Gathering(trigger) if is_due => self.inject_faults(Some(trigger), machines, nodes),
-            _ => false,
+            _ => None,
         }
     }
 
@@ -132,7 +130,8 @@ impl Nemesis {
         self.rng.chance(self.plan.triggered_share).then_some(trigger)
     }
 
-    fn arm(&mut self, trigger: Option<Trigger>, now: Duration) {
+    /// Begins to wait for a trigger, and returns the steps that should lead to it.
+    fn arm(&mut self, trigger: Option<Trigger>, now: Duration) -> Surge {
         self.probe.arm(trigger);
         let timeout = match trigger {
             None => millis_between(&mut self.rng, 4, 100),
@@ -140,10 +139,11 @@ impl Nemesis {
             Some(_) => Duration::from_millis(600),
         };
         self.enter(Phase::Armed(trigger), now + timeout);
+        if trigger == Some(Trigger::Unusual) { Surge::Small } else { Surge::Full }
     }
 
-    /// Injects the faults of this instant, and plans the next. Returns true if clients should start.
-    fn inject_faults(&mut self, trigger: Option<Trigger>, machines: &mut Machines, nodes: &[u16]) -> bool {
+    /// Injects the faults of this instant, and plans the next. Returns the steps to start.
+    fn inject_faults(&mut self, trigger: Option<Trigger>, machines: &mut Machines, nodes: &[u16]) -> Option<Surge> {
         let now = machines.world.elapsed();
         let hits = self.probe.disarm();
         if !hits.is_empty() {
@@ -154,7 +154,7 @@ impl Nemesis {
         loop {
             let Some(kind) = self.draw_kind(follows_commit) else {
                 self.rest(machines);
-                return false;
+                return None;
             };
             let role = if follows_commit { Role::draw_after_commit(&mut self.rng) } else { Role::draw(&mut self.rng) };
             let end = now + self.inject(kind, role, &hits, machines, nodes);
@@ -162,23 +162,24 @@ impl Nemesis {
             let is_followed = self.rng.chance(if kind.only_prepares() { 900 } else { self.plan.follow_up_share });
             if !is_followed || self.strike.faults >= MAX_FAULTS_PER_STRIKE {
                 self.rest(machines);
-                return self.rng.chance(400);
+                return self.rng.chance(600).then_some(Surge::Small);
             }
-            match self.rng.below(10) {
+            let surge = match self.rng.below(10) {
                 0..3 if !kind.only_prepares() => continue,
                 3..6 if !kind.only_prepares() => self.arm(Some(Trigger::Unusual), now),
                 // The victims still lag, or are recovering.
                 6 | 7 if !kind.only_prepares() => {
                     let trigger = one_of(&mut self.rng, &[None, Some(Trigger::Unusual)]);
                     self.enter(Phase::Planned(trigger), end);
+                    Surge::Small
                 }
                 // Commits pile up behind this fault, and are still in flight at the next.
                 _ => {
                     let trigger = self.draw_trigger();
-                    self.arm(trigger, now);
+                    self.arm(trigger, now)
                 }
-            }
-            return true;
+            };
+            return Some(surge);
         }
     }
 

@@ -199,7 +199,9 @@ impl State {
 }
 
 fn is_step_of_commit(point: &str) -> bool {
-    point != ACKNOWLEDGEMENT && ["commit", "prepare", "vote", "stamp of"].iter().any(|word| point.contains(word))
+    let is_background = ["member", "raft", "recovery", "undo"].iter().any(|area| point.starts_with(area));
+    let names_commit = ["commit", "prepare", "vote", "stamp of"].iter().any(|word| point.contains(word));
+    names_commit && !is_background && point != ACKNOWLEDGEMENT
 }
 
 impl Probe for SearchProbe {

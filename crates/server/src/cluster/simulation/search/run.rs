@@ -14,7 +14,7 @@ use futures::future::join;
 use super::clients::{Assignment, Clients, Job};
 use super::draw::one_of;
 use super::faults::FaultKind;
-use super::load::Load;
+use super::load::{Load, Surge};
 use super::machines::Machines;
 use super::nemesis::Nemesis;
 use super::options::{draw_limits, draw_store_options};
@@ -36,6 +36,8 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time during which steps begin after the recovery.
 const LAST_STEPS_TIME: Duration = Duration::from_millis(100);
+/// The number of nodes that check the data of each application.
+const CHECKING_NODES: usize = 2;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 
@@ -120,10 +122,11 @@ impl Run {
             let success = results.iter().find(|(ended, verdict)| ended.job.step_of().is_some() && verdict.is_ok());
             let serving = success.map(|(ended, _)| ended.node);
             let now = self.now();
-            let has_healed = self.machines.end_until(now);
-            let is_striking = nemesis.advance(&mut self.machines, &self.roster.nodes(), serving);
-            if self.probe.take_race() || has_healed || is_striking {
-                load.surge(now);
+            let healing = self.machines.end_until(now).then_some(Surge::Small);
+            let strike = nemesis.advance(&mut self.machines, &self.roster.nodes(), serving);
+            let race = self.probe.take_race().then_some(Surge::Full);
+            if let Some(surge) = healing.max(strike).max(race) {
+                load.surge(surge, now);
             }
             load.advance(now, &self.responsive_nodes(), &mut self.clients);
         }
@@ -158,7 +161,7 @@ impl Run {
         let mut applications = self.scenario.workloads.clone();
         applications.retain(|named| named.role == Role::Application);
         let mut load = Load::new(self.scenario.load, applications, Rng::new(self.rng.bits()));
-        load.surge(self.now());
+        load.surge(Surge::Small, self.now());
         let end = self.now() + LAST_STEPS_TIME;
         while self.now() < end {
             self.advance(load.due_at().min(end))?;
@@ -178,11 +181,19 @@ impl Run {
         for named in self.scenario.workloads.clone() {
             self.complete_on_any_node(&Job::Conclude(named), self.now() + JOB_TIMEOUT)?;
         }
-        let checks_of = |role: Role| -> Vec<Job> {
-            self.scenario.workloads.iter().filter(|named| named.role == role).cloned().map(Job::Check).collect()
-        };
-        for job in [checks_of(Role::Operator), vec![Job::CheckSettled], checks_of(Role::Application)].concat() {
+        let (operators, applications): (Vec<_>, Vec<_>) =
+            self.scenario.workloads.iter().cloned().partition(|named| named.role == Role::Operator);
+        for job in operators.into_iter().map(Job::Check).chain([Job::CheckSettled]) {
             self.complete_on_all_nodes(&job, JOB_TIMEOUT)?;
+        }
+        // These checks are expensive, and the last one compares all replicas anyway.
+        let mut nodes = self.roster.staying();
+        while nodes.len() > CHECKING_NODES {
+            nodes.swap_remove(self.rng.below(nodes.len()));
+        }
+        for job in applications.into_iter().map(Job::Check) {
+            let deadline = self.now() + JOB_TIMEOUT;
+            nodes.iter().try_for_each(|node| self.complete(*node, &job, deadline))?;
         }
         self.complete_on_any_node(&Job::CheckReplicas, self.now() + JOB_TIMEOUT)
     }

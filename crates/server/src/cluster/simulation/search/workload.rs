@@ -58,7 +58,7 @@ pub trait Workload: Send + Sync {
         Ok(())
     }
 
-    /// Compares the data with the records. It runs on each node in turn, after the faults and the steps have ended and
+    /// Compares the data with the records. It runs on some nodes in turn, after the faults and the steps have ended and
     /// no transaction is in doubt. It is repeated after a transient error or [`Failure::Pending`], for a limited time.
     async fn check(&self, cx: &mut Context) -> Verdict;
 }
