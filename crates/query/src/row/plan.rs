@@ -361,7 +361,7 @@ impl RowPlan {
         self.algebra.command != Command::Select || self.writes_in_with
     }
 
-    /// Returns true if the statement calls a routine or has triggers.
+    /// Returns true if the statement calls a routine or has triggers, or runs in the same way for a check option.
     pub fn runs_routines(&self) -> bool {
         self.summary.locks_ahead()
     }

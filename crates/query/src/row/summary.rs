@@ -6,7 +6,7 @@ use super::rules::RuleCache;
 use super::trigger_columns::used_columns;
 use crate::schema::triggers_read_version;
 use atoll_model::{Catalog, ReferentialAction, RelationId, TriggerEvent, TriggerTiming};
-use atoll_sql::algebra::{Action, ExprKind, FunctionCall, Modify, Relation};
+use atoll_sql::algebra::{Action, CheckedRow, ExprKind, FunctionCall, Modify, Relation};
 use atoll_sql::catalog::Volatility;
 use atoll_sql::functions::index_terms::Metric;
 use std::collections::BTreeSet;
@@ -40,6 +40,9 @@ pub(super) struct Summary {
     pub changes_scanned_rows: bool,
     /// True if a scan may start after the statement has called a routine.
     pub may_scan_again: bool,
+    /// True if a view's check option applies to updated rows. It must not reject a row that is computed from an
+    /// outdated version.
+    checks_updates_of_view: bool,
     /// True if the statement's writes need [`RowRules`](atoll_ports::cluster::RowRules).
     needs_row_rules: bool,
     updates_referenced_key: bool,
@@ -64,6 +67,7 @@ impl Summary {
             has_early_triggers: false,
             changes_scanned_rows: false,
             may_scan_again: false,
+            checks_updates_of_view: false,
             needs_row_rules: false,
             updates_referenced_key: false,
             postpones_foreign_keys: false,
@@ -99,7 +103,7 @@ impl Summary {
 
     /// Returns true if a change locks all its rows before it computes the first.
     pub fn locks_ahead(&self) -> bool {
-        self.calls_routines || !self.triggered.is_empty()
+        self.calls_routines || !self.triggered.is_empty() || self.checks_updates_of_view
     }
 
     /// Returns true if parts of the statement can run on the batch executor, whose scans ignore nested writes.
@@ -145,6 +149,8 @@ impl Summary {
         let id = RelationId(modify.table.oid);
         let catalog = self.rules.catalog().clone();
         self.changes_scanned_rows |= modify.old_row.is_some();
+        self.checks_updates_of_view |=
+            modify.old_row.is_some() && modify.row_checks.iter().any(|check| check.row == CheckedRow::Written);
         self.needs_row_rules |= self.rules.skips_foreign_keys(id);
         self.add_versions_for_triggers(id);
         for (event, columns) in operations(modify) {

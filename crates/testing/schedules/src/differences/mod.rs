@@ -72,6 +72,10 @@ static DIFFERENCES: &[Difference] = &[
             && !has_waited_on_reference
             && case.event.reference_error().is_some_and(is_invalid_row)
     }),
+    harmless(RARE_DIFFERENCES, "violates a view's check option fails without waiting", |case| {
+        let event = case.event;
+        case.skips_wait() && matches!(event.statement, Statement::Insert(_)) && event.subject_error() == Some("44000")
+    }),
     // DDL and table locks.
     diverging(MANUAL, "conflicts only with an explicit `ACCESS EXCLUSIVE` lock, not with DDL", |case| {
         case.skips_wait() && reads_during_ddl(case)
