@@ -84,6 +84,10 @@ impl Session {
             .any(|setting| ["atoll.small_plans = off", "atoll.distribute = on"].contains(&setting.as_str()))
     }
 
+    pub fn forces_row_executor(&self) -> bool {
+        self.settings.iter().any(|setting| setting == "atoll.executor = rows")
+    }
+
     /// Returns the statements that apply the settings.
     pub fn settings_sql(&self) -> String {
         self.settings.iter().map(|setting| format!("SET {setting}; ")).collect()
