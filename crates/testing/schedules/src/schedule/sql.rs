@@ -22,7 +22,9 @@ impl Join {
             Input::Lateral => format!("LATERAL (SELECT * FROM {table} x WHERE x.v <= t.v) {alias}"),
             Input::Values(rows) => {
                 let rows = join(rows.iter().map(|(id, v)| format!("({id}, {id}, {id}, {v})")), ", ");
-                format!("(VALUES {rows}) {alias} (id, u, p, v)")
+                // PostgreSQL would replace a single row with constants, for which a recheck can find a new match.
+                let barrier = if self.is_outer { " OFFSET 0" } else { "" };
+                format!("(VALUES {rows}{barrier}) {alias} (id, u, p, v)")
             }
         }
     }
