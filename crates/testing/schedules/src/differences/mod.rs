@@ -251,10 +251,11 @@ fn restarts(case: &Case<'_>) -> bool {
     let is_table = |join: &Join| join.form == Input::Table && !case.is_view(join.table);
     let session = &case.schedule.sessions[event.session];
     // A node does not know the size of a new table that others store.
-    let may_misjudge_size = case.layout != Layout::Standalone && !session.forces_row_executor();
+    let may_misjudge_size = case.layout != Layout::Standalone;
+    let may_use_batches = !session.forces_row_executor() && (may_misjudge_size || session.prefers_batch_executor());
     let restarts_after_any_change = match &event.statement {
-        Statement::Change(change) => session.prefers_batch_executor() || (may_misjudge_size && reads_more(change)),
-        Statement::Merge(_) => session.prefers_batch_executor() || may_misjudge_size,
+        Statement::Change(change) => may_use_batches && reads_more(change),
+        Statement::Merge(_) => may_use_batches,
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && !is_table(join)))
         }
