@@ -4,6 +4,10 @@
 //! fault. The nemesis therefore works in *strikes*. A strike begins when the cluster serves clients. It starts more of
 //! them, and injects a fault after a short time, or when a node [triggers](Trigger) it. Further faults may follow at
 //! once, during the recovery, or when the previous one ends.
+//!
+//! Other strikes *stall* the disks of their victims, start clients only there, and then stop the clients' nodes. All
+//! commits are then waiting for a flush. The other nodes have no clients, whose blocked commits would hold up their
+//! background work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +22,7 @@ use super::probe::{Hit, SearchProbe, Trigger};
 use super::scenario::FaultPlan;
 use super::topology::Surveys;
 use super::victims::{Role, Victims};
+use crate::cluster::simulation::world::DiskFaults;
 
 const MAX_FAULTS_PER_STRIKE: usize = 4;
 
@@ -51,12 +56,18 @@ enum Phase {
     Armed(Option<Trigger>),
     /// A node has triggered the fault. Further tasks are held at their points until it begins.
     Gathering(Trigger),
+    /// The next strike will stall disks.
+    StallPlanned,
+    /// Commits are piling up behind the stalled disks.
+    Stalling,
 }
 
 #[derive(Default)]
 struct Strike {
     faults: usize,
     victims: Victims,
+    /// The only nodes at which steps may start, if the strike has stalled disks.
+    client_nodes: Option<Vec<u16>>,
 }
 
 impl Nemesis {
@@ -84,6 +95,10 @@ impl Nemesis {
         matches!(self.phase, Phase::Recovering)
     }
 
+    pub fn allows_steps_at(&self, node: u16) -> bool {
+        self.strike.client_nodes.as_ref().is_none_or(|nodes| nodes.contains(&node))
+    }
+
     /// Enters the next phase if it is due. `serving` is a node at which a step has just succeeded. Returns the steps
     /// that the caller should start now.
     pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16], serving: Option<u16>) -> Option<Surge> {
@@ -91,15 +106,16 @@ impl Nemesis {
         let is_due = now >= self.due_at;
         match self.phase {
             Phase::Resting if is_due => {
+                self.strike = Strike::default();
                 self.enter(Phase::Recovering, now + RECOVERY_TIMEOUT);
                 Some(Surge::Small)
             }
             Phase::Recovering if is_due || serving.is_some() => {
                 self.surveys.request(serving.unwrap_or_else(|| one_of(&mut self.rng, nodes)));
-                self.strike = Strike::default();
-                let trigger = self.draw_trigger();
+                let stalls = self.kinds.contains(&FaultKind::SlowDisk) && self.rng.chance(self.plan.stalling_share);
+                let phase = if stalls { Phase::StallPlanned } else { Phase::Planned(self.draw_trigger()) };
                 let delay = millis_between(&mut self.rng, 20, 1500);
-                self.enter(Phase::Planned(trigger), now + delay);
+                self.enter(phase, now + delay);
                 None
             }
             Phase::Planned(trigger) if is_due => Some(self.arm(trigger, now)),
@@ -111,6 +127,14 @@ impl Nemesis {
                 self.inject_faults(trigger, machines, nodes)
             }
             Phase::Gathering(trigger) if is_due => self.inject_faults(Some(trigger), machines, nodes),
+            Phase::StallPlanned if is_due => {
+                self.stall_disks(machines, nodes);
+                Some(Surge::Full)
+            }
+            Phase::Stalling if is_due => {
+                self.stop_client_nodes(machines);
+                None
+            }
             _ => None,
         }
     }
@@ -181,6 +205,41 @@ impl Nemesis {
             };
             return Some(surge);
         }
+    }
+
+    fn stall_disks(&mut self, machines: &mut Machines, nodes: &[u16]) {
+        let role = Role::draw_for_stall(&mut self.rng);
+        let victims = self.strike.victims.choose(role, None, &self.surveys.latest(), nodes, &mut self.rng);
+        let duration = self.draw_outage();
+        tracing::info!(?role, ?victims, ?duration, "fault begins, and stalls disks");
+        let faults = DiskFaults { flush_latency: 2 * duration, ..DiskFaults::default() };
+        for &node in &victims {
+            machines.begin(Condition::Disk(node, faults), duration);
+        }
+        *self.counts.entry("StalledDisks".into()).or_default() += 1;
+        let one_victim = one_of(&mut self.rng, &victims);
+        self.strike.client_nodes = Some(if self.rng.chance(500) { victims } else { vec![one_victim] });
+        let delay = millis_between(&mut self.rng, 70, 500);
+        self.enter(Phase::Stalling, machines.world.elapsed() + delay);
+    }
+
+    /// Ends a strike that has stalled disks. The next one waits until all its faults have ended.
+    fn stop_client_nodes(&mut self, machines: &mut Machines) {
+        let victims = self.strike.client_nodes.clone().unwrap_or_default();
+        let kinds: Vec<_> = self.kinds.iter().copied().filter(|kind| FaultKind::FAILOVERS.contains(kind)).collect();
+        if let Some(&kind) = self.rng.pick(&kinds) {
+            tracing::info!(?kind, ?victims, "fault begins");
+            for condition in kind.draw_conditions(&victims, &[], &mut self.rng) {
+                machines.begin(condition, self.draw_outage());
+            }
+            *self.counts.entry(format!("{kind:?}")).or_default() += 1;
+        }
+        self.enter(Phase::Resting, machines.last_end().unwrap_or_default());
+    }
+
+    /// Returns a duration in which the other nodes remove a victim, and their background work resumes.
+    fn draw_outage(&mut self) -> Duration {
+        Duration::from_millis(self.rng.between(3500, 7000))
     }
 
     fn draw_kind(&mut self, follows_commit: bool) -> Option<FaultKind> {

@@ -128,7 +128,9 @@ impl Run {
             if let Some(surge) = healing.max(strike).max(race) {
                 load.surge(surge, now);
             }
-            load.advance(now, &self.responsive_nodes(), &mut self.clients);
+            let mut nodes = self.responsive_nodes();
+            nodes.retain(|node| nemesis.allows_steps_at(*node));
+            load.advance(now, &nodes, &mut self.clients);
         }
         self.probe.stop_delays();
         self.probe.disarm();

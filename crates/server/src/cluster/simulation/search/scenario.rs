@@ -55,6 +55,8 @@ pub struct FaultPlan {
     pub follow_up_share: usize,
     /// The share of the strikes that do not wait for the faults of the previous one to end, in thousandths.
     pub overlapping_share: usize,
+    /// The share of the strikes that stall disks, in thousandths. It applies if the run has slow disks.
+    pub stalling_share: usize,
 }
 
 impl Scenario {
@@ -96,8 +98,12 @@ impl FaultPlan {
             FaultKind::ALL.into_iter().filter(|kind| shape.nodes > 1 || !kind.needs_peers()).collect();
         let share = one_of(rng, &[80, 150, 300]);
         let failover = one_of(rng, &FaultKind::FAILOVERS);
+        // A small cluster stops altogether while the followers of a group stall.
+        let stalling_shares: [usize; 3] = if shape.nodes >= 5 { [300, 500, 700] } else { [0, 150, 300] };
+        let stalling_share = one_of(rng, &stalling_shares);
+        let is_required = |kind: FaultKind| kind == failover || (kind == FaultKind::SlowDisk && stalling_share > 0);
         let mut kinds: Vec<FaultKind> =
-            possible.into_iter().filter(|kind| *kind == failover || rng.chance(share * kind.weight())).collect();
+            possible.into_iter().filter(|kind| is_required(*kind) || rng.chance(share * kind.weight())).collect();
         if let Some(names) = selection("ATOLL_SIM_FAULTS") {
             let named = |name: &String| {
                 let kind = FaultKind::ALL.into_iter().find(|kind| format!("{kind:?}") == *name);
@@ -111,6 +117,7 @@ impl FaultPlan {
             triggered_share: one_of(rng, &[600, 900, 900]),
             follow_up_share: one_of(rng, &[200, 500, 700]),
             overlapping_share: one_of(rng, &[200, 500, 900]),
+            stalling_share,
         })
     }
 }

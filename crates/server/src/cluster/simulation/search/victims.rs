@@ -49,6 +49,11 @@ impl Role {
     pub fn draw_after_commit(rng: &mut Rng) -> Role {
         one_of(rng, &[Role::Trigger, Role::Leader, Role::Majority, Role::Everyone, Role::Everyone])
     }
+
+    /// Draws a role whose disks hold up commits. Those of the followers leave the rest of a large cluster running.
+    pub fn draw_for_stall(rng: &mut Rng) -> Role {
+        if rng.chance(650) { Role::Followers } else { one_of(rng, &[Role::Leader, Role::Majority, Role::Coordinator]) }
+    }
 }
 
 /// The choices of one strike.
@@ -105,7 +110,7 @@ fn draw_group(groups: &[Group], trigger: Option<u16>, rng: &mut Rng) -> Option<G
     if candidates.is_empty() || rng.chance(400) {
         candidates = groups.iter().collect();
     }
-    (0..3).filter_map(|_| rng.pick(&candidates).copied()).max_by_key(|group| group.batches).cloned()
+    (0..5).filter_map(|_| rng.pick(&candidates).copied()).max_by_key(|group| group.batches).cloned()
 }
 
 #[test]
