@@ -20,6 +20,7 @@ use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, RowChunk, ScanRequest};
+use atoll_ports::task::delay_point;
 use atoll_sql::algebra::{Expr, ExprKind};
 use atoll_sql::eval::{self, Detached, Evaluator};
 use atoll_sql::planner::Switches;
@@ -325,6 +326,7 @@ impl Run<'_> {
             return Ok(Some(Vec::new()));
         }
         if let Some((position, key)) = entry.and_then(|entry| entries.locate(entry)) {
+            delay_point("global index: between the reads of an entry and its row").await;
             let mut columns = [positions, located].concat();
             columns.sort_unstable();
             columns.dedup();

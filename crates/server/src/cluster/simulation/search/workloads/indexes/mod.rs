@@ -4,9 +4,10 @@
 //! Invariants under test:
 //! - In one snapshot, a read through an index returns the same rows as a scan.
 //! - A valid unique index admits no duplicate.
-//! - A lookup of a unique value finds its row, even while that row moves between keys and fragments.
+//! - A lookup of a unique value finds the row that has it, even while that row moves between keys and fragments.
 
 mod definitions;
+mod races;
 mod reads;
 mod rows;
 
@@ -73,15 +74,15 @@ impl Workload for Indexes {
         rows::create_table(cx, &self.placement).await?;
         for _ in 0..cx.rng.below(3) {
             let index = Index::draw(self.indexes.lock().len(), one_of(&mut cx.rng, &self.kinds), &mut cx.rng);
-            self.build(cx, index).await?;
+            self.build(cx, index, &[]).await?;
         }
         Ok(())
     }
 
     async fn step(&self, cx: &mut Context) -> Verdict {
         match cx.rng.below(20) {
-            0..10 => rows::write(cx, &self.writes).await,
-            10 => rows::look_up_permanent_value(cx).await,
+            0..9 => rows::write(cx, &self.writes).await,
+            9 | 10 => races::move_during_lookups(cx).await,
             11 => {
                 let number = one_of(&mut cx.rng, &self.numbers(|state| state == State::Valid));
                 verify_entries(cx, &self.get(number).0).await
@@ -98,7 +99,7 @@ impl Workload for Indexes {
     }
 
     async fn read_latest(&self, cx: &mut Context) -> Verdict {
-        rows::look_up_permanent_value(cx).await
+        rows::look_up_permanent_value(&mut cx.client, &mut cx.rng).await
     }
 
     async fn check(&self, cx: &mut Context) -> Verdict {
@@ -109,7 +110,7 @@ impl Workload for Indexes {
             }
             self.is_checked.store(true, Ordering::Relaxed);
         }
-        rows::look_up_permanent_value(cx).await
+        rows::look_up_permanent_value(&mut cx.client, &mut cx.rng).await
     }
 }
 
@@ -137,16 +138,26 @@ impl Indexes {
             Some(table) => Index::draw_harmless(number, table, &mut cx.rng),
             None => Index::draw(number, one_of(&mut cx.rng, &self.kinds), &mut cx.rng),
         };
-        self.build(cx, index).await
+        let writes = self.draw_racing_writes(&index, &mut cx.rng);
+        self.build(cx, index, &writes).await
     }
 
-    async fn build(&self, cx: &mut Context, index: Index) -> Verdict {
+    /// Returns the writes that accompany a build. Those that only change keys leave the index's values to the build.
+    fn draw_racing_writes(&self, index: &Index, rng: &mut Rng) -> Vec<Write> {
+        match rng.below(4) {
+            0 | 1 if index.table == TABLE => vec![Write::ShiftKeys, Write::ShiftKeys, Write::UpdateKey],
+            2 if index.table == TABLE => self.writes.clone(),
+            _ => vec![],
+        }
+    }
+
+    async fn build(&self, cx: &mut Context, index: Index, writes: &[Write]) -> Verdict {
         self.indexes.lock().push((index.clone(), State::Building));
         if index.is_unique {
             rows::remove_duplicates(cx).await?;
         }
-        let is_concurrent = cx.rng.chance(600);
-        self.alter(cx, &index, &index.create_statement(is_concurrent)).await?;
+        let is_concurrent = cx.rng.chance(750);
+        self.alter(cx, &index, &index.create_statement(is_concurrent), writes).await?;
         if let (_, state @ State::Building) = &mut self.indexes.lock()[index.number] {
             *state = State::Valid;
         }
@@ -168,7 +179,8 @@ impl Indexes {
             0 | 2 => format!("REINDEX INDEX CONCURRENTLY {name}"),
             _ => format!("REINDEX INDEX {name}"),
         };
-        self.alter(cx, &index, &statement).await?;
+        let writes = self.draw_racing_writes(&index, &mut cx.rng);
+        self.alter(cx, &index, &statement, &writes).await?;
         self.compare(cx, number, View::Present).await
     }
 
@@ -179,16 +191,16 @@ impl Indexes {
         }
         self.indexes.lock()[number].1 = State::Dropping;
         let manner = one_of(&mut cx.rng, &["", "CONCURRENTLY"]);
-        self.alter(cx, &index, &format!("DROP INDEX {manner} IF EXISTS {}", index.name())).await?;
+        self.alter(cx, &index, &format!("DROP INDEX {manner} IF EXISTS {}", index.name()), &[]).await?;
         self.indexes.lock()[number].1 = State::Dropped;
         Ok(())
     }
 
-    /// Runs DDL on an index, and tells its expected errors from the others.
-    async fn alter(&self, cx: &mut Context, index: &Index, statement: &str) -> Verdict {
+    /// Runs DDL on an index during some `writes`, and tells its expected errors from the others.
+    async fn alter(&self, cx: &mut Context, index: &Index, statement: &str, writes: &[Write]) -> Verdict {
         // With the short timeouts of most runs, few builds would get past the open transactions.
         cx.client.query("SET lock_timeout = '4s'").await?;
-        let Err(error) = cx.client.query(statement).await else { return Ok(()) };
+        let Err(error) = races::alter_during_writes(cx, statement, writes).await? else { return Ok(()) };
         let (_, state) = self.get(index.number);
         let is_excused = match error.kind() {
             // A table with a stale replica cannot be altered.

@@ -9,9 +9,11 @@ use atoll_model::{ErrorKind, probes};
 use atoll_sim::Rng;
 
 use super::definitions::Index;
+use crate::cluster::simulation::client::Client;
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::placement::Placement;
 use crate::cluster::simulation::search::workload::{Context, Verdict, ensure};
+use crate::cluster::simulation::search::workloads::application::index_at;
 
 pub const TABLE: &str = "indexes_rows";
 
@@ -29,6 +31,8 @@ pub enum Write {
     UpdateRange,
     UpdateUnique,
     UpdateKey,
+    /// Gives all rows other keys, so that some move behind the position of a build.
+    ShiftKeys,
     /// Gives a permanent value to a row with another key.
     Reinsert,
     /// Lets the rows with permanent values exchange them.
@@ -36,7 +40,7 @@ pub enum Write {
 }
 
 impl Write {
-    pub const ALL: [Write; 9] = [
+    pub const ALL: [Write; 10] = [
         Write::Insert,
         Write::Upsert,
         Write::Delete,
@@ -44,6 +48,7 @@ impl Write {
         Write::UpdateRange,
         Write::UpdateUnique,
         Write::UpdateKey,
+        Write::ShiftKeys,
         Write::Reinsert,
         Write::Rotate,
     ];
@@ -77,6 +82,7 @@ impl Write {
             Write::UpdateKey => {
                 format!("UPDATE {TABLE} SET id = {key} WHERE u = {}", one_of(rng, &[temporary, permanent]))
             }
+            Write::ShiftKeys => format!("UPDATE {TABLE} SET id = (id + {}) % {}", key.max(1), MAX_KEY + 1),
             Write::Reinsert => format!(
                 "WITH old AS (DELETE FROM {TABLE} WHERE u = {permanent} RETURNING u) \
                  INSERT INTO {TABLE} SELECT {key}, u, {a}, {t}, {w}, {tags} FROM old"
@@ -152,8 +158,10 @@ pub async fn remove_duplicates(cx: &mut Context) -> Verdict {
 }
 
 /// Looks up a value outside a transaction, where a global index is read without a snapshot.
-pub async fn look_up_permanent_value(cx: &mut Context) -> Verdict {
-    let lookup = format!("SELECT id, a FROM {TABLE} WHERE u = {}", draw_permanent_value(&mut cx.rng));
-    let rows = cx.client.query(&lookup).await?;
-    ensure(rows.len() == 1, || format!("{lookup} returns {rows:?} instead of one row"))
+pub async fn look_up_permanent_value(client: &mut Client, rng: &mut Rng) -> Verdict {
+    let value = draw_permanent_value(rng);
+    let lookup = format!("SELECT u, id, a FROM {TABLE} WHERE u = {value}");
+    let rows = client.query(&lookup).await?;
+    let is_correct = rows.len() == 1 && !rows[0][0].is_null() && index_at(&rows[0], 0) as u64 == value;
+    ensure(is_correct, || format!("{lookup} returns {rows:?} instead of one row with that value"))
 }
