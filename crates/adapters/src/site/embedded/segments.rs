@@ -87,7 +87,7 @@ impl ReplicaSegments {
             return Ok(None);
         }
         let damaged = run_blocking(move || self.storage.segments.verify(self.replica(), &self.snapshot())).await?;
-        let detail = format!("discarded {damaged} that did not match the rows; the rows are unaffected");
+        let detail = format!("discarded {damaged} that were damaged or unreadable; the rows are unaffected");
         Ok((damaged > 0).then(|| Drift { object: "column segments".to_owned(), detail, readable: true }))
     }
 }

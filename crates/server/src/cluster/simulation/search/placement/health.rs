@@ -74,7 +74,9 @@ pub async fn check_writable(cx: &mut Context) -> Verdict {
 /// Returns true if a finding of `VERIFY` only passes on the error of a read that a disk was made to fail.
 fn has_met_damage(finding: &Row) -> bool {
     let is_read_error = |value: &Value| matches!(value, Value::Text(text) if text.contains("(os error 5)"));
-    world::has_failed_reads() && finding.iter().any(is_read_error)
+    // An unreadable segment is discarded like a damaged one, and the finding omits the error.
+    let is_segment = |value: &Value| matches!(value, Value::Text(text) if text == "column segments");
+    world::has_failed_reads() && finding.iter().any(|value| is_read_error(value) || is_segment(value))
 }
 
 /// Checks that the replicas and indexes of `ALL` tables or of a `TABLE t` agree.
