@@ -29,6 +29,10 @@ const MAX_FAULTS_PER_STRIKE: usize = 4;
 /// The longest time for which a strike waits for the cluster to serve clients.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The time for which the cluster must be calm before disks stall, and the longest wait for that.
+const CALM_TIME: Duration = Duration::from_millis(1200);
+const CALM_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub struct Nemesis {
     /// The kinds of the run, each as often as its weight.
     kinds: Vec<FaultKind>,
@@ -56,10 +60,21 @@ enum Phase {
     Armed(Option<Trigger>),
     /// A node has triggered the fault. Further tasks are held at their points until it begins.
     Gathering(Trigger),
-    /// The next strike will stall disks.
+    /// The next strike will stall disks. It waits for all faults and steps to end, until this time at most.
+    Calming(Duration),
+    /// The disks stall once the roles have been surveyed.
     StallPlanned,
     /// Commits are piling up behind the stalled disks.
     Stalling,
+}
+
+/// What the clients are doing.
+#[derive(Clone, Copy)]
+pub struct Activity {
+    /// A node at which a step has just succeeded.
+    pub serving: Option<u16>,
+    /// True if all nodes have started, and no step is running.
+    pub is_calm: bool,
 }
 
 #[derive(Default)]
@@ -95,13 +110,18 @@ impl Nemesis {
         matches!(self.phase, Phase::Recovering)
     }
 
+    /// Returns true during a strike that stalls disks. It has few steps, so its time costs little.
+    pub fn is_quiet(&self) -> bool {
+        self.strike.client_nodes.is_some()
+    }
+
     pub fn allows_steps_at(&self, node: u16) -> bool {
         self.strike.client_nodes.as_ref().is_none_or(|nodes| nodes.contains(&node))
     }
 
-    /// Enters the next phase if it is due. `serving` is a node at which a step has just succeeded. Returns the steps
-    /// that the caller should start now.
-    pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16], serving: Option<u16>) -> Option<Surge> {
+    /// Enters the next phase if it is due, and returns the steps that the caller should start now.
+    pub fn advance(&mut self, machines: &mut Machines, nodes: &[u16], activity: Activity) -> Option<Surge> {
+        let Activity { serving, is_calm } = activity;
         let now = machines.world.elapsed();
         let is_due = now >= self.due_at;
         match self.phase {
@@ -111,11 +131,15 @@ impl Nemesis {
                 Some(Surge::Small)
             }
             Phase::Recovering if is_due || serving.is_some() => {
-                self.surveys.request(serving.unwrap_or_else(|| one_of(&mut self.rng, nodes)));
-                let stalls = self.kinds.contains(&FaultKind::SlowDisk) && self.rng.chance(self.plan.stalling_share);
-                let phase = if stalls { Phase::StallPlanned } else { Phase::Planned(self.draw_trigger()) };
-                let delay = millis_between(&mut self.rng, 20, 1500);
-                self.enter(phase, now + delay);
+                if self.kinds.contains(&FaultKind::SlowDisk) && self.rng.chance(self.plan.stalling_share) {
+                    self.strike.client_nodes = Some(vec![]);
+                    self.enter(Phase::Calming(now + CALM_TIMEOUT), now + CALM_TIME);
+                } else {
+                    self.surveys.request(serving.unwrap_or_else(|| one_of(&mut self.rng, nodes)));
+                    let trigger = self.draw_trigger();
+                    let delay = millis_between(&mut self.rng, 20, 1500);
+                    self.enter(Phase::Planned(trigger), now + delay);
+                }
                 None
             }
             Phase::Planned(trigger) if is_due => Some(self.arm(trigger, now)),
@@ -127,6 +151,15 @@ impl Nemesis {
                 self.inject_faults(trigger, machines, nodes)
             }
             Phase::Gathering(trigger) if is_due => self.inject_faults(Some(trigger), machines, nodes),
+            Phase::Calming(deadline) if now < deadline && !(is_calm && machines.last_end().is_none()) => {
+                self.due_at = now + CALM_TIME;
+                None
+            }
+            Phase::Calming(_) if is_due => {
+                self.surveys.request(one_of(&mut self.rng, nodes));
+                self.enter(Phase::StallPlanned, now + Duration::from_millis(100));
+                None
+            }
             Phase::StallPlanned if is_due => {
                 self.stall_disks(machines, nodes);
                 Some(Surge::Full)
@@ -218,7 +251,7 @@ impl Nemesis {
         }
         *self.counts.entry("StalledDisks".into()).or_default() += 1;
         let one_victim = one_of(&mut self.rng, &victims);
-        self.strike.client_nodes = Some(if self.rng.chance(500) { victims } else { vec![one_victim] });
+        self.strike.client_nodes = Some(if self.rng.chance(300) { victims } else { vec![one_victim] });
         let delay = millis_between(&mut self.rng, 70, 500);
         self.enter(Phase::Stalling, machines.world.elapsed() + delay);
     }
@@ -239,7 +272,7 @@ impl Nemesis {
 
     /// Returns a duration in which the other nodes remove a victim, and their background work resumes.
     fn draw_outage(&mut self) -> Duration {
-        Duration::from_millis(self.rng.between(3500, 7000))
+        Duration::from_millis(self.rng.between(3500, 6000))
     }
 
     fn draw_kind(&mut self, follows_commit: bool) -> Option<FaultKind> {

@@ -16,7 +16,7 @@ use super::draw::one_of;
 use super::faults::FaultKind;
 use super::load::{Load, Surge};
 use super::machines::Machines;
-use super::nemesis::Nemesis;
+use super::nemesis::{Activity, Nemesis};
 use super::options::{draw_limits, draw_store_options};
 use super::probe::SearchProbe;
 use super::report::Report;
@@ -110,7 +110,7 @@ impl Run {
         {
             workload::expect_disk_errors();
         }
-        let end = self.now() + *duration;
+        let mut end = self.now() + *duration;
         let mut load = Load::new(*load, workloads.clone(), Rng::new(self.rng.bits()));
         let nemesis_rng = Rng::new(self.rng.bits());
         let mut nemesis =
@@ -118,12 +118,16 @@ impl Run {
         self.probe.start_delays();
         while self.now() < end || !nemesis.is_between_strikes() {
             let next_end = self.machines.next_end().unwrap_or(Duration::MAX);
+            let before = self.now();
             let results = self.advance(load.due_at().min(nemesis.due_at()).min(next_end))?;
             let success = results.iter().find(|(ended, verdict)| ended.job.step_of().is_some() && verdict.is_ok());
-            let serving = success.map(|(ended, _)| ended.node);
+            let activity = Activity { serving: success.map(|(ended, _)| ended.node), is_calm: self.is_calm() };
             let now = self.now();
+            if nemesis.is_quiet() {
+                end += now - before;
+            }
             let healing = self.machines.end_until(now).then_some(Surge::Small);
-            let strike = nemesis.advance(&mut self.machines, &self.roster.nodes(), serving);
+            let strike = nemesis.advance(&mut self.machines, &self.roster.nodes(), activity);
             let race = self.probe.take_race().then_some(Surge::Full);
             if let Some(surge) = healing.max(strike).max(race) {
                 load.surge(surge, now);
@@ -170,6 +174,12 @@ impl Run {
             load.advance(self.now(), &self.responsive_nodes(), &mut self.clients);
         }
         Ok(())
+    }
+
+    fn is_calm(&self) -> bool {
+        let started = self.clients.started_nodes();
+        self.roster.staying().iter().all(|node| started.contains(node))
+            && self.clients.running().all(|running| running.job.step_of().is_none())
     }
 
     fn responsive_nodes(&self) -> Vec<u16> {

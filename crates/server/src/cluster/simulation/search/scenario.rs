@@ -29,7 +29,8 @@ pub struct Scenario {
     pub lock_timeout: Duration,
     pub election: Election,
     pub probes: ProbeShares,
-    /// The time during which strikes begin. Many short runs try more combinations than a few long ones.
+    /// The time during which strikes begin, without those that stall disks. Many short runs try more combinations
+    /// than a few long ones.
     pub duration: Duration,
     pub load: LoadPlan,
     pub faults: FaultPlan,
@@ -99,7 +100,7 @@ impl FaultPlan {
         let share = one_of(rng, &[80, 150, 300]);
         let failover = one_of(rng, &FaultKind::FAILOVERS);
         // A small cluster stops altogether while the followers of a group stall.
-        let stalling_shares: [usize; 3] = if shape.nodes >= 5 { [300, 500, 700] } else { [0, 150, 300] };
+        let stalling_shares: [usize; 3] = if shape.nodes >= 5 { [300, 450, 600] } else { [0, 0, 200] };
         let stalling_share = one_of(rng, &stalling_shares);
         let is_required = |kind: FaultKind| kind == failover || (kind == FaultKind::SlowDisk && stalling_share > 0);
         let mut kinds: Vec<FaultKind> =

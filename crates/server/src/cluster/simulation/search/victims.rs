@@ -14,7 +14,7 @@ pub enum Role {
     Trigger,
     Leader,
     Follower,
-    /// All followers. The leader keeps running without a quorum.
+    /// Just enough followers to leave their leader without a quorum.
     Followers,
     /// The leader, and enough followers to leave the group without a quorum.
     Majority,
@@ -52,7 +52,7 @@ impl Role {
 
     /// Draws a role whose disks hold up commits. Those of the followers leave the rest of a large cluster running.
     pub fn draw_for_stall(rng: &mut Rng) -> Role {
-        if rng.chance(650) { Role::Followers } else { one_of(rng, &[Role::Leader, Role::Majority, Role::Coordinator]) }
+        if rng.chance(800) { Role::Followers } else { one_of(rng, &[Role::Leader, Role::Majority, Role::Coordinator]) }
     }
 }
 
@@ -82,7 +82,12 @@ impl Victims {
             Role::Trigger => trigger.into_iter().collect(),
             Role::Leader => leader.into_iter().collect(),
             Role::Follower => rng.pick(&followers).copied().into_iter().collect(),
-            Role::Followers => followers,
+            Role::Followers => {
+                for _ in 0..followers.len().saturating_sub(1) / 2 {
+                    followers.swap_remove(rng.below(followers.len()));
+                }
+                followers
+            }
             Role::Majority => {
                 for _ in 0..followers.len().div_ceil(2) {
                     followers.swap_remove(rng.below(followers.len()));
