@@ -38,6 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LAST_STEPS_TIME: Duration = Duration::from_millis(100);
 /// The number of nodes that check the data of each application.
 const CHECKING_NODES: usize = 2;
+/// The most time by which strikes that stall disks prolong the faults.
+const MAX_QUIET_TIME: Duration = Duration::from_secs(45);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 
@@ -111,6 +113,7 @@ impl Run {
             workload::expect_disk_errors();
         }
         let mut end = self.now() + *duration;
+        let latest_end = end + MAX_QUIET_TIME;
         let mut load = Load::new(*load, workloads.clone(), Rng::new(self.rng.bits()));
         let nemesis_rng = Rng::new(self.rng.bits());
         let mut nemesis =
@@ -124,7 +127,7 @@ impl Run {
             let activity = Activity { serving: success.map(|(ended, _)| ended.node), is_calm: self.is_calm() };
             let now = self.now();
             if nemesis.is_quiet() {
-                end += now - before;
+                end = latest_end.min(end + (now - before));
             }
             let healing = self.machines.end_until(now).then_some(Surge::Small);
             let strike = nemesis.advance(&mut self.machines, &self.roster.nodes(), activity);
