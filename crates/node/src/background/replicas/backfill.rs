@@ -188,16 +188,16 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
     if !is_same_attempt(&catalog, members) {
         return Ok(());
     }
-    txn.apply(CatalogCommand::PromoteReplica {
-        table: table.name.clone(),
-        fragment: fragment.clone(),
-        site: site.clone(),
-    })
-    .await?;
-    // Check again under the command's locks that the backfill was not restarted in the meantime.
+    let command =
+        CatalogCommand::PromoteReplica { table: table.name.clone(), fragment: fragment.clone(), site: site.clone() };
+    let applied = txn.apply(command).await;
+    // While the command waited for its locks, the backfill may have been restarted, cancelled, or completed by the
+    // previous coordinator. An error then says nothing about this backfill.
     if !is_same_attempt(&node.catalog.current.load(), members) {
+        probes::rare("backfill: its attempt has ended during the promotion");
         return Ok(());
     }
+    applied?;
     delay_point("backfill: before the commit of the promotion").await;
     super::commit_replica_change(node, txn).await?;
     let is_move = members.iter().any(|m| m.pending.replaces.is_some());
