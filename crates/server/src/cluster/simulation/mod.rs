@@ -4,6 +4,7 @@
 //! Invariant: a test program and a seed determine a run, down to the bytes and the time of each message ([`child`]).
 
 mod backups;
+mod cancelled_moves;
 mod child;
 mod client;
 mod console;

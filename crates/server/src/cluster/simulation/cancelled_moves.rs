@@ -1,0 +1,58 @@
+//! Cancels a move while the promotion of its new replica waits for a lock.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use atoll_model::probes::{self, Probe};
+use atoll_sim::{Run, Trace};
+use parking_lot::Mutex;
+
+use super::child;
+use super::console::Console;
+use super::fixture::fixed_latency;
+use super::node::NODES;
+use super::world::World;
+
+const HOLD: Duration = Duration::from_secs(2);
+
+static IS_CANCELLING: AtomicBool = AtomicBool::new(false);
+static REACHED: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+
+/// Lets the promotion begin while the cancellation has its locks, but has not published its catalog.
+struct Race;
+
+impl Probe for Race {
+    fn reach(&self, branch: &'static str) {
+        REACHED.lock().insert(branch);
+    }
+
+    fn delay(&self, point: &'static str) -> Option<Duration> {
+        match point {
+            "backfill: before the promotion" => Some(HOLD),
+            "commit: before publishing the catalog" if IS_CANCELLING.swap(false, Ordering::Relaxed) => Some(2 * HOLD),
+            _ => None,
+        }
+    }
+
+    fn threshold(&self, _: &'static str, _: u64, usual: u64) -> u64 {
+        usual
+    }
+}
+
+#[test]
+fn promotion_that_a_cancellation_overtakes_is_no_failure() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| {
+        probes::install(Box::new(Race));
+        let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
+        console.query(1, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE node2")?;
+        console.query(1, "MOVE FRAGMENT t TO node3 WITH (wait = false)")?;
+        console.await_number(1, "SELECT count(*) FROM atoll.moves WHERE state = 'switching'", 1)?;
+        IS_CANCELLING.store(true, Ordering::Relaxed);
+        console.query(1, "CANCEL MOVE OF FRAGMENT t")?;
+        console.await_number(1, "SELECT count(*) FROM atoll.moves WHERE state = 'cancelled'", 1)?;
+        let reached = REACHED.lock().clone();
+        assert!(reached.contains("backfill: its attempt has ended during the promotion"), "{reached:?}");
+        console.await_number(1, "SELECT count(*) FROM atoll.moves WHERE last_error IS NOT NULL", 0)
+    })
+}
