@@ -154,7 +154,7 @@ async fn repeat(
             may_have_had_effects = plan.has_effects;
             evaluate(&program, parameters, &mut backend, &environment, max_rows).await
         };
-        let scope = plan.runs_routines().then(|| cx.nesting.statement_scope(collects_inserts(plan)));
+        let scope = plan.locks_ahead().then(|| cx.nesting.statement_scope(collects_inserts(plan)));
         let mut attempt = attempt.await;
         if let Some(scope) = scope {
             attempt = scope.finish(attempt).await;

@@ -361,8 +361,9 @@ impl RowPlan {
         self.algebra.command != Command::Select || self.writes_in_with
     }
 
-    /// Returns true if the statement calls a routine or has triggers, or runs in the same way for a check option.
-    pub fn runs_routines(&self) -> bool {
+    /// Returns true if the statement has routines, triggers or a view's check option for updated rows. Its changes then
+    /// lock all their rows before they compute the first.
+    pub fn locks_ahead(&self) -> bool {
         self.summary.locks_ahead()
     }
 

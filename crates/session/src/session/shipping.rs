@@ -67,12 +67,12 @@ pub(super) fn choose(
 ) -> Option<Destination> {
     let shared = block.shared();
     let bound = portal.bound;
-    let runs_routines = match &bound.syntax.statement {
-        Statement::Dml(_) => bound.plan.as_ref()?.runs_routines(),
+    let needs_routine_forecast = match &bound.syntax.statement {
+        Statement::Dml(_) => bound.plan.as_ref()?.locks_ahead(),
         Statement::Call(_) | Statement::Do { .. } => true,
         _ => return None,
     };
-    let plain = bound.plan.as_ref().filter(|_| !runs_routines);
+    let plain = bound.plan.as_ref().filter(|_| !needs_routine_forecast);
     let is_relayed = plain.is_some_and(|plan| relay::is_wanted(block, plan));
     let is_candidate = is_relayed || plain.is_none_or(|plan| plan.changes_remote_table(&*shared.cluster));
     if !is_candidate || !can_ship(block, txn, portal) {
