@@ -191,9 +191,9 @@ async fn repeat(
         restarts.count().await?;
         keeps_snapshot = matched_rows.is_none()
             && backend.latest_versions.is_none()
-            && !uses_batches
             && cx.nesting.writes() == writes
-            && recheck::may_keep_snapshot(plan, &*cx.txn);
+            && recheck::may_keep_snapshot(plan, &*cx.txn)
+            && (!uses_batches || (!is_overrun && recheck::has_small_tables(plan, &*cx.cluster, &*cx.txn)));
         if keeps_snapshot && !backend.stale_changes.is_empty() {
             let locked = std::mem::take(&mut backend.stale_changes);
             latest_versions = Box::pin(LatestVersions::of(locked, &*cx.txn)).await?;

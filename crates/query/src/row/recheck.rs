@@ -11,15 +11,19 @@
 
 use super::changes::TableChanges;
 use super::plan::RowPlan;
+use super::statistics_stamp::TableState;
 use crate::row_id;
 use atoll_model::memory::Reservation;
 use atoll_model::{ColumnMask, Result, Row};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::site::Isolation;
 use atoll_sql::algebra::{self, Command, ExprKind, Relation};
 use atoll_sql::catalog::Volatility;
 use atoll_sql::eval::RowId;
 use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// The most rows in the tables of a change for which the row executor repeats the work of the batch executor.
+const MAX_REPEATED_ROWS: u64 = 100_000;
 
 /// The rows that an abandoned attempt has matched and locked.
 pub(super) struct MatchedRows {
@@ -103,6 +107,13 @@ pub(super) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn Transaction) -> bool {
         && !(plan.has_effects || plan.summary.calls_routines)
         && plan.targets.iter().all(|table| crate::schema::is_embedded(&plan.catalog, table))
         && has_one_change_per_table(plan)
+}
+
+/// Returns true if the row executor, which alone can recheck rows, may take over a change from the batch executor. The
+/// planner chooses that also for small tables, if they are on other nodes or their sizes are not known yet.
+pub(super) fn has_small_tables(plan: &RowPlan, cluster: &dyn Cluster, txn: &dyn Transaction) -> bool {
+    let sizes = plan.scanned_tables().map(|table| TableState::read(table, None, cluster, txn).0.rows);
+    sizes.fold(0, u64::saturating_add) <= MAX_REPEATED_ROWS
 }
 
 /// Returns false if two changes could meet the same row. The evaluator might recheck only one of them.

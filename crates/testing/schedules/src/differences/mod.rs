@@ -249,27 +249,13 @@ fn restarts(case: &Case<'_>) -> bool {
         return false;
     }
     let is_table = |join: &Join| join.form == Input::Table && !case.is_view(join.table);
-    let session = &case.schedule.sessions[event.session];
-    // A node does not know the size of a new table that others store.
-    let may_misjudge_size = case.layout != Layout::Standalone;
-    let may_use_batches = !session.forces_row_executor() && (may_misjudge_size || session.prefers_batch_executor());
     let restarts_after_any_change = match &event.statement {
-        Statement::Change(change) => may_use_batches && reads_more(change),
-        Statement::Merge(_) => may_use_batches,
         Statement::Select(select) => {
             select.joins.iter().any(|join| join.form == Input::Lateral || (join.is_outer && !is_table(join)))
         }
         _ => false,
     };
     restarts_after_any_change || case.concurrent().any(|other| may_remove_row(other, event))
-}
-
-/// Returns true for a change with a join or a subquery that locks nothing.
-fn reads_more(change: &Change) -> bool {
-    let Targets::Matching(source, filter) = &change.targets else { return false };
-    source.is_some()
-        || filter.iter().any(|condition| matches!(condition, Condition::Subquery(..)))
-        || change.assignments.iter().any(|assignment| assignment.reads.is_some())
 }
 
 /// Returns true if a statement may delete a row that `waiter` locks, or give it another key.

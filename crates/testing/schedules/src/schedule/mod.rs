@@ -77,17 +77,6 @@ impl Session {
         role.into_iter().chain(search_path).collect()
     }
 
-    /// Returns true if a setting makes Atoll treat small statements like large ones.
-    pub fn prefers_batch_executor(&self) -> bool {
-        self.settings
-            .iter()
-            .any(|setting| ["atoll.small_plans = off", "atoll.distribute = on"].contains(&setting.as_str()))
-    }
-
-    pub fn forces_row_executor(&self) -> bool {
-        self.settings.iter().any(|setting| setting == "atoll.executor = rows")
-    }
-
     /// Returns the statements that apply the settings.
     pub fn settings_sql(&self) -> String {
         self.settings.iter().map(|setting| format!("SET {setting}; ")).collect()
