@@ -32,6 +32,20 @@ impl Target {
         })
     }
 
+    /// Ignores the `error` of a build whose index another statement has replaced with a valid one. A rewrite of the
+    /// table does that, because it builds all indexes again under new IDs.
+    pub(super) fn ignore_if_rebuilt(self, cx: &StatementContext, name: &str, error: Error) -> Result<()> {
+        let catalog = cx.view.session.committed_catalog();
+        let is_rebuilt = catalog.tables().get(&self.table).is_some_and(|table| {
+            table.index(self.index).is_none() && table.valid_indexes().any(|index| index.name == name)
+        });
+        if error.kind() != ErrorKind::UndefinedObject || !is_rebuilt {
+            return Err(error);
+        }
+        probes::rare("index build: another statement has completed the index");
+        Ok(())
+    }
+
     /// Runs the remaining phases of the build.
     pub(super) async fn complete(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
         let enter = |phase: IndexPhase| progress.update(|state| state.phase = phase);

@@ -116,10 +116,14 @@ async fn create_index(cx: &StatementContext, statement: &Statement, text: &str, 
         }
         Box::pin(steps::execute(&cx, bound)).await?;
         let table = indexed.and_then(|name| cx.catalog().table(name).cloned());
-        Ok(table.and_then(|table| Some(Target { table: table.id, index: table.declared_indexes().last()?.id })))
+        Ok(table.and_then(|table| {
+            let index = table.declared_indexes().last()?;
+            Some((Target { table: table.id, index: index.id }, index.name.clone()))
+        }))
     };
-    let Some(target) = phase::exclusive(cx, declare).await? else { return Ok(()) };
-    target.complete(cx, progress).await.map_err(|error| match error.hint_text() {
+    let Some((target, name)) = phase::exclusive(cx, declare).await? else { return Ok(()) };
+    let result = target.complete(cx, progress).await.or_else(|error| target.ignore_if_rebuilt(cx, &name, error));
+    result.map_err(|error| match error.hint_text() {
         Some(_) => error,
         None => error.hint("The index is invalid. Drop it, or complete it with REINDEX INDEX CONCURRENTLY."),
     })
@@ -157,13 +161,14 @@ async fn reindex_all(cx: &StatementContext, statement: &Reindex) -> Result<()> {
         index_progress::set_index(&progress, &cx.catalog(), &table, &name);
         if let Some(index) = table.indexes.iter().find(|index| index.name == name) {
             let target = Target { table: id, index: index.id };
+            let ignore_if_rebuilt = |error| target.ignore_if_rebuilt(cx, &name, error);
             if index.invalid {
-                target.complete(cx, &progress).await?;
+                target.complete(cx, &progress).await.or_else(ignore_if_rebuilt)?;
             } else if reindex::has_other_sort_keys(cx, &table, &name) {
                 warn(cx, "on an index with sort keys of another version");
                 renew(cx, id, &name, &progress).await?;
             } else if !index.hidden.is_empty() {
-                target.update_rows(cx, &progress).await?;
+                target.update_rows(cx, &progress).await.or_else(ignore_if_rebuilt)?;
             }
         }
         if reindex::find_upgrade(cx, id, &name)?.is_some() {

@@ -137,6 +137,25 @@ fn blocks_no_writer(first: &dyn Server, second: &dyn Server) {
     run(&mut idle, "COMMIT");
 }
 
+/// A rewrite runs between two transactions of a build, and builds the index under another ID.
+fn rewrite_completes_a_build(server: &dyn Server) {
+    let mut rewriter = connect(server);
+    let mut observer = connect(server);
+    create_table(&mut rewriter, "fragments = 1", 1100);
+    let waiters = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    for build in ["CREATE INDEX CONCURRENTLY i ON t (gate(n))", "REINDEX INDEX CONCURRENTLY i"] {
+        thread::scope(|scope| {
+            let rewriter = &mut rewriter;
+            while_paused(server, build, || {
+                scope.spawn(move || run(rewriter, "ALTER TABLE t ALTER v TYPE int USING v + 1"));
+                await_query_result(&mut observer, waiters, &["2"]);
+            });
+        });
+        assert_eq!(rows(&mut observer, IS_VALID), ["t"]);
+        assert_eq!(rows(&mut observer, "SELECT id FROM t WHERE gate(n) IN (1, 1100) ORDER BY 1"), ["1", "1100"]);
+    }
+}
+
 fn temporary_tables_block_no_ddl(first: &dyn Server, second: &dyn Server) {
     let mut client = connect(first);
     let mut other = connect(second);
@@ -166,6 +185,7 @@ fn temporary_tables_block_no_ddl(first: &dyn Server, second: &dyn Server) {
 fn works_in_a_standalone_server() {
     let atoll = Atoll::start();
     blocks_no_writer(&atoll, &atoll);
+    rewrite_completes_a_build(&atoll);
     temporary_tables_block_no_ddl(&atoll, &atoll);
 }
 

@@ -201,16 +201,11 @@ impl Indexes {
         // With the short timeouts of most runs, few builds would get past the open transactions.
         cx.client.query("SET lock_timeout = '4s'").await?;
         let Err(error) = races::alter_during_writes(cx, statement, writes).await? else { return Ok(()) };
-        // A rewrite of the table builds all indexes itself, and so ends their concurrent builds.
-        let may_be_rebuilt = error.kind() == ErrorKind::UndefinedObject && statement.contains("CONCURRENTLY");
-        let lookup = format!("SELECT 1 FROM pg_class WHERE relname = '{}'", index.name());
-        let is_rebuilt = may_be_rebuilt && !cx.client.query(&lookup).await?.is_empty();
         let (_, state) = self.get(index.number);
         let is_excused = match error.kind() {
             // A table with a stale replica cannot be altered.
             ErrorKind::NotInPrerequisiteState => true,
             ErrorKind::UniqueViolation => index.is_unique && state != State::Valid,
-            ErrorKind::UndefinedObject if is_rebuilt => true,
             ErrorKind::UndefinedObject | ErrorKind::UndefinedTable => matches!(state, State::Dropping | State::Dropped),
             _ => false,
         };
