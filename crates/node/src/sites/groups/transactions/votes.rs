@@ -14,7 +14,7 @@ use crate::sites::groups::replication::member_handle::BranchGuard;
 use atoll_model::{CommitId, CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, SiteId, VoteStatus};
 use atoll_ports::group::{ResolveRequest, ResolveResponse, Vote, VoteRequest};
 use atoll_ports::site::{BranchOptions, PreparedName};
-use atoll_ports::task::run_to_completion;
+use atoll_ports::task::{delay_point, run_to_completion};
 use atoll_protocol::group::{Index, Progress};
 use atoll_protocol::{Gid, TransactionId};
 use std::sync::Arc;
@@ -108,7 +108,9 @@ impl Leader {
                 let proposal = leader.prepare(name, branch, record, options, Some(vote)).await?;
                 return Ok(proposal.unwrap_or(floor));
             }
+            delay_point("groups: before a sole vote is staged").await;
             let mut staged = leader.stage(branch, record, options, None, Some(sole_vote(floor))).await?;
+            delay_point("groups: before a sole vote is logged").await;
             let at = staged.proposal().unwrap_or(floor);
             staged.commit(&leader, None, Some(at), Some(CommitOutcome { id, at, peers, is_parallel })).await?;
             audit::report(|audit| audit.record_outcome(leader.transaction(id), true));

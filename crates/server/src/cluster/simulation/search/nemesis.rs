@@ -5,8 +5,8 @@
 //! them, and injects a fault after a short time, or when a node [triggers](Trigger) it. Further faults may follow at
 //! once, during the recovery, or when the previous one ends.
 //!
-//! Other strikes *stall* the disks of their victims, start clients only there, and then stop the clients' nodes. All
-//! commits are then waiting for a flush. The other nodes have no clients, whose blocked commits would hold up their
+//! Other strikes start clients only at their victims, [stall](Stall) the commits, and then stop the clients' nodes. The
+//! commits take effect long after that. The other nodes have no clients, whose blocked commits would hold up their
 //! background work.
 
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ const MAX_FAULTS_PER_STRIKE: usize = 4;
 /// The longest time for which a strike waits for the cluster to serve clients.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The time for which the cluster must be calm before disks stall, and the longest wait for that.
+/// The time for which the cluster must be calm before commits stall, and the longest wait for that.
 const CALM_TIME: Duration = Duration::from_millis(1200);
 const CALM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -60,12 +60,21 @@ enum Phase {
     Armed(Option<Trigger>),
     /// A node has triggered the fault. Further tasks are held at their points until it begins.
     Gathering(Trigger),
-    /// The next strike will stall disks. It waits for all faults and steps to end, until this time at most.
-    Calming(Duration),
-    /// The disks stall once the roles have been surveyed.
-    StallPlanned,
-    /// Commits are piling up behind the stalled disks.
-    Stalling,
+    /// The next strike will stall commits. It waits for all faults and steps to end, until this time at most.
+    Calming(Stall, Duration),
+    /// The stall begins once the roles have been surveyed.
+    StallPlanned(Stall),
+    /// Commits are running into the stall.
+    Stalling(Stall),
+}
+
+/// What keeps a commit in flight for several seconds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stall {
+    /// All commits wait for the flushes of the victims.
+    Disks,
+    /// One commit is held at a participant. The rest of the cluster stays healthy, and can overtake it.
+    Step,
 }
 
 /// What the clients are doing.
@@ -81,7 +90,7 @@ pub struct Activity {
 struct Strike {
     faults: usize,
     victims: Victims,
-    /// The only nodes at which steps may start, if the strike has stalled disks.
+    /// The only nodes at which steps may start, if the strike stalls commits.
     client_nodes: Option<Vec<u16>>,
 }
 
@@ -110,7 +119,7 @@ impl Nemesis {
         matches!(self.phase, Phase::Recovering)
     }
 
-    /// Returns true during a strike that stalls disks. It has few steps, so its time costs little.
+    /// Returns true during a strike that stalls commits. It has few steps, so its time costs little.
     pub fn is_quiet(&self) -> bool {
         self.strike.client_nodes.is_some()
     }
@@ -131,9 +140,9 @@ impl Nemesis {
                 Some(Surge::Small)
             }
             Phase::Recovering if is_due || serving.is_some() => {
-                if self.kinds.contains(&FaultKind::SlowDisk) && self.rng.chance(self.plan.stalling_share) {
+                if let Some(stall) = self.draw_stall() {
                     self.strike.client_nodes = Some(vec![]);
-                    self.enter(Phase::Calming(now + CALM_TIMEOUT), now + CALM_TIME);
+                    self.enter(Phase::Calming(stall, now + CALM_TIMEOUT), now + CALM_TIME);
                 } else {
                     self.surveys.request(serving.unwrap_or_else(|| one_of(&mut self.rng, nodes)));
                     let trigger = self.draw_trigger();
@@ -151,21 +160,29 @@ impl Nemesis {
                 self.inject_faults(trigger, machines, nodes)
             }
             Phase::Gathering(trigger) if is_due => self.inject_faults(Some(trigger), machines, nodes),
-            Phase::Calming(deadline) if now < deadline && !(is_calm && machines.last_end().is_none()) => {
+            Phase::Calming(_, deadline) if now < deadline && !(is_calm && machines.last_end().is_none()) => {
                 self.due_at = now + CALM_TIME;
                 None
             }
-            Phase::Calming(_) if is_due => {
+            Phase::Calming(stall, _) if is_due => {
                 self.surveys.request(one_of(&mut self.rng, nodes));
-                self.enter(Phase::StallPlanned, now + Duration::from_millis(100));
+                self.enter(Phase::StallPlanned(stall), now + Duration::from_millis(100));
                 None
             }
-            Phase::StallPlanned if is_due => {
-                self.stall_disks(machines, nodes);
+            Phase::StallPlanned(stall) if is_due => {
+                let time = match stall {
+                    Stall::Disks => self.stall_disks(machines, nodes),
+                    Stall::Step => self.hold_commit(nodes),
+                };
+                self.enter(Phase::Stalling(stall), now + time);
                 Some(Surge::Full)
             }
-            Phase::Stalling if is_due => {
+            Phase::Stalling(stall) if is_due || self.probe.is_triggered() => {
                 self.stop_client_nodes(machines);
+                // Sometimes the held commit also meets the clients of the other nodes.
+                if stall == Stall::Step && self.rng.chance(400) {
+                    self.strike.client_nodes = None;
+                }
                 None
             }
             _ => None,
@@ -240,7 +257,16 @@ impl Nemesis {
         }
     }
 
-    fn stall_disks(&mut self, machines: &mut Machines, nodes: &[u16]) {
+    fn draw_stall(&mut self) -> Option<Stall> {
+        if self.kinds.contains(&FaultKind::SlowDisk) && self.rng.chance(self.plan.stalling_share) {
+            return Some(Stall::Disks);
+        }
+        let stops_nodes = self.kinds.iter().any(|kind| FaultKind::FAILOVERS.contains(kind));
+        (stops_nodes && self.rng.chance(self.plan.holding_share)).then_some(Stall::Step)
+    }
+
+    /// Returns the time for which commits pile up.
+    fn stall_disks(&mut self, machines: &mut Machines, nodes: &[u16]) -> Duration {
         let role = Role::draw_for_stall(&mut self.rng);
         let victims = self.strike.victims.choose(role, None, &self.surveys.latest(), nodes, &mut self.rng);
         let duration = self.draw_outage();
@@ -252,12 +278,27 @@ impl Nemesis {
         *self.counts.entry("StalledDisks".into()).or_default() += 1;
         let one_victim = one_of(&mut self.rng, &victims);
         self.strike.client_nodes = Some(if self.rng.chance(300) { victims } else { vec![one_victim] });
-        let delay = millis_between(&mut self.rng, 70, 500);
-        self.enter(Phase::Stalling, machines.world.elapsed() + delay);
+        millis_between(&mut self.rng, 70, 500)
     }
 
-    /// Ends a strike that has stalled disks. The next one waits until all its faults have ended.
+    /// Chooses a node for the clients, and waits for one of its commits. Returns the longest time for that.
+    fn hold_commit(&mut self, nodes: &[u16]) -> Duration {
+        // A leader's commits in its own group would fail with it.
+        let victims = self.strike.victims.choose(Role::Follower, None, &self.surveys.latest(), nodes, &mut self.rng);
+        let trigger = Trigger::RemoteCommit { client: victims[0], hold: self.draw_outage() };
+        tracing::info!(?trigger, "a commit will be held");
+        self.probe.arm(Some(trigger));
+        self.strike.client_nodes = Some(victims);
+        Duration::from_millis(1500)
+    }
+
+    /// Ends a strike that has stalled commits. The next one waits until all its faults have ended.
     fn stop_client_nodes(&mut self, machines: &mut Machines) {
+        let hits = self.probe.disarm();
+        if !hits.is_empty() {
+            tracing::info!(?hits, "a commit is held");
+            *self.counts.entry("HeldCommit".into()).or_default() += 1;
+        }
         let victims = self.strike.client_nodes.clone().unwrap_or_default();
         let kinds: Vec<_> = self.kinds.iter().copied().filter(|kind| FaultKind::FAILOVERS.contains(kind)).collect();
         if let Some(&kind) = self.rng.pick(&kinds) {

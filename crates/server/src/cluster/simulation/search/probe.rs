@@ -49,6 +49,8 @@ pub enum Trigger {
     Unusual,
     /// A client learns that its commit has succeeded.
     Acknowledgement,
+    /// A commit reaches a step at a participant on another node than `client`, and is held there for this long.
+    RemoteCommit { client: u16, hold: Duration },
 }
 
 /// A node that has triggered a fault at a point.
@@ -159,14 +161,17 @@ impl State {
         let node = world::current_node().filter(|_| self.rng.chance(chance))?;
         self.hits.push(Hit { node, point });
         world::interrupt();
-        // A long hold lets the other nodes react to the fault before the task continues.
-        let longest = one_of(&mut self.rng, &[50, 4000]);
-        let hold = millis_between(&mut self.rng, longest / 50, longest);
         if let Trigger::Commits { window } = trigger {
-            return Some(window + hold);
+            return Some(window + self.draw_hold());
         }
         self.trigger = None;
-        Some(hold)
+        Some(if let Trigger::RemoteCommit { hold, .. } = trigger { hold } else { self.draw_hold() })
+    }
+
+    /// A long hold lets the other nodes react to the fault before the task continues.
+    fn draw_hold(&mut self) -> Duration {
+        let longest = one_of(&mut self.rng, &[50, 4000]);
+        millis_between(&mut self.rng, longest / 50, longest)
     }
 
     /// Returns the probability that a pass triggers the fault, in thousandths.
@@ -180,7 +185,8 @@ impl State {
             Trigger::Commits { .. } if is_step_of_commit(point) => inverse_to_frequency(2500, 250),
             Trigger::Commits { .. } if !self.hits.is_empty() => inverse_to_frequency(250, 150),
             Trigger::Unusual if passes <= self.rounds => 150,
-            Trigger::Commits { .. } | Trigger::Unusual | Trigger::Acknowledgement => 0,
+            Trigger::RemoteCommit { client, .. } if is_remote_step_of_commit(point, client) => 600,
+            Trigger::Commits { .. } | Trigger::Unusual | Trigger::Acknowledgement | Trigger::RemoteCommit { .. } => 0,
         }
     }
 
@@ -202,6 +208,13 @@ fn is_step_of_commit(point: &str) -> bool {
     let is_background = ["member", "raft", "recovery", "undo"].iter().any(|area| point.starts_with(area));
     let names_commit = ["commit", "prepare", "vote", "stamp of"].iter().any(|word| point.contains(word));
     names_commit && !is_background && point != ACKNOWLEDGEMENT
+}
+
+/// Returns true if a participant takes this step, and the current task is on another node than the commit's client.
+fn is_remote_step_of_commit(point: &str, client: u16) -> bool {
+    let is_at_participant = point.starts_with("groups") || point.starts_with("remote branch");
+    // A notice follows a commit that has already taken effect.
+    is_at_participant && is_step_of_commit(point) && !point.ends_with("notice") && world::current_node() != Some(client)
 }
 
 impl Probe for SearchProbe {

@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LAST_STEPS_TIME: Duration = Duration::from_millis(100);
 /// The number of nodes that check the data of each application.
 const CHECKING_NODES: usize = 2;
-/// The most time by which strikes that stall disks prolong the faults.
+/// The most time by which strikes that stall commits prolong the faults.
 const MAX_QUIET_TIME: Duration = Duration::from_secs(45);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);

@@ -29,7 +29,7 @@ pub struct Scenario {
     pub lock_timeout: Duration,
     pub election: Election,
     pub probes: ProbeShares,
-    /// The time during which strikes begin, without those that stall disks. Many short runs try more combinations
+    /// The time during which strikes begin, without those that stall commits. Many short runs try more combinations
     /// than a few long ones.
     pub duration: Duration,
     pub load: LoadPlan,
@@ -56,8 +56,10 @@ pub struct FaultPlan {
     pub follow_up_share: usize,
     /// The share of the strikes that do not wait for the faults of the previous one to end, in thousandths.
     pub overlapping_share: usize,
-    /// The share of the strikes that stall disks, in thousandths. It applies if the run has slow disks.
+    /// The share of the strikes that stall commits at disks, in thousandths. It applies if the run has slow disks.
     pub stalling_share: usize,
+    /// The share of the other strikes that hold one commit at a participant, in thousandths.
+    pub holding_share: usize,
 }
 
 impl Scenario {
@@ -100,7 +102,7 @@ impl FaultPlan {
         let share = one_of(rng, &[80, 150, 300]);
         let failover = one_of(rng, &FaultKind::FAILOVERS);
         // A small cluster stops altogether while the followers of a group stall.
-        let stalling_shares: [usize; 3] = if shape.nodes >= 5 { [300, 450, 600] } else { [0, 0, 200] };
+        let stalling_shares: [usize; 3] = if shape.nodes >= 5 { [150, 250, 350] } else { [0, 0, 200] };
         let stalling_share = one_of(rng, &stalling_shares);
         let is_required = |kind: FaultKind| kind == failover || (kind == FaultKind::SlowDisk && stalling_share > 0);
         let mut kinds: Vec<FaultKind> =
@@ -119,6 +121,8 @@ impl FaultPlan {
             follow_up_share: one_of(rng, &[200, 500, 700]),
             overlapping_share: one_of(rng, &[200, 500, 900]),
             stalling_share,
+            // Fewer nodes stop altogether without the client's node.
+            holding_share: if shape.nodes >= 3 { one_of(rng, &[150, 300, 450]) } else { 0 },
         })
     }
 }
