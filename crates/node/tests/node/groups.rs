@@ -226,6 +226,25 @@ fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
     assert_members_agree(incarnation)
 }
 
+/// The leader prepares a serializable transaction to validate it. If it is then missing, that is no internal error.
+#[test]
+fn commit_succeeds_if_another_session_resolves_its_prepared_transaction() -> TestResult {
+    let rig = rig_with_group(MemberEngine::External(Engine::Postgres))?;
+    let incarnation = rig.incarnation();
+    let isolation = Isolation::Serializable;
+    rig.wait_until_resolved()?;
+    let txn = incarnation.node.begin(BranchOptions { isolation, ..long_lock_timeout() });
+    incarnation.block_on(transfer(&*txn, &[(1, -1), (4, 1)]))?;
+    incarnation.faults.pause_before("before finish");
+    let commit = incarnation.spawn(async move { txn.commit().await });
+    incarnation.block_on(incarnation.faults.reached());
+    rig.control_runtime.block_on(rig.databases[0].commit_prepared())?;
+    incarnation.faults.resume();
+    incarnation.block_on(commit)??;
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE, INITIAL_BALANCE - 1, INITIAL_BALANCE + 1]);
+    Ok(())
+}
+
 /// Starts a second node on a copy of the data directory, and checks that the original node, which is still running, can
 /// no longer commit.
 fn check_replaced_driver_is_fenced(engine: Engine) -> TestResult {

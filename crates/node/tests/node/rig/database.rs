@@ -119,6 +119,14 @@ impl Database {
         }
     }
 
+    /// Commits the only prepared transaction of a PostgreSQL server, as an operator could.
+    pub async fn commit_prepared(&self) -> TestResult {
+        let (client, connection) = tokio_postgres::connect(&self.url(), tokio_postgres::NoTls).await?;
+        tokio::spawn(connection);
+        let name: String = client.query_one("SELECT gid FROM pg_prepared_xacts", &[]).await?.try_get(0)?;
+        self.run(&format!("COMMIT PREPARED '{name}'")).await
+    }
+
     /// Returns the number of all prepared transactions, including foreign ones.
     pub async fn total_prepared_count(&self) -> TestResult<i64> {
         match &self.server {

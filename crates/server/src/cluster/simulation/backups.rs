@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use atoll_ports::change_log::Stamp;
+use atoll_ports::cluster::Cluster as _;
 use atoll_sim::{Run, Trace};
+use parking_lot::Mutex;
 
 use super::child;
 use super::console::Console;
-use super::fixture::{fixed_latency, run_on_first_node};
+use super::fixture::{Cluster, RECOVERY_TIMEOUT, fixed_latency, run_on_first_node};
 use super::node::NODES;
 use super::world::{Link, World};
 
@@ -84,4 +87,39 @@ fn fence_creator_of_slot(seed: u64) -> Result<(), String> {
 #[test]
 fn creation_of_slot_finishes_after_its_node_was_fenced() -> Result<(), String> {
     child::run(Run { seed: 1, trace: Trace::Printed }, fence_creator_of_slot)
+}
+
+/// Returns the SQLSTATE with which each node reports a catalog that the archive's log lacks.
+fn read_missing_catalog(seed: u64) -> Result<Vec<String>, String> {
+    static SQLSTATES: Mutex<Vec<String>> = Mutex::new(vec![]);
+    let directory = std::path::absolute("repository").map_err(|error| error.to_string())?;
+    let create = format!("CREATE REPOSITORY r OPTIONS (url '{}', log 'on')", directory.display());
+    let world = World::new(seed, fixed_latency(Duration::from_millis(1)));
+    let mut cluster = Cluster::start(world, NODES, async move |handle| {
+        let mut client = handle.client();
+        client.wait_for_sites().await;
+        if handle.node == 1 {
+            client.query(&create).await.expect("the cluster has no faults");
+        }
+        let node = handle.process.upgrade().and_then(|process| process.current()).expect("the node has started");
+        let status = loop {
+            match node.change_log().status().await {
+                Ok(Some(status)) => break status,
+                _ => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        };
+        let error = node.change_log().catalog(&status, Stamp::default()).await.err();
+        SQLSTATES.lock().push(error.map(|error| error.sqlstate().to_string()).unwrap_or_default());
+    });
+    cluster.run_until("all nodes have read", RECOVERY_TIMEOUT, || SQLSTATES.lock().len() == usize::from(NODES))?;
+    Ok(std::mem::take(&mut *SQLSTATES.lock()))
+}
+
+/// A coordinator deletes the catalogs that it has archived, so no other node can rely on finding them.
+#[test]
+fn only_the_coordinator_reports_a_missing_catalog_as_damage() -> Result<(), String> {
+    let mut sqlstates = child::run(Run { seed: 1, trace: Trace::Printed }, read_missing_catalog)?;
+    sqlstates.sort();
+    assert_eq!(sqlstates, ["57R01", "57R01", "XX001"]);
+    Ok(())
 }
