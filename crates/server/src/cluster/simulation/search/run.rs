@@ -36,6 +36,8 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time during which steps begin after the recovery.
 const LAST_STEPS_TIME: Duration = Duration::from_millis(100);
+/// The time after which a step may be waiting for a prepared transaction that its client has left.
+const CONCLUSION_DELAY: Duration = Duration::from_secs(15);
 /// The number of nodes that check the data of each application.
 const CHECKING_NODES: usize = 2;
 /// The most time by which strikes that stall commits prolong the faults.
@@ -154,15 +156,32 @@ impl Run {
         self.complete_on_any_node(&Job::CheckAvailable, healed_at + WRITE_TIMEOUT)?;
         self.report.longest_recovery = self.now() - healed_at;
         self.run_last_steps()?;
+        self.wait_for_steps()
+    }
+
+    fn wait_for_steps(&mut self) -> Result<(), String> {
         let deadline = self.now() + JOB_TIMEOUT;
+        let mut conclude_at = self.now() + CONCLUSION_DELAY;
         loop {
             let nodes = self.roster.staying();
             let Some(step) = self.clients.running().find(|step| nodes.contains(&step.node)) else { return Ok(()) };
             if self.now() >= deadline {
                 return Err(format!("{step} has not returned"));
             }
+            // Moves, splits and new slots wait for prepared transactions, which only a client can end.
+            if self.now() >= conclude_at {
+                self.conclude()?;
+                conclude_at = self.now() + CONCLUSION_DELAY;
+            }
             self.advance(deadline)?;
         }
+    }
+
+    fn conclude(&mut self) -> Result<(), String> {
+        for named in self.scenario.workloads.clone() {
+            self.complete_on_any_node(&Job::Conclude(named), self.now() + JOB_TIMEOUT)?;
+        }
+        Ok(())
     }
 
     /// Lets the applications build on what the last recovery has left.
@@ -193,9 +212,7 @@ impl Run {
 
     fn check(&mut self) -> Result<(), String> {
         tracing::info!("the checks begin");
-        for named in self.scenario.workloads.clone() {
-            self.complete_on_any_node(&Job::Conclude(named), self.now() + JOB_TIMEOUT)?;
-        }
+        self.conclude()?;
         let (operators, applications): (Vec<_>, Vec<_>) =
             self.scenario.workloads.iter().cloned().partition(|named| named.role == Role::Operator);
         for job in operators.into_iter().map(Job::Check).chain([Job::CheckSettled]) {

@@ -53,7 +53,8 @@ pub trait Workload: Send + Sync {
         Ok(())
     }
 
-    /// Ends what only a client can end, such as a prepared transaction. It runs after the last step, with retries.
+    /// Ends what only a client can end, such as a prepared transaction. It runs after the last step, with retries, and
+    /// also earlier if a step is slow to return after the faults.
     async fn conclude(&self, _cx: &mut Context) -> Verdict {
         Ok(())
     }
