@@ -25,6 +25,9 @@ const ACKNOWLEDGEMENT: &str = "client: a commit is acknowledged";
 /// a disk has failed a read.
 pub const REPAIR_PREFIX: &str = "unexpected: ";
 
+/// The threshold beyond which a lagging member is rebuilt.
+const RETAINED_LOG: &str = "groups: bytes retained for a lagging member";
+
 const SHORTEST_DELAY: Duration = Duration::from_micros(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(3);
 
@@ -35,6 +38,8 @@ pub struct ProbeShares {
     pub slow_points: usize,
     /// The shortest time between two [races](State::start_race).
     pub race_interval: Duration,
+    /// True if no member may be rebuilt for its lag. Together with the loss of a node, that would be a second failure.
+    pub keeps_group_logs: bool,
 }
 
 /// The event for which a fault waits.
@@ -243,7 +248,7 @@ impl Probe for SearchProbe {
 
     fn threshold(&self, name: &'static str, least: u64, usual: u64) -> u64 {
         let mut rng = self.rng_of(name);
-        if !rng.chance(self.shares.lowered_thresholds) {
+        if !rng.chance(self.shares.lowered_thresholds) || (self.shares.keeps_group_logs && name == RETAINED_LOG) {
             return usual;
         }
         // A run has little data, so only values near the least one change its paths.

@@ -72,6 +72,7 @@ impl Scenario {
         };
         let may_lose_node = rng.chance(300) && size >= 3;
         let shape = Shape { nodes: size.max(1), is_standalone: size == 0, may_lose_node };
+        let (workloads, shape) = workloads::draw(seed, shape, selection("ATOLL_SIM_WORKLOADS").as_deref(), rng)?;
         let fastest = duration_between(rng, Duration::from_micros(50), Duration::from_millis(2));
         Ok(Scenario {
             shape,
@@ -83,6 +84,7 @@ impl Scenario {
                 lowered_thresholds: one_of(rng, &[0, 300, 700, 1000]),
                 slow_points: one_of(rng, &[0, 50, 150, 400]),
                 race_interval: Duration::from_millis(one_of(rng, &[800, 2000, 5000])),
+                keeps_group_logs: shape.may_lose_node,
             },
             duration: millis_between(rng, 8400, 30_000),
             load: LoadPlan {
@@ -90,15 +92,17 @@ impl Scenario {
                 favorite_share: one_of(rng, &[0, 0, 0, 950]),
             },
             faults: FaultPlan::draw(shape, rng)?,
-            workloads: workloads::draw(seed, shape, selection("ATOLL_SIM_WORKLOADS").as_deref(), rng)?,
+            workloads,
         })
     }
 }
 
 impl FaultPlan {
     fn draw(shape: Shape, rng: &mut Rng) -> Result<FaultPlan, String> {
-        let possible: Vec<_> =
-            FaultKind::ALL.into_iter().filter(|kind| shape.nodes > 1 || !kind.needs_peers()).collect();
+        let mut possible = FaultKind::ALL.to_vec();
+        possible.retain(|kind| shape.nodes > 1 || !kind.needs_peers());
+        // A node that rebuilds its store counts as failed, and no group needs to survive the loss of a second one.
+        possible.retain(|kind| !shape.may_lose_node || *kind != FaultKind::UnreadableDisk);
         let share = one_of(rng, &[80, 150, 300]);
         let failover = one_of(rng, &FaultKind::FAILOVERS);
         // A small cluster stops altogether while the followers of a group stall.

@@ -73,11 +73,17 @@ impl fmt::Debug for NamedWorkload {
     }
 }
 
-/// Draws the workloads of a scenario, or returns those of `names` that fit its shape.
+/// Draws the workloads of a scenario, or returns those of `names` that fit its shape. Also returns the shape, which
+/// may lose a node only if one of them can cause that.
 ///
 /// Consecutive seeds take turns, so that a short search misses no frequent workload. One that a third of the scenarios
 /// have comes with every third seed.
-pub fn draw(seed: u64, shape: Shape, names: Option<&[String]>, rng: &mut Rng) -> Result<Vec<NamedWorkload>, String> {
+pub fn draw(
+    seed: u64,
+    shape: Shape,
+    names: Option<&[String]>,
+    rng: &mut Rng,
+) -> Result<(Vec<NamedWorkload>, Shape), String> {
     let known = WORKLOADS.map(|(name, ..)| name);
     if let Some(name) = names.into_iter().flatten().find(|name| !known.contains(&name.as_str())) {
         return Err(format!("unknown workload {name}, expected one of {known:?}"));
@@ -92,13 +98,14 @@ pub fn draw(seed: u64, shape: Shape, names: Option<&[String]>, rng: &mut Rng) ->
         });
         // Only this workload loses nodes. Without it, the tables can have any layout.
         let may_lose_node = shape.may_lose_node && chosen.iter().any(|(name, ..)| *name == "membership");
+        let shape = Shape { may_lose_node, ..shape };
         let mut drawn = vec![];
         for (name, role, _, draw) in chosen {
-            let workload = draw(Shape { may_lose_node, ..shape }, &mut Rng::new(rng.bits()));
+            let workload = draw(shape, &mut Rng::new(rng.bits()));
             drawn.extend(workload.map(|workload| NamedWorkload { name, role, workload: workload.into() }));
         }
         if names.is_some() || drawn.iter().any(|workload| workload.role == Role::Application) {
-            return Ok(drawn);
+            return Ok((drawn, shape));
         }
     }
 }
