@@ -21,6 +21,10 @@ pub fn number(row: &Row) -> Option<i64> {
     }
 }
 
+fn is_busy(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::ObjectInUse | ErrorKind::SerializationFailure | ErrorKind::LockTimeout)
+}
+
 /// The result of one or more statements.
 #[derive(Debug, Default)]
 pub struct Reply {
@@ -59,7 +63,8 @@ impl Client {
         Client { is_replication: true, ..self.another() }
     }
 
-    /// Makes [`Client::query`] repeat a statement while an object is in use, such as a site that is leaving a group.
+    /// Makes [`Client::query`] repeat a statement that background work has failed, as a move or a site that is leaving
+    /// a group can.
     pub fn retry_if_busy(&mut self) {
         self.retries_if_busy = true;
     }
@@ -96,7 +101,7 @@ impl Client {
     /// Like [`Client::execute`], but returns only the rows, and disconnects after an error.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
         let mut result = self.execute(sql).await;
-        while self.retries_if_busy && result.as_ref().is_err_and(|error| error.kind() == ErrorKind::ObjectInUse) {
+        while self.retries_if_busy && result.as_ref().is_err_and(is_busy) {
             tokio::time::sleep(Duration::from_millis(100)).await;
             result = self.execute(sql).await;
         }

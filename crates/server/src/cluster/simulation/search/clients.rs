@@ -40,7 +40,7 @@ pub enum Job {
 
 impl Job {
     async fn run(&self, cx: &mut Context) -> Verdict {
-        // These jobs cannot be repeated as a whole, and a new cluster may still be balancing its groups.
+        // These jobs cannot be repeated as a whole, and a new cluster may still be moving groups and tables.
         if matches!(self, Job::SetUp(_) | Job::PartitionTables) {
             cx.client.retry_if_busy();
         }
