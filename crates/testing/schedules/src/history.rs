@@ -6,6 +6,9 @@ use atoll_e2e::sql_helpers::format_row;
 use atoll_e2e::wire::{Error, Reply};
 use std::fmt;
 
+/// The kind of mismatch for an internal error or a panic of the subject.
+pub const INTERNAL_ERROR: &str = "an internal error";
+
 /// The kind of server that is compared with the reference.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Layout {
@@ -141,12 +144,20 @@ impl Event {
     }
 }
 
+/// The rows of a table after the last event.
+#[derive(Clone, Debug)]
+pub struct FinalRows {
+    pub sql: String,
+    pub reference: Outcome,
+    pub subject: Outcome,
+}
+
 /// The events of a run, in the order in which they were sent.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub events: Vec<Event>,
-    /// A query for each table, with its result on the subject after the last event.
-    pub final_rows: Vec<(String, Outcome)>,
+    /// Empty if the comparison has ended early.
+    pub final_rows: Vec<FinalRows>,
 }
 
 impl History {
@@ -165,7 +176,31 @@ impl History {
         };
         self.events.len() >= earlier.events.len()
             && pairs().all(is_alike)
-            && self.final_rows.iter().zip(&earlier.final_rows).all(|(rows, other)| rows.1.agrees_with(&other.1))
+            && self
+                .final_rows
+                .iter()
+                .zip(&earlier.final_rows)
+                .all(|(rows, other)| rows.subject.agrees_with(&other.subject))
+    }
+
+    /// Returns true if the reference has done all that the subject did in an earlier run.
+    pub fn explains(&self, earlier: &History) -> bool {
+        let is_alike = |(event, other): (&Event, &Event)| {
+            let is_in_time = event.finished_at.is_none_or(|time| time < earlier.events.len());
+            match (event.reference.as_ref().filter(|_| is_in_time), &other.subject) {
+                // The earlier run has already accepted this error.
+                (Some(Outcome::Error { .. }), Some(Outcome::Error { .. })) if other.finished_at.is_some() => true,
+                (Some(reference), Some(subject)) => reference.agrees_with(subject),
+                (reference, subject) => reference.is_none() && subject.is_none(),
+            }
+        };
+        let events = || self.events.iter().zip(&earlier.events);
+        let mut tables = self.final_rows.iter().zip(&earlier.final_rows);
+        self.events.len() >= earlier.events.len()
+            && self.final_rows.len() >= earlier.final_rows.len()
+            && events().all(|(event, other)| event.step == other.step)
+            && events().all(is_alike)
+            && tables.all(|(rows, other)| rows.reference.agrees_with(&other.subject))
     }
 
     /// Returns the events of a transaction.
@@ -220,6 +255,10 @@ impl Mismatch {
         Mismatch { kind: kind.to_owned(), detail }
     }
 
+    pub fn is_internal_error(&self) -> bool {
+        self.kind == INTERNAL_ERROR
+    }
+
     /// Describes the responses to a statement. `None` means that it waits.
     pub fn between(context: &str, sql: &str, reference: Option<&Outcome>, subject: Option<&Outcome>) -> Mismatch {
         let summarize = |outcome: Option<&Outcome>| match outcome {
@@ -231,5 +270,39 @@ impl Mismatch {
             kind: format!("{context}: {} where the reference has {}", summarize(subject), summarize(reference)),
             detail: format!("{sql}\n  reference: {}\n  subject:   {}", describe(reference), describe(subject)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a history from the tags on the reference and on the subject. An empty tag stands for a wait.
+    fn history(tags: &[(&str, &str)]) -> History {
+        let outcome = |tag: &str| (!tag.is_empty()).then(|| Outcome::Success { tag: tag.to_owned(), rows: Vec::new() });
+        let events = tags.iter().enumerate().map(|(time, &(reference, subject))| Event {
+            time,
+            step: time,
+            session: 0,
+            statement: Statement::Commit,
+            footprint: Footprint::default(),
+            transaction: time,
+            isolation: Isolation::ReadCommitted,
+            reference: outcome(reference),
+            subject: outcome(subject),
+            has_waited_on_reference: reference.is_empty(),
+            finished_at: (reference == subject).then_some(time),
+        });
+        History { events: events.collect(), final_rows: Vec::new() }
+    }
+
+    #[test]
+    fn a_run_explains_a_mismatch_only_if_its_reference_has_the_earlier_results() {
+        let earlier = history(&[("UPDATE 1", "UPDATE 2")]);
+        assert!(history(&[("UPDATE 2", "UPDATE 2"), ("DELETE 0", "DELETE 1")]).explains(&earlier));
+        assert!(history(&[("UPDATE 2", "UPDATE 1")]).explains(&earlier));
+        assert!(!history(&[("UPDATE 1", "UPDATE 1")]).explains(&earlier));
+        assert!(!history(&[("", "UPDATE 2")]).explains(&earlier));
+        assert!(!history(&[]).explains(&earlier));
     }
 }

@@ -13,6 +13,7 @@ mod report;
 mod run;
 mod schedule;
 mod search;
+mod testbed;
 
 pub use history::Layout;
 pub use search::search;

@@ -15,7 +15,8 @@ const MAX_INLINE_LENGTH: usize = 48;
 const RECHECKS: &str = "schedules with a recheck";
 
 /// Returns the statements of a run with their outcomes. Sessions are numbered from 1, like the nodes that they use.
-pub fn script(schedule: &Schedule, history: &History) -> String {
+pub fn script(schedule: &Schedule, run: &Run) -> String {
+    let Run { history, variant, .. } = run;
     let setup = schedule.schema.definitions().into_iter().chain(schedule.schema.load(&schedule.rows));
     let mut lines: Vec<String> = setup.filter(|sql| !sql.starts_with("DELETE")).map(|sql| sql + ";").collect();
     for position in (0..SESSIONS).filter(|position| schedule.uses(*position)) {
@@ -24,11 +25,15 @@ pub fn script(schedule: &Schedule, history: &History) -> String {
         setup.extend((session.protocol != Protocol::Simple).then_some(session.protocol.comment()));
         lines.extend((!setup.is_empty()).then(|| format!("{}: {setup}", position + 1)));
     }
+    lines.extend(variant.has_other_plans().then(|| format!("-- the reference has {:?}", variant.plans)));
     // A statement that has ended the comparison has no time of its own for that.
     let end_of = |event: &Event| event.finished_at.unwrap_or(history.events.len() - 1);
     for event in &history.events {
         let outcome = if end_of(event) > event.time { "waits".to_owned() } else { outcomes(event) };
         lines.push(format!("{}: {};  -- {outcome}", event.session + 1, event.statement));
+        if variant.restarted_steps.contains(&event.step) {
+            lines.push("   -- the reference restarts this statement".to_owned());
+        }
         for resumed in history.events[..event.time].iter().filter(|earlier| end_of(earlier) == event.time) {
             lines.push(format!("   -- session {}: {}", resumed.session + 1, outcomes(resumed)));
         }
@@ -48,6 +53,7 @@ fn outcomes(event: &Event) -> String {
 /// Counts by topic and name.
 #[derive(Default)]
 pub struct Statistics {
+    schedules: u64,
     counts: BTreeMap<&'static str, BTreeMap<String, u64>>,
 }
 
@@ -56,23 +62,31 @@ impl Statistics {
         *self.counts.entry(topic).or_default().entry(name.to_owned()).or_default() += 1;
     }
 
-    fn schedules(&self, name: &str) -> u64 {
-        self.counts.get("schedules").and_then(|counts| counts.get(name)).copied().unwrap_or(0)
+    fn total(&self, topic: &str) -> u64 {
+        self.counts.get(topic).map_or(0, |counts| counts.values().sum())
     }
 
     /// Returns the percentage of the schedules that had a wait and were compared to their end.
     pub fn useful_percentage(&self) -> u64 {
-        100 * self.schedules("complete, with a wait") / self.schedules("all").max(1)
+        let useful = self.counts.get("schedules").and_then(|counts| counts.get("complete, with a wait"));
+        100 * useful.copied().unwrap_or(0) / self.schedules.max(1)
+    }
+
+    /// Returns the totals in one line.
+    pub fn totals(&self) -> String {
+        let totals =
+            ["statements", "waits", "cut short", "failures"].map(|topic| format!("{} {topic}", self.total(topic)));
+        format!("{} schedules, {}", self.schedules, totals.join(", "))
     }
 
     pub fn add(&mut self, features: &[Feature], run: &Run) {
         let history = &run.history;
         let waits: Vec<&Event> = history.events.iter().filter(|event| event.has_waited()).collect();
-        self.count("schedules", "all");
+        self.schedules += 1;
         let rechecks = waits.iter().filter(|waiter| has_rechecked(history, waiter));
         let shapes: BTreeSet<&str> = rechecks.flat_map(|waiter| shapes_of(&waiter.statement)).collect();
         shapes.iter().for_each(|shape| self.count(RECHECKS, shape));
-        if run.needs_other_plans {
+        if run.variant.has_other_plans() {
             self.count("tolerated", "other plans of the reference");
         }
         match &run.stop {
@@ -126,6 +140,7 @@ fn shapes_of(statement: &Statement) -> impl Iterator<Item = &'static str> + use<
 
 impl fmt::Display for Statistics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "totals: {}", self.totals())?;
         for (topic, counts) in &self.counts {
             let counts: Vec<String> = counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
             let separator = if counts.iter().any(|count| count.len() > MAX_INLINE_LENGTH) { "\n  " } else { "; " };

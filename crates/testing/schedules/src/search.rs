@@ -1,25 +1,30 @@
-//! Starts the servers, compares the schedules of many seeds, and reports the failures.
+//! Compares the schedules of many seeds, and reports the failures.
 
 use crate::draw::{SEEDS_PER_SCHEMA, draw};
-use crate::history::{Layout, Mismatch};
+use crate::history::{Event, Layout, Mismatch};
 use crate::reduce::reduce;
 use crate::report::{Statistics, script};
 use crate::run::{Run, Runner};
-use crate::schedule::Schedule;
-use atoll_e2e::cluster::Cluster;
+use crate::schedule::{Schedule, Step};
+use crate::testbed::Testbed;
 use atoll_e2e::rng::Rng;
-use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-/// How long an unexpected wait must last to be a failure. A reduction does not confirm it again.
+/// How long an unexpected wait must last to be a failure. The steps of a reduction do not confirm it again.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long one failure is reduced.
 const REDUCTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How many runs a failure gets to recur. It is not reduced unless it does.
+const MAX_REPLAYS: usize = 3;
+
+/// The interval at which a long search prints its totals.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(120);
 
 /// A search of the fixed seeds fails if a smaller share of its schedules has a wait and is compared to the end.
 const MIN_USEFUL_PERCENTAGE: u64 = 30;
@@ -96,69 +101,62 @@ fn variable<T: FromStr>(name: &str) -> Option<T> {
 /// If a script or a schedule fails, or too few schedules test anything.
 pub fn search(layout: Layout, fixed_seeds: Range<u64>) {
     let options = Options::read(fixed_seeds);
-    // Autovacuum would take table locks, and change the plans at unpredictable times.
-    let reference = PostgreSql::start_with(&["deadlock_timeout=1h", "autovacuum=off"]);
-    let search_on = |nodes: &[&dyn Server]| search_with(&mut Runner::new(layout, &reference, nodes), layout, &options);
-    let search_on_cluster = |cluster: Cluster| search_on(&[cluster.node(1), cluster.node(2), cluster.node(3)]);
-    match layout {
-        Layout::Standalone => search_on(&[&Atoll::start()]),
-        Layout::DefaultTables => search_on_cluster(Cluster::start(3)),
-        Layout::SpreadTables => search_on_cluster(Cluster::start_spread(3)),
-        Layout::Postgres => {
-            search_on(&[&PostgreSql::start_with(&["enable_bitmapscan=off", "random_page_cost=40", "autovacuum=off"])]);
-        }
-    }
-}
-
-/// Returns the paths of the scripts that fail.
-fn compare_scripts(runner: &mut Runner, layout: Layout, scripts: &[PathBuf]) -> Vec<String> {
-    let mut failures = Vec::new();
-    for path in scripts {
-        let name = path.display();
-        let text = std::fs::read_to_string(path).unwrap_or_else(|error| panic!("could not read {name}: {error}"));
-        if let Err(Mismatch { kind, detail }) = runner.compare_script(&text, WAIT_TIMEOUT) {
-            println!("{layout:?} fails for {name}. {kind}\n{detail}\n");
-            assert!(!runner.is_broken(), "a session cannot be used after {name}");
-            failures.push(name.to_string());
-        }
-    }
-    failures
-}
-
-fn search_with(runner: &mut Runner, layout: Layout, options: &Options) {
-    let failed_scripts = compare_scripts(runner, layout, &options.scripts);
+    let mut testbed = Testbed::start(layout);
+    let failed_scripts = compare_scripts(&mut testbed, layout, &options.scripts);
     let started = Instant::now();
+    let mut reported_at = started;
     let mut statistics = Statistics::default();
     let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let has_time = |_: &u64| options.duration.is_none_or(|duration| started.elapsed() < duration);
     for seed in options.seeds.clone().take_while(has_time) {
         let (mut schedule, features) = draw(seed);
         schedule.sessions.iter_mut().for_each(|session| session.settings.extend_from_slice(&options.forced_settings));
-        let run = runner.compare_with_any_plans(&schedule, WAIT_TIMEOUT);
+        let comparison = |runner: &mut Runner| runner.compare_with_any_plans(&schedule, WAIT_TIMEOUT);
+        let run = testbed.compare(&format!("seed {seed}"), comparison, Run::failure);
         statistics.add(&features, &run);
         if options.is_replay {
-            println!("{}\n", script(&schedule, &run.history));
+            println!("{}\n", script(&schedule, &run));
         }
-        let Some(Mismatch { kind, .. }) = run.failure() else { continue };
+        if reported_at.elapsed() > PROGRESS_INTERVAL {
+            println!("{layout:?} so far: {}", statistics.totals());
+            reported_at = Instant::now();
+        }
+        let Some(Mismatch { kind, detail }) = run.failure() else { continue };
         let seeds = failures.entry(kind.clone()).or_default();
         seeds.push(seed);
-        if runner.is_broken() || options.reductions_per_kind.is_none_or(|limit| seeds.len() <= limit) {
-            println!("{layout:?} fails for seed {seed}. {}", describe_reduced(runner, schedule, run));
-            println!(
-                "Replay: ATOLL_SCHEDULE_SEED={seed} scripts/test --no-install --test schedules {}\n",
-                test(layout)
-            );
+        if options.reductions_per_kind.is_some_and(|limit| seeds.len() > limit) {
+            println!("{layout:?} does not reduce seed {seed}. {kind}\n{detail}\n");
+            continue;
         }
-        if runner.is_broken() || options.reductions_per_kind.is_none() {
+        println!("{layout:?} fails for seed {seed}. {}", describe_reduced(&mut testbed.runner, &schedule, &run));
+        println!("Replay: ATOLL_SCHEDULE_SEED={seed} scripts/test --no-install --test schedules {}\n", test(layout));
+        if options.reductions_per_kind.is_none() {
             break;
         }
+        testbed.runner.check_connections();
     }
-    println!("{layout:?}, from seed {}, in {:.1?}\n{statistics}", options.seeds.start, started.elapsed());
+    println!("{layout:?}, from seed {}, in {:.1?}", options.seeds.start, started.elapsed());
+    println!("{statistics}repeated after a disruption: {}\n", testbed.repetitions);
     let failures: Vec<String> = failures.iter().map(|(kind, seeds)| format!("{kind}: seeds {seeds:?}")).collect();
     assert!(failures.is_empty(), "the schedules have failed:\n{}", failures.join("\n"));
     assert!(failed_scripts.is_empty(), "the scripts have failed:\n{}", failed_scripts.join("\n"));
     let has_fixed_seeds = !options.is_replay && options.duration.is_none();
     assert!(!has_fixed_seeds || statistics.useful_percentage() >= MIN_USEFUL_PERCENTAGE, "too few schedules wait");
+}
+
+/// Returns the paths of the scripts that fail.
+fn compare_scripts(testbed: &mut Testbed, layout: Layout, scripts: &[PathBuf]) -> Vec<String> {
+    let mut failures = Vec::new();
+    for path in scripts {
+        let name = path.display().to_string();
+        let text = std::fs::read_to_string(path).unwrap_or_else(|error| panic!("could not read {name}: {error}"));
+        let comparison = |runner: &mut Runner| runner.compare_script(&text, WAIT_TIMEOUT).err();
+        if let Some(Mismatch { kind, detail }) = testbed.compare(&name, comparison, Option::as_ref) {
+            println!("{layout:?} fails for {name}. {kind}\n{detail}\n");
+            failures.push(name);
+        }
+    }
+    failures
 }
 
 /// Returns the name of a layout's test.
@@ -172,20 +170,39 @@ fn test(layout: Layout) -> &'static str {
 }
 
 /// Reduces a failed schedule, and returns its mismatch and its script.
-fn describe_reduced(runner: &mut Runner, schedule: Schedule, mut run: Run) -> String {
+fn describe_reduced(runner: &mut Runner, schedule: &Schedule, run: &Run) -> String {
+    let fails_alike = |other: &Run| kind_of(other) == kind_of(run);
+    let replay = |runner: &mut Runner, schedule: &Schedule| {
+        let attempt = |_: usize| (!runner.is_broken()).then(|| runner.compare_with_any_plans(schedule, WAIT_TIMEOUT));
+        (0..MAX_REPLAYS).map_while(attempt).find(fails_alike)
+    };
+    let shortened = Schedule { steps: sent_steps(run), ..schedule.clone() };
+    if replay(runner, &shortened).is_none() {
+        return format!("{}-- The failure has not recurred, so it is not reduced.\n", describe(schedule, run));
+    }
     let started = Instant::now();
-    let kind_of = |run: &Run| run.failure().map(|mismatch| mismatch.kind.clone());
-    let schedule = reduce(schedule, |candidate| {
-        if runner.is_broken() || started.elapsed() > REDUCTION_TIMEOUT {
-            return false;
-        }
-        let candidate_run = runner.compare(candidate, Duration::ZERO);
-        let fails_alike = kind_of(&candidate_run) == kind_of(&run);
-        if fails_alike {
-            run = candidate_run;
-        }
-        fails_alike
+    let reduced = reduce(shortened, |candidate| {
+        let may_continue = !runner.is_broken() && started.elapsed() < REDUCTION_TIMEOUT;
+        may_continue && fails_alike(&runner.compare(candidate, Duration::ZERO))
     });
+    // A step of the reduction can have mistaken a brief wait or an effect of the plan for the failure.
+    match replay(runner, &reduced) {
+        Some(reduced_run) => describe(&reduced, &reduced_run),
+        None => format!("{}-- The reduced schedule does not fail reliably.\n", describe(schedule, run)),
+    }
+}
+
+/// Returns the steps that a run has sent, in that order.
+fn sent_steps(run: &Run) -> Vec<Step> {
+    let step_of = |event: &Event| Step { session: event.session, statement: event.statement.clone() };
+    run.history.events.iter().map(step_of).collect()
+}
+
+fn kind_of(run: &Run) -> Option<&str> {
+    run.failure().map(|mismatch| mismatch.kind.as_str())
+}
+
+fn describe(schedule: &Schedule, run: &Run) -> String {
     let Mismatch { kind, detail } = run.failure().expect("the run should have failed");
-    format!("{kind}\n{detail}\n\n{}\n", script(&schedule, &run.history))
+    format!("{kind}\n{detail}\n\n{}\n", script(schedule, run))
 }

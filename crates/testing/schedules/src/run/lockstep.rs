@@ -24,8 +24,8 @@ use std::time::Duration;
 /// How long an unexpected wait must last before it is compared with the documented differences.
 const SHORT_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The pause before a delayed step.
-const DELAY: Duration = Duration::from_millis(500);
+/// The time that a variant gives the subject to finish its rollbacks.
+const ROLLBACK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a comparison has ended early.
 #[derive(Debug)]
@@ -74,6 +74,10 @@ impl Lockstep<'_> {
 
     fn unfinished(&self) -> impl Iterator<Item = &Event> {
         self.history.events.iter().filter(|event| event.finished_at.is_none())
+    }
+
+    fn case(&self, time: usize) -> Case<'_> {
+        Case { layout: self.layout, schedule: self.schedule, history: &self.history, event: &self.history.events[time] }
     }
 
     /// Returns false if a step must be skipped.
@@ -140,8 +144,8 @@ impl Lockstep<'_> {
         let sql = statement.to_string();
         let is_ordered = statement.is_ordered();
         let protocol = self.schedule.sessions[session].protocol;
-        if self.variant.delayed_steps.contains(&step) {
-            std::thread::sleep(DELAY);
+        if self.variant.awaits_rollbacks && differences::LATE_RELEASE.applies_to(&self.case(now)) {
+            std::thread::sleep(ROLLBACK_PAUSE);
         }
         self.subject.send(session, Request { sql: sql.clone(), protocol, is_ordered });
         let reference_sql = match statement {
@@ -207,13 +211,18 @@ impl Lockstep<'_> {
     }
 
     fn follow_deadlock_victim(&mut self, deadlocked: &BTreeSet<usize>) -> Result<(), Stop> {
-        let is_victim = |event: &&mut Event| {
+        let is_victim = |event: &Event| {
             event.reference.is_none() && deadlocked.contains(&event.session) && event.subject_error() == Some("40P01")
         };
-        let Some(victim) = self.history.events.iter_mut().find(is_victim) else {
+        if !self.history.events.iter().any(is_victim) {
             self.compare()?;
+            // A statement of the subject may still be on its way to the lock that closes the cycle.
+            self.wait_for_subject(BTreeSet::new(), self.wait_timeout)?;
+        }
+        let Some(time) = self.history.events.iter().position(is_victim) else {
             return Err(Mismatch::new("only the reference has a deadlock", format!("sessions {deadlocked:?}")).into());
         };
+        let victim = &mut self.history.events[time];
         self.reference.cancel(victim.session)?;
         victim.reference = victim.subject.clone();
         Ok(())
@@ -267,6 +276,10 @@ impl Lockstep<'_> {
             }
             if self.history.events[time].subject.is_none() && matches!(self.judge(time), Err(Stop::Failure(_))) {
                 self.wait_for_subject(self.reference.running(), self.wait_timeout)?;
+                if self.follow_serialization_failure()? {
+                    self.wait()?;
+                    return self.compare();
+                }
             }
             let difference = self.judge(time)?;
             let event = &mut self.history.events[time];
@@ -293,8 +306,7 @@ impl Lockstep<'_> {
         if is_legal && !is_internal_error {
             return Ok(None);
         }
-        let case = Case { layout: self.layout, schedule: self.schedule, history: &self.history, event };
-        match differences::find(&case).filter(|_| !is_internal_error) {
+        match differences::find(&self.case(time)).filter(|_| !is_internal_error) {
             Some(difference) if difference.is_harmless => Ok(Some(difference)),
             Some(difference) => Err(Stop::Documented(difference)),
             None => Err(Stop::Failure(Mismatch::between(

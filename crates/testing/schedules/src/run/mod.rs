@@ -10,7 +10,7 @@ mod variants;
 pub use lockstep::Stop;
 
 use crate::differences::Difference;
-use crate::history::{History, Layout, Mismatch, Outcome};
+use crate::history::{FinalRows, History, INTERNAL_ERROR, Layout, Mismatch, Outcome};
 use crate::schedule::columns::fill;
 use crate::schedule::schema::{DROP_TABLES, PRELUDE, Schema};
 use crate::schedule::statement::{Ddl, Statement};
@@ -21,6 +21,12 @@ use sessions::Sessions;
 use std::time::Duration;
 use variants::Variant;
 
+/// How often the mismatch of one run may be explained by another run that has a new one.
+const MAX_EXPLANATIONS: usize = 8;
+
+/// A statement waits while the following steps run, which on a loaded machine can exceed Atoll's default.
+const LONG_LOCK_TIMEOUT: &str = "SET lock_timeout = '10min'; ";
+
 /// The result of comparing a schedule.
 #[derive(Debug)]
 pub struct Run {
@@ -29,8 +35,7 @@ pub struct Run {
     pub tolerated: Vec<&'static Difference>,
     /// `None` if the servers have agreed to the end.
     pub stop: Option<Stop>,
-    /// True if the servers have agreed only when the reference had other plans.
-    pub needs_other_plans: bool,
+    pub variant: Variant,
     /// True if the run has failed only because the reference has behaved differently.
     is_disagreement: bool,
 }
@@ -71,21 +76,21 @@ impl Runner {
         self.is_broken
     }
 
+    /// Finds out whether a failure has cost the subject one of its connections.
+    pub fn check_connections(&mut self) {
+        self.is_broken = self.is_broken || !self.subject.responds();
+    }
+
     /// Compares a schedule, and then the variants that the documented differences permit.
     ///
     /// An unexpected wait is a failure once it has lasted for `wait_timeout`.
     pub fn compare(&mut self, schedule: &Schedule, wait_timeout: Duration) -> Run {
-        let run = self.run(schedule, &Variant::default(), wait_timeout);
-        let variants =
-            if run.is_disagreement { Variant::documented(self.layout, schedule, &run.history) } else { Vec::new() };
-        self.find_agreement(schedule, &run, &variants, wait_timeout).unwrap_or(run)
+        self.compare_variants(schedule, wait_timeout, |_| Vec::new())
     }
 
     /// Like [`Runner::compare`], but the reference can also use other plans.
     pub fn compare_with_any_plans(&mut self, schedule: &Schedule, wait_timeout: Duration) -> Run {
-        let run = self.compare(schedule, wait_timeout);
-        let other = self.find_agreement(schedule, &run, &Variant::other_plans(), wait_timeout);
-        other.map_or(run, |other| Run { needs_other_plans: true, ..other })
+        self.compare_variants(schedule, wait_timeout, Variant::with_other_plans)
     }
 
     /// Compares a fixed script.
@@ -96,22 +101,48 @@ impl Runner {
         check_defects().and(result).and(rolled_back)
     }
 
-    /// Returns the first variant's run that resolves the disagreement of an earlier one.
-    fn find_agreement(
+    /// Returns the first run that has no disagreement, or one that no variant explains.
+    fn compare_variants(
         &mut self,
         schedule: &Schedule,
-        earlier: &Run,
+        wait_timeout: Duration,
+        further_variants: fn(&Variant) -> Vec<Variant>,
+    ) -> Run {
+        let mut run = self.run(schedule, &Variant::default(), wait_timeout);
+        for _ in 0..MAX_EXPLANATIONS {
+            if self.is_broken || !run.is_disagreement {
+                break;
+            }
+            if let Some(variant) = run.variant.with_pauses(self.layout, schedule, &run.history) {
+                run = self.run(schedule, &variant, wait_timeout);
+                continue;
+            }
+            let mut variants = run.variant.with_other_restarts(self.layout, schedule, &run.history);
+            variants.extend(further_variants(&run.variant));
+            let Some(next) = self.find_explanation(schedule, &run.history, &variants, wait_timeout) else { break };
+            run = next;
+        }
+        run
+    }
+
+    /// Returns the first variant's run that explains a disagreement. It can have another one, at a later statement or
+    /// because the subject has chosen another plan. A run that fails in a worse way is returned too.
+    ///
+    /// A run that merely passes explains nothing. A bug that depends on timing would be forgiven for not recurring.
+    fn find_explanation(
+        &mut self,
+        schedule: &Schedule,
+        earlier: &History,
         variants: &[Variant],
         wait_timeout: Duration,
     ) -> Option<Run> {
         for variant in variants {
-            if self.is_broken || !earlier.is_disagreement {
+            if self.is_broken {
                 break;
             }
             let run = self.run(schedule, variant, wait_timeout);
-            // Otherwise a bug that depends on timing would be forgiven for not happening again.
-            let is_repeated = !variant.delayed_steps.is_empty() || run.history.repeats(&earlier.history);
-            if run.failure().is_none() && is_repeated {
+            let is_final = if run.failure().is_some() { !run.is_disagreement } else { run.history.repeats(earlier) };
+            if is_final || run.history.explains(earlier) {
                 return Some(run);
             }
         }
@@ -149,12 +180,12 @@ impl Runner {
             result = Err(defect.into());
             is_disagreement = false;
         }
-        Run { history, tolerated, stop: result.err(), needs_other_plans: false, is_disagreement }
+        Run { history, tolerated, stop: result.err(), variant: variant.clone(), is_disagreement }
     }
 
     fn roll_back(&mut self) -> Result<(), Mismatch> {
         let result = self.reference.roll_back().and_then(|()| self.subject.roll_back());
-        self.is_broken = result.is_err();
+        self.is_broken = result.is_err() || self.subject.has_hung();
         result
     }
 
@@ -169,25 +200,29 @@ impl Runner {
         self.installed = Some(schema.clone());
         // No result may depend on the order in which the rows are stored.
         let reversed: Vec<_> = schedule.rows.iter().rev().cloned().collect();
-        let reference_rows = if variant.reverses_reference_rows { &reversed } else { &schedule.rows };
+        let reference_rows = if variant.plans.reverses_rows { &reversed } else { &schedule.rows };
         self.reference.execute(&schema.load(reference_rows))?;
         self.subject.execute(&schema.load(&reversed))?;
 
         for position in (0..SESSIONS).filter(|position| schedule.uses(*position)) {
             let session = &schedule.sessions[position];
             let context = session.context_sql();
-            self.reference.set_up(position, &format!("{}{context}", variant.reference_settings))?;
-            self.subject.set_up(position, &format!("{}{context}", session.settings_sql()))?;
+            self.reference.set_up(position, &format!("{}{context}", variant.plans.settings))?;
+            self.subject.set_up(position, &format!("{LONG_LOCK_TIMEOUT}{}{context}", session.settings_sql()))?;
         }
         Ok(())
     }
 
     fn compare_final_rows(&mut self, schema: &Schema, history: &mut History, has_raced: bool) -> Result<(), Stop> {
-        for table in schema.table_names() {
-            let sql = format!("SELECT * FROM {table}");
-            let rows = self.subject.observe(&sql);
-            let result = self.compare_result("the final rows", &sql, &rows);
-            history.final_rows.push((sql, rows));
+        let queries = schema.table_names().into_iter().map(|table| format!("SELECT * FROM {table}"));
+        let read = |sql: String| FinalRows {
+            reference: self.reference.observe(&sql),
+            subject: self.subject.observe(&sql),
+            sql,
+        };
+        history.final_rows = queries.map(read).collect();
+        for FinalRows { sql, reference, subject } in &history.final_rows {
+            let result = compare_rows("the final rows", sql, reference, subject);
             result.map_err(|mismatch| if has_raced { Stop::Undetermined } else { Stop::Failure(mismatch) })?;
         }
         Ok(())
@@ -196,20 +231,10 @@ impl Runner {
     fn check_indexes_and_order(&mut self, schedule: &Schedule, history: &History) -> Result<(), Mismatch> {
         for query in index_queries(schedule, history) {
             let sql = format!("SET LOCAL enable_seqscan = off; {query}");
-            let rows = self.subject.observe(&sql);
-            self.compare_result("the rows of an index", &sql, &rows)?;
+            compare_rows("the rows of an index", &sql, &self.reference.observe(&sql), &self.subject.observe(&sql))?;
         }
         if serial::applies(history) {
             serial::check(&mut self.reference, schedule, history)?;
-        }
-        Ok(())
-    }
-
-    /// Runs a query on the reference, and compares it with the subject's result.
-    fn compare_result(&mut self, context: &str, sql: &str, subject: &Outcome) -> Result<(), Mismatch> {
-        let reference = self.reference.observe(sql);
-        if reference.sqlstate().is_some() || !reference.agrees_with(subject) {
-            return Err(Mismatch::between(context, sql, Some(&reference), Some(subject)));
         }
         Ok(())
     }
@@ -227,10 +252,18 @@ impl Runner {
     }
 }
 
+/// Compares the results of a query that must succeed.
+fn compare_rows(context: &str, sql: &str, reference: &Outcome, subject: &Outcome) -> Result<(), Mismatch> {
+    if reference.sqlstate().is_some() || !reference.agrees_with(subject) {
+        return Err(Mismatch::between(context, sql, Some(reference), Some(subject)));
+    }
+    Ok(())
+}
+
 /// Fails if the subject has had an internal error or a panic, even one that no client has seen.
 fn check_defects() -> Result<(), Mismatch> {
     let defects = atoll_e2e::defects::take().expect("the file of defects should be readable");
-    if defects.is_empty() { Ok(()) } else { Err(Mismatch::new("an internal error", defects.join("\n"))) }
+    if defects.is_empty() { Ok(()) } else { Err(Mismatch::new(INTERNAL_ERROR, defects.join("\n"))) }
 }
 
 /// Returns a query for each index of a table that the history may have changed.

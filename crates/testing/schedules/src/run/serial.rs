@@ -47,9 +47,10 @@ impl Replay<'_> {
     /// Returns true if the remaining transactions can follow those that have run.
     fn finds_order(&mut self, remaining: &[usize]) -> Result<bool, Mismatch> {
         if remaining.is_empty() {
-            return Ok(self.history.final_rows.iter().all(|(sql, rows)| self.reference.observe(sql).agrees_with(rows)));
+            let mut tables = self.history.final_rows.iter();
+            return Ok(tables.all(|rows| self.reference.observe(&rows.sql).agrees_with(&rows.subject)));
         }
-        let tables = self.history.final_rows.iter().map(|(sql, _)| format!("{:?}", self.reference.observe(sql)));
+        let tables = self.history.final_rows.iter().map(|rows| format!("{:?}", self.reference.observe(&rows.sql)));
         let rows: String = tables.collect();
         if !self.visited.insert((remaining.to_vec(), rows)) {
             return Ok(false);

@@ -144,6 +144,11 @@ impl Sessions {
         }
     }
 
+    /// Returns true if all connections work. No statement may be running.
+    pub fn responds(&mut self) -> bool {
+        self.observe("SELECT 1").sqlstate().is_none() && (0..SESSIONS).all(|session| self.set_up(session, "").is_ok())
+    }
+
     /// Cancels a waiting statement, and discards its error.
     pub fn cancel(&mut self, session: usize) -> Result<(), Mismatch> {
         self.observe(&format!("SELECT pg_cancel_backend({})", self.connections[session].process_id));

@@ -3,58 +3,84 @@
 use crate::differences::{self, Case, Difference};
 use crate::history::{History, Layout};
 use crate::schedule::Schedule;
+use std::collections::BTreeSet;
 
-/// Settings that give the reference other plans, each with whether it also gets its rows in reverse order. The
-/// generator avoids the known ways in which results depend on those, so this is rarely needed.
-const OTHER_PLANS: [(&str, bool); 3] = [
-    ("", true),
-    ("SET enable_indexscan = off; SET enable_bitmapscan = off; SET enable_nestloop = off; ", true),
-    ("SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off; ", false),
+/// The number of statements whose restarts are tried in all combinations.
+const MAX_RESTARTABLE_STEPS: usize = 5;
+
+/// What determines the plans of the reference.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Plans {
+    /// Statements for each session.
+    pub settings: &'static str,
+    pub reverses_rows: bool,
+}
+
+/// The generator avoids the known ways in which results depend on the plan, so only the first entry is often needed.
+const PLANS: [Plans; 4] = [
+    Plans { settings: "", reverses_rows: false },
+    Plans { settings: "", reverses_rows: true },
+    Plans {
+        settings: "SET enable_indexscan = off; SET enable_bitmapscan = off; SET enable_nestloop = off; ",
+        reverses_rows: true,
+    },
+    Plans {
+        settings: "SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off; ",
+        reverses_rows: false,
+    },
 ];
 
 /// How a run differs from the first one.
 #[derive(Clone, Debug, Default)]
 pub struct Variant {
     /// The steps that the reference starts again after their waits.
-    pub restarted_steps: Vec<usize>,
-    /// The steps before which the subject gets time to finish its rollbacks.
-    pub delayed_steps: Vec<usize>,
-    /// Statements for each session of the reference.
-    pub reference_settings: &'static str,
-    pub reverses_reference_rows: bool,
+    pub restarted_steps: BTreeSet<usize>,
+    /// True if the subject gets time to finish its rollbacks before a statement that does not wait for locks.
+    pub awaits_rollbacks: bool,
+    pub plans: Plans,
 }
 
 impl Variant {
-    /// Returns the variants that the documented differences permit after a history.
-    pub fn documented(layout: Layout, schedule: &Schedule, history: &History) -> Vec<Variant> {
-        let steps_with = |difference: &Difference| -> Vec<usize> {
-            let cases = history.events.iter().map(|event| Case { layout, schedule, history, event });
-            cases.filter(|case| difference.applies_to(case)).map(|case| case.event.step).collect()
-        };
-        let restartable = steps_with(&differences::RESTART);
-        let delayed_steps = steps_with(&differences::LATE_RELEASE);
-        let first_subset = u32::from(delayed_steps.is_empty());
+    /// Returns the variant that awaits rollbacks, if that can change a history.
+    pub fn with_pauses(&self, layout: Layout, schedule: &Schedule, history: &History) -> Option<Variant> {
+        let steps = steps_with(&differences::LATE_RELEASE, layout, schedule, history);
+        (!self.awaits_rollbacks && !steps.is_empty()).then(|| Variant { awaits_rollbacks: true, ..self.clone() })
+    }
+
+    /// Returns the variants in which the reference restarts other statements of a history.
+    pub fn with_other_restarts(&self, layout: Layout, schedule: &Schedule, history: &History) -> Vec<Variant> {
+        let mut restartable = steps_with(&differences::RESTART, layout, schedule, history);
+        // The latest statement is the most likely cause of a mismatch.
+        restartable.reverse();
+        restartable.truncate(MAX_RESTARTABLE_STEPS);
         let variant = |subset: u32| {
             let steps = restartable.iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1);
-            let restarted_steps = steps.map(|(_, step)| *step).collect();
-            Variant { restarted_steps, delayed_steps: delayed_steps.clone(), ..Variant::default() }
+            let toggled: BTreeSet<usize> = steps.map(|(_, step)| *step).collect();
+            Variant { restarted_steps: &self.restarted_steps ^ &toggled, ..self.clone() }
         };
-        (first_subset..1_u32 << restartable.len()).map(variant).collect()
+        (1..1_u32 << restartable.len()).map(variant).collect()
     }
 
     /// Returns the variants in which the reference has other plans.
-    pub fn other_plans() -> [Variant; 3] {
-        OTHER_PLANS.map(|(reference_settings, reverses_reference_rows)| Variant {
-            reference_settings,
-            reverses_reference_rows,
-            ..Variant::default()
-        })
+    pub fn with_other_plans(&self) -> Vec<Variant> {
+        let others = PLANS.into_iter().filter(|plans| *plans != self.plans);
+        others.map(|plans| Variant { plans, ..self.clone() }).collect()
+    }
+
+    pub fn has_other_plans(&self) -> bool {
+        self.plans != Plans::default()
     }
 
     /// Returns the documented differences on which the variant relies.
     pub fn differences(&self) -> impl Iterator<Item = &'static Difference> + use<> {
         let restart = (!self.restarted_steps.is_empty()).then_some(&differences::RESTART);
-        let late_release = (!self.delayed_steps.is_empty()).then_some(&differences::LATE_RELEASE);
+        let late_release = self.awaits_rollbacks.then_some(&differences::LATE_RELEASE);
         restart.into_iter().chain(late_release)
     }
+}
+
+/// Returns the steps of a history that meet the conditions of a difference.
+fn steps_with(difference: &Difference, layout: Layout, schedule: &Schedule, history: &History) -> Vec<usize> {
+    let cases = history.events.iter().map(|event| Case { layout, schedule, history, event });
+    cases.filter(|case| difference.applies_to(case)).map(|case| case.event.step).collect()
 }
