@@ -12,6 +12,7 @@ mod leaderless;
 mod member;
 mod member_keys;
 mod physical;
+mod purge_tickets;
 mod ranges;
 mod reads;
 mod segments;
@@ -20,6 +21,7 @@ mod vectors;
 mod views;
 
 use self::member::Members;
+use self::purge_tickets::PurgeTickets;
 use self::ranges::SequenceScan;
 use self::segments::ReplicaSegments;
 use self::storage::SiteStorage;
@@ -85,6 +87,7 @@ pub struct EmbeddedEngine {
     /// [`EmbeddedEngine::mark_leaderless_replicas_stale`].
     stale_mark: AtomicU64,
     members: Members,
+    purge_tickets: PurgeTickets,
 }
 
 impl EmbeddedEngine {
@@ -120,6 +123,7 @@ impl EmbeddedEngine {
             is_offline: AtomicBool::new(false),
             stale_mark,
             members: Members::new(storage.clone()),
+            purge_tickets: PurgeTickets::default(),
             storage,
         }))
     }
@@ -186,6 +190,25 @@ impl EmbeddedEngine {
             return Err(Error::new(ErrorKind::SiteUnavailable, message));
         }
         Ok(())
+    }
+
+    /// Returns the ticket for [`EmbeddedEngine::purge`], which is valid until the next purge of the replica begins.
+    pub(crate) fn begin_purge(&self, site: SiteId, fragment: FragmentId) -> u64 {
+        self.purge_tickets.issue((site, fragment))
+    }
+
+    /// Like [`Site::purge`], but fails if the ticket is no longer valid.
+    pub(crate) async fn purge(&self, site: SiteId, fragment: FragmentId, ticket: u64, epoch: u64) -> Result<()> {
+        let purge = async {
+            // A node log goes first. Without the log table beside it, one that was never used would look valid.
+            self.members.purge_member(site, fragment, epoch).await?;
+            let space = self.storage.space(site)?;
+            self.storage.store.purge_fragment(&space, fragment.0, epoch).await?;
+            self.storage.store.reset_size(&space, fragment.0);
+            self.storage.codecs.write().retain(|_, codec| codec.table().fragment_position(fragment).is_none());
+            Ok(())
+        };
+        self.purge_tickets.redeem((site, fragment), ticket, purge).await
     }
 
     fn begin(self: &Arc<Self>, options: BranchOptions, epoch: u64) -> Arc<dyn Branch> {
@@ -275,13 +298,8 @@ impl Site for EmbeddedSite {
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
-        // A node log goes first. Without the log table beside it, one that was never used would look valid.
-        self.engine.members.purge_member(self.id, fragment, self.epoch).await?;
-        let space = self.engine.storage.space(self.id)?;
-        self.engine.storage.store.purge_fragment(&space, fragment.0, self.epoch).await?;
-        self.engine.storage.store.reset_size(&space, fragment.0);
-        self.engine.storage.codecs.write().retain(|_, codec| codec.table().fragment_position(fragment).is_none());
-        Ok(())
+        let ticket = self.engine.begin_purge(self.id, fragment);
+        self.engine.purge(self.id, fragment, ticket, self.epoch).await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {

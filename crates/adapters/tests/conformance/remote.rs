@@ -90,6 +90,10 @@ impl SiteHost for TestSiteHost {
         self.0.site_for_epoch(id, epoch)
     }
 
+    fn embedded_engine(&self) -> Option<Arc<EmbeddedEngine>> {
+        Some(self.0.clone())
+    }
+
     /// Rejects every query. The query executor belongs to another layer and is tested with complete nodes.
     async fn query(&self, _: &Arc<dyn Branch>, _: SiteQuery) -> Result<BatchStream> {
         Err(Error::unsupported("queries"))
@@ -112,6 +116,10 @@ impl SiteHost for PausedHost {
 
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         self.sites.site(id, epoch)
+    }
+
+    fn embedded_engine(&self) -> Option<Arc<EmbeddedEngine>> {
+        self.sites.embedded_engine()
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {

@@ -1,7 +1,10 @@
 //! Purges the rows of replicas that are no longer in the catalog, once no transaction can read them.
 //!
-//! Invariant: a replica stays in the durable purge list from the commit that drops it until its rows are deleted, so a
-//! crash leaks nothing. IDs are never reused, so purging twice is harmless.
+//! Invariants:
+//! - A replica stays in the durable purge list from the commit that drops it until its rows are deleted, so a crash
+//!   leaks nothing. The fragment cannot return to the site meanwhile, so purging twice is harmless.
+//! - An earlier attempt has no effect once the fragment can return. A deposed coordinator sends no request, and sites
+//!   reject a delayed one. Test: `late_purge_spares_a_fragment_that_has_moved_back`.
 
 use crate::cluster::term::NodeRequest;
 use crate::metadata::persist::{self, PURGES, Purge};
@@ -15,7 +18,10 @@ use atoll_ports::pacing::Pacer;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::task::{self, delay_point};
 use atoll_ports::ticks;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -72,8 +78,7 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
         );
         let started_at = Instant::now();
         // A site that is down does not prevent purging on the other sites.
-        let purge_replica = async { node.sites.get_or_open_dropped(site)?.purge(fragment).await };
-        match purge_replica.await {
+        match purge_replica(node, (site, fragment)).await {
             Ok(()) => {
                 purged_replicas.push((site, fragment));
                 // A pause within a fragment would keep the followers of a group from applying its log.
@@ -96,6 +101,19 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
     let catalog_lock = node.catalog.lock().await?;
     // Use a separate task, so that all nodes are notified even if this node steps down as the coordinator.
     task::spawn(record_purged(node.clone(), purged_replicas, catalog_lock)).result().await.and(outcome)
+}
+
+/// Purges a replica, but stops at the first step at which this node has no lease. External databases have no epochs,
+/// so a coordinator that resumes after a long pause could otherwise reconnect and drop a new replica.
+async fn purge_replica(node: &NodeContext, (site, fragment): Purge) -> Result<()> {
+    let site = node.sites.get_or_open_dropped(site)?;
+    node.role.confirm_term().await?;
+    let mut purge = pin!(site.purge(fragment));
+    poll_fn(|cx| match node.role.term.as_ref().map_or(Ok(()), |term| term.check_lease()) {
+        Ok(()) => purge.as_mut().poll(cx),
+        Err(error) => Poll::Ready(Err(error)),
+    })
+    .await
 }
 
 /// Removes replicas from the purge list, durably and on all nodes.

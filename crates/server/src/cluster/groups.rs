@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, Weak};
 
+use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::remote::SiteHost;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
@@ -105,6 +106,10 @@ impl SiteHost for GroupHost {
     async fn admit_commit(&self) -> Result<()> {
         let node = self.term.read().1.upgrade().ok_or_else(term_ended)?;
         node.admit_commit().await
+    }
+
+    fn embedded_engine(&self) -> Option<Arc<EmbeddedEngine>> {
+        None
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {

@@ -33,6 +33,10 @@ impl SiteHost for EmbeddedSiteHost {
         self.engine.site_for_epoch(id, epoch)
     }
 
+    fn embedded_engine(&self) -> Option<Arc<EmbeddedEngine>> {
+        Some(self.engine.clone())
+    }
+
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
         let site = query.sources.first().and_then(|source| self.engine.site(source.replica.site).ok());
         self.workspace.execute_site_query(branch, &query, site.as_deref()).await

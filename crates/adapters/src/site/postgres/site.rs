@@ -116,7 +116,9 @@ impl Site for PostgresSite {
         // Adopted tables have other names and are never dropped. Wait only briefly for readers, because other
         // statements would queue behind the DROP.
         let conn = self.shared.control(&format!("BEGIN; SET LOCAL lock_timeout = {PURGE_LOCK_TIMEOUT_MS}")).await?;
-        conn.execute(&format!("DROP TABLE IF EXISTS {table}; COMMIT")).await?;
+        conn.execute(&format!("DROP TABLE IF EXISTS {table}")).await?;
+        // Commit separately. A statement that arrives after a repeated purge then cannot drop a new replica.
+        conn.execute("COMMIT").await?;
         conn.mark_ended();
         self.shared.layouts.write().remove(&fragment);
         self.shared.statistics.remove(fragment);

@@ -87,7 +87,16 @@ impl Site for RemoteSite {
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
-        self.node.call::<()>(SiteRequest::Purge(self.id, fragment)).await?;
+        let peer = &self.node.peer;
+        peer.check_ready().await?;
+        // The host of a group recognizes a late request by its catalog.
+        let request = if peer.is_for_groups() || peer.protocol_version() < wire::PURGE_TICKET_VERSION {
+            SiteRequest::Purge(self.id, fragment)
+        } else {
+            let ticket: u64 = self.node.call(SiteRequest::BeginPurge(self.id, fragment)).await?;
+            SiteRequest::PurgeWithTicket(self.id, fragment, ticket)
+        };
+        self.node.call::<()>(request).await?;
         self.node.statistics.remove(fragment);
         Ok(())
     }

@@ -28,8 +28,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The current protocol version, which is also that of release 0.5.0.
-pub(super) const VERSION: u16 = 12;
+/// The current protocol version. That of release 0.5.0 is 12.
+pub(super) const VERSION: u16 = 13;
+
+/// The first version with [`SiteRequest::BeginPurge`].
+pub(super) const PURGE_TICKET_VERSION: u16 = 13;
 
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
@@ -228,6 +231,10 @@ pub(super) enum SiteRequest<'a> {
     Resolve(SiteId, ResolveRequest),
     /// `Vec<GraphStatus>`.
     GraphStatuses(SiteId),
+    /// `u64`: the ticket for a purge at an embedded site. Earlier tickets for the replica become invalid.
+    BeginPurge(SiteId, FragmentId),
+    /// `()`. Unlike `Purge`, it has no effect if it arrives after a later attempt.
+    PurgeWithTicket(SiteId, FragmentId, u64),
 }
 
 /// A request to read one committed row.

@@ -386,7 +386,7 @@ impl Site for GroupSite {
             return Ok(());
         }
         let leader = self.leader().await?;
-        GroupBranch::purge(leader.clone(), fragment).await?;
+        GroupBranch::purge(leader.clone(), fragment, || self.supervised.check_dropped(self.id, fragment)).await?;
         let driver = &leader.handle.driver;
         let (members, committed) = driver.with_state(|state| {
             (

@@ -17,6 +17,7 @@ mod entries;
 mod fixture;
 mod idle;
 mod late_errors;
+mod late_purges;
 mod lost_calls;
 mod lost_commits;
 mod maintenance;

@@ -15,7 +15,7 @@ use atoll_ports::site::{
     Step, StepResult, perform_steps,
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
-use atoll_ports::task::{self, TaskError};
+use atoll_ports::task::{self, TaskError, delay_point};
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,6 +44,7 @@ pub(super) enum ResponseBody {
     Digest(Digest),
     Drift(Vec<Drift>),
     Version(Option<u64>),
+    Ticket(u64),
     Statistics(FragmentStatistics),
     Sample(ReplicaSample),
     SegmentUsage(Vec<SegmentUsage>),
@@ -151,6 +152,8 @@ pub(super) async fn handle_site_request(
 ) -> Result<ResponseBody> {
     let epoch = sender.epoch;
     let site = |id| server.host.site(id, epoch);
+    let engine =
+        || server.host.embedded_engine().ok_or_else(|| Error::internal("replica groups have no purge tickets"));
     Ok(match request {
         SiteRequest::Read(rows) => ResponseBody::Rows(read_rows(&server, epoch, rows).await?),
         SiteRequest::Statistics(id, fragment) => ResponseBody::Statistics(site(id)?.statistics(fragment)),
@@ -165,8 +168,13 @@ pub(super) async fn handle_site_request(
         }
         SiteRequest::Purge(id, fragment) => {
             let site = site(id)?;
-            let purging = server.workers.spawn(async move { site.purge(fragment).await });
-            ResponseBody::Done(purging.result().await?)
+            ResponseBody::Done(run_purge(&server, async move { site.purge(fragment).await }).await?)
+        }
+        SiteRequest::BeginPurge(id, fragment) => ResponseBody::Ticket(engine()?.begin_purge(id, fragment)),
+        SiteRequest::PurgeWithTicket(id, fragment, ticket) => {
+            let engine = engine()?;
+            let purge = async move { engine.purge(id, fragment, ticket, epoch).await };
+            ResponseBody::Done(run_purge(&server, purge).await?)
         }
         SiteRequest::Prepared(id) => ResponseBody::Prepared(site(id)?.prepared().await?),
         SiteRequest::RetiredCommitActivity(retired) => match retired {},
@@ -195,6 +203,15 @@ pub(super) async fn handle_site_request(
             ResponseBody::Flag(site(replica.site)?.insert_guarded(&replica, insert.into_owned()).await?)
         }
     })
+}
+
+/// Runs a purge on the workers, where it continues if its stream ends.
+async fn run_purge(server: &SharedState, purge: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+    let purging = server.workers.spawn(async move {
+        delay_point("remote site: before a purge").await;
+        purge.await
+    });
+    purging.result().await
 }
 
 /// How long, in microseconds, point reads may run on the event loop that received them. Longer reads would delay other

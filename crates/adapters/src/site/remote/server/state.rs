@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::commits::CommitOutcomes;
+use crate::site::embedded::EmbeddedEngine;
 use crate::site::remote::definitions::DefinitionCache;
 use crate::site::remote::incarnations::Incarnations;
 use crate::site::remote::wire::SenderHeader;
@@ -83,6 +84,9 @@ pub trait SiteHost: Send + Sync {
     /// # Errors
     /// `CoordinatorChanged` if the epoch has ended, or an error from opening the site.
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>>;
+
+    /// Returns the engine of the sites, unless they are replica groups.
+    fn embedded_engine(&self) -> Option<Arc<EmbeddedEngine>>;
 }
 
 /// The state that all streams share.

@@ -137,7 +137,8 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
         }
     }
     for fragment in unallocated {
-        GroupBranch::purge(leader.clone(), fragment).await?;
+        GroupBranch::purge(leader.clone(), fragment, || group.check_dropped(handle.driver.setup.group.id, fragment))
+            .await?;
     }
     for (replica, before) in changed {
         let branch = GroupBranch::begin(handle.clone(), Some(leader.clone()), BranchOptions::default()).await?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use atoll_model::{Catalog, Error, Result, Site as Definition, SiteId};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Site as Definition, SiteId, probes};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -47,6 +47,19 @@ impl SupervisedGroup {
 
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.latest_catalog.lock().clone()
+    }
+
+    /// Checks that the catalog has no replica of a fragment in the group. The request for a purge can be delayed until
+    /// the fragment has moved back.
+    pub(crate) fn check_dropped(&self, group: SiteId, fragment: FragmentId) -> Result<()> {
+        let catalog = self.catalog();
+        let owner = catalog.placement().fragment_by_id(fragment);
+        if owner.is_some_and(|(table, position)| table.fragments[position].all_replicas().any(|site| site == group)) {
+            probes::rare("purge: a group rejects a late request");
+            let message = format!("cannot purge fragment {fragment} because its replica group still stores it");
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+        }
+        Ok(())
     }
 
     pub(crate) fn blocking_error(&self) -> Option<Error> {

@@ -105,14 +105,20 @@ impl GroupBranch {
         })
     }
 
-    /// Purges a fragment on the leader and logs the purge, unless it was already purged.
-    pub(crate) async fn purge(leader: Arc<Leader>, fragment: FragmentId) -> Result<()> {
+    /// Purges a fragment on the leader and logs the purge, unless it was already purged. `check_dropped` runs while no
+    /// other definition of the fragment can commit.
+    pub(crate) async fn purge(
+        leader: Arc<Leader>,
+        fragment: FragmentId,
+        check_dropped: impl FnOnce() -> Result<()> + Send,
+    ) -> Result<()> {
         if leader.handle.driver.uses_node_log {
-            return leader.log_purge(fragment).await;
+            return leader.log_purge(fragment, check_dropped).await;
         }
         let this = Self::open(leader.handle.clone(), Some(leader), BranchOptions::default()).await?;
         let member = &this.handle.member;
         if this.handle.call(member.store.set_definition(&*this.branch, fragment, None)).await? {
+            check_dropped()?;
             this.write_whole_fragment(fragment, |work| work.add_op(Op::Purge(fragment)), member.site.purge(fragment))
                 .await?;
             this.commit().await?;

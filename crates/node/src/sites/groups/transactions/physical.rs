@@ -106,13 +106,18 @@ impl Leader {
     }
 
     /// Logs the purge of a fragment that has a definition, and waits until the leader has applied it.
-    pub(crate) async fn log_purge(self: Arc<Self>, fragment: FragmentId) -> Result<()> {
+    pub(crate) async fn log_purge(
+        self: Arc<Self>,
+        fragment: FragmentId,
+        check_dropped: impl FnOnce() -> Result<()> + Send,
+    ) -> Result<()> {
         let mut footprint = Footprint::default();
         footprint.add_fragment(fragment, LockMode::Exclusive);
         let in_flight = self.wait_for_conflicts(footprint, BranchOptions::default()).await?;
         if !self.defined.lock().contains_key(&fragment) {
             return Ok(());
         }
+        check_dropped()?;
         run_to_completion(async move {
             let MemberHandle { driver, member, .. } = &self.handle;
             let _in_flight = in_flight;
