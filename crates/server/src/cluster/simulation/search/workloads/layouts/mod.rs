@@ -144,11 +144,12 @@ impl Layouts {
     }
 }
 
-/// Returns false if declared partitions or the rows of another table may depend on the values of the key.
+/// Returns false if declared partitions, buckets or the rows of another table may depend on the values of the key.
 fn can_change_key(catalog: &Catalog, table: &Table) -> bool {
     let id = table.id;
     let is_child = |other: &Table| matches!(other.fragmentation, Fragmentation::Derived { parent, .. } if parent == id);
     matches!(table.fragmentation, Fragmentation::None | Fragmentation::Hash(_))
+        && !table.fragments.are_salted()
         && !catalog.tables().values().any(|other| is_child(other))
 }
 
