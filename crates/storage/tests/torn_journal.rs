@@ -43,6 +43,10 @@ fn options() -> StoreOptions {
 /// Reads a journal without its preallocated space.
 fn read_journal(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = fs::read(path)?;
+    // Whole pages are compared much faster than single bytes.
+    while bytes.ends_with(&[0; PAGE]) {
+        bytes.truncate(bytes.len() - PAGE);
+    }
     // The last byte of a commit is never zero.
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     Ok(bytes)

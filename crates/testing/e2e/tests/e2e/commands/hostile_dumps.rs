@@ -112,8 +112,11 @@ fn schema(server: &Atoll) -> Vec<String> {
 /// `ATOLL_DUMP_SEEDS` sets the number of seeds.
 #[test]
 fn hostile_definitions_survive_a_dump() {
-    let seeds: u64 = std::env::var("ATOLL_DUMP_SEEDS").map_or(4, |count| count.parse().expect("a number"));
-    for seed in 0..seeds {
+    let seeds: Vec<u64> = match std::env::var("ATOLL_DUMP_SEEDS") {
+        Ok(count) => (0..count.parse::<u64>().expect("a number")).collect(),
+        Err(_) => atoll_e2e::sample(0..4, 4),
+    };
+    for seed in seeds {
         let mut generator = Generator::new(seed);
         let source = Atoll::start();
         let target = Atoll::start();
