@@ -69,7 +69,7 @@ static DIFFERENCES: &[Difference] = &[
             has_updating_trigger || matches!(case.event.statement, Statement::Change(_) | Statement::Merge(_));
         changes_old_row
             && has_waited_on_subject
-            && !has_waited_on_reference
+            && (!has_waited_on_reference || locks_several_rows_ahead(case))
             && case.event.reference_error().is_some_and(is_invalid_row)
     }),
     harmless(RARE_DIFFERENCES, "violates a view's check option fails without waiting", |case| {
@@ -311,6 +311,21 @@ fn may_skip_conflicting_row(event: &Event) -> bool {
         _ => false,
     };
     does_nothing_on_conflict(event) && !has_inserted_all
+}
+
+/// Returns true if the subject locks several rows before it computes the first. The reference can wait for one of them,
+/// and then fail on the old version of the next.
+fn locks_several_rows_ahead(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let may_have_several_rows = match &event.statement {
+        Statement::Change(Change { targets: Targets::Matching(_, filter), .. }) => {
+            !filter.iter().any(|condition| matches!(condition, Condition::Key(_)))
+        }
+        statement => matches!(statement, Statement::Merge(_)),
+    };
+    let locks_ahead = case.target_of(event).is_some_and(|table| !table.triggers.is_empty())
+        || event.statement.target().is_some_and(|table| case.is_view(table));
+    may_have_several_rows && locks_ahead && event.isolation == Isolation::ReadCommitted
 }
 
 /// Returns true for a change by key that finds no row on the reference.
