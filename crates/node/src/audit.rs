@@ -3,7 +3,7 @@
 //!
 //! The checks assume that the process runs one cluster, and that no operator accepts a loss of data.
 
-use atoll_model::{CatalogVersion, CommitTime, SiteId, invariant};
+use atoll_model::{CatalogVersion, CommitTime, FragmentId, SiteId, invariant};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::site::PreparedName;
 use atoll_protocol::group::{Epoch, Index};
@@ -47,10 +47,22 @@ pub(crate) struct Audit {
     last_stamp: Stamp,
     /// The stamp up to which the logged commits of all members were awaited.
     drained: Stamp,
+    /// The stamp up to which a consumer has been told that each outbox is complete.
+    closed: BTreeMap<FragmentId, Stamp>,
+    /// The commit records of the logged transactions, by their incarnation's number and their own.
+    records: BTreeMap<(u32, u64), CommitRecords>,
+    /// Those of the transactions that have asked for votes.
+    voting_records: BTreeMap<TransactionId, CommitRecords>,
     is_committed: BTreeMap<TransactionId, bool>,
     commit_times: BTreeMap<TransactionId, CommitTime>,
     /// For each group and epoch, the first and the last batch whose commit the driver has reported.
     batches: BTreeMap<SiteId, BTreeMap<Epoch, (Index, Index)>>,
+}
+
+/// The stamp of a logged commit, and the outboxes to which it writes.
+pub(crate) struct CommitRecords {
+    pub(crate) stamp: Stamp,
+    pub(crate) outboxes: Vec<FragmentId>,
 }
 
 /// What a node takes itself for.
@@ -138,6 +150,35 @@ impl Audit {
     /// Checks that no drain has passed a logged commit that a member is still running.
     pub(crate) fn check_not_drained(&self, stamp: Stamp) {
         invariant!(stamp > self.drained, "the drain up to {} waits for the commit with stamp {stamp}", self.drained);
+    }
+
+    pub(crate) fn record_closed_outbox(&mut self, outbox: FragmentId, through: Stamp) {
+        let closed = self.closed.entry(outbox).or_default();
+        *closed = through.max(*closed);
+    }
+
+    pub(crate) fn record_logged(&mut self, me: Incarnation, transaction: u64, records: CommitRecords) {
+        self.records.insert((me.number, transaction), records);
+    }
+
+    /// Records the ID under which a node's transaction asks for votes.
+    pub(crate) fn record_voting(&mut self, transaction: u64, id: TransactionId) {
+        if let Some(records) = self.records.remove(&(id.coordinator.number, transaction)) {
+            self.voting_records.insert(id, records);
+        }
+    }
+
+    /// Returns true if a consumer of the change log may already have passed the stamp of this commit.
+    pub(crate) fn is_overtaken(&self, id: TransactionId) -> bool {
+        self.voting_records.get(&id).is_some_and(|CommitRecords { stamp, outboxes }| {
+            outboxes.iter().filter_map(|outbox| self.closed.get(outbox)).any(|closed| stamp <= closed)
+        })
+    }
+
+    /// Records that a group has decided a commit alone. `was_overtaken` must have been determined before it was logged.
+    pub(crate) fn record_sole_commit(&mut self, id: TransactionId, was_overtaken: bool) {
+        invariant!(!was_overtaken, "transaction {id} commits before its outbox counts as complete up to its stamp");
+        self.record_outcome(id, true);
     }
 
     /// Records an outcome that a client was told, or that a participant has applied.

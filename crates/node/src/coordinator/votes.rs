@@ -116,6 +116,7 @@ impl Coordinator {
             voting.insert(id.sequence);
             id
         };
+        audit::report(|audit| audit.record_voting(number, id));
         Ok(GroupCommit { coordinator: self.clone(), term, id, branches })
     }
 }

@@ -208,6 +208,9 @@ impl CaptureService {
         let catalog = node.catalog.latest();
         let mut outboxes = Outbox::all(&catalog);
         outboxes.retain(|outbox| !unsettled.contains_key(&outbox.site()));
+        for outbox in &outboxes {
+            audit::report(|audit| audit.record_closed_outbox(outbox.replica.fragment, limit));
+        }
         let opened = join_all(outboxes.iter().map(|outbox| self.open(outbox, after, limit))).await;
         let opened: BTreeMap<SiteId, Result<Option<Stamp>>> = outboxes.iter().map(Outbox::site).zip(opened).collect();
         delay_point("capture: after the outboxes are opened").await;

@@ -6,7 +6,7 @@
 //! Invariant: a ticket is returned only when the commit is visible, decided, or unable to take effect. If its outcome
 //! is unknown or the caller is cancelled, its stamp is first sealed in the outboxes.
 
-use crate::audit;
+use crate::audit::{self, CommitRecords};
 use crate::metadata::outbox::Outbox;
 use crate::shared::context::NodeContext;
 use atoll_model::{CommitTime, ErrorKind, Outcome, Result, probes};
@@ -52,6 +52,14 @@ impl CommitTicket {
         }
         delay_point("capture: after the stamp of a commit").await;
         Ok(ticket)
+    }
+
+    /// Tells the audit that a transaction of this node has written its commit records.
+    pub(crate) fn report_to_audit(&self, transaction: u64) {
+        audit::report(|audit| {
+            let outboxes = self.outboxes.iter().map(|outbox| outbox.replica.fragment).collect();
+            audit.record_logged(self.node.coordinator.me(), transaction, CommitRecords { stamp: self.stamp, outboxes });
+        });
     }
 
     /// Returns the ticket of a commit whose outcome is known.

@@ -112,8 +112,9 @@ impl Leader {
             let mut staged = leader.stage(branch, record, options, None, Some(sole_vote(floor))).await?;
             delay_point("groups: before a sole vote is logged").await;
             let at = staged.proposal().unwrap_or(floor);
+            let was_overtaken = audit::lock().is_some_and(|audit| audit.is_overtaken(leader.transaction(id)));
             staged.commit(&leader, None, Some(at), Some(CommitOutcome { id, at, peers, is_parallel })).await?;
-            audit::report(|audit| audit.record_outcome(leader.transaction(id), true));
+            audit::report(|audit| audit.record_sole_commit(leader.transaction(id), was_overtaken));
             Ok::<_, Error>(at)
         });
         let result = self.handle.unless_stalled(true, logging).await;
