@@ -33,6 +33,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 const CALM_TIME: Duration = Duration::from_millis(1200);
 const CALM_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The time for which a commit is held. Its node can fail, be removed and return within it.
+const HOLD_TIME: Duration = Duration::from_secs(6);
+
 pub struct Nemesis {
     /// The kinds of the run, each as often as its weight.
     kinds: Vec<FaultKind>,
@@ -178,7 +181,7 @@ impl Nemesis {
                 Some(Surge::Full)
             }
             Phase::Stalling(stall) if is_due || self.probe.is_triggered() => {
-                self.stop_client_nodes(machines);
+                self.stop_client_nodes(stall, machines);
                 // Sometimes the held commit also meets the clients of the other nodes.
                 if stall == Stall::Step && self.rng.chance(400) {
                     self.strike.client_nodes = None;
@@ -285,7 +288,7 @@ impl Nemesis {
     fn hold_commit(&mut self, nodes: &[u16]) -> Duration {
         // A leader's commits in its own group would fail with it.
         let victims = self.strike.victims.choose(Role::Follower, None, &self.surveys.latest(), nodes, &mut self.rng);
-        let trigger = Trigger::RemoteCommit { client: victims[0], hold: self.draw_outage() };
+        let trigger = Trigger::RemoteCommit { client: victims[0], hold: HOLD_TIME };
         tracing::info!(?trigger, "a commit will be held");
         self.probe.arm(Some(trigger));
         self.strike.client_nodes = Some(victims);
@@ -293,22 +296,27 @@ impl Nemesis {
     }
 
     /// Ends a strike that has stalled commits. The next one waits until all its faults have ended.
-    fn stop_client_nodes(&mut self, machines: &mut Machines) {
+    fn stop_client_nodes(&mut self, stall: Stall, machines: &mut Machines) {
+        let mut end = machines.world.elapsed();
         let hits = self.probe.disarm();
         if !hits.is_empty() {
             tracing::info!(?hits, "a commit is held");
             *self.counts.entry("HeldCommit".into()).or_default() += 1;
+            end += HOLD_TIME;
         }
         let victims = self.strike.client_nodes.clone().unwrap_or_default();
         let kinds: Vec<_> = self.kinds.iter().copied().filter(|kind| FaultKind::FAILOVERS.contains(kind)).collect();
         if let Some(&kind) = self.rng.pick(&kinds) {
             tracing::info!(?kind, ?victims, "fault begins");
             for condition in kind.draw_conditions(&victims, &[], &mut self.rng) {
-                machines.begin(condition, self.draw_outage());
+                // Background work may need the node's own sites. A paused node must stay away until it is removed.
+                let returns_soon = stall == Stall::Step && kind != FaultKind::Pause;
+                let outage = if returns_soon { millis_between(&mut self.rng, 200, 4000) } else { self.draw_outage() };
+                machines.begin(condition, outage);
             }
             *self.counts.entry(format!("{kind:?}")).or_default() += 1;
         }
-        self.enter(Phase::Resting, machines.last_end().unwrap_or_default());
+        self.enter(Phase::Resting, end.max(machines.last_end().unwrap_or_default()));
     }
 
     /// Returns a duration in which the other nodes remove a victim, and their background work resumes.

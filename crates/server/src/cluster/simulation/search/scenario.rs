@@ -126,7 +126,7 @@ impl FaultPlan {
             overlapping_share: one_of(rng, &[200, 500, 900]),
             stalling_share,
             // Fewer nodes stop altogether without the client's node.
-            holding_share: if shape.nodes >= 3 { one_of(rng, &[150, 300, 450]) } else { 0 },
+            holding_share: if shape.nodes >= 3 { one_of(rng, &[250, 400, 500]) } else { 0 },
         })
     }
 }
