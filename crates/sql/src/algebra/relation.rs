@@ -133,6 +133,8 @@ pub struct Join {
     pub condition: Expr,
     /// True if the right input is evaluated again for each row of the left, whose columns it can read.
     pub lateral: bool,
+    /// True if the join is lateral only because the planner has copied equalities of `condition` into the right input.
+    pub parameterized: bool,
     /// The planned method: true if the right input runs for each left row to look up its matches, and false if it is
     /// read once into a hash table. Only an inner or left join that is not lateral can have it.
     pub lookup: bool,
@@ -361,6 +363,7 @@ impl Relation {
             right: right.into(),
             condition,
             lateral,
+            parameterized: false,
             lookup: false,
             merge: None,
         }))

@@ -29,16 +29,40 @@ pub(super) async fn open<'a>(
 ) -> Result<Cursor<'a>> {
     let input = operators::open(m, relation, Hints { expected_rows, ..Hints::default() }).await?;
     let row_ids: Vec<ColumnId> = locks.iter().map(|lock| lock.row_id).collect();
-    Ok(Cursor::new(RowLocks { input, locks, recheck: Recheck::new(relation, &row_ids) }))
+    let locked = LockedRows { row_ids: &row_ids, have_lateral_readers: true };
+    Ok(Cursor::new(RowLocks { input, locks, recheck: Recheck::new(relation, locked) }))
 }
 
 /// Rechecks the input rows of a change whose target rows are already locked. `row_id` identifies those. The input is
 /// returned as it is if it cannot be rechecked.
 pub(super) fn with_latest_versions<'a>(input: Cursor<'a>, relation: &'a Relation, row_id: ColumnId) -> Cursor<'a> {
-    let recheck = Recheck::new(relation, &[row_id]);
+    let recheck = Recheck::new(relation, LockedRows { row_ids: &[row_id], have_lateral_readers: false });
     match recheck.scan(row_id) {
         Some(scan) => Cursor::new(LatestVersions { input, scan, recheck }),
         None => input,
+    }
+}
+
+/// The table rows that can have later versions.
+#[derive(Clone, Copy)]
+struct LockedRows<'r> {
+    row_ids: &'r [ColumnId],
+    /// False for the target of a change, to which a `LATERAL` item cannot refer.
+    have_lateral_readers: bool,
+}
+
+impl LockedRows<'_> {
+    /// Returns true if the rows of a join's right input can depend on them other than through the join's condition.
+    fn may_affect_right_input(self, join: &Join) -> bool {
+        self.have_lateral_readers && join.lateral && !join.parameterized
+    }
+
+    fn are_scanned_in(self, relation: &Relation) -> bool {
+        let mut is_found = false;
+        relation.walk(&mut |operator| {
+            is_found |= matches!(operator, Relation::Scan(scan) if self.row_ids.contains(&scan.row_id));
+        });
+        is_found
     }
 }
 
@@ -46,15 +70,14 @@ pub(super) fn with_latest_versions<'a>(input: Cursor<'a>, relation: &'a Relation
 /// repeated for a single row. `is_lateral` is true if the relation may read the columns of a locked row from outside.
 fn add_rechecked<'a>(
     relation: &'a Relation,
-    row_ids: &[ColumnId],
+    locked: LockedRows<'_>,
     is_lateral: bool,
     out: &mut Vec<&'a Relation>,
 ) -> bool {
-    if !is_lateral && !has_locked_scan(relation, row_ids) {
+    if !is_lateral && !locked.are_scanned_in(relation) {
         return true;
     }
-    let mut add =
-        |input: &'a Relation, is_lateral: bool| stack::grow(|| add_rechecked(input, row_ids, is_lateral, out));
+    let mut add = |input: &'a Relation, is_lateral: bool| stack::grow(|| add_rechecked(input, locked, is_lateral, out));
     let is_repeatable = match relation {
         Relation::Unit | Relation::Scan(_) => true,
         Relation::Filter(input, _) | Relation::Map(input, _) | Relation::Sort(input, _) => add(input, is_lateral),
@@ -62,10 +85,12 @@ fn add_rechecked<'a>(
         // An operator that stores rows would lose the other columns.
         Relation::Project(input, columns) => *columns == input.written_columns() && add(input, is_lateral),
         Relation::Join(join) => match join.kind {
-            JoinKind::Inner => add(&join.left, is_lateral) && add(&join.right, is_lateral || join.lateral),
-            _ if is_lateral || join.lateral => false,
+            JoinKind::Inner => {
+                add(&join.left, is_lateral) && add(&join.right, is_lateral || locked.may_affect_right_input(join))
+            }
+            _ if is_lateral || locked.may_affect_right_input(join) => false,
             JoinKind::Left | JoinKind::Right => {
-                !(has_locked_scan(&join.left, row_ids) && has_locked_scan(&join.right, row_ids))
+                !(locked.are_scanned_in(&join.left) && locked.are_scanned_in(&join.right))
                     && add(&join.left, false)
                     && add(&join.right, false)
             }
@@ -75,14 +100,6 @@ fn add_rechecked<'a>(
     };
     out.push(relation);
     is_repeatable
-}
-
-fn has_locked_scan(relation: &Relation, row_ids: &[ColumnId]) -> bool {
-    let mut is_found = false;
-    relation.walk(&mut |operator| {
-        is_found |= matches!(operator, Relation::Scan(scan) if row_ids.contains(&scan.row_id));
-    });
-    is_found
 }
 
 struct RowLocks<'a> {
@@ -165,10 +182,9 @@ struct Recheck<'a> {
 }
 
 impl<'a> Recheck<'a> {
-    /// `row_ids` identify the table rows that can have later versions.
-    fn new(relation: &'a Relation, row_ids: &[ColumnId]) -> Self {
+    fn new(relation: &'a Relation, locked: LockedRows<'_>) -> Self {
         let mut operators = Vec::new();
-        if !add_rechecked(relation, row_ids, false, &mut operators) {
+        if !add_rechecked(relation, locked, false, &mut operators) {
             operators.clear();
         }
         Recheck { relation, operators, original: None }

@@ -204,7 +204,7 @@ structs! {
         alias, part_index
     }
     TableFunction { expr, columns, expand }
-    Join { kind, left, right, condition, lateral, lookup, merge }
+    Join { kind, left, right, condition, lateral, parameterized, lookup, merge }
     MergeKey { left, right, order }
     Aggregate { keys, sets, calls, groupings }
     AggregateCall { call, direct_arguments, ty, distinct, order_by, sort_values, filter }

@@ -413,6 +413,7 @@ impl<'s> Search<'s> {
                 right: mem::take(&mut self.plans[step.right]),
                 condition: mem::take(&mut link.condition),
                 lateral: step.method == Method::Lateral,
+                parameterized: step.method == Method::Lateral && !link.lateral,
                 lookup: step.method == Method::Lookup,
                 merge: if let Method::Merge(key) = step.method { Some(key) } else { None },
             };

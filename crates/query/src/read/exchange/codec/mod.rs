@@ -15,7 +15,7 @@ pub(super) use decoder::decode;
 pub(super) use encoder::{can_encode, encode};
 
 /// The version of the messages of distributed queries. Increase it if an encoding or the meaning of a function changes.
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
 
 /// Returns the text that two nodes must share to run each other's plans. Hashes can depend on the architecture.
 pub(crate) fn plan_format() -> String {
