@@ -76,7 +76,11 @@ impl Reader<'_> {
         // outside the transaction is not allowed. The exception is a standalone server, which tracks the versions of
         // external databases itself.
         let may_read_directly = !self.usage.is_recording() || self.node.role.term.is_none();
-        if may_read_directly && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
+        if may_read_directly
+            && let Some((site, replica)) = self.site_for_direct_read(fragment)?
+            && !(self.must_check_for_commits(&*site, &replica)
+                && Box::pin(self.branches.has_commit_in_progress(replica.site)).await?)
+        {
             self.node.meters.count_key(&fragment.table, fragment.position, key);
             match self.read_committed(&*site, &replica, key, columns).await {
                 Err(error) if error.kind() == ErrorKind::LockTimeout && self.waits_in_branch(&*site) => {}
@@ -282,6 +286,13 @@ impl Reader<'_> {
         }
         let branch = self.branches.existing_branch(site.participant())?;
         Ok(branch.is_none_or(|b| !b.has_writes() && !b.has_locks()).then_some((site, replica)))
+    }
+
+    /// Returns true if a direct read would pass a prepared transaction that is already visible elsewhere.
+    fn must_check_for_commits(&self, site: &dyn Site, replica: &Replica) -> bool {
+        site.engine() == SiteEngine::Embedded
+            && replica.table.leaderless().is_none()
+            && self.branches.waits_only_at_timestamp(site.participant())
     }
 
     /// Reads a row outside the transaction. The read sees all commits that were acknowledged to clients.

@@ -1,7 +1,7 @@
 //! Consistent snapshots for statements that read from several participants.
 //!
 //! Embedded participants all read at one timestamp, so a read can add one at any time. A `ReadCommitted` statement
-//! needs no timestamp if it is known to read only one of them.
+//! needs no timestamp if it is known to read only one of them, and no transaction is prepared there.
 //!
 //! External databases have no timestamps. Planning announces every fragment that the statement will scan, and the
 //! coordinator opens their snapshots together, so that no commit is partially visible. A participant that is added
@@ -149,11 +149,32 @@ impl Snapshots<'_> {
         for p in &participants {
             self.branches.wait_for_acknowledged_commits(*p).await?;
         }
-        if participants.len() > 1 || !are_announced || self.branches.reads_at_followers() {
+        let mut needs_timestamp = participants.len() > 1 || !are_announced || self.branches.reads_at_followers();
+        if !needs_timestamp && self.is_per_statement() && self.branches.waits_only_at_timestamp(participant) {
+            needs_timestamp = !Box::pin(self.try_open_latest(participant, site)).await?;
+        }
+        if needs_timestamp {
             self.branches.ensure_timestamp().await?;
             try_join_all(participants.iter().map(|p| self.read_at_timestamp(*p))).await?;
         }
         Ok(participants)
+    }
+
+    /// Lets a statement use the participant's own snapshot. Returns false if that may lack a commit that an earlier
+    /// statement has seen elsewhere.
+    async fn try_open_latest(&self, participant: ParticipantId, site: SiteId) -> Result<bool> {
+        // Leaderless tables promise no such order, and must stay readable without the timestamp service.
+        if self.leaderless.leaderless_state.lock().has_used_replicas() {
+            return Ok(true);
+        }
+        if self.snapshot_state.current().is_some() || self.branches.has_commit_in_progress(site).await? {
+            return Ok(false);
+        }
+        // A commit may have finished since the statement began.
+        if let Some(branch) = self.branches.existing_branch(participant)? {
+            branch.begin_statement();
+        }
+        Ok(true)
     }
 
     async fn read_at_timestamp(&self, participant: ParticipantId) -> Result<()> {

@@ -7,6 +7,7 @@ use super::branches::Branches;
 use super::catalog::CatalogState;
 use crate::concurrency::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
 use crate::metadata::indexed_catalog::IndexedCatalog;
+use crate::metadata::prepared_registry::is_held;
 use crate::snapshots;
 use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, SiteId, Tag, probes};
 use atoll_ports::cluster::{SnapshotAt, SnapshotId, Transaction as _};
@@ -36,6 +37,20 @@ impl Branches<'_> {
                 Some(_) => self.node.sites.is_timestamped(participant),
                 None => self.node.coordinator.is_home(participant),
             }
+    }
+
+    /// Returns true if only a read at a timestamp waits for the participant's prepared transactions. That is so for a
+    /// node's unreplicated sites. A replica group always waits.
+    pub(super) fn waits_only_at_timestamp(&self, participant: ParticipantId) -> bool {
+        self.node.role.term.is_some()
+            && !self.node.sites.is_timestamped_group(participant)
+            && self.is_timestamped(participant)
+    }
+
+    /// Returns true if a transaction is prepared at the site's participant, and may thus be visible at another.
+    pub(super) async fn has_commit_in_progress(&self, site: SiteId) -> Result<bool> {
+        let prepared = self.node.sites.site(site)?.in_doubt().await;
+        Ok(self.detect_site_failure(site, prepared)?.iter().any(|name| !is_held(name)))
     }
 
     /// Returns the current snapshot, and takes it if there is none.

@@ -23,6 +23,7 @@ mod lost_commits;
 mod maintenance;
 mod node;
 mod operator;
+mod partial_commits;
 mod prepared;
 mod recorder;
 mod round_trips;
