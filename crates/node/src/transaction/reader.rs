@@ -288,9 +288,11 @@ impl Reader<'_> {
         Ok(branch.is_none_or(|b| !b.has_writes() && !b.has_locks()).then_some((site, replica)))
     }
 
-    /// Returns true if a direct read would pass a prepared transaction that is already visible elsewhere.
+    /// Returns true if a direct read would pass a prepared transaction that is already visible elsewhere. Another
+    /// node checks that itself, within the request.
     fn must_check_for_commits(&self, site: &dyn Site, replica: &Replica) -> bool {
         site.engine() == SiteEngine::Embedded
+            && site.local_store().is_some()
             && replica.table.leaderless().is_none()
             && self.branches.waits_only_at_timestamp(site.participant())
     }
@@ -315,10 +317,10 @@ impl Reader<'_> {
         outcome.unwrap_or_else(|_| Err(Error::new(ErrorKind::LockTimeout, "a read may be waiting for a lock")))
     }
 
-    /// Returns true if a branch must repeat a direct read that has met a lock. In a replica group, only a branch can
+    /// Returns true if a branch must repeat a direct read that has met a lock. On embedded storage, only a branch can
     /// wait for a prepared transaction without delaying other reads.
     fn waits_in_branch(&self, site: &dyn Site) -> bool {
-        site.engine() == SiteEngine::Quorum || self.has_other_lock_timeout(site)
+        matches!(site.engine(), SiteEngine::Quorum | SiteEngine::Embedded) || self.has_other_lock_timeout(site)
     }
 
     /// Returns true if a direct read could wait for a table lock with another timeout than the transaction's.

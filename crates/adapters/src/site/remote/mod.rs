@@ -234,7 +234,9 @@ impl RemoteNode {
         };
         let (tables, requests): (Vec<Arc<NumberedDefinition>>, Vec<RowRequest<'_>>) =
             reads.into_iter().map(to_request).unzip();
-        let mut rows = match self.call::<Vec<Result<Option<Row>>>>(SiteRequest::Read(requests)).await {
+        let is_checked = !self.peer.is_for_groups() && self.peer.protocol_version() >= wire::CHECKED_READ_VERSION;
+        let request = if is_checked { SiteRequest::ReadUnlessPrepared(requests) } else { SiteRequest::Read(requests) };
+        let mut rows = match self.call::<Vec<Result<Option<Row>>>>(request).await {
             Ok(rows) => rows,
             Err(error) => vec![Err(error); tables.len()],
         };

@@ -34,6 +34,9 @@ pub(super) const VERSION: u16 = 13;
 /// The first version with [`SiteRequest::BeginPurge`].
 pub(super) const PURGE_TICKET_VERSION: u16 = 13;
 
+/// The first version with [`SiteRequest::ReadUnlessPrepared`].
+pub(super) const CHECKED_READ_VERSION: u16 = 13;
+
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
 
@@ -235,6 +238,8 @@ pub(super) enum SiteRequest<'a> {
     BeginPurge(SiteId, FragmentId),
     /// `()`. Unlike `Purge`, it has no effect if it arrives after a later attempt.
     PurgeWithTicket(SiteId, FragmentId, u64),
+    /// Like `Read`, at embedded sites. A row gets `LockTimeout` if a prepared transaction has written its fragment.
+    ReadUnlessPrepared(Vec<RowRequest<'a>>),
 }
 
 /// A request to read one committed row.

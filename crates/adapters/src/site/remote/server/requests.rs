@@ -4,7 +4,7 @@ use super::state::SharedState;
 use super::update::{small_new_row, update_row};
 use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::vector_search::GraphStatus;
-use atoll_model::{CommitTime, Error, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse, ResolveResponse};
@@ -17,6 +17,7 @@ use atoll_ports::site::{
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use atoll_ports::task::{self, TaskError, delay_point};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -153,9 +154,14 @@ pub(super) async fn handle_site_request(
     let epoch = sender.epoch;
     let site = |id| server.host.site(id, epoch);
     let engine =
-        || server.host.embedded_engine().ok_or_else(|| Error::internal("replica groups have no purge tickets"));
+        || server.host.embedded_engine().ok_or_else(|| Error::internal("replica groups have no store of their own"));
     Ok(match request {
-        SiteRequest::Read(rows) => ResponseBody::Rows(read_rows(&server, epoch, rows).await?),
+        SiteRequest::Read(rows) => ResponseBody::Rows(read_rows(&server, epoch, rows, BTreeSet::new()).await?),
+        SiteRequest::ReadUnlessPrepared(rows) => {
+            // The list precedes the snapshot, so a commit that finishes meanwhile is in one of them.
+            let in_doubt = engine()?.store().in_doubt_fragments();
+            ResponseBody::Rows(read_rows(&server, epoch, rows, in_doubt).await?)
+        }
         SiteRequest::Statistics(id, fragment) => ResponseBody::Statistics(site(id)?.statistics(fragment)),
         SiteRequest::Sample(replica_ref, effort) => {
             let replica = server.definitions.replica(replica_ref)?;
@@ -223,7 +229,8 @@ const OFFLOAD_MICROS: u64 = 50_000;
 
 /// Where a batch of point reads runs.
 enum RowSource {
-    Snapshot(Arc<dyn Branch>),
+    /// A snapshot, and the fragments for which it may lack a commit that is visible on another node.
+    Snapshot(Arc<dyn Branch>, BTreeSet<u32>),
     /// A group waits only for the commits in progress on each row, which one snapshot would not allow.
     Group(Arc<dyn Site>),
 }
@@ -233,13 +240,14 @@ async fn read_rows(
     server: &Arc<SharedState>,
     epoch: u64,
     rows: Vec<RowRequest<'static>>,
+    in_doubt: BTreeSet<u32>,
 ) -> Result<Vec<Result<Option<Row>>>> {
     let Some(first) = rows.first() else { return Ok(vec![]) };
     let options = BranchOptions { read_only: true, ..BranchOptions::default() };
     let site = server.host.site(first.replica_ref.site, epoch)?;
     let source = match site.engine() {
         SiteEngine::Quorum => RowSource::Group(site),
-        _ => RowSource::Snapshot(site.begin(options).await?),
+        _ => RowSource::Snapshot(site.begin(options).await?, in_doubt),
     };
     let start_micros = server.now();
     let mut results = Vec::with_capacity(rows.len());
@@ -278,7 +286,12 @@ async fn read_one(
     let replica = server.definitions.replica(replica_ref).map_err(Error::before_any_effect)?;
     let replica = replica.needing(columns).projecting(columns);
     let mut row = match source {
-        RowSource::Snapshot(branch) => branch.get(&replica, &key).await?,
+        RowSource::Snapshot(_, in_doubt)
+            if in_doubt.contains(&replica.fragment.0) && replica.table.leaderless().is_none() =>
+        {
+            return Err(Error::new(ErrorKind::LockTimeout, "a prepared transaction has written the fragment"));
+        }
+        RowSource::Snapshot(branch, _) => branch.get(&replica, &key).await?,
         RowSource::Group(group) => {
             let projection: Vec<usize> = (0..replica.table.columns.len()).filter(|at| columns.contains(*at)).collect();
             group.read(&replica, &key, &projection).await?

@@ -294,7 +294,14 @@ impl MemberStore {
     }
 
     async fn read_promise(&self) -> Result<Promise> {
-        let stored = self.site.read(&self.replica, &key(RowKind::Promise, 0, 0), &[0, 1, 2, 3]).await?;
+        let key = key(RowKind::Promise, 0, 0);
+        let stored = match self.site.read(&self.replica, &key, &[0, 1, 2, 3]).await {
+            // Another node's store declines the read while a prepared transaction has a marker in this table.
+            Err(error) if error.kind() == ErrorKind::LockTimeout && self.site.engine() == SiteEngine::Embedded => {
+                self.begin_read_only().await?.get(&self.replica, &key).await?
+            }
+            result => result?,
+        };
         entry::decode(body(&stored.ok_or_else(missing_table_error)?))
     }
 
