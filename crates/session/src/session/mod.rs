@@ -168,7 +168,14 @@ impl SqlSession {
         let is_first = block.current.txn().is_none();
         let timeout = block.settings().statement_timeout();
         let txn = block.transaction()?;
-        interruptible(pin!(plan.lock_for_reading(&*txn)), interrupted(&state.canceller, timeout)).await?;
+        let waiting = async {
+            // As in PostgreSQL, the transaction's snapshot precedes the wait. But a table must first gain `xmin`.
+            if !is_first && plan.table_without_versions(&*txn).is_none() {
+                txn.fix_snapshot().await?;
+            }
+            plan.lock_for_reading(&*txn).await
+        };
+        interruptible(pin!(waiting), interrupted(&state.canceller, timeout)).await?;
         if is_first {
             block.current.rollback();
         }
