@@ -219,6 +219,10 @@ pub trait Session: Send {
     /// statement once it has a result. A statement that is alone in its transaction may then commit at once.
     fn expect_sync(&mut self) {}
 
+    /// Declares that the caller takes the columns of the next [`Session::execute`] from its result. They can differ
+    /// from [`Prepared::columns`] if DDL has committed meanwhile, which otherwise fails the statement.
+    fn accept_any_columns(&mut self) {}
+
     /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
     ///
     /// # Errors
@@ -489,7 +493,7 @@ pub enum Execution {
     /// Rows in Arrow batches. The command tag is `tag` followed by the row count, as in `SELECT 3`, or `INSERT 0 3`
     /// with RETURNING.
     Batches {
-        /// The columns, as in [`Prepared::columns`]. They correspond to the fields of each batch.
+        /// The columns, normally as in [`Prepared::columns`]. They correspond to the fields of each batch.
         columns: Arc<[ResultColumn]>,
         /// Arrow schema of every batch. It is empty if the batches can differ, because some hold values as text.
         schema: SchemaRef,

@@ -295,6 +295,7 @@ async fn run_statements(
             if is_alone && !prepared.returns_rows {
                 session.expect_sync();
             }
+            session.accept_any_columns();
             let execution = session.execute(&prepared, params).await?;
             let (kind, statement_result) = collect(execution, session.zone(), canceller, &queries.limits).await?;
             Entrance::Http.record_statement(kind, started.elapsed());

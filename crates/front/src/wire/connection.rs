@@ -268,6 +268,7 @@ impl Connection {
         self.needs_sync = true;
         self.canceller.reset();
         let prepared = self.channel.drive(&self.canceller, self.session.prepare(statement, &[])).await??;
+        self.session.accept_any_columns();
         let execution = self.execute(&prepared, Vec::new(), is_alone).await?;
         let text_formats = Formats::All(Format::Text);
         let kind = self.send_result(execution, &text_formats, true).await?;

@@ -177,6 +177,12 @@ impl OffloadingSession {
         }
     }
 
+    pub(super) fn accept_any_columns(&mut self) {
+        if let Some(session) = &mut self.session {
+            session.accept_any_columns();
+        }
+    }
+
     pub(super) async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let session = self.inner_mut()?;
         if session.can_execute_inline(prepared) {

@@ -39,6 +39,8 @@ pub(super) struct TransactionBlock {
     pub(super) is_implicit: bool,
     /// True if the transaction ends after the current statement, unless it is a block.
     pub(super) expects_sync: bool,
+    /// True if the client has not been told the result columns of the current statement.
+    pub(super) accepts_any_columns: bool,
     /// The number of the transaction's changes that were candidates for shipping.
     pub(super) shipped_changes: AtomicU64,
     /// The time at which the current statement or query string arrived. A transaction that it begins starts then.
@@ -79,6 +81,7 @@ impl TransactionBlock {
             current: CurrentTransaction::default(),
             is_implicit: false,
             expects_sync: false,
+            accepts_any_columns: false,
             shipped_changes: AtomicU64::new(0),
             received_at: None,
             options: None,

@@ -340,6 +340,10 @@ impl Session for SqlSession {
         self.block.expects_sync = true;
     }
 
+    fn accept_any_columns(&mut self) {
+        self.block.accepts_any_columns = true;
+    }
+
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let portal = Portal::new(prepared, &params)?;
         let started_at = Instant::now();
@@ -350,6 +354,8 @@ impl Session for SqlSession {
         block.received_at.get_or_insert(now);
         block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start(), now);
         block.replay = None;
+        // The statement that EXECUTE runs has fixed columns.
+        block.accepts_any_columns &= portal.bound.dml_plan().is_some();
         // A rollback does not undo a routine's FETCH from a cursor WITH HOLD.
         let is_alone = block.current.txn().is_none() && cursors.is_empty();
         let can_replay = block.is_clustered && is_alone && portal.bound.dml_plan().is_some();
@@ -362,6 +368,7 @@ impl Session for SqlSession {
         let rebound = runner.rebound.filter(|_| portal.bound.dml_plan().is_some());
         let portal = Portal { bound: rebound.as_deref().unwrap_or(portal.bound), ..portal };
         self.block.expects_sync = false;
+        self.block.accepts_any_columns = false;
         self.block.received_at = self.block.received_at.filter(|_| self.block.is_implicit);
         if result.is_err() && portal.bound.dml_plan().is_none() {
             self.record_failure();
@@ -409,6 +416,7 @@ impl Session for SqlSession {
         self.state.canceller.set_timeout(Duration::ZERO);
         self.block.is_implicit = false;
         self.block.expects_sync = false;
+        self.block.accepts_any_columns = false;
         self.block.received_at = None;
         if self.block.current.is_explicit() {
             self.block.start_timer()

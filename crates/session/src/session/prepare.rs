@@ -160,7 +160,7 @@ impl<'a> Preparer<'a> {
     /// Rebinds a statement after the catalog or the session's identity has changed.
     ///
     /// # Errors
-    /// SQLSTATE 0A000 if the names or types of the result columns have changed, as in PostgreSQL.
+    /// SQLSTATE 0A000 if the names or types of the result columns have changed, unless the client accepts any.
     pub(super) fn rebind(&self, Portal { prepared, bound, .. }: Portal<'_>) -> Result<Arc<Bound>> {
         if let Some(replacement) = bound.replacement(&self.catalog, self.block.identity()) {
             return Ok(replacement);
@@ -177,13 +177,17 @@ impl<'a> Preparer<'a> {
             .map_err(Error::without_position)?;
         let type_of = |column: &ResultColumn| column.codec.as_ref().map_or(column.ty.pg_oid(), |codec| codec.oid());
         let describe = |column: &ResultColumn| (column.name.clone(), type_of(column));
-        if !prepared.columns.iter().map(describe).eq(rebound.columns.iter().map(describe)) {
+        let has_same_columns = prepared.columns.iter().map(describe).eq(rebound.columns.iter().map(describe));
+        if !has_same_columns && !self.block.accepts_any_columns {
             return Err(Error::unsupported("cached plan must not change result type")
                 .routine("RevalidateCachedQuery")
                 .hint("The tables have changed since the statement was prepared. Prepare it again."));
         }
         let replacement = rebound.plan.clone().downcast().map_err(|_| foreign_statement())?;
-        bound.set_replacement(&replacement);
+        // Other clients share the replacement, and do not compare its columns.
+        if has_same_columns {
+            bound.set_replacement(&replacement);
+        }
         Ok(replacement)
     }
 

@@ -9,6 +9,7 @@ mod constraints;
 pub use case::Case;
 
 use crate::history::{Event, Layout};
+use crate::schedule::Protocol;
 use crate::schedule::schema::{COUNTING_TRIGGER, PLAIN_UNIQUE, TableId};
 use crate::schedule::statement::{
     Change, Condition, Ddl, Input, Insert, Isolation, Join, NewRows, Statement, Targets, Wait,
@@ -88,6 +89,14 @@ static DIFFERENCES: &[Difference] = &[
             _ => ddl_table(first).is_some(),
         };
         case.meets_extra_lock() && case.involves_pair(conflicts)
+    }),
+    diverging(MANUAL, "In the extended protocol, Parse does not wait for DDL", |case| {
+        let alters_table = |other: &Event| {
+            matches!(other.statement, Statement::Ddl(_, Ddl::Alter(_))) && case.history.has_committed(other.transaction)
+        };
+        case.schedule.sessions[case.event.session].protocol != Protocol::Simple
+            && case.event.subject_error() == Some("0A000")
+            && case.concurrent().any(alters_table)
     }),
     diverging(MANUAL, "`ROLLBACK TO` keeps table locks", |case| {
         let keeps_table_lock = |holder: &Event| {
