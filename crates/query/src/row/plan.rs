@@ -20,8 +20,9 @@ use crate::access::{FilterColumns, Identity, TransitionTable};
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value, effort};
-use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::cluster::{Cluster, TableLock, Transaction};
 use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
+use atoll_ports::site::Isolation;
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
 use atoll_sql::bind::{Context, Variables};
 use atoll_sql::catalog::{TypeId, Volatility};
@@ -462,6 +463,22 @@ impl RowPlan {
             }
         }
         Ok(has_waited)
+    }
+
+    /// Locks the tables of the locking clauses. Call it before the first read, whose snapshot then follows any wait.
+    ///
+    /// # Errors
+    /// `LockTimeout` or `Deadlock`. In `ReadCommitted`, also 40001 before any effect if a table has been redefined.
+    pub async fn lock_tables_of_locking_clauses(&self, txn: &dyn Transaction) -> Result<()> {
+        let can_restart = txn.options().isolation == Isolation::ReadCommitted;
+        for table in &self.sources.locked {
+            match txn.lock_table(table, TableLock::Write).await {
+                // The old definition may still serve, which each row lock checks for its own fragment.
+                Err(error) if error.is_before_any_effect() && !can_restart => {}
+                result => result?,
+            }
+        }
+        Ok(())
     }
 
     /// Returns the tables that a query reads, or `None` if its result can also depend on something else.

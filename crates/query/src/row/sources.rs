@@ -23,6 +23,8 @@ pub(super) struct Sources {
     pub(super) scans: usize,
     /// The tables whose `xmin` the statement reads.
     pub(super) versioned: BTreeSet<RelationId>,
+    /// The tables of the locking clauses. They may repeat.
+    pub(super) locked: Vec<Arc<Table>>,
 }
 
 impl Sources {
@@ -47,7 +49,11 @@ impl Sources {
                 "cannot lock events of topic \"{}\" because they are stored on a broker",
                 table.name
             ))),
-            _ => Ok(()),
+            Source::Table(table) | Source::Fragment(table, _) => {
+                self.locked.push(table);
+                Ok(())
+            }
+            Source::System(_) | Source::Input => Ok(()),
         }
     }
 

@@ -121,7 +121,7 @@ impl Runner<'_> {
             && !self.block.is_open()
             && plan.is_some_and(|plan| plan.writes() && !plan.may_call_routines());
         let can_restart = is_single_read
-            || plan.is_some_and(|plan| plan.writes() || plan.is_point())
+            || plan.is_some_and(|plan| plan.writes() || plan.locks_rows || plan.is_point())
             || matches!(portal.bound.syntax.statement, Statement::Copy(_));
         let is_ddl = matches!(
             portal.bound.syntax.statement,
@@ -268,6 +268,9 @@ impl Runner<'_> {
             && let Some(table) = large_load::table_to_spread(plan, &**txn, &*self.block.shared().cluster)
         {
             self.block.shared().cluster.splitter().spread_before_load(table).await;
+        }
+        if plan.locks_rows {
+            Box::pin(plan.lock_tables_of_locking_clauses(&**txn)).await?;
         }
         if let Some(lookup) = caching::lookup(self.block, &**txn, portal, plan)? {
             return Box::pin(self.run_cached(txn, portal, plan, lookup)).await;

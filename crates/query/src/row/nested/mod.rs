@@ -143,6 +143,9 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
         };
         return Ok(Outcome { count, rows: Vec::new() });
     }
+    if plan.locks_rows {
+        Box::pin(plan.lock_tables_of_locking_clauses(&*cx.txn)).await?;
+    }
     if let Some(mut rows) = run_nested_lookup(plan, cx, parameters).await? {
         rows.truncate(max_rows.unwrap_or(usize::MAX));
         return Ok(Outcome { count: rows.len() as u64, rows });
