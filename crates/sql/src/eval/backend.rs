@@ -201,7 +201,7 @@ pub struct RowEvent<'r> {
     pub old_version: Option<u32>,
     /// The row after an insert or update.
     pub new: Option<&'r [Datum]>,
-    /// The indexes of the columns that an update assigns.
+    /// The indexes of the columns that an update assigns, in any action of its statement.
     pub assigned: &'r [usize],
 }
 

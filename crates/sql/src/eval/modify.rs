@@ -278,6 +278,8 @@ async fn update<'a>(
     } else {
         (Vec::new(), Vec::new())
     };
+    // As in PostgreSQL, each update of a MERGE fires the triggers on the columns of all its actions.
+    let trigger_columns = if has_triggers { modify.all_updated_columns() } else { Vec::new() };
     compute(m, &assignments.shared).await?;
     for (index, value) in &assignments.values {
         row[*index] = evaluate(m, value).await?;
@@ -289,7 +291,7 @@ async fn update<'a>(
             old: Some(table.without_version(&old)),
             old_version: table.version_of(&old),
             new: Some(table.without_version(&row)),
-            assigned: &targets,
+            assigned: &trigger_columns,
         };
         let Some(new) = m.backend.before_row(event).await? else { return Ok(skip(m, modify, id)) };
         row = new;
@@ -308,7 +310,7 @@ async fn update<'a>(
                 old: Some(table.without_version(&old)),
                 old_version: table.version_of(&old),
                 new: Some(table.without_version(&row)),
-                assigned: &targets,
+                assigned: &trigger_columns,
             })
             .await?;
         assigned = (0..row.len()).filter(|index| assigned.contains(index) || row[*index] != old[*index]).collect();
