@@ -190,13 +190,13 @@ async fn repeat(
         cx.rewind_cursors(mark.as_ref())?;
         restarts.count().await?;
         keeps_snapshot = matched_rows.is_none()
-            && backend.latest_versions.is_none()
+            && backend.latest_versions.as_ref().is_none_or(|known| known.lack_tables_of(&backend.stale_changes))
             && cx.nesting.writes() == writes
             && recheck::may_keep_snapshot(plan, &*cx.txn)
             && (!uses_batches || (!is_overrun && recheck::has_small_tables(plan, &*cx.cluster, &*cx.txn)));
         if keeps_snapshot && !backend.stale_changes.is_empty() {
             let locked = std::mem::take(&mut backend.stale_changes);
-            latest_versions = Box::pin(LatestVersions::of(locked, &*cx.txn)).await?;
+            latest_versions = Box::pin(LatestVersions::of(locked, backend.latest_versions.take(), &*cx.txn)).await?;
         }
         keeps_snapshot &= latest_versions.is_some() || backend.has_stale_shipment;
         if !keeps_snapshot {

@@ -62,9 +62,13 @@ struct LatestRows {
 }
 
 impl LatestVersions {
-    /// Returns the rows of locked changes, or `None` if one of them is missing.
-    pub(super) async fn of(locked: Vec<TableChanges>, txn: &dyn Transaction) -> Result<Option<Box<LatestVersions>>> {
-        let mut tables = BTreeMap::new();
+    /// Returns the rows of locked changes with the `known` ones of other tables, or `None` if a row is missing.
+    pub(super) async fn of(
+        locked: Vec<TableChanges>,
+        known: Option<Box<LatestVersions>>,
+        txn: &dyn Transaction,
+    ) -> Result<Option<Box<LatestVersions>>> {
+        let mut tables = known.map(|known| known.tables).unwrap_or_default();
         for mut changes in locked {
             // The statement's conditions may read large values that its write does not need.
             if changes.has_unread_values() {
@@ -82,6 +86,12 @@ impl LatestVersions {
             tables.insert(changes.table.id.0, latest);
         }
         Ok(Some(Box::new(LatestVersions { tables })))
+    }
+
+    /// Returns true if there are stale changes, and all are in other tables. A statement that locks ahead finds its
+    /// stale tables one at a time, so it needs an attempt for each.
+    pub(super) fn lack_tables_of(&self, stale: &[TableChanges]) -> bool {
+        !stale.is_empty() && stale.iter().all(|changes| !self.tables.contains_key(&changes.table.id.0))
     }
 
     /// Returns a row for the evaluator, which then computes all changes of that table from the latest versions.
