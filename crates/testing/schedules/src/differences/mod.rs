@@ -132,6 +132,22 @@ static DIFFERENCES: &[Difference] = &[
             && case.event.subject_error() == Some("40001")
             && case.history.others_since(*transaction, *transaction).any(redefines_table)
     }),
+    diverging(MANUAL, "a query reads a table with the columns and rows that it had in the snapshot", |case| {
+        let Event { transaction, isolation, footprint, statement, subject, .. } = case.event;
+        let replaces_input = |other: &Event| {
+            let table = match other.statement {
+                Statement::Ddl(table, Ddl::Truncate) => table,
+                Statement::Ddl(table, Ddl::Alter(change)) if changes_columns(change) => table,
+                _ => return false,
+            };
+            footprint.used.contains(&table)
+                && statement.target() != Some(table)
+                && case.history.has_committed(other.transaction)
+        };
+        *isolation != Isolation::ReadCommitted
+            && subject.is_some()
+            && case.history.others_since(*transaction, *transaction).any(replaces_input)
+    }),
     diverging(RARE_DIFFERENCES, "its snapshot can include the commits during that wait", |case| {
         let takes_snapshot = |event: &&Event| {
             !event.footprint.used.is_empty() && !matches!(event.statement, Statement::Ddl(_, Ddl::Lock(_)))
@@ -290,6 +306,11 @@ fn ddl_table(event: &Event) -> Option<TableId> {
         Statement::Ddl(table, _) => Some(table),
         _ => None,
     }
+}
+
+/// Returns true if a subcommand of `ALTER TABLE` adds or drops a column, or changes its type.
+fn changes_columns(subcommand: &str) -> bool {
+    ["ADD COLUMN", "DROP COLUMN", " TYPE "].iter().any(|words| subcommand.contains(words))
 }
 
 /// Returns true if the only conflict on a table with DDL is with statements that read it.
