@@ -104,6 +104,10 @@ impl RowLocker<'_> {
         let Some((position, row)) = self.search(lookup, &fragments, held).await? else {
             return Ok(if has_entry { Attempt::Outdated } else { Attempt::Final(None) });
         };
+        // The search has locked only the first replica. An update takes no lock at the others, where its commit could
+        // then overtake that of the row's previous writer.
+        let has_other_replicas = table.leaderless().is_none() && route::of_fragment(table, position)?.locks.len() > 1;
+        let row_lock = row_lock.or((lookup.keeps_locks && has_other_replicas).then_some(LockMode::NoKeyExclusive));
         let Some(mode) = row_lock else { return Ok(Attempt::Final(Some((position, row)))) };
         let columns = unique_columns(table, index)?;
         let has_values = |latest: &Row| {

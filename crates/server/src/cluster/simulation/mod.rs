@@ -26,6 +26,7 @@ mod operator;
 mod partial_commits;
 mod prepared;
 mod recorder;
+mod replica_order;
 mod round_trips;
 mod scale;
 mod search;
