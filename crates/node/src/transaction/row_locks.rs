@@ -10,9 +10,9 @@ use super::snapshots::Snapshots;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{ColumnMask, Result, SiteId, Table, Value, costly_invariant};
+use atoll_model::{ColumnMask, Result, SiteId, Table, Value, costly_invariant, probes};
 use atoll_ports::cluster::FragmentKeys;
-use atoll_ports::site::{LockMode, LockWait, LockedRow, StepAction};
+use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica, StepAction};
 use atoll_ports::task::delay_point;
 use std::sync::Arc;
 
@@ -55,26 +55,59 @@ impl RowLocker<'_> {
         costly_invariant!(locked.len() == keys.len(), "a lock request has one result for each key");
         self.note_missing_rows(table, fragment_index, replicas, &locked).await?;
         if replicas.len() > 1 {
-            let mut locked_participants = vec![self.node.sites.participant(first.site)?];
-            for site in &replicas[1..] {
-                let participant = self.node.sites.participant(*site)?;
-                if !locked_participants.contains(&participant) {
-                    locked_participants.push(participant);
-                    delay_point("row lock: between two replicas").await;
-                    let replica = route::replica(table, fragment_index, *site)?.needing(ColumnMask::NONE);
-                    let replica_result = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
-                    // Combine the results. The statement may have read any replica, and each replica reports only the
-                    // changes since its own snapshot.
-                    for (row, replica_result) in
-                        locked.iter_mut().zip(self.branches.detect_site_failure(*site, replica_result)?)
-                    {
-                        row.locked &= replica_result.locked;
-                        row.changed |= replica_result.changed;
-                    }
-                }
-            }
+            Box::pin(self.lock_other_replicas(&first, &replicas[1..], keys, mode, wait, &mut locked)).await?;
         }
         Ok(locked)
+    }
+
+    /// Locks rows at the participants of `others`, and adds the results to those of the first replica.
+    async fn lock_other_replicas(
+        &self,
+        first: &Replica,
+        others: &[SiteId],
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+        locked: &mut [LockedRow],
+    ) -> Result<()> {
+        let mut participants = vec![self.node.sites.participant(first.site)?];
+        let mut replicas = vec![];
+        for site in others {
+            let participant = self.node.sites.participant(*site)?;
+            if !participants.contains(&participant) {
+                participants.push(participant);
+                replicas.push(Replica::new(*site, first.fragment, first.table.clone()).needing(ColumnMask::NONE));
+            }
+        }
+        let mut do_replicas_differ = false;
+        for replica in &replicas {
+            delay_point("row lock: between two replicas").await;
+            for (row, own) in locked.iter_mut().zip(self.lock_at(replica, keys, mode, wait).await?) {
+                do_replicas_differ |= row.locked && own.locked && row.row.is_some() != own.row.is_some();
+                combine(row, &own);
+            }
+        }
+        // An insert locks no hidden key, so the locks have not waited for one that only some replicas have committed.
+        if do_replicas_differ && first.table.has_hidden_key() {
+            probes::rare("row lock: a replica lacks a new row");
+            self.node.coordinator.wait_for_partial_commits(participants).await?;
+            for (row, latest) in locked.iter_mut().zip(self.lock_at(first, keys, mode, wait).await?) {
+                combine(row, &latest);
+                row.row = latest.row;
+            }
+        }
+        Ok(())
+    }
+
+    async fn lock_at(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        let locked = self.branches.branch_at(replica.site).await?.lock(replica, keys, mode, wait).await;
+        self.branches.detect_site_failure(replica.site, locked)
     }
 
     /// See [`Transaction::lock_in_fragments`](atoll_ports::cluster::Transaction::lock_in_fragments).
@@ -142,4 +175,11 @@ impl RowLocker<'_> {
         }
         Ok(())
     }
+}
+
+/// Adds another result of locking a row. The statement may have read any replica, and each replica reports only the
+/// changes since its own snapshot.
+fn combine(row: &mut LockedRow, other: &LockedRow) {
+    row.locked &= other.locked;
+    row.changed |= other.changed;
 }

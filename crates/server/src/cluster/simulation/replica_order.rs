@@ -39,10 +39,10 @@ impl Probe for LateCommit {
     }
 }
 
-/// Runs `second` while the commit of `first` is held, once for each replica. Both must add one to `v`.
-fn overlap(console: &mut Console, table: &str, first: &str, second: &str) -> Result<(), String> {
+/// Runs `second` while the commit of `first` is held, once for each replica. The only row must then have `v = 2`.
+fn overlap(console: &mut Console, table: &str, reset: &str, first: &str, second: &str) -> Result<(), String> {
     for replica in 0..2 {
-        console.query(1, &format!("UPDATE {table} SET v = 0"))?;
+        console.query(1, reset)?;
         console.cluster.run_for(HOLD);
         *UNTIL_HOLD.lock() = Some(replica);
         console.submit(1, first.to_owned());
@@ -68,7 +68,10 @@ fn replicas_apply_the_changes_of_a_row_in_one_order() -> Result<(), String> {
         console.query(1, "INSERT INTO t VALUES (1, 0)")?;
         let upsert = "INSERT INTO t VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET v = t.v + 1";
         let update = "UPDATE t SET v = v + 1 WHERE id = 1";
-        overlap(console, "t", upsert, update)?;
-        overlap(console, "t", update, upsert)
+        overlap(console, "t", "UPDATE t SET v = 0", upsert, update)?;
+        overlap(console, "t", "UPDATE t SET v = 0", update, upsert)?;
+        console.query(1, &format!("CREATE TABLE keyless (v int) {layout}"))?;
+        let insert = "INSERT INTO keyless VALUES (1)";
+        overlap(console, "keyless", "DELETE FROM keyless", insert, "UPDATE keyless SET v = v + 1")
     })
 }
