@@ -40,6 +40,10 @@ impl Outcome {
                 }
                 Outcome::Success { tag: reply.tag, rows }
             }
+            // If a name's first use was uncommitted, PostgreSQL finds the duplicate only in the index of its catalog.
+            Err(Error::Sql { message, .. }) if message.contains("pg_class_relname_nsp_index") => {
+                Outcome::error("42P07", &message)
+            }
             // PostgreSQL 18 has given `RESTRICT` its own SQLSTATE.
             Err(Error::Sql { sqlstate, message }) => Outcome::error(&sqlstate.replace("23001", "23503"), &message),
             Err(error) => Outcome::error("XX000", &error.to_string()),
