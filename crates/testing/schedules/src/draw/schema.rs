@@ -79,10 +79,13 @@ fn draw_table(id: TableId, schema: &Schema, features: &[Feature], rng: &mut Rng)
         let column = rng.choose(&schema.columns);
         table.indexes.push((column, rng.pick(column.indexes)));
     }
+    // Since release 18, PostgreSQL runs the AFTER triggers of a cascade as the table's owner, who bypasses policies.
+    let may_count_in = |first: &Table| first.policies.is_empty() || table.foreign_key.is_none();
+    let may_count = schema.tables.first().is_some_and(may_count_in);
     for _ in 0..2 {
         let trigger = rng.choose(&TRIGGERS);
-        let fires_itself = id.0 == 0 && trigger == &COUNTING_TRIGGER;
-        if has(Feature::Triggers, rng) && !fires_itself && !table.triggers.contains(&trigger) {
+        let is_allowed = may_count || trigger != &COUNTING_TRIGGER;
+        if has(Feature::Triggers, rng) && is_allowed && !table.triggers.contains(&trigger) {
             table.triggers.push(trigger);
         }
     }
