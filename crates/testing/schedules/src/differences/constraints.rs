@@ -2,7 +2,7 @@
 
 use super::case::Case;
 use crate::history::{Event, Outcome};
-use crate::schedule::schema::{EXCLUSION, Table};
+use crate::schedule::schema::{COUNTING_TRIGGER, EXCLUSION, Table, TableId};
 use crate::schedule::statement::{Isolation, Statement, Wait};
 
 /// The start of PostgreSQL's message for a row without a parent.
@@ -38,6 +38,31 @@ pub(super) fn misses_former_child(case: &Case<'_>) -> bool {
             && (other.statement.assigns("p") || removes_key(other))
     };
     removes_key(event) && event.subject_error() == Some("40001") && has_committed_since_snapshot(case, removes_child)
+}
+
+/// Only the reference has locked a parent, for an update of a child that its transaction had already written.
+pub(super) fn skips_unchanged_reference(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let is_repeated_update = |update: &Event| {
+        let has_written = |table: TableId| {
+            let mut earlier = case.history.transaction(update.transaction).filter(|own| own.time < update.time);
+            earlier.any(|own| own.statement.target().is_some() && own.footprint.locked.contains(&table))
+        };
+        let schema = &case.schedule.schema;
+        let Some(target) = update.statement.target() else { return false };
+        let may_update = !matches!(update.statement.command(), "INSERT" | "DELETE");
+        // The trigger can update a row of the first table several times in one statement.
+        let mut tables = update.footprint.locked.iter().filter_map(|id| schema.tables.get(id.0));
+        let may_count = tables.any(|table| table.triggers.contains(&&COUNTING_TRIGGER));
+        (may_update && case.target_of(update).is_some_and(|table| table.foreign_key.is_some()) && has_written(target))
+            || (may_count && schema.table(TableId(0)).foreign_key.is_some())
+    };
+    let has_deferred_it = matches!(event.statement, Statement::Commit)
+        && case.history.transaction(event.transaction).any(is_repeated_update);
+    let meets_lock_on_reference = case.skips_wait()
+        || event.reference_error() == Some("55P03")
+        || event.statement.lock().is_some_and(|lock| lock.wait == Wait::SkipLocked);
+    meets_lock_on_reference && (has_deferred_it || case.involves(is_repeated_update))
 }
 
 pub(super) fn waits_for_duplicate(case: &Case<'_>) -> bool {

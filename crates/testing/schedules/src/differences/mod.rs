@@ -245,6 +245,7 @@ static DIFFERENCES: &[Difference] = &[
     diverging(MANUAL, "`NO ACTION` and `RESTRICT` lock the referencing rows `FOR SHARE`", constraints::waits_for_child),
     diverging(MANUAL, "accepts a referenced row that is newer than the snapshot", constraints::accepts_later_parent),
     diverging(MANUAL, "if a row that references it in the snapshot has changed", constraints::misses_former_child),
+    diverging(RARE_DIFFERENCES, "An update that keeps a row's foreign key", constraints::skips_unchanged_reference),
 ];
 
 /// Returns the difference that explains a mismatch.
