@@ -17,6 +17,10 @@ pub(super) fn locks_before_deferred_check(case: &Case<'_>) -> bool {
         && case.involves(|event| sets_reference(event) || removes_key(event))
 }
 
+pub(super) fn precedes_deferred_check(case: &Case<'_>) -> bool {
+    case.event.reference_error() == Some("55006") && locks_in(case, Table::defers_checks)
+}
+
 pub(super) fn waits_for_new_parent(case: &Case<'_>) -> bool {
     fails_on_reference(case, MISSING_PARENT) && case.event.has_waited() && case.rivals().any(adds_key)
 }

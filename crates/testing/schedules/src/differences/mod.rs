@@ -239,6 +239,7 @@ static DIFFERENCES: &[Difference] = &[
         constraints::misses_former_conflict,
     ),
     diverging(RARE_DIFFERENCES, "The new row then hides the old one", constraints::replaces_deleted_row),
+    diverging(RARE_DIFFERENCES, "whose keys have deferred checks pending", constraints::precedes_deferred_check),
     // Foreign keys.
     diverging(MANUAL, "A deferred key locks its rows at once", constraints::locks_before_deferred_check),
     diverging(MANUAL, "A check waits for a referenced row that is being inserted", constraints::waits_for_new_parent),
@@ -297,7 +298,12 @@ fn reports_another_error(case: &Case<'_>) -> bool {
         "42501" | "44000" | "P0001" => true,
         _ => ["21", "22", "23"].contains(&&sqlstate[..2]),
     };
-    case.event.reference_error().is_some_and(is_about_row) && case.event.subject_error().is_some_and(is_about_row)
+    match (case.event.reference_error(), case.event.subject_error()) {
+        // PostgreSQL looks for pending trigger events before it examines the DDL.
+        (Some("55006"), Some(subject)) => ["0A", "23", "2B", "42"].contains(&&subject[..2]),
+        (Some(reference), Some(subject)) => is_about_row(reference) && is_about_row(subject),
+        _ => false,
+    }
 }
 
 /// Returns the table whose definition a statement changes.

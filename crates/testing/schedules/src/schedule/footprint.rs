@@ -42,7 +42,7 @@ impl Footprint {
                 footprint.locks_in_any_order = true;
             }
             Statement::Commit => {
-                let deferring = schema.table_ids().filter(|id| defers_checks(schema, *id));
+                let deferring = schema.table_ids().filter(|id| schema.table(*id).defers_checks());
                 footprint.locked = deferring.flat_map(|id| schema.connected_tables(id)).collect();
                 footprint.locks_in_any_order = !footprint.locked.is_empty();
             }
@@ -83,11 +83,6 @@ impl Footprint {
 
 fn has_key(filter: &[Condition]) -> bool {
     filter.iter().any(|condition| matches!(condition, Condition::Key(_)))
-}
-
-fn defers_checks(schema: &Schema, id: TableId) -> bool {
-    let table = schema.table(id);
-    table.unique.is_some_and(|key| key.is_deferred) || table.foreign_key.as_ref().is_some_and(|key| key.is_deferred)
 }
 
 /// Returns true if a statement that changes a table takes at most one lock, including those of constraints.

@@ -52,6 +52,13 @@ pub struct Table {
     pub view: Option<&'static str>,
 }
 
+impl Table {
+    /// Returns true if one of its keys is checked at commit.
+    pub fn defers_checks(&self) -> bool {
+        self.unique.is_some_and(|key| key.is_deferred) || self.foreign_key.as_ref().is_some_and(|key| key.is_deferred)
+    }
+}
+
 /// A way to make `u` unique.
 #[derive(Debug, PartialEq)]
 pub struct UniqueKey {
