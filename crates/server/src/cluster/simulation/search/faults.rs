@@ -98,6 +98,8 @@ impl FaultKind {
             FaultKind::Kill | FaultKind::PowerLoss => 4,
             FaultKind::Pause | FaultKind::Partition => 3,
             FaultKind::Cut | FaultKind::OneWayCut | FaultKind::HeldMessages | FaultKind::SlowDisk => 2,
+            // These have code of their own, which no other fault reaches.
+            FaultKind::FullDisk | FaultKind::UnreadableDisk | FaultKind::ClockStep => 2,
             _ => 1,
         }
     }

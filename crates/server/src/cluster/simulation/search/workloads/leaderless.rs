@@ -59,7 +59,7 @@ pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     }
     let write_quorum = rng.between(1, replicas);
     let read_quorum = if rng.chance(700) { replicas + 1 - write_quorum } else { 1 };
-    let is_sloppy = rng.chance(250);
+    let is_sloppy = rng.chance(350);
     let conflict = one_of(rng, &["lww", "vector", "crdt", "crdt"]);
     let options = format!(
         "replication = 'leaderless', fragments = {}, replicas = {replicas}, write_quorum = {write_quorum}, \
@@ -101,7 +101,7 @@ impl Workload for Leaderless {
                 let number = self.begin(Change::Overwrite);
                 self.run(cx, number, &format!("UPDATE {TABLE} SET v = {number} WHERE id = {REGISTER}")).await
             }
-            20 => self.change_fragment(cx).await,
+            20..22 => self.change_fragment(cx).await,
             _ => self.read(cx, self.has_overlap, false).await,
         }
     }

@@ -49,7 +49,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 16] = [
     ("large_values", Role::Application, 60, large_values::draw),
     ("ddl", Role::Application, 150, ddl::draw),
     ("indexes", Role::Application, 500, indexes::draw),
-    ("leaderless", Role::Application, 50, leaderless::draw),
+    ("leaderless", Role::Application, 100, leaderless::draw),
     ("layouts", Role::Operator, 400, layouts::draw),
     ("membership", Role::Operator, 150, membership::draw),
     ("slots", Role::Application, 500, slots::draw),
