@@ -35,7 +35,8 @@ pub fn draw_store_options(rng: &mut Rng) -> StoreOptions {
         options.sync_interval = millis_between(rng, 5, 2000);
     }
     if rng.chance(500) {
-        options.min_undo_age = millis_between(rng, 2000, 10_000);
+        // A node can take four seconds to report an open snapshot.
+        options.min_undo_age = millis_between(rng, 5000, 10_000);
     }
     if rng.chance(400) {
         options.segments = draw_segment_options(rng);

@@ -27,6 +27,7 @@ const DISK_SQLSTATES: [&str; 2] = ["53100", "58030"];
 
 /// Each run has its own process.
 static EXPECTS_DISK_ERRORS: AtomicBool = AtomicBool::new(false);
+static HAS_SHORT_RETENTION: AtomicBool = AtomicBool::new(false);
 static CLOCK_STEP_MICROS: AtomicU64 = AtomicU64::new(0);
 static HAS_CLOCK_DRIFT: AtomicBool = AtomicBool::new(false);
 
@@ -138,12 +139,19 @@ pub fn ensure(condition: bool, message: impl FnOnce() -> String) -> Verdict {
 pub fn is_transient(error: &Error) -> bool {
     let is_disk_error = EXPECTS_DISK_ERRORS.load(Ordering::Relaxed) && DISK_SQLSTATES.contains(&error.sqlstate());
     let is_damage = error.sqlstate() == "XX001" && world::has_failed_reads();
-    is_disk_error || is_damage || TRANSIENT_SQLSTATES.contains(&error.sqlstate())
+    // A fault can keep a node from reporting its open snapshots to the others.
+    let has_expired = error.sqlstate() == "72000" && HAS_SHORT_RETENTION.load(Ordering::Relaxed);
+    is_disk_error || is_damage || has_expired || TRANSIENT_SQLSTATES.contains(&error.sqlstate())
 }
 
 /// Makes the errors of full and failing disks transient for the rest of the run.
 pub fn expect_disk_errors() {
     EXPECTS_DISK_ERRORS.store(true, Ordering::Relaxed);
+}
+
+/// Makes the expiry of any snapshot transient for the rest of the run.
+pub fn record_short_retention() {
+    HAS_SHORT_RETENTION.store(true, Ordering::Relaxed);
 }
 
 /// Returns an upper bound on how far any node's wall clock has been from true time so far.

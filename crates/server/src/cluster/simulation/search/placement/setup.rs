@@ -7,7 +7,7 @@ use atoll_sim::Rng;
 
 use super::{EXTRA_SITES, catalog, check_settled, draw_partitions};
 use crate::cluster::simulation::search::draw::one_of;
-use crate::cluster::simulation::search::workload::{Context, Failure, Shape, Verdict, is_transient};
+use crate::cluster::simulation::search::workload::{self, Context, Failure, Shape, Verdict, is_transient};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -22,6 +22,11 @@ pub async fn set_up_cluster(shape: Shape, cx: &mut Context) -> Verdict {
     wait_until_formed(cx).await?;
     for setting in draw_settings(shape, &mut cx.rng) {
         cx.client.query(&format!("ALTER CLUSTER SET {setting}")).await?;
+    }
+    if cx.rng.chance(150) {
+        workload::record_short_retention();
+        let seconds = cx.rng.between(1, 5);
+        cx.client.query(&format!("ALTER CLUSTER SET snapshot_retention = '{seconds}s'")).await?;
     }
     // The groups may need further members now.
     wait_until_formed(cx).await
