@@ -79,9 +79,10 @@ impl Workload for Layouts {
             }
             let Some(shared) = cx.rng.pick(&cx.tables) else { continue };
             if let Some(statement) = self.draw_statement(action, shared, &catalog, &mut cx.rng) {
+                let name = shared.name.clone();
                 rearrange(cx, &catalog, &statement).await?;
                 mark_success(action);
-                return Ok(());
+                return self.cancel_sometimes(cx, &name).await;
             }
         }
         Err(Failure::Pending("no action applies".into()))
@@ -93,6 +94,20 @@ impl Workload for Layouts {
 }
 
 impl Layouts {
+    /// Cancels a change that was started without waiting. It ends too soon for an independent step to meet it.
+    async fn cancel_sometimes(&self, cx: &mut Context, name: &str) -> Verdict {
+        if !self.actions.iter().any(|action| matches!(action, Action::Cancel)) || cx.rng.chance(500) {
+            return Ok(());
+        }
+        let catalog = placement::catalog(cx).await?;
+        let root = catalog.table(RelationName::public(name)).map(|table| catalog.tables().root_of(table));
+        if let Some(statement) = root.and_then(|root| draw_cancellation(root)) {
+            rearrange(cx, &catalog, &statement).await?;
+            mark_success(Action::Cancel);
+        }
+        Ok(())
+    }
+
     fn draw_statement(&self, action: Action, shared: &SharedTable, catalog: &Catalog, rng: &mut Rng) -> Option<String> {
         let table = catalog.table(RelationName::public(&shared.name))?;
         let name = &shared.name;
