@@ -18,7 +18,7 @@ use crate::history::{Event, History, Layout, Mismatch, Outcome};
 use crate::schedule::footprint::Footprint;
 use crate::schedule::statement::{Isolation, Statement};
 use crate::schedule::{SESSIONS, Schedule, Step};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long an unexpected wait must last before it is compared with the documented differences.
@@ -53,6 +53,8 @@ pub struct Lockstep<'a> {
     pub history: History,
     /// The differences after which the comparison has continued.
     pub tolerated: Vec<&'static Difference>,
+    /// The differences that explain why a statement has waited on one server after it failed on the other, by its time.
+    pub explained_waits: BTreeMap<usize, &'static Difference>,
     /// True after a race whose winner the responses do not reveal.
     pub has_raced: bool,
 }
@@ -282,6 +284,11 @@ impl Lockstep<'_> {
                 }
             }
             let difference = self.judge(time)?;
+            // The locks that explain such a wait are gone when the statement ends, perhaps with another outcome.
+            if self.history.events[time].is_half_finished() {
+                let explanation = differences::find(&self.case(time)).filter(|found| !found.is_harmless);
+                self.explained_waits.extend(explanation.map(|found| (time, found)));
+            }
             let event = &mut self.history.events[time];
             if event.reference.is_some() && event.subject.is_some() {
                 event.finished_at = Some(now);
@@ -306,7 +313,8 @@ impl Lockstep<'_> {
         if is_legal && !is_internal_error {
             return Ok(None);
         }
-        match differences::find(&self.case(time)).filter(|_| !is_internal_error) {
+        let difference = differences::find(&self.case(time)).or_else(|| self.explained_waits.get(&time).copied());
+        match difference.filter(|_| !is_internal_error) {
             Some(difference) if difference.is_harmless => Ok(Some(difference)),
             Some(difference) => Err(Stop::Documented(difference)),
             None => Err(Stop::Failure(Mismatch::between(

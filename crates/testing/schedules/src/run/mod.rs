@@ -18,6 +18,7 @@ use crate::schedule::{SESSIONS, Schedule};
 use atoll_e2e::server::Server;
 use lockstep::Lockstep;
 use sessions::Sessions;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use variants::Variant;
 
@@ -161,6 +162,7 @@ impl Runner {
             wait_timeout,
             history: History::default(),
             tolerated: variant.differences().collect(),
+            explained_waits: BTreeMap::new(),
             has_raced: false,
         };
         let mut result = prepared.map_err(Stop::Failure).and_then(|()| lockstep.run());
