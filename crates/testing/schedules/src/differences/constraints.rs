@@ -3,7 +3,7 @@
 use super::case::Case;
 use crate::history::{Event, Outcome};
 use crate::schedule::schema::{COUNTING_TRIGGER, EXCLUSION, Table, TableId};
-use crate::schedule::statement::{Isolation, Statement, Wait};
+use crate::schedule::statement::{Insert, Isolation, NewRows, Statement, Wait};
 
 /// The start of PostgreSQL's message for a row without a parent.
 const MISSING_PARENT: &str = "insert or update";
@@ -75,6 +75,14 @@ pub(super) fn waits_for_duplicate(case: &Case<'_>) -> bool {
         || locks_in(case, is_checked_as_exclusion)
         || case.rivals().any(|other| other.statement.on_conflict().is_some());
     ["23505", "23P01"].contains(&sqlstate.as_str()) && locks_row && case.meets_extra_lock()
+}
+
+/// A later row of an upsert can give another key to the row that an earlier one duplicates.
+pub(super) fn frees_duplicate(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let Statement::Insert(Insert { rows, .. }) = &event.statement else { return false };
+    let has_one_row = matches!(rows, NewRows::Values(rows) if rows.len() == 1);
+    !has_one_row && changes_key(event) && matches!(event.reference_error(), Some("23505" | "23P01"))
 }
 
 pub(super) fn ignores_uncommitted_duplicate(case: &Case<'_>) -> bool {

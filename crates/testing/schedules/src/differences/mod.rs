@@ -229,6 +229,11 @@ static DIFFERENCES: &[Difference] = &[
         case.meets_extra_lock() && case.involves(moves_child)
     }),
     // Unique keys and exclusion constraints.
+    diverging(
+        "docs/develop/indexes.md",
+        "Constraints are checked at the end of each statement",
+        constraints::frees_duplicate,
+    ),
     diverging(MANUAL, "Waits for the locks on that row before it fails", constraints::waits_for_duplicate),
     diverging(MANUAL, "First locks like `NO KEY UPDATE`", constraints::locks_key_in_two_steps),
     diverging(MANUAL, "Does not wait for an uncommitted duplicate", constraints::ignores_uncommitted_duplicate),

@@ -4,7 +4,7 @@
 //!
 //! - `LIMIT` has a total order, and a locking subquery is read to its end.
 //! - A change takes values from a joined row only if at most one row can match.
-//! - Keys are only set to constants. Any duplicate that arises during a statement thus remains at its end.
+//! - Keys are only set to constants. Any duplicate that arises during an update thus remains at its end.
 //! - A subquery can become a semi-join only if it compares the key. A semi-join rechecks a changed row only against its
 //!   earlier match, whereas `IS TRUE` makes PostgreSQL run the subquery again.
 
