@@ -119,6 +119,30 @@ pub(super) fn replaces_deleted_row(case: &Case<'_>) -> bool {
     event.isolation != Isolation::ReadCommitted && case.history.transaction(event.transaction).any(takes_key)
 }
 
+/// While the statement waited, committed changes have freed a primary key and given it to another row.
+pub(super) fn meets_reused_key(case: &Case<'_>) -> bool {
+    let event = case.event;
+    let changes = || {
+        case.rivals().filter(|other| {
+            case.target_of(other).is_some_and(|table| !table.lacks_primary_key)
+                && case.history.has_committed(other.transaction)
+        })
+    };
+    let frees_key = |other: &Event| other.statement.may_delete() || other.statement.assigns("id");
+    let takes_key = |other: &Event| {
+        matches!(other.statement, Statement::Insert(_) | Statement::Merge(_)) || other.statement.assigns("id")
+    };
+    let reuses_key_of = |first: &Event| {
+        changes().any(|second| {
+            let is_another_row = first.time != second.time || second.reference_count().is_some_and(|rows| rows > 1);
+            is_another_row && takes_key(second) && second.statement.target() == first.statement.target()
+        })
+    };
+    event.isolation == Isolation::ReadCommitted
+        && event.has_waited()
+        && changes().any(|first| frees_key(first) && reuses_key_of(first))
+}
+
 /// An update holds its first lock while it waits for the stronger one.
 pub(super) fn locks_key_in_two_steps(case: &Case<'_>) -> bool {
     let upgrades = |event: &Event| changes_key(event) || matches!(event.statement, Statement::Merge(_));

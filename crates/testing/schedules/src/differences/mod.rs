@@ -244,6 +244,7 @@ static DIFFERENCES: &[Difference] = &[
         constraints::misses_former_conflict,
     ),
     diverging(RARE_DIFFERENCES, "The new row then hides the old one", constraints::replaces_deleted_row),
+    diverging(MANUAL, "takes that row for the new version", constraints::meets_reused_key),
     diverging(RARE_DIFFERENCES, "whose keys have deferred checks pending", constraints::precedes_deferred_check),
     // Foreign keys.
     diverging(MANUAL, "A deferred key locks its rows at once", constraints::locks_before_deferred_check),
