@@ -96,8 +96,8 @@ impl TableCodec {
         Ok(results)
     }
 
-    /// Locks `values` in a unique index (0 is the primary key) and returns the latest row that has them. `KeyShared`,
-    /// the mode of a foreign key check, also locks a row that already has them.
+    /// Locks `values` in a unique index (0 is the primary key) and returns the latest row that has them. The shared
+    /// modes, which foreign key checks use, also lock a row that already has them.
     ///
     /// # Errors
     /// See [`TableCodec::lock_rows`].
@@ -120,7 +120,7 @@ impl TableCodec {
         } else {
             let codec = self.index(index)?;
             let Some(key) = self.unique_entry_key(codec, fragment, values)? else { return Ok(None) };
-            if mode == LockMode::KeyShared
+            if matches!(mode, LockMode::KeyShared | LockMode::Shared)
                 && let Some(entry) = txn.latest(space, &key)?
             {
                 // A writer locks the row first. It would deadlock with a transaction that has only the value, and then
