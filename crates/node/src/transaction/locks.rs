@@ -10,12 +10,14 @@ use crate::cluster::term::Resource;
 use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::{TableLockRequest, is_ddl_lock};
 use crate::metadata::prepared_registry::PreparedRecord;
+use crate::shared::change_log::has_unprepared_orphan;
 use crate::shared::context::NodeContext;
-use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, probes};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -76,6 +78,7 @@ impl Locker<'_> {
             && !self.has_created(table)
         {
             Box::pin(self.wait_for_prepared(Some(table))).await?;
+            Box::pin(self.wait_for_orphans(table)).await?;
             self.lock_set.without_prepared.lock().insert(table);
         }
         Ok(())
@@ -107,6 +110,30 @@ impl Locker<'_> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Waits for the commits that failed nodes have left in a table's replica groups. They have lost their table locks,
+    /// and would write to replicas or indexes of an outdated definition.
+    async fn wait_for_orphans(&self, table: RelationId) -> Result<()> {
+        let timeout = self.lock_set.timeout.get();
+        let started_at = Instant::now();
+        let mut sites: BTreeSet<SiteId> = BTreeSet::new();
+        if let Some(definition) = self.node.catalog.latest().tables().get(&table) {
+            for fragment in definition.fragments.iter().chain(definition.target_fragments()) {
+                sites.extend(fragment.written_replicas());
+            }
+        }
+        for site in sites {
+            while has_unprepared_orphan(self.node, site).await {
+                probes::rare("locks: an exclusive lock waits for the commit of a failed node");
+                if !timeout.is_zero() && started_at.elapsed() >= timeout {
+                    return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
+                        .detail("A commit of a failed node is still in progress."));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
     }
 
     /// Like [`Locker::acquire_table_lock`], without admission control.

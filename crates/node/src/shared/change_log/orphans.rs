@@ -23,6 +23,9 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Time after which [`has_unprepared_orphan`] takes a group for unavailable.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The sites at which a commit may still take effect, each with the reason.
 pub(super) type Unsettled = BTreeMap<SiteId, Error>;
 
@@ -49,6 +52,30 @@ pub(super) async fn settle(node: &NodeContext, view: Option<&View>, limit: Durat
         }
     }
     unsettled
+}
+
+/// Returns true if a replica group has an orphan that it decides alone. Reads wait for the prepared ones.
+///
+/// A group that does not respond counts as having none, so that its tables can still be dropped or recovered.
+pub(crate) async fn has_unprepared_orphan(node: &NodeContext, site: SiteId) -> bool {
+    let Some(term) = node.role.term.as_ref().filter(|term| term.all_nodes_run(Release::V0_6)) else { return false };
+    let Ok(group) = node.sites.site(site) else { return false };
+    let view = term.watch_view().borrow().clone();
+    let settled_count = node.commits.settled_sites.lock().get(&site).copied().unwrap_or(0);
+    if group.engine() != SiteEngine::Quorum || settled_count >= view.ended_count() {
+        return false;
+    }
+    let inquiry = async {
+        let mut ended = leader_origins(&*group).await?;
+        ended.retain(|number| view.has_number_ended(*number));
+        if ended.is_empty() {
+            node.commits.settled_sites.lock().insert(site, view.ended_count());
+            return Ok(false);
+        }
+        let prepared = prepared_origins(&*group).await?;
+        Ok::<_, Error>(ended.iter().any(|number| !prepared.contains(number)))
+    };
+    matches!(timeout(RESPONSE_TIMEOUT, inquiry).await, Ok(Ok(true)))
 }
 
 pub(super) fn unknown_outcome() -> Error {
@@ -92,9 +119,17 @@ async fn group_origins(term: &Term, group: &dyn Site, outbox: &Outbox) -> Result
     if !term.all_nodes_run(Release::V0_6) {
         // A leader of release 0.5.0 reveals only the commits that it has already validated.
         outbox.wait_for_commits(group, term.now().await?).await?;
-        let gids = group.in_doubt().await?.into_iter().filter_map(|name| name.as_str().parse::<Gid>().ok());
-        return Ok(gids.map(|gid| gid.transaction.coordinator.number).collect());
+        return prepared_origins(group).await;
     }
+    leader_origins(group).await
+}
+
+async fn prepared_origins(group: &dyn Site) -> Result<Vec<u32>> {
+    let gids = group.in_doubt().await?.into_iter().filter_map(|name| name.as_str().parse::<Gid>().ok());
+    Ok(gids.map(|gid| gid.transaction.coordinator.number).collect())
+}
+
+async fn leader_origins(group: &dyn Site) -> Result<Vec<u32>> {
     match group.resolve(ResolveRequest::Origins).await? {
         ResolveResponse::Origins(origins) => Ok(origins),
         other => Err(Error::internal(format!("unexpected response of a replica group: {other:?}"))),
