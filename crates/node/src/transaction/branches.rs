@@ -9,6 +9,7 @@ use super::lock_set::LockSet;
 use super::snapshot_state::SnapshotState;
 use crate::concurrency::admission::AdmissionPermit;
 use crate::concurrency::snapshot_registry::Origin;
+use crate::shared::change_log::settle_groups;
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::sites::damage;
@@ -257,6 +258,9 @@ impl Branches<'_> {
         let participant = site.participant();
         if let Some(branch) = self.existing_branch(participant)? {
             return Ok(branch);
+        }
+        if self.lock_set.unsettled_groups.if_used(|groups| groups.contains(&site.id())) == Some(true) {
+            Box::pin(async { settle_groups(self.node, &[site.id()]).await }).await?;
         }
         if let Some(capacity) = site.capacity()
             && !self.is_single_site_read()

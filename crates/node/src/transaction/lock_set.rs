@@ -63,6 +63,8 @@ pub(super) struct LockSet {
     pub(super) accesses: Mutex<AccessLocks>,
     /// The exclusively locked tables to which no prepared transaction has written.
     pub(super) without_prepared: Mutex<BTreeSet<RelationId>>,
+    /// The replica groups of exclusively locked tables that may still complete a commit of a failed node.
+    pub(super) unsettled_groups: RareMutex<Vec<SiteId>>,
     /// The cluster-wide lock that the transaction is waiting for.
     pub(super) awaited: Mutex<Option<term::ClusterLock>>,
     /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.

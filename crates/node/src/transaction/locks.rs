@@ -10,7 +10,7 @@ use crate::cluster::term::Resource;
 use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::{TableLockRequest, is_ddl_lock};
 use crate::metadata::prepared_registry::PreparedRecord;
-use crate::shared::change_log::has_unprepared_orphan;
+use crate::shared::change_log::{has_unprepared_orphan, may_have_orphans, settle_groups};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, probes};
 use atoll_ports::cluster::TableLock;
@@ -114,6 +114,9 @@ impl Locker<'_> {
 
     /// Waits for the commits that failed nodes have left in a table's replica groups. They have lost their table locks,
     /// and would write to replicas or indexes of an outdated definition.
+    ///
+    /// A table must remain droppable if its group is lost. A group that is not settled here is therefore awaited only
+    /// if the transaction uses it.
     async fn wait_for_orphans(&self, table: RelationId) -> Result<()> {
         let timeout = self.lock_set.timeout.get();
         let started_at = Instant::now();
@@ -131,6 +134,15 @@ impl Locker<'_> {
                         .detail("A commit of a failed node is still in progress."));
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            if !may_have_orphans(self.node, site) {
+                continue;
+            }
+            let has_branch = self.branches.existing_branch(self.node.sites.participant(site)?)?.is_some();
+            if has_branch {
+                settle_groups(self.node, &[site]).await?;
+            } else {
+                self.lock_set.unsettled_groups.lock().push(site);
             }
         }
         Ok(())

@@ -6,6 +6,7 @@
 
 use super::compare;
 use crate::rows::{self, Key};
+use crate::shared::change_log::settle_groups;
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::sites::route;
@@ -105,6 +106,7 @@ impl Build {
             self.enter(if is_clearing { Phase::Fill } else { Phase::Compare });
             return Ok(());
         };
+        settle_groups(node, &table.fragments[position].replicas).await?;
         // This also locks the entry table.
         txn.lock_table(&entries.indexed, TableLock::Write).await?;
         let chunk = Chunk { txn: &txn, entries: &entries, fragment: FragmentRef { table: table.clone(), position } };

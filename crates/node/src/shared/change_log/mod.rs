@@ -27,6 +27,6 @@ mod service;
 mod ticket;
 
 pub(crate) use barrier::{await_writers, drain_local, has_uncaptured_writers, pause_at_stamp, pause_commits};
-pub(crate) use orphans::has_unprepared_orphan;
+pub(crate) use orphans::{has_unprepared_orphan, may_have_orphans, settle_groups};
 pub(crate) use service::{ChangeLog, Consumer, MAX_CATALOG_BYTES, Progress};
 pub(crate) use ticket::CommitTicket;

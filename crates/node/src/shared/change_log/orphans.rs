@@ -26,6 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time after which [`has_unprepared_orphan`] takes a group for unavailable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Timeout of [`settle_groups`].
+const SETTLING_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The sites at which a commit may still take effect, each with the reason.
 pub(super) type Unsettled = BTreeMap<SiteId, Error>;
 
@@ -54,28 +57,57 @@ pub(super) async fn settle(node: &NodeContext, view: Option<&View>, limit: Durat
     unsettled
 }
 
-/// Returns true if a replica group has an orphan that it decides alone. Reads wait for the prepared ones.
-///
-/// A group that does not respond counts as having none, so that its tables can still be dropped or recovered.
-pub(crate) async fn has_unprepared_orphan(node: &NodeContext, site: SiteId) -> bool {
+/// Returns true for a replica group that has not been settled since the last departure of a node.
+pub(crate) fn may_have_orphans(node: &NodeContext, site: SiteId) -> bool {
     let Some(term) = node.role.term.as_ref().filter(|term| term.all_nodes_run(Release::V0_6)) else { return false };
-    let Ok(group) = node.sites.site(site) else { return false };
-    let view = term.watch_view().borrow().clone();
+    let ended_count = term.watch_view().borrow().ended_count();
     let settled_count = node.commits.settled_sites.lock().get(&site).copied().unwrap_or(0);
-    if group.engine() != SiteEngine::Quorum || settled_count >= view.ended_count() {
-        return false;
+    settled_count < ended_count && node.sites.site(site).is_ok_and(|site| site.engine() == SiteEngine::Quorum)
+}
+
+/// Returns the incarnations that have orphans in a replica group.
+async fn ended_origins(node: &NodeContext, site: SiteId) -> Result<Vec<u32>> {
+    let Some(term) = node.role.term.as_ref().filter(|_| may_have_orphans(node, site)) else { return Ok(vec![]) };
+    let view = term.watch_view().borrow().clone();
+    let group = node.sites.site(site)?;
+    let mut ended = leader_origins(&*group).await?;
+    ended.retain(|number| view.has_number_ended(*number));
+    if ended.is_empty() {
+        node.commits.settled_sites.lock().insert(site, view.ended_count());
     }
+    Ok(ended)
+}
+
+/// Returns true if a replica group shows an orphan that it decides alone. False proves nothing: the group may not have
+/// responded, or may also have a prepared orphan of that incarnation.
+pub(crate) async fn has_unprepared_orphan(node: &NodeContext, site: SiteId) -> bool {
     let inquiry = async {
-        let mut ended = leader_origins(&*group).await?;
-        ended.retain(|number| view.has_number_ended(*number));
+        let ended = ended_origins(node, site).await?;
         if ended.is_empty() {
-            node.commits.settled_sites.lock().insert(site, view.ended_count());
             return Ok(false);
         }
+        let group = node.sites.site(site)?;
         let prepared = prepared_origins(&*group).await?;
         Ok::<_, Error>(ended.iter().any(|number| !prepared.contains(number)))
     };
     matches!(timeout(RESPONSE_TIMEOUT, inquiry).await, Ok(Ok(true)))
+}
+
+/// Waits until the replica groups among `sites` have no orphans. This must precede a copy of their rows.
+///
+/// # Errors
+/// `LockTimeout`, or the error of a group.
+pub(crate) async fn settle_groups(node: &NodeContext, sites: &[SiteId]) -> Result<()> {
+    let settling = async {
+        for site in sites {
+            while !ended_origins(node, *site).await?.is_empty() {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok::<_, Error>(())
+    };
+    let timed_out = |_| Error::new(ErrorKind::LockTimeout, "a commit of a failed node is still in progress");
+    timeout(SETTLING_TIMEOUT, settling).await.map_err(timed_out)?
 }
 
 pub(super) fn unknown_outcome() -> Error {
