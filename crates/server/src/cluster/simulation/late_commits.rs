@@ -1,4 +1,4 @@
-//! Holds a commit on its group's leader while its node fails, and one of its tables is moved.
+//! Holds a commit on its group's leader while its node fails, and one of its tables is moved or indexed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl Probe for LateCommit {
     }
 }
 
-fn simulate(seed: u64) -> Result<(), String> {
+fn move_table(seed: u64) -> Result<(), String> {
     probes::install(Box::new(LateCommit));
     let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
     console.query(1, "CREATE SITE trio ENGINE quorum OPTIONS (members 'main, node2, node3')")?;
@@ -63,5 +63,39 @@ fn simulate(seed: u64) -> Result<(), String> {
 
 #[test]
 fn move_waits_for_the_commit_of_a_failed_node() -> Result<(), String> {
-    child::run(Run { seed: 1, trace: Trace::Off }, simulate)
+    child::run(Run { seed: 1, trace: Trace::Off }, move_table)
+}
+
+fn build_index(seed: u64) -> Result<(), String> {
+    probes::install(Box::new(LateCommit));
+    let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
+    console.query(1, "CREATE SITE trio ENGINE quorum OPTIONS (members 'main, node2, node3')")?;
+    console.await_number(1, "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower')", 12)?;
+    console.query(1, "CREATE TABLE t (id int PRIMARY KEY, k int) TABLESPACE trio")?;
+    let leader = console.leader_of(1, "t")?;
+    let client = if leader == 2 { 3 } else { 2 };
+
+    HOLDS_NEXT_VOTE.store(true, Ordering::Relaxed);
+    console.submit(client, "INSERT INTO t VALUES (1, 1); INSERT INTO t VALUES (2, 2)".into());
+    console.cluster.run_until("the vote is held", HOLD, || !HOLDS_NEXT_VOTE.load(Ordering::Relaxed))?;
+    console.cluster.kill(client);
+    console.cluster.run_for(FAILOVER_TIME);
+    console.submit(leader, "CREATE INDEX CONCURRENTLY i ON t ((k % 3))".into());
+    console.cluster.run_for(HOLD);
+
+    console.cluster.start_node(client);
+    let result = console.finish();
+    assert!(result.as_ref().is_err_and(|error| error.starts_with("INSERT")), "{result:?}");
+    console.await_number(leader, "SELECT count(*) FROM pg_index WHERE indexrelid = 'i'::regclass AND indisvalid", 1)?;
+    assert_eq!(console.query(leader, "SELECT id FROM t")?.len(), 2);
+    // VERIFY also reports a member that has not returned yet.
+    console.cluster.run_for(HOLD);
+    let findings = console.query(leader, "VERIFY TABLE t")?;
+    assert_eq!(findings.len(), 1, "{findings:?}");
+    Ok(())
+}
+
+#[test]
+fn index_build_waits_for_the_commit_of_a_failed_node() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Off }, build_index)
 }
