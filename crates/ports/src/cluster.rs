@@ -12,8 +12,10 @@ pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
-    FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, OnConflict, SharedLock, TableLock,
-    Transaction, UniqueLookup,
+    CatalogAccess, CommitControl, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef, FragmentVersion,
+    LocalReplicas, OnConflict, Publishing, ReadPlacement, ReadTracking, RowLocks, RowReads, RowWrites, Savepoints,
+    SchemaChanges, SharedLock, SnapshotControl, StatementShipping, TableLock, TableLocks, Transaction, TransactionIds,
+    TransactionSettings, TransactionStatus, UniqueLookup,
 };
 
 use crate::branch_options::Isolation;

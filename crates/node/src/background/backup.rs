@@ -21,7 +21,10 @@ use atoll_model::{
     costly_invariant,
 };
 use atoll_ports::backup::{BackupMoment, BackupSnapshot, BackupSource, has_backed_up_rows};
-use atoll_ports::cluster::{SequenceAllocator, SiteInfo as _, Transaction as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, SequenceAllocator, SiteInfo as _, SnapshotControl as _,
+    TransactionSettings as _,
+};
 use atoll_ports::digest::whole_rows;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica};

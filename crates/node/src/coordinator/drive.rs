@@ -49,7 +49,7 @@ pub(crate) trait OutcomeHook: Send {
 /// the home site does not.
 ///
 /// # Errors
-/// See [`atoll_ports::cluster::Transaction::commit`].
+/// See [`atoll_ports::cluster::CommitControl::commit`].
 pub(crate) async fn commit(
     coordinator: &Arc<Coordinator>,
     number: u64,

@@ -59,7 +59,7 @@ impl Coordinator {
     /// Commits the branches in one round of replication. The caller may already have obtained the floor.
     ///
     /// # Errors
-    /// See [`atoll_ports::cluster::Transaction::commit`].
+    /// See [`atoll_ports::cluster::CommitControl::commit`].
     pub(crate) async fn commit_in_groups(
         self: &Arc<Self>,
         number: u64,

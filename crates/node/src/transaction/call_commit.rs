@@ -13,7 +13,7 @@ use crate::shared::recent_transactions::{Ending, PendingCommit};
 use crate::shared::transaction_status::Status;
 use atoll_model::{CommitTime, Error, ErrorKind, Outcome, Result, probes};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
-use atoll_ports::cluster::Transaction as _;
+use atoll_ports::cluster::TransactionIds as _;
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use std::future::poll_fn;

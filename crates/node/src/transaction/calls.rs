@@ -11,7 +11,10 @@ use super::{Txn, call_commit, outcomes};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
-use atoll_ports::cluster::{TableLock, Transaction};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, DeferredConstraints as _, Publishing as _, ReadPlacement as _,
+    SnapshotControl as _, TableLock, TransactionSettings as _, TransactionStatus as _,
+};
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, ReadConsistency};
 use parking_lot::Mutex;
@@ -22,7 +25,7 @@ use std::time::Duration;
 /// The longest wait for the table locks of a call, which it may not even need.
 const MAX_LOCK_WAIT: Duration = Duration::from_millis(200);
 
-/// Implements [`Transaction::ship_call`].
+/// Implements [`StatementShipping::ship_call`](atoll_ports::cluster::StatementShipping::ship_call).
 pub(super) async fn ship(
     txn: &Txn,
     site: SiteId,

@@ -326,7 +326,7 @@ impl CatalogView<'_> {
         Ok(())
     }
 
-    /// See [`atoll_ports::cluster::Transaction::earlier_layout`].
+    /// See [`atoll_ports::cluster::CatalogAccess::earlier_layout`].
     pub(super) fn earlier_layout(&self, table: &Arc<Table>) -> Option<Arc<Table>> {
         let past = self.snapshot_state.current().filter(|snapshot| matches!(snapshot.origin, Origin::Past(_)))?;
         with_layout_of(&past, table)
@@ -345,7 +345,7 @@ impl CatalogView<'_> {
         })
     }
 
-    /// See [`atoll_ports::cluster::Transaction::global_index`].
+    /// See [`atoll_ports::cluster::CatalogAccess::global_index`].
     pub(super) fn readable_entries(&self, table: &Arc<Table>, index: Option<IndexId>) -> Option<EntryTable> {
         let entries = self.definitions().global_indexes().complete_entry_table(table, index)?;
         let may_predate_catalog = self.snapshot_state.catalog.get().is_some()

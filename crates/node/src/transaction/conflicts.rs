@@ -61,7 +61,7 @@ impl RowLocker<'_> {
         action == OnConflict::Update || self.branches.options.isolation == Isolation::Serializable
     }
 
-    /// See [`Transaction::find_conflict`](atoll_ports::cluster::Transaction::find_conflict).
+    /// See [`RowLocks::find_conflict`](atoll_ports::cluster::RowLocks::find_conflict).
     pub(super) async fn find_conflict(&self, lookup: ConflictLookup<'_>) -> Result<FoundRow> {
         // The lock on a value of the primary key is that of its row.
         let has_several_locks = lookup.index.is_some() || lookup.table.global_index(None).is_some();
@@ -193,7 +193,7 @@ impl RowLocker<'_> {
         Ok((branch, route::replica(table, position, site)?))
     }
 
-    /// See [`Transaction::try_find_unique`](atoll_ports::cluster::Transaction::try_find_unique).
+    /// See [`RowLocks::try_find_unique`](atoll_ports::cluster::RowLocks::try_find_unique).
     pub(super) async fn try_find_unique(
         &self,
         table: &Arc<Table>,

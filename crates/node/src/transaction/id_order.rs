@@ -16,7 +16,9 @@ use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::shared::transaction_status::FIRST_ID;
 use atoll_model::{Catalog, CommitTime, DatabaseId, Error, ErrorKind, Result, SqlType, Table, Tag, Value};
-use atoll_ports::cluster::{FragmentRef, Release, SnapshotIds, Transaction as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, FragmentRef, Release, RowReads as _, SnapshotControl as _, SnapshotIds,
+};
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use atoll_protocol::Incarnation;
 use bytes::Bytes;
@@ -40,8 +42,8 @@ const VERSIONS_PASSED: &[u8] = b"row_versions_passed";
 const FORMAT: u32 = 1;
 const SCAN_BATCH_ROWS: usize = 4096;
 
-/// Implements [`Transaction::public_id`](atoll_ports::cluster::Transaction::public_id). The future may be dropped at
-/// any point, and the next call then completes the order.
+/// Implements [`TransactionIds::public_id`](atoll_ports::cluster::TransactionIds::public_id). The future may be dropped
+/// at any point, and the next call then completes the order.
 pub(super) async fn public_id(txn: &Txn) -> Result<u64> {
     let node = &txn.node;
     if !txn.public_id.initialized() && needs_order(txn) {
@@ -218,7 +220,7 @@ async fn hidden_ids(node: &Arc<NodeContext>, last: u64, at: CommitTime) -> Resul
     Ok(node.recent.hidden_from(at).await)
 }
 
-/// Implements [`Transaction::snapshot_ids`](atoll_ports::cluster::Transaction::snapshot_ids).
+/// Implements [`SnapshotControl::snapshot_ids`](atoll_ports::cluster::SnapshotControl::snapshot_ids).
 pub(super) async fn describe_snapshot(txn: &Txn, database: DatabaseId) -> Result<Arc<SnapshotIds>> {
     let node = &txn.node;
     if !node.role.all_nodes_run(Release::V0_6) {

@@ -9,7 +9,7 @@
 use super::Txn;
 use super::snapshot_state::SnapshotState;
 use atoll_model::{Result, SiteId};
-use atoll_ports::cluster::{LocalReplicas, Transaction as _};
+use atoll_ports::cluster::{LocalReplicas, TransactionStatus as _};
 use atoll_ports::site::{Branch, Isolation};
 use atoll_ports::work::join_all;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) fn is_remote(txn: &Txn, site: SiteId) -> bool {
         && txn.snapshot_state.local_branch(site).is_none()
 }
 
-/// See [`Transaction::local_replicas`](atoll_ports::cluster::Transaction::local_replicas).
+/// See [`ReadPlacement::local_replicas`](atoll_ports::cluster::ReadPlacement::local_replicas).
 pub(super) fn state(txn: &Txn, groups: &[SiteId]) -> LocalReplicas {
     if !is_permitted(txn) {
         return LocalReplicas::Unavailable;
@@ -44,7 +44,7 @@ fn is_permitted(txn: &Txn) -> bool {
             || txn.snapshot_state.snapshot_set.lock().open_participants.is_empty())
 }
 
-/// See [`Transaction::use_local_replicas`](atoll_ports::cluster::Transaction::use_local_replicas).
+/// See [`ReadPlacement::use_local_replicas`](atoll_ports::cluster::ReadPlacement::use_local_replicas).
 pub(super) async fn open(txn: &Txn, groups: &[SiteId]) -> Result<bool> {
     if !is_permitted(txn) {
         return Ok(false);

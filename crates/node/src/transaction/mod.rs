@@ -77,7 +77,7 @@ pub(crate) use read_locks::close_gate;
 use crate::shared::context::NodeContext;
 use crate::shared::notifications::PendingCommands;
 use crate::shared::serving;
-use atoll_ports::cluster::{PrivateObjects, Transaction as _};
+use atoll_ports::cluster::{CommitControl as _, PrivateObjects};
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::BranchOptions;

@@ -25,7 +25,9 @@ use atoll_model::{
     probes,
 };
 use atoll_ports::change_log::Stamp;
-use atoll_ports::cluster::{PreparedTransaction, TableLock, Transaction as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, PreparedTransaction, Publishing as _, TableLock, TransactionSettings as _,
+};
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::site::{BranchOptions, Isolation, PreparedName};
 use atoll_ports::supervisor::JobHandle;

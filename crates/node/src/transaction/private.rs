@@ -15,7 +15,7 @@ use super::pending_catalog::CatalogOverlay;
 use crate::shared::context::NodeContext;
 use crate::shared::private_storage;
 use atoll_model::{Catalog, RelationId, Result};
-use atoll_ports::cluster::{PrivateObjects, Transaction as _};
+use atoll_ports::cluster::{CommitControl as _, PrivateObjects};
 use atoll_ports::site::{Branch, BranchOptions, Isolation};
 use std::sync::Arc;
 

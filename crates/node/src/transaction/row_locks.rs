@@ -110,7 +110,7 @@ impl RowLocker<'_> {
         self.branches.detect_site_failure(replica.site, locked)
     }
 
-    /// See [`Transaction::lock_in_fragments`](atoll_ports::cluster::Transaction::lock_in_fragments).
+    /// See [`RowLocks::lock_in_fragments`](atoll_ports::cluster::RowLocks::lock_in_fragments).
     pub(super) async fn lock_in_fragments(
         &self,
         table: &Arc<Table>,

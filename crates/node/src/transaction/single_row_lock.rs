@@ -6,10 +6,10 @@
 use super::{Txn, local_replicas};
 use crate::sites::route;
 use atoll_model::{ColumnMask, Result, Row, SiteId, Value};
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, FragmentRef, RowLocks as _, RowReads as _, TableLock};
 use atoll_ports::site::{LockMode, LockWait, LockedRow};
 
-/// Implements [`Transaction::lock_single_row`](atoll_ports::cluster::Transaction::lock_single_row).
+/// Implements [`RowLocks::lock_single_row`](atoll_ports::cluster::RowLocks::lock_single_row).
 pub(super) async fn run(
     txn: &Txn,
     fragment: &FragmentRef,

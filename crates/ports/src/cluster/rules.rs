@@ -17,7 +17,7 @@ pub trait RowRules: Send + Sync {
     fn skips_foreign_keys(&self, table: &Table) -> bool;
 
     /// Returns true if the statement has further rows to write. The checks and actions of foreign keys then wait for
-    /// [`Transaction::complete_writes`](super::Transaction::complete_writes).
+    /// [`RowWrites::complete_writes`](super::RowWrites::complete_writes).
     fn is_partial(&self) -> bool;
 
     /// Keeps the changes of a partial write whose foreign key actions have not run.

@@ -45,7 +45,8 @@ pub trait Cluster: Send + Sync {
     /// Begins a transaction. This is cheap because branches are opened on first use.
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction>;
 
-    /// Returns true if a transaction holds or awaits the lock of [`Transaction::exclude_readers`].
+    /// Returns true if a transaction holds or awaits the lock of
+    /// [`TableLocks::exclude_readers`](super::TableLocks::exclude_readers).
     fn blocks_readers(&self, relation: RelationId) -> bool;
 
     /// Returns true if this node is the cluster coordinator, which runs the cluster-wide tasks.

@@ -161,7 +161,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Implements `pg_export_snapshot()`.
     ///
     /// # Errors
-    /// `ActiveTransaction` in a subtransaction, and those of [`Transaction::export_snapshot`].
+    /// `ActiveTransaction` in a subtransaction, and those of
+    /// [`SnapshotControl::export_snapshot`](atoll_ports::cluster::SnapshotControl::export_snapshot).
     fn export_snapshot(&self) -> BoxFuture<'_, Result<String>>;
     /// Returns true within a security-restricted operation, such as the refresh of a materialized view.
     fn is_restricted(&self) -> bool;

@@ -46,7 +46,7 @@ impl RowSource {
         }
     }
 
-    /// See [`Transaction::get_columns`].
+    /// See [`RowReads::get_columns`](atoll_ports::cluster::RowReads::get_columns).
     pub(super) async fn get(
         &self,
         fragment: &FragmentRef,

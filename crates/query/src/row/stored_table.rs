@@ -49,8 +49,8 @@ impl StoredTable {
         StoredTable { partition_keys, collated_keys, ..StoredTable::with_types(types, table, fragment) }
     }
 
-    /// Returns the table with its [earlier layout](Transaction::earlier_layout), if a transaction needs that.
-    /// A named fragment may have no counterpart there. The transaction then rejects the read.
+    /// Returns the table with its [earlier layout](atoll_ports::cluster::CatalogAccess::earlier_layout), if a
+    /// transaction needs that. A named fragment may have no counterpart there. The transaction then rejects the read.
     pub(super) fn earlier_layout(&self, txn: &dyn Transaction) -> Option<Arc<StoredTable>> {
         let table = &self.table;
         let earlier = txn.earlier_layout(&self.table)?;
@@ -121,7 +121,8 @@ impl StoredTable {
         self.collated_keys.iter().find(|key| key.number == number)
     }
 
-    /// Returns the value of a [restricted column](StoredTable::restricted_column) that equals `value`, if it can hold one.
+    /// Returns the value of a [restricted column](StoredTable::restricted_column) that equals `value`, if it can hold
+    /// one.
     pub(super) fn key_value(&self, number: usize, value: &Datum) -> Option<Value> {
         if let Some(key) = self.collated_key(number) {
             return collated_keys::of_bound(&key.locale, value);

@@ -34,7 +34,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, CatalogCommand, GroupOptions, NodeId, OptionChange, Result, Site, SiteId};
-use atoll_ports::cluster::{NodeInfo, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, NodeInfo, SchemaChanges as _};
 use atoll_protocol::Incarnation;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -15,7 +15,9 @@ use atoll_model::{
     CatalogCommand, EntryTable, Error, ErrorKind, FragmentId, GlobalIndexState, RelationId, Result, Row, RowPlacement,
     Table, TableChange, costly_invariant, invariant, probes,
 };
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, FragmentRef, RowLocks as _, SchemaChanges as _, TableLock, TableLocks as _,
+};
 use atoll_ports::join::join_all;
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange};
 use atoll_ports::task::delay_point;

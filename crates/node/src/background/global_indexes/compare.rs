@@ -3,7 +3,7 @@
 use crate::rows;
 use crate::transaction::Txn;
 use atoll_model::{EntryTable, Result, SqlType, Table};
-use atoll_ports::cluster::{FragmentRef, Transaction as _};
+use atoll_ports::cluster::{FragmentRef, RowReads as _};
 use atoll_ports::digest::{Digest, write_canonical};
 use atoll_ports::site::{KeyRange, ScanRequest};
 use futures::TryStreamExt as _;
@@ -27,7 +27,8 @@ pub(crate) async fn difference(txn: &Txn, entries: &EntryTable) -> Result<Option
     }))
 }
 
-/// Returns the digest of some columns of a table. It omits the rows in which those at the offsets `located` have a NULL.
+/// Returns the digest of some columns of a table. It omits the rows in which those at the offsets `located` have a
+/// NULL.
 async fn digest(txn: &Txn, table: &Arc<Table>, columns: &[usize], located: &[usize]) -> Result<Digest> {
     let types: Vec<&SqlType> = columns.iter().map(|position| &table.columns[*position].ty).collect();
     let mut digest = Digest::default();

@@ -1,8 +1,8 @@
 //! The coordinator's job that completes global indexes while their tables are in use.
 //!
-//! Writers maintain an entry table from its creation on, but it lacks the entries of older rows. After a loss of data it
-//! may also have wrong ones. A [`build`] repairs both. It then [compares](compare) the entries with the rows, and marks
-//! the index as complete. Progress is not stored, so a new coordinator starts again.
+//! Writers maintain an entry table from its creation on, but it lacks the entries of older rows. After a loss of data
+//! it may also have wrong ones. A [`build`] repairs both. It then [compares](compare) the entries with the rows, and
+//! marks the index as complete. Progress is not stored, so a new coordinator starts again.
 //!
 //! Invariant: the job completes an index only if its entries have matched the rows in one snapshot since it was last
 //! invalidated.
@@ -14,7 +14,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{EntryTable, RelationId, Result, SiteId, Table, probes};
-use atoll_ports::cluster::Transaction as _;
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;

@@ -18,7 +18,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table, Tag, clock, probes,
 };
-use atoll_ports::cluster::{MoveInfo, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, MoveInfo, SchemaChanges as _};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::task::{self, delay_point};
 use std::collections::BTreeSet;

@@ -17,7 +17,7 @@ use crate::transaction::Txn;
 use atoll_model::{
     Error, ErrorKind, FragmentId, RelationId, Result, Row, Table, Value, costly_invariant, invariant, probes,
 };
-use atoll_ports::cluster::{TableLock, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, TableLock, TableLocks as _};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 use atoll_ports::task::delay_point;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{Error, FragmentId, Result, SiteId, Table};
-use atoll_ports::cluster::Transaction as _;
+use atoll_ports::cluster::CommitControl as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -7,7 +7,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, RelationName, Result, SiteId, Table};
-use atoll_ports::cluster::{MoveInfo, MoveRequest, SiteInfo, Transaction as _};
+use atoll_ports::cluster::{CommitControl as _, MoveInfo, MoveRequest, SchemaChanges as _, SiteInfo};
 use atoll_ports::site::BranchOptions;
 use std::sync::Arc;
 use std::time::Duration;

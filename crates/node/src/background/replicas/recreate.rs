@@ -14,7 +14,7 @@ use crate::shared::serving::maintenance_options;
 use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::cluster::{TableLock, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, TableLock, TableLocks as _};
 use atoll_ports::site::{Replica, Site};
 use std::sync::Arc;
 

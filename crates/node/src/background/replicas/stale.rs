@@ -11,7 +11,7 @@ use crate::shared::damaged_sites;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag, probes};
-use atoll_ports::cluster::{NodeInfo, Transaction as _};
+use atoll_ports::cluster::{CommitControl as _, NodeInfo, SchemaChanges as _};
 use atoll_ports::task::{self, delay_point};
 use std::collections::BTreeSet;
 use std::sync::Arc;

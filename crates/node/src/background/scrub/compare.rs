@@ -1,7 +1,7 @@
 //! Compares the replicas on embedded sites, one fragment at a time.
 //!
-//! The first comparison of a fragment takes no lock, so that the scrub delays no DDL. DDL can then make healthy replicas
-//! differ, so a second comparison confirms each difference while the table's definition is locked.
+//! The first comparison of a fragment takes no lock, so that the scrub delays no DDL. DDL can then make healthy
+//! replicas differ, so a second comparison confirms each difference while the table's definition is locked.
 
 use super::vote::{Fault, find_faults};
 use crate::rows::checked_digest;
@@ -10,7 +10,7 @@ use crate::sites::groups::{member_digests, not_hosted};
 use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, Fragment, FragmentId, RelationId, Result, SiteId, Table};
-use atoll_ports::cluster::{TableLock, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, TableLock, TableLocks as _};
 use atoll_ports::digest::Digest;
 use atoll_ports::pacing::{Pacer, UNPACED_WORK};
 use atoll_ports::site::{BranchOptions, Isolation};

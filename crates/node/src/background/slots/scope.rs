@@ -7,7 +7,7 @@ use super::registry::{Registry, needed_tables};
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, CatalogCommand, Result, StreamScope};
-use atoll_ports::cluster::Transaction as _;
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::slots::SlotDefinition;
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId, costly_invariant, probes};
 use atoll_ports::change_log::Stamp;
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{CommitControl as _, Publishing as _, Transaction};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::slots::{
     LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo, SlotTotals,

@@ -11,7 +11,10 @@ use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SqlType, Value, costly_invariant, invariant, probes};
 use atoll_ports::change_log::Stamp;
-use atoll_ports::cluster::{FragmentRef, Transaction as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, FragmentRef, ReadPlacement as _, RowLocks as _, RowReads as _,
+    RowWrites as _, SnapshotControl as _,
+};
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use futures::TryStreamExt as _;
 use std::ops::Bound;

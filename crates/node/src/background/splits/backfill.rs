@@ -25,7 +25,9 @@ use atoll_model::{
     Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, clock, costly_invariant, invariant,
     probes,
 };
-use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, MoveInfo, SchemaChanges as _, SiteInfo, TableLock, TableLocks as _,
+};
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
 use atoll_ports::task::delay_point;
 use std::collections::{BTreeSet, VecDeque};

@@ -11,7 +11,7 @@ use crate::background::replicas;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, CatalogCommand, ErrorKind, LayoutStep, ReplicaChange, Result, Table};
-use atoll_ports::cluster::{SiteInfo as _, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, SchemaChanges as _, SiteInfo as _};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::JobHandle;
 use std::sync::{Arc, Weak};

@@ -11,7 +11,7 @@ use crate::concurrency::writer_gate::LEASE;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{Error, ErrorKind, RelationId, Result};
-use atoll_ports::cluster::Transaction as _;
+use atoll_ports::cluster::{CommitControl as _, SchemaChanges as _};
 use atoll_ports::join::join_all;
 use futures::future::{BoxFuture, join};
 use std::collections::BTreeSet;

@@ -15,7 +15,7 @@ use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationName, RepartitionOp, RepartitionStep, Result,
     SiteId, Table, probes,
 };
-use atoll_ports::cluster::{SiteInfo, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _, SiteInfo};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::task::delay_point;
 use futures::TryStreamExt as _;

@@ -11,7 +11,9 @@ use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, LayoutRequest, LayoutStep, RelationName, Result, SiteId,
     Table, clock, probes,
 };
-use atoll_ports::cluster::{MoveInfo, SiteInfo as _, TableLock, Transaction as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, MoveInfo, SchemaChanges as _, SiteInfo as _, TableLock, TableLocks as _,
+};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::task::delay_point;
 use std::collections::BTreeSet;

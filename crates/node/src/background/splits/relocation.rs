@@ -6,7 +6,7 @@ use super::execute;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, DatabaseId, NodeId, RepartitionOp, RepartitionStep, Result, SiteId, Table, Tag};
-use atoll_ports::cluster::{SiteInfo as _, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _, SiteInfo as _};
 use std::sync::Arc;
 
 /// The move of a database.

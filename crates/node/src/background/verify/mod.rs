@@ -21,7 +21,7 @@ use crate::transaction::Txn;
 use atoll_model::{
     Error, ErrorKind, FragmentBounds, Fragmentation, ParticipantId, RelationName, Result, SiteId, Table, Value,
 };
-use atoll_ports::cluster::{TableLock, Transaction as _};
+use atoll_ports::cluster::{CatalogAccess as _, TableLock, TableLocks as _};
 use atoll_ports::digest::Digest;
 use atoll_ports::join::join_all;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange};

@@ -44,7 +44,7 @@ pub(super) struct CaptureState {
     pub(super) effects: SchemaEffects,
     /// The staging tables of rewrites, each with the table that it replaces.
     staging: Vec<(RelationId, RelationId)>,
-    /// See [`Transaction::set_copy_targets`](atoll_ports::cluster::Transaction::set_copy_targets).
+    /// See [`Publishing::set_copy_targets`](atoll_ports::cluster::Publishing::set_copy_targets).
     pub(super) copy_targets: Vec<RelationId>,
     pub(super) omissions: Omissions,
     /// The definitions that entries have announced to the stream.
@@ -331,7 +331,7 @@ impl Capture<'_> {
         self.join_commit(sites).await
     }
 
-    /// See [`Transaction::log_truncation`](atoll_ports::cluster::Transaction::log_truncation).
+    /// See [`Publishing::log_truncation`](atoll_ports::cluster::Publishing::log_truncation).
     pub(super) async fn record_truncation(
         &self,
         table: &Arc<Table>,

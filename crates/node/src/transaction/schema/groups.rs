@@ -10,7 +10,7 @@ use crate::sites::groups::{GroupDraft, Roster};
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::{Txn, pending_catalog};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine};
-use atoll_ports::cluster::Transaction as _;
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _};
 use atoll_ports::site::{BranchOptions, Isolation};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -63,7 +63,7 @@ struct PlannedChange {
 }
 
 impl SchemaChange<'_> {
-    /// See [`Transaction::preview`](atoll_ports::cluster::Transaction::preview).
+    /// See [`SchemaChanges::preview`](atoll_ports::cluster::SchemaChanges::preview).
     pub(super) async fn preview(&self, commands: &[CatalogCommand]) -> Result<Option<Catalog>> {
         let mut catalog = (*self.groups.catalog.definitions().catalog).clone();
         if let Some(first) = commands.first()
@@ -202,7 +202,8 @@ impl SchemaChange<'_> {
     }
 
     /// For each truncated fragment that is stored at a single participant, checks that this participant is reachable.
-    /// Otherwise its node could keep serving the old rows while cut off from the majority ([`crate::cluster::minority`]).
+    /// Otherwise its node could keep serving the old rows while cut off from the majority
+    /// ([`crate::cluster::minority`]).
     async fn check_truncated_sites_reachable(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         let tables = match command {
             CatalogCommand::Truncate { tables, .. } => tables.as_slice(),

@@ -1,0 +1,56 @@
+//! Implements [`Publishing`]: what a commit announces to replication slots, listeners and the consumers of topics.
+
+use crate::transaction::Txn;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
+use atoll_ports::cluster::{CatalogAccess as _, Publishing, StatementShipping as _, TableLock};
+use atoll_ports::mailbox::ChannelCommand;
+use atoll_ports::slots::LogicalMessage;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+#[dyn_async]
+impl Publishing for Txn {
+    fn set_copy_targets(&self, tables: Vec<RelationId>) {
+        self.capture_state.lock().copy_targets = tables;
+    }
+
+    async fn log_truncation(
+        &self,
+        table: &Arc<Table>,
+        partition: usize,
+        cascades: bool,
+        restarts_identity: bool,
+    ) -> Result<()> {
+        self.capture().record_truncation(table, partition, cascades, restarts_identity).await
+    }
+
+    async fn log_message(&self, message: LogicalMessage) -> Result<()> {
+        self.require_own_node()?;
+        let stream = self.latest_catalog().logging().stream().map(|table| table.id);
+        if let Some(table) = stream {
+            if self.is_read_only() {
+                let message = "cannot emit a transactional message in a read-only transaction";
+                return Err(Error::new(ErrorKind::ReadOnlyTransaction, message));
+            }
+            self.locker().acquire_table_lock(table, TableLock::Write).await?;
+        }
+        self.capture().record_message(stream, message).await
+    }
+
+    fn queue_channel_command(&self, command: ChannelCommand) -> Result<()> {
+        self.require_own_node()?;
+        if !matches!(command, ChannelCommand::Unlisten(..)) {
+            self.node.role.check_majority()?;
+        }
+        self.channel_commands.lock().push(command)
+    }
+
+    fn has_events(&self) -> bool {
+        self.has_events.load(Ordering::Relaxed)
+    }
+
+    fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)> {
+        self.outgoing.if_used(|events| events.take())?
+    }
+}

@@ -1,0 +1,63 @@
+//! Implements [`SchemaChanges`]: transactional DDL.
+
+use crate::transaction::schema::{self, spread};
+use crate::transaction::{Txn, id_order, outcomes};
+use atoll_macros::dyn_async;
+use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, Result, Table, TableChange};
+use atoll_ports::cluster::{CatalogAccess as _, SchemaChanges, TableLock, TableLocks as _};
+use std::sync::Arc;
+
+#[dyn_async]
+impl SchemaChanges for Txn {
+    async fn preview(&self, commands: Vec<CatalogCommand>) -> Result<Option<Catalog>> {
+        self.schema().preview(&commands).await
+    }
+
+    async fn lock_footprint(&self, footprint: &Footprint) -> Result<bool> {
+        let has_switched = self.locker().lock_statement(footprint).await?;
+        if has_switched {
+            self.statements().begin().await?;
+        }
+        Ok(has_switched)
+    }
+
+    async fn apply(&self, command: CatalogCommand) -> Result<()> {
+        self.apply_as(command, None).await
+    }
+
+    async fn apply_as(&self, command: CatalogCommand, owner: Option<String>) -> Result<()> {
+        let spreads_parent = schema::unspread_parent(&self.catalog(), &command).is_some();
+        // Pending checks refer to their constraints by name and to fragments, and hold values of the current types.
+        if spreads_parent || schema::invalidates_deferred_checks(&command) {
+            self.deferred().check_all_deferred().await?;
+        }
+        if spreads_parent {
+            Box::pin(spread::spread_parent(self.schema(), self.target_fill(), &command)).await?;
+        }
+        if let CatalogCommand::AlterTable { table, change: TableChange::AddRowVersion(_) } = &command {
+            if !self.catalog().schemas().is_temporary(table.schema()) {
+                Box::pin(id_order::separate(&self.node)).await?;
+            }
+            Box::pin(outcomes::ensure_id(self)).await?;
+        }
+        self.schema().change_catalog_as(command, owner.as_deref()).await
+    }
+
+    async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()> {
+        self.locker().lock_undeclared().await?;
+        for table in tables {
+            self.locker().acquire_table_lock(table.id, TableLock::Exclusive).await?;
+            self.replica_sync().converge_replicas(table, None).await?;
+        }
+        self.statements().begin().await
+    }
+
+    async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
+        self.lock_table(table, TableLock::Write).await?;
+        self.storage().build_external_index(table, index).await
+    }
+
+    async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {
+        schema::visibility::check_sees_all_rows(&self.branches(), table).await
+    }
+}

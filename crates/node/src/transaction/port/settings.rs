@@ -1,0 +1,37 @@
+//! Implements [`TransactionSettings`]: what a session tells a transaction about itself and about its next statement.
+
+use crate::transaction::Txn;
+use atoll_ports::cluster::TransactionSettings;
+use atoll_ports::leaderless::SessionClock;
+use atoll_ports::site::BranchOptions;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+impl TransactionSettings for Txn {
+    fn options(&self) -> BranchOptions {
+        BranchOptions { lock_timeout: self.lock_set.timeout.get(), read_only: self.is_read_only(), ..self.options }
+    }
+
+    fn set_lock_timeout(&self, timeout: Duration) {
+        if self.lock_set.timeout.set(timeout) {
+            self.branch_set.all().iter().for_each(|(_, branch)| branch.set_lock_timeout(timeout));
+        }
+    }
+
+    fn set_read_only(&self, is_read_only: bool) {
+        self.is_read_only.store(is_read_only || self.options.read_only, Ordering::Relaxed);
+    }
+
+    fn set_single_read(&self) {
+        self.branch_set.set_single_read();
+    }
+
+    fn set_single_write(&self) {
+        self.branch_set.set_single_write();
+    }
+
+    fn attach_session(&self, session: &Arc<SessionClock>, request_id: Option<&str>) {
+        self.leaderless_state.lock().attach_session(session, request_id);
+    }
+}

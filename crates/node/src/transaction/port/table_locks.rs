@@ -1,0 +1,67 @@
+//! Implements [`TableLocks`]: locks on whole relations.
+
+use crate::cluster::term::wire::Access;
+use crate::transaction::{Txn, lock_set, outcomes};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, RelationId, Result, Table, Tag};
+use atoll_ports::cluster::{SharedLock, StatementShipping as _, TableLock, TableLocks};
+use atoll_ports::site::Isolation;
+use std::sync::Arc;
+
+#[dyn_async]
+impl TableLocks for Txn {
+    async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
+        self.locker().acquire_table_lock(table.id, lock).await?;
+        // The checks of foreign keys would notice this only after the statement can no longer start again.
+        if lock == TableLock::Write && self.options.isolation == Isolation::ReadCommitted {
+            self.catalog_view().check_parents(table).map_err(Error::before_any_effect)?;
+        }
+        if lock == TableLock::Write && !table.global_indexes.is_empty() {
+            Box::pin(self.writer().lock_entry_tables(table)).await?;
+        }
+        if lock == TableLock::Write && !self.public_id.initialized() && self.may_write_versions(table) {
+            Box::pin(outcomes::ensure_id(self)).await?;
+        }
+        self.catalog_view().check_current(table).map_err(Error::before_any_effect)
+    }
+
+    async fn lock_table_shared(&self, table: &Arc<Table>, lock: SharedLock, no_wait: bool) -> Result<()> {
+        self.require_own_node()?;
+        self.locker().lock_shared(table.id, lock, no_wait).await?;
+        self.catalog_view().check_current(table).map_err(Error::before_any_effect)
+    }
+
+    async fn lock_sequence(&self, sequence: RelationId) -> Result<()> {
+        self.locker().acquire_table_lock(sequence, TableLock::Write).await
+    }
+
+    fn try_lock_for_reading(&self, relation: RelationId) -> bool {
+        lock_set::try_lock(&self.node, &self.lock_set, Access::Read(relation))
+    }
+
+    async fn lock_for_reading(&self, relation: RelationId) -> Result<()> {
+        if self.try_lock_for_reading(relation) {
+            return Ok(());
+        }
+        self.require_own_node()?;
+        self.locker().pass_gates(Access::Read(relation)).await
+    }
+
+    async fn exclude_readers(&self, relation: RelationId, no_wait: bool) -> Result<()> {
+        self.require_own_node()?;
+        self.locker().exclude_readers(relation, no_wait).await
+    }
+
+    async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
+        self.locker().wait_for_writers(table).await
+    }
+}
+
+impl Txn {
+    /// Returns true if a write to a table may store an `xmin`, there or through a foreign key.
+    fn may_write_versions(&self, table: &Table) -> bool {
+        let catalog = self.node.catalog.current.load();
+        table.row_version_position().is_some()
+            || (catalog.tags().any(Tag::Versioned) && catalog.tags().references_to(table.id).next().is_some())
+    }
+}

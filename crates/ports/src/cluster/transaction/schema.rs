@@ -1,0 +1,58 @@
+//! Transactional DDL.
+
+use atoll_macros::dyn_async;
+use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, Result, Table};
+use std::sync::Arc;
+
+/// Changes the catalog within a transaction.
+#[dyn_async]
+pub trait SchemaChanges: Send + Sync {
+    /// Returns the catalog that a statement's commands would produce, or `None` if only running them can tell. First
+    /// creates the replica groups that they need.
+    ///
+    /// # Errors
+    /// Any error from [`Catalog::apply`] for the first command.
+    async fn preview(&self, commands: Vec<CatalogCommand>) -> Result<Option<Catalog>>;
+
+    /// Locks the footprint of a DDL statement until the transaction ends. Returns true if the transaction has switched
+    /// to a newer catalog, against which the caller must bind and lock the statement again.
+    ///
+    /// # Errors
+    /// As [`lock_definitions`](Self::lock_definitions).
+    async fn lock_footprint(&self, footprint: &Footprint) -> Result<bool>;
+
+    /// Applies DDL within the transaction and builds any new indexes. Locks the affected tables exclusively until the
+    /// transaction ends. Unless the transaction has [locked a footprint](Self::lock_footprint), it also excludes
+    /// all other DDL. The change becomes visible at commit, atomically with the data.
+    ///
+    /// # Errors
+    /// Any error from [`Catalog::apply`], `LockTimeout`, or `UniqueViolation` from a new index.
+    async fn apply(&self, command: CatalogCommand) -> Result<()>;
+
+    /// Like [`apply`](Self::apply), and gives the new objects an owner and that role's default privileges.
+    ///
+    /// # Errors
+    /// As `apply`.
+    async fn apply_as(&self, command: CatalogCommand, owner: Option<String>) -> Result<()>;
+
+    /// Acquires the locks that [`apply`](Self::apply) would need to alter these tables, so that their rows
+    /// cannot change between validation and the DDL. In `ReadCommitted`, subsequent reads see everything committed up
+    /// to this point.
+    ///
+    /// # Errors
+    /// `LockTimeout`, `Deadlock`, or `SerializationFailure` if the catalog has changed since the start of a transaction
+    /// with a stricter isolation level.
+    async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()>;
+
+    /// Makes the external databases build an [invalid](atoll_model::Index::invalid) index while writes continue.
+    ///
+    /// # Errors
+    /// As `lock_table`, and `UniqueViolation`.
+    async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()>;
+
+    /// Checks that the snapshot has all committed rows of a table, which the transaction has locked exclusively.
+    ///
+    /// # Errors
+    /// `SerializationFailure` if it does not.
+    async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()>;
+}

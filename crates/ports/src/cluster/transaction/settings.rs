@@ -1,0 +1,30 @@
+//! What a session tells a transaction about itself and about its next statement.
+
+use crate::branch_options::BranchOptions;
+use crate::leaderless::SessionClock;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The options of a transaction.
+pub trait TransactionSettings: Send + Sync {
+    /// Returns the options with which the transaction began, and its current lock timeout.
+    fn options(&self) -> BranchOptions;
+
+    /// Changes the timeout of later lock waits. A rollback to a savepoint does not undo this.
+    fn set_lock_timeout(&self, timeout: Duration);
+
+    /// Makes a transaction that began as read-write reject further writes, or accept them again. A rollback to a
+    /// savepoint does not undo this.
+    fn set_read_only(&self, is_read_only: bool);
+
+    /// Declares that the next statement is the transaction's only one, and that it neither writes nor locks.
+    fn set_single_read(&self);
+
+    /// Declares that the next statement is the transaction's only one, and that the client has already asked for the
+    /// commit. Its timestamp may then precede the end of the statement.
+    fn set_single_write(&self);
+
+    /// Attaches the transaction to a session's clock, which tracks the leaderless writes that the session has observed.
+    /// Also sets the request ID for subsequent writes to leaderless tables.
+    fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>);
+}

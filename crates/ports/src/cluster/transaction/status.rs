@@ -1,0 +1,33 @@
+//! What a transaction has done so far.
+
+use crate::cluster::ReplicaAccess;
+use crate::counters::TransactionCounters;
+use atoll_model::SiteId;
+
+/// Reports the writes, waits and accesses of a transaction.
+pub trait TransactionStatus: Send + Sync {
+    /// Returns true if the transaction has written anything.
+    fn has_writes(&self) -> bool;
+
+    /// Like [`Self::has_writes`], but a write that has changed no row may also count. A new replication slot
+    /// waits for such a transaction.
+    fn has_attempted_writes(&self) -> bool;
+
+    /// Returns the default groups in which the transaction has written.
+    fn written_default_groups(&self) -> Vec<SiteId>;
+
+    /// Returns true if the transaction is known to wait for a table lock or a row lock. Another node reports a wait
+    /// only after a delay, and an external database never does.
+    fn is_waiting_for_lock(&self) -> bool;
+
+    /// Returns the unavailable site that caused a call to fail, if its replicas are being marked stale as a result. The
+    /// transaction can then be retried after
+    /// [`Maintenance::wait_until_marked_stale`](crate::cluster::Maintenance::wait_until_marked_stale).
+    fn failed_replica_site(&self) -> Option<SiteId>;
+
+    /// Returns the transaction's share of the statistics counters.
+    fn counters(&self) -> &TransactionCounters;
+
+    /// Returns and clears the sorted list of replicas that the statement has accessed.
+    fn take_replica_accesses(&self) -> Vec<ReplicaAccess>;
+}
