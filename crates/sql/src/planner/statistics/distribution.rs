@@ -190,12 +190,19 @@ impl Distribution {
     }
 }
 
-/// Compares values. Times of different types are compared as if they were in UTC.
+/// Compares values that may have different types. Times of different types are compared as if they were in UTC.
+///
+/// The estimator ignores casts that keep a value's bytes, and the prefix of a pattern is always `text`. So a sampled
+/// `char(n)` can meet a `text`, and an `integer` an `oid`. [`Datum::compare`] would report those pairs as a bug.
 pub(in crate::planner) fn order(sampled: &Datum, value: &Datum) -> Ordering {
-    let by_position = || scale::number(sampled)?.partial_cmp(&scale::number(value)?);
-    let has_other_type = discriminant(sampled) != discriminant(value);
-    let order = has_other_type.then(by_position).flatten();
-    order.or_else(|| sampled.compare(value).ok()).unwrap_or(Ordering::Less)
+    let order = if discriminant(sampled) == discriminant(value) {
+        sampled.compare(value).ok()
+    } else {
+        let by_position = || scale::number(sampled)?.partial_cmp(&scale::number(value)?);
+        let by_key = || Some(scale::key(sampled)?.cmp(&scale::key(value)?));
+        by_position().or_else(by_key)
+    };
+    order.unwrap_or(Ordering::Less)
 }
 
 /// Returns for each value whether its count in the sample is more than chance explains.
@@ -244,6 +251,22 @@ mod tests {
         assert!((0.24..0.26).contains(&above(150_000, 0.5)), "{}", above(150_000, 0.5));
         assert!((0.74..0.76).contains(&above(50_000, 0.5)), "{}", above(50_000, 0.5));
         assert_eq!(above(150_000, 0.0), 0.001);
+    }
+
+    #[test]
+    fn values_of_binary_coercible_types_are_ordered() {
+        let padded = |text: &str| Datum::Bpchar(format!("{text:4}").into());
+        let ascending: [(Datum, Datum); 4] = [
+            (padded("ab"), "b".into()),
+            ("ab".into(), padded("b")),
+            (Datum::Int4(1), Datum::Oid(2)),
+            (Datum::Oid(1), Datum::Int4(2)),
+        ];
+        for (less, greater) in &ascending {
+            assert_eq!(order(less, greater), Ordering::Less, "{less:?}");
+            assert_eq!(order(greater, less), Ordering::Greater, "{greater:?}");
+        }
+        assert_eq!(order(&padded("ab"), &"ab".into()), Ordering::Equal);
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub(in crate::planner) fn number(value: &Datum) -> Option<f64> {
         Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => value.try_get::<i64>()? as f64,
         Datum::Float4(_) | Datum::Float8(_) => value.try_get::<f64>()?,
         Datum::Numeric(value) => value.to_f64().ok()?,
+        Datum::Oid(value) | Datum::NamedOid(value, _) => f64::from(*value),
         Datum::Date(value) => f64::from(value.days()) * MICROS_PER_DAY,
         Datum::Time(value) => value.micros() as f64,
         Datum::Timestamp(value) => value.micros() as f64,
