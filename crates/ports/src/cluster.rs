@@ -13,9 +13,9 @@ pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAl
 pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
     CatalogAccess, CommitControl, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef, FragmentVersion,
-    LocalReplicas, OnConflict, Publishing, ReadPlacement, ReadTracking, RowLocks, RowReads, RowWrites, Savepoints,
-    SchemaChanges, SharedLock, SnapshotControl, StatementShipping, TableLock, TableLocks, Transaction, TransactionIds,
-    TransactionSettings, TransactionStatus, UniqueLookup,
+    LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking, RowLocks, RowReads, RowWrites,
+    Savepoints, SchemaChanges, SharedLock, SnapshotControl, StatementShipping, TableLock, TableLocks, Transaction,
+    TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup,
 };
 
 use crate::branch_options::Isolation;

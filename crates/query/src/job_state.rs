@@ -2,7 +2,7 @@
 //!
 //! Invariant: a record is locked before it is changed.
 
-use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Value};
+use atoll_model::{ColumnMask, Error, ErrorKind, RelationId, Result, Row, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::site::{BranchOptions, LockMode, LockWait, RowChange};
 use serde::Serialize;
@@ -30,7 +30,8 @@ pub struct Messages {
 pub async fn read<R: Record>(cluster: &dyn Cluster, id: RelationId) -> Result<R> {
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await?;
-    decode(txn.get(&fragment::<R>(&*txn, id)?, &[Value::Int4(R::KEY)]).await?)
+    let fragment = fragment::<R>(&*txn, id)?;
+    decode(txn.get(&fragment, &[Value::Int4(R::KEY)], ColumnMask::ALL, ColumnMask::ALL).await?)
 }
 
 /// Locks and returns a record.
@@ -58,7 +59,8 @@ pub async fn write<R: Record>(txn: &dyn Transaction, id: RelationId, record: &R)
 
 async fn lock_row(txn: &dyn Transaction, fragment: &FragmentRef, key: i32) -> Result<Option<Row>> {
     txn.lock_table(&fragment.table, TableLock::Write).await?;
-    let mut locked = txn.lock(fragment, &[vec![Value::Int4(key)]], LockMode::Exclusive, LockWait::Wait).await?;
+    let mut locked =
+        txn.lock(fragment, &[vec![Value::Int4(key)]], LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
     Ok(locked.pop().and_then(|locked| locked.row))
 }
 

@@ -13,7 +13,7 @@ use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, DeferredConstraints as _, Publishing as _, ReadPlacement as _,
-    SnapshotControl as _, TableLock, TransactionSettings as _, TransactionStatus as _,
+    SnapshotControl as _, TableLock, TransactionActivity as _, TransactionSettings as _,
 };
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, ReadConsistency};

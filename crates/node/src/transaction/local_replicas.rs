@@ -9,7 +9,7 @@
 use super::Txn;
 use super::snapshot_state::SnapshotState;
 use atoll_model::{Result, SiteId};
-use atoll_ports::cluster::{LocalReplicas, TransactionStatus as _};
+use atoll_ports::cluster::{LocalReplicas, TransactionActivity as _};
 use atoll_ports::site::{Branch, Isolation};
 use atoll_ports::work::join_all;
 use std::sync::Arc;

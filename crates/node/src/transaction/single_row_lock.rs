@@ -25,7 +25,7 @@ pub(super) async fn run(
         if txn.get_single_row(fragment, key, &key_positions).await?.is_none() {
             return Ok(None);
         }
-        txn.lock_columns(fragment, &[key.to_vec()], mode, wait, needed).await?.pop()
+        txn.lock(fragment, &[key.to_vec()], mode, wait, needed).await?.pop()
     };
     Ok(locked.filter(|locked| locked.locked).and_then(|locked| locked.row))
 }

@@ -10,7 +10,7 @@ use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::prepared_registry::is_held;
 use crate::snapshots;
 use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, SiteId, Tag, probes};
-use atoll_ports::cluster::{CatalogAccess as _, ReadPlacement as _, SnapshotAt, SnapshotId, TransactionStatus as _};
+use atoll_ports::cluster::{CatalogAccess as _, ReadPlacement as _, SnapshotAt, SnapshotId, TransactionActivity as _};
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use std::sync::Arc;
 use std::time::Duration;

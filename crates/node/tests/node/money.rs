@@ -4,7 +4,7 @@
 
 use crate::fixture;
 use crate::rig::*;
-use atoll_model::{ErrorKind, Outcome};
+use atoll_model::{ColumnMask, ErrorKind, Outcome};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::site::{BranchOptions, Isolation};
 use std::sync::Arc;
@@ -200,7 +200,8 @@ fn rejects_inconsistent_late_snapshot(engines: [Engine; 2]) -> TestResult {
             position: fragment_index,
         };
         let get = async |fragment_index: usize| {
-            reader.get(&fragment(fragment_index), &[fixture::int(fragment_index as i32)]).await
+            let key = [fixture::int(fragment_index as i32)];
+            reader.get(&fragment(fragment_index), &key, ColumnMask::ALL, ColumnMask::ALL).await
         };
         assert!(get(1).await?.is_some());
         for moves in [[(0, -1), (1, 1)], [(1, -1), (0, 1)]] {

@@ -6,7 +6,7 @@ use crate::fixture::{
     table, text,
 };
 use crate::rig::*;
-use atoll_model::{CatalogCommand, Error, ErrorKind, OnReplicaDown, Outcome, TableChange, Value};
+use atoll_model::{CatalogCommand, ColumnMask, Error, ErrorKind, OnReplicaDown, Outcome, TableChange, Value};
 use atoll_node::Node;
 use atoll_ports::cluster::{Cluster, FragmentRef, MoveRequest};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange};
@@ -129,7 +129,7 @@ impl Writer {
             .collect();
         if !keys.is_empty() {
             let fragment = FragmentRef { table: t.clone(), position: 0 };
-            let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+            let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
             assert_eq!(locked.iter().filter(|l| l.row.is_some()).count(), keys.len(), "a row is lost: {keys:?}");
         }
         txn.write(&t, changes).await?;
@@ -508,7 +508,7 @@ async fn row_lock_blocks_switch_to_new_replica() -> atoll_model::Result<()> {
         let holder = test_node.node.begin(long_lock_timeout());
         test_node.node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_b", "s3") }).await?;
         // The catalog has changed since the `holder` transaction began, but the fragment that it locks has not.
-        holder.lock(&fragment, &[vec![int(5)]], LockMode::Exclusive, LockWait::Wait).await?;
+        holder.lock(&fragment, &[vec![int(5)]], LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
         if first_replica_site("t_b").as_deref() == Some("s2") {
             break holder;
         }
@@ -537,9 +537,12 @@ async fn read_with_outdated_catalog_fails_after_move() -> atoll_model::Result<()
     test_node.insert("t", vec![row(7000, 1, 7000)]).await?;
     // The reader has the catalog from before the move, but would take its snapshot after it.
     let fragment = FragmentRef { table: old, position: 0 };
-    assert_eq!(error_kind(reader.get(&fragment, &[int(7000)]).await), Some(ErrorKind::SerializationFailure));
+    assert_eq!(
+        error_kind(reader.get(&fragment, &[int(7000)], ColumnMask::ALL, ColumnMask::ALL).await),
+        Some(ErrorKind::SerializationFailure)
+    );
     reader.begin_statement().await?;
     let fragment = FragmentRef { table: test_node.table("t"), position: 0 };
-    assert!(reader.get(&fragment, &[int(7000)]).await?.is_some());
+    assert!(reader.get(&fragment, &[int(7000)], ColumnMask::ALL, ColumnMask::ALL).await?.is_some());
     Ok(())
 }

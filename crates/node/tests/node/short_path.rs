@@ -45,7 +45,7 @@ async fn futures_stay_within_their_budgets() -> Result<()> {
         ("begin_statement", size_of_val(&*txn.begin_statement())),
         ("get_single_row", size_of_val(&*txn.get_single_row(&fragment, &[], &[]))),
         ("lock_table", size_of_val(&*txn.lock_table(&fragment.table, TableLock::Write))),
-        ("lock", size_of_val(&*txn.lock_columns(&fragment, &[], LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL))),
+        ("lock", size_of_val(&*txn.lock(&fragment, &[], LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL))),
         ("update_row", size_of_val(&*txn.update_row(&fragment, &[], &[]))),
         ("write", size_of_val(&*txn.write(&fragment.table, Vec::new()))),
         ("commit", size_of_val(&*txn.commit())),

@@ -6,6 +6,7 @@
 //! Each capability is a trait in a file of its own. No method has a default, so an implementation that omits one does
 //! not compile.
 
+mod activity;
 mod catalog;
 mod commit;
 mod deferred;
@@ -19,11 +20,11 @@ mod schema;
 mod settings;
 mod shipping;
 mod snapshots;
-mod status;
 mod table_locks;
 mod tracking;
 mod writes;
 
+pub use activity::TransactionActivity;
 pub use catalog::CatalogAccess;
 pub use commit::CommitControl;
 pub use deferred::DeferredConstraints;
@@ -34,10 +35,9 @@ pub use reads::{FragmentRef, RowReads};
 pub use row_locks::{FoundRow, FragmentKeys, OnConflict, RowLocks, UniqueLookup};
 pub use savepoints::Savepoints;
 pub use schema::SchemaChanges;
-pub use settings::TransactionSettings;
+pub use settings::{OnlyStatement, TransactionSettings};
 pub use shipping::StatementShipping;
 pub use snapshots::SnapshotControl;
-pub use status::TransactionStatus;
 pub use table_locks::{SharedLock, TableLock, TableLocks};
 pub use tracking::{FragmentVersion, ReadTracking};
 pub use writes::RowWrites;
@@ -62,7 +62,7 @@ pub trait Transaction:
     + DeferredConstraints
     + Publishing
     + StatementShipping
-    + TransactionStatus
+    + TransactionActivity
     + Savepoints
     + CommitControl
 {

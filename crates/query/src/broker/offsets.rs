@@ -5,7 +5,7 @@
 //! If two workers process the same records, one of them fails.
 
 use super::queue::{concurrent_worker_error, events_table, scan_rows};
-use atoll_model::{Consumer, Error, Result, Row, Value};
+use atoll_model::{ColumnMask, Consumer, Error, Result, Row, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange};
 use std::collections::BTreeMap;
@@ -67,9 +67,8 @@ pub async fn replace(txn: &Arc<dyn Transaction>, consumer: &Consumer, old: &Posi
     txn.lock_table(&table, TableLock::Write).await?;
     let changed: Vec<i32> = new.keys().copied().filter(|partition| old.get(partition) != new.get(partition)).collect();
     let keys: Vec<Row> = changed.iter().map(|partition| vec![Value::Int4(*partition)]).collect();
-    let locked = txn
-        .lock(&FragmentRef { table: table.clone(), position: 0 }, &keys, LockMode::Exclusive, LockWait::Wait)
-        .await?;
+    let fragment = FragmentRef { table: table.clone(), position: 0 };
+    let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
     let mut changes = vec![];
     for (partition, stored) in changed.into_iter().zip(locked) {
         if stored.row != old.get(&partition).map(|position| position.row(partition)) {

@@ -570,7 +570,7 @@ impl Backend for TransactionBackend<'_> {
         let (position, key) = row_id::locate(id, &table.table, &*self.cx.txn).await?;
         let (mode, wait) = lock_options(request.strength, request.wait);
         let needed = table.needed_positions(request.needed);
-        let locked = self.cx.txn.lock_columns(&table.fragment(position), &[key], mode, wait, needed).await?.pop();
+        let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait, needed).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         // Later statements have renewed the snapshot that `changed` refers to.
         let outlives_snapshot = (self.is_cursor || self.scanning_frame().is_some()) && request.accepts_change;

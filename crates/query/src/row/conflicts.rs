@@ -160,8 +160,7 @@ impl Conflicts {
         };
         let keys = [table.key_of(&found)];
         if let Some(mode) = row_lock {
-            let mut locked =
-                txn.lock_columns(&stored.fragment(position), &keys, mode, LockWait::Wait, self.needed).await?;
+            let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait, self.needed).await?;
             let Some(latest) = locked.pop().and_then(|locked| locked.row) else { return Ok(None) };
             found = latest;
         }

@@ -140,7 +140,7 @@ impl<'a> IndexBuild<'a> {
         }
         // The write must not wait for a stronger lock.
         let mode = if self.index.unique { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
-        let locks = txn.lock(&self.fragment(position), &keys, mode, wait).await?;
+        let locks = txn.lock(&self.fragment(position), &keys, mode, wait, ColumnMask::ALL).await?;
         for (key, lock) in keys.into_iter().zip(locks) {
             if lock.locked { rows.extend(lock.row) } else { skipped.push(key) }
         }

@@ -300,7 +300,7 @@ impl Run<'_> {
     /// Reads the columns at `positions` of a row in the transaction's snapshot.
     async fn get(&self, fragment: &FragmentRef, key: &[Value], positions: &[usize]) -> Result<Option<Row>> {
         let columns = ColumnMask::of(positions.iter().copied());
-        self.cx.txn.get_columns(fragment, key, columns, columns).await
+        self.cx.txn.get(fragment, key, columns, columns).await
     }
 
     /// Reads an entry and then its row, each at its own time. Returns `None` if that does not decide the result.
@@ -419,13 +419,12 @@ impl Run<'_> {
         let mut restarts = Restarts::default();
         loop {
             for position in fragments.clone() {
-                let mut locked =
-                    match txn.lock_columns(&stored.fragment(position), &keys, mode, LockWait::Wait, needed).await {
-                        Ok(locked) => locked,
-                        Err(error) => {
-                            return Box::pin(self.ignore_later_insert(error, &keys[0], fragments)).await.map(|()| None);
-                        }
-                    };
+                let mut locked = match txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait, needed).await {
+                    Ok(locked) => locked,
+                    Err(error) => {
+                        return Box::pin(self.ignore_later_insert(error, &keys[0], fragments)).await.map(|()| None);
+                    }
+                };
                 if let Some(row) = locked.pop().and_then(|locked| locked.row) {
                     return Ok(Some(row));
                 }

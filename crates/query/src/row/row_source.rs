@@ -46,7 +46,7 @@ impl RowSource {
         }
     }
 
-    /// See [`RowReads::get_columns`](atoll_ports::cluster::RowReads::get_columns).
+    /// See [`RowReads::get`](atoll_ports::cluster::RowReads::get).
     pub(super) async fn get(
         &self,
         fragment: &FragmentRef,
@@ -55,9 +55,9 @@ impl RowSource {
         projection: ColumnMask,
     ) -> Result<Option<Row>> {
         match self {
-            RowSource::Transaction(txn) => txn.get_columns(fragment, key, needed, projection).await,
+            RowSource::Transaction(txn) => txn.get(fragment, key, needed, projection).await,
             RowSource::Observed(txn, observer) => {
-                let row = txn.get_columns(fragment, key, needed, projection).await?;
+                let row = txn.get(fragment, key, needed, projection).await?;
                 // The size of the whole row would reveal the lengths of values that the role may not read.
                 let found = row.as_ref().map(|_| key.to_vec());
                 observer.record_rows(txn.site_for_read(fragment), fragment, found.as_slice());

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an event is locked before it is dequeued, so only one transaction can process it.
 
-use atoll_model::{Consumer, Result, Row, Table, Value};
+use atoll_model::{ColumnMask, Consumer, Result, Row, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange};
 use atoll_query::broker::queue::{concurrent_worker_error, events_table, scan_rows};
@@ -63,7 +63,7 @@ pub(super) async fn take_events(txn: &Arc<dyn Transaction>, consumer: &Consumer,
     for (fragment_index, ids) in by_fragment {
         let keys: Vec<Vec<Value>> = ids.iter().map(|key| vec![id(key)]).collect();
         let fragment = FragmentRef { table: queue_table.clone(), position: fragment_index };
-        let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+        let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
         let deletes: Vec<RowChange> = locked.into_iter().filter_map(|l| l.row).map(RowChange::Delete).collect();
         if deletes.len() != ids.len() {
             return Err(concurrent_worker_error());

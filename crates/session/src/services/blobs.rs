@@ -4,7 +4,7 @@
 //! This holds whether or not the blob already existed.
 
 use crate::shared::EngineShared;
-use atoll_model::{BLOBS_TABLE, Blob, CatalogCommand, Error, ErrorKind, Result, Row, Site, Value, clock};
+use atoll_model::{BLOBS_TABLE, Blob, CatalogCommand, ColumnMask, Error, ErrorKind, Result, Row, Site, Value, clock};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::session::ObjectStoreRef;
 use atoll_ports::site::{BranchOptions, KeyRange, RowChange};
@@ -77,7 +77,8 @@ async fn lookup(txn: &Arc<dyn Transaction>, id: &str) -> Result<Option<(Blob, bo
     let catalog = txn.catalog();
     let Some(table) = catalog.table(BLOBS_TABLE) else { return Ok(None) };
     let fragment = FragmentRef { table: table.clone(), position: 0 };
-    let Some(row) = txn.get(&fragment, &[Value::Text(id.to_owned())]).await? else { return Ok(None) };
+    let key = [Value::Text(id.to_owned())];
+    let Some(row) = txn.get(&fragment, &key, ColumnMask::ALL, ColumnMask::ALL).await? else { return Ok(None) };
     let is_used = row[UNUSED_SINCE].is_null();
     Ok(Some((from_row(row)?, is_used)))
 }

@@ -18,7 +18,7 @@ use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
 use crate::statement::{StatementContext, cancelled_error, execute};
 use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{OnlyStatement, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_query::row::{self, PointContext, RowPlan};
@@ -140,10 +140,10 @@ impl Runner<'_> {
         loop {
             let txn = self.block.transaction()?;
             if is_single_read {
-                txn.set_single_read();
+                txn.set_only_statement(OnlyStatement::Read);
             }
             if is_single_write {
-                txn.set_single_write();
+                txn.set_only_statement(OnlyStatement::Write);
             }
             let streamed_plan = plan.filter(|_| is_single_read && self.block.is_clustered);
             let was_short = streamed_plan.is_some_and(|plan| plan.is_likely_short());

@@ -1,6 +1,6 @@
 //! Finds the fragment that stores a row: `atoll.locate(table, value, …)`.
 
-use atoll_model::{ColumnId, Domain, Error, Fragmentation, Result, Table, Value, Zone, text};
+use atoll_model::{ColumnId, ColumnMask, Domain, Error, Fragmentation, Result, Table, Value, Zone, text};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ pub(super) async fn locate(
             return Ok(Some(only));
         }
         for position in candidates {
-            if txn.get(&FragmentRef { table: table.clone(), position }, key).await?.is_some() {
+            let fragment = FragmentRef { table: table.clone(), position };
+            if txn.get(&fragment, key, ColumnMask::ALL, ColumnMask::ALL).await?.is_some() {
                 return Ok(Some(position));
             }
         }

@@ -12,8 +12,8 @@ use crate::shared::serving::maintenance_options;
 use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_model::{
-    CatalogCommand, EntryTable, Error, ErrorKind, FragmentId, GlobalIndexState, RelationId, Result, Row, RowPlacement,
-    Table, TableChange, costly_invariant, invariant, probes,
+    CatalogCommand, ColumnMask, EntryTable, Error, ErrorKind, FragmentId, GlobalIndexState, RelationId, Result, Row,
+    RowPlacement, Table, TableChange, costly_invariant, invariant, probes,
 };
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, FragmentRef, RowLocks as _, SchemaChanges as _, TableLock, TableLocks as _,
@@ -180,7 +180,7 @@ impl Chunk<'_> {
             return Ok(vec![]);
         }
         let mode = if is_clearing { LockMode::Exclusive } else { LockMode::Shared };
-        let locked = self.txn.lock(&self.fragment, &keys, mode, wait).await?;
+        let locked = self.txn.lock(&self.fragment, &keys, mode, wait, ColumnMask::ALL).await?;
         invariant!(locked.len() == keys.len(), "a lock request has a result for each key");
         let mut skipped = vec![];
         let mut found = vec![];
@@ -222,7 +222,7 @@ impl Chunk<'_> {
         for (position, pairs) in &by_fragment {
             let fragment = FragmentRef { table: stored.clone(), position: *position };
             let keys: Vec<Key> = pairs.iter().map(|(_, entry)| stored.key_of(entry)).collect();
-            requests.push(async move { txn.lock(&fragment, &keys, LockMode::Exclusive, wait).await });
+            requests.push(async move { txn.lock(&fragment, &keys, LockMode::Exclusive, wait, ColumnMask::ALL).await });
         }
         let responses = join_all(requests).await;
         let mut changes = vec![];

@@ -9,7 +9,9 @@ use super::format::{Chunk, chunk_bytes};
 use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SqlType, Value, costly_invariant, invariant, probes};
+use atoll_model::{
+    ColumnMask, Error, ErrorKind, RelationId, Result, Row, SqlType, Value, costly_invariant, invariant, probes,
+};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, FragmentRef, ReadPlacement as _, RowLocks as _, RowReads as _,
@@ -191,7 +193,7 @@ impl Access {
     /// Locks rows, and returns those that exist.
     async fn lock(&self, keys: &[u64]) -> Result<Vec<Row>> {
         let keys: Vec<Row> = keys.iter().map(|key| vec![number(*key)]).collect();
-        let locked = self.txn.lock(&self.fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+        let locked = self.txn.lock(&self.fragment, &keys, LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
         Ok(locked.into_iter().filter_map(|locked| locked.row).collect())
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Invariant: writes, row locks and constraint checks run under the deadlock detector.
 
-mod active;
+mod activity;
 mod catalog;
 mod commit;
 mod deferred;
@@ -11,13 +11,13 @@ mod ids;
 mod placement;
 mod publishing;
 mod reads;
+mod registration;
 mod row_locks;
 mod savepoints;
 mod schema;
 mod settings;
 mod shipping;
 mod snapshots;
-mod status;
 mod table_locks;
 mod tracking;
 mod writes;

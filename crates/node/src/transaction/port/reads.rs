@@ -12,11 +12,7 @@ use std::sync::Arc;
 
 #[dyn_async]
 impl RowReads for Txn {
-    async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
-        self.reader().get(fragment, key, ColumnMask::ALL, ColumnMask::ALL).await
-    }
-
-    async fn get_columns(
+    async fn get(
         &self,
         fragment: &FragmentRef,
         key: &[Value],

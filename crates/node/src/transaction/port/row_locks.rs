@@ -18,16 +18,6 @@ impl RowLocks for Txn {
         keys: &[Vec<Value>],
         mode: LockMode,
         wait: LockWait,
-    ) -> Result<Vec<LockedRow>> {
-        self.lock_columns(fragment, keys, mode, wait, ColumnMask::ALL).await
-    }
-
-    async fn lock_columns(
-        &self,
-        fragment: &FragmentRef,
-        keys: &[Vec<Value>],
-        mode: LockMode,
-        wait: LockWait,
         needed: ColumnMask,
     ) -> Result<Vec<LockedRow>> {
         // Row locks are valid only as long as their replica is not replaced. The table lock prevents that replacement.

@@ -1,7 +1,7 @@
 //! Implements [`TransactionSettings`]: what a session tells a transaction about itself and about its next statement.
 
 use crate::transaction::Txn;
-use atoll_ports::cluster::TransactionSettings;
+use atoll_ports::cluster::{OnlyStatement, TransactionSettings};
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::site::BranchOptions;
 use std::sync::Arc;
@@ -23,12 +23,11 @@ impl TransactionSettings for Txn {
         self.is_read_only.store(is_read_only || self.options.read_only, Ordering::Relaxed);
     }
 
-    fn set_single_read(&self) {
-        self.branch_set.set_single_read();
-    }
-
-    fn set_single_write(&self) {
-        self.branch_set.set_single_write();
+    fn set_only_statement(&self, statement: OnlyStatement) {
+        match statement {
+            OnlyStatement::Read => self.branch_set.set_single_read(),
+            OnlyStatement::Write => self.branch_set.set_single_write(),
+        }
     }
 
     fn attach_session(&self, session: &Arc<SessionClock>, request_id: Option<&str>) {

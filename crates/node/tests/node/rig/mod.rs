@@ -14,7 +14,7 @@ use crate::fixture::{by_list, int, list_fragment, ready_value, short_timeout_opt
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::mysql::MysqlSite;
 use atoll_adapters::site::postgres::PostgresSite;
-use atoll_model::{CatalogCommand, ErrorKind, NewTable, Site as Definition, SiteEngine, Value};
+use atoll_model::{CatalogCommand, ColumnMask, ErrorKind, NewTable, Site as Definition, SiteEngine, Value};
 use atoll_node::{Environment, Node, TransactionOptions};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, ParticipantId, RowChange, ScanRequest, Site};
@@ -345,7 +345,8 @@ pub async fn transfer(txn: &dyn Transaction, moves: &[(i32, i32)]) -> atoll_mode
     for (id, difference) in moves {
         let fragment_index = txn.place(&table, &account(id, 0)).await?;
         let fragment = FragmentRef { table: table.clone(), position: fragment_index };
-        let locked = txn.lock(&fragment, &[vec![int(id)]], LockMode::Exclusive, LockWait::Wait).await?;
+        let locked =
+            txn.lock(&fragment, &[vec![int(id)]], LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
         let old = locked.into_iter().find_map(|l| l.row).expect("accounts are never deleted");
         let Value::Int4(n) = old[2] else { unreachable!("n is an int") };
         let new = account(id, n + difference);

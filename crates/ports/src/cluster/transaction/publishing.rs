@@ -41,6 +41,6 @@ pub trait Publishing: Send + Sync {
     fn has_events(&self) -> bool;
 
     /// Takes the rows written to a broker-backed topic. They do not count as
-    /// [writes](super::TransactionStatus::has_writes), and the caller must send them before committing.
+    /// [writes](super::TransactionActivity::has_writes), and the caller must send them before committing.
     fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)>;
 }

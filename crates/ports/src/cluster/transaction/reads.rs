@@ -20,18 +20,13 @@ pub struct FragmentRef {
 /// Reads the rows of fragments.
 #[dyn_async]
 pub trait RowReads: Send + Sync {
-    /// Looks up a row in one fragment. `key` holds the values of `Table::key`, in order.
+    /// Looks up a row in one fragment. `key` holds the values of `Table::key`, in order. The row may have NULL at the
+    /// positions outside `projection`. This and all other parameters called `needed` are
+    /// [`Replica::needed`](crate::site::Replica::needed): large values of other columns may be left unread.
     ///
     /// # Errors
     /// Any error from the site.
-    async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>>;
-
-    /// Like [`Self::get`], but may leave large values unread. This and all other parameters called `needed` are
-    /// [`Replica::needed`](crate::site::Replica::needed). The row may have NULL at the positions outside `projection`.
-    ///
-    /// # Errors
-    /// Any error from the site.
-    async fn get_columns(
+    async fn get(
         &self,
         fragment: &FragmentRef,
         key: &[Value],

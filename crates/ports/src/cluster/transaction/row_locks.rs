@@ -27,23 +27,11 @@ pub enum OnConflict {
 /// Locks rows or unique values, and returns the latest rows.
 #[dyn_async]
 pub trait RowLocks: Send + Sync {
-    /// Locks rows of a fragment by key on all of its replicas.
+    /// Locks rows of a fragment by key on all of its replicas. Large values outside `needed` may be left unread.
     ///
     /// # Errors
     /// `LockTimeout`, `Deadlock`, `SerializationFailure`.
     async fn lock(
-        &self,
-        fragment: &FragmentRef,
-        keys: &[Vec<Value>],
-        mode: LockMode,
-        wait: LockWait,
-    ) -> Result<Vec<LockedRow>>;
-
-    /// Like [`Self::lock`], but may leave large values unread.
-    ///
-    /// # Errors
-    /// As `lock`.
-    async fn lock_columns(
         &self,
         fragment: &FragmentRef,
         keys: &[Vec<Value>],

@@ -5,6 +5,15 @@ use crate::leaderless::SessionClock;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// What the only statement of a transaction does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OnlyStatement {
+    /// It neither writes nor locks.
+    Read,
+    /// It writes, and the client has already asked for the commit. Its timestamp may precede the end of the statement.
+    Write,
+}
+
 /// The options of a transaction.
 pub trait TransactionSettings: Send + Sync {
     /// Returns the options with which the transaction began, and its current lock timeout.
@@ -17,12 +26,8 @@ pub trait TransactionSettings: Send + Sync {
     /// savepoint does not undo this.
     fn set_read_only(&self, is_read_only: bool);
 
-    /// Declares that the next statement is the transaction's only one, and that it neither writes nor locks.
-    fn set_single_read(&self);
-
-    /// Declares that the next statement is the transaction's only one, and that the client has already asked for the
-    /// commit. Its timestamp may then precede the end of the statement.
-    fn set_single_write(&self);
+    /// Declares that the next statement is the transaction's only one.
+    fn set_only_statement(&self, statement: OnlyStatement);
 
     /// Attaches the transaction to a session's clock, which tracks the leaderless writes that the session has observed.
     /// Also sets the request ID for subsequent writes to leaderless tables.

@@ -6,7 +6,7 @@
 use crate::row::row_source::{RowSource, ScanContext};
 use crate::row::stored_table::StoredTable;
 use crate::rows;
-use atoll_model::{EntryTable, IndexId, Result, Row, Value};
+use atoll_model::{ColumnMask, EntryTable, IndexId, Result, Row, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::site::{KeyRange, ScanRequest};
 use atoll_ports::work::try_join_all;
@@ -74,7 +74,7 @@ impl Locator {
         let Some(position) = entries.fragment_with(values) else { return Ok(None) };
         let fragment = FragmentRef { table: entries.stored.clone(), position };
         let found = if entries.is_unique() {
-            Vec::from_iter(self.txn.get(&fragment, values).await?)
+            Vec::from_iter(self.txn.get(&fragment, values, ColumnMask::ALL, ColumnMask::ALL).await?)
         } else {
             self.scan(&fragment, values).await?
         };

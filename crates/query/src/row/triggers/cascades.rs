@@ -12,7 +12,7 @@ use crate::row::nested::{Frame, is_same_row, modified_by_trigger};
 use crate::row::plan::RowPlan;
 use crate::row::rules::{RuleCache, TableRules};
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, Error, Result, Table, TriggerEvent, TriggerTiming, Value};
+use atoll_model::{ColumnId, ColumnMask, Error, Result, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_sql::algebra::{Action, Expr, Modify, Relation};
@@ -145,8 +145,9 @@ impl Cascades<'_> {
             let placed = self.frame.cx.txn.place(table, old).await.ok();
             for position in placed.into_iter().chain(0..table.fragments.len()) {
                 let fragment = FragmentRef { table: table.clone(), position };
+                let txn = &self.frame.cx.txn;
                 let mut locked =
-                    self.frame.cx.txn.lock(&fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
+                    txn.lock(&fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait, ColumnMask::ALL).await?;
                 current = locked.pop().and_then(|locked| locked.row);
                 if current.is_some() {
                     break;

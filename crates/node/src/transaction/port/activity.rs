@@ -1,13 +1,13 @@
-//! Implements [`TransactionStatus`]: what a transaction has done so far.
+//! Implements [`TransactionActivity`]: what a transaction has done so far.
 
 use crate::transaction::Txn;
 use crate::transaction::pending_catalog::CatalogOverlay;
 use atoll_model::SiteId;
-use atoll_ports::cluster::{ReplicaAccess, TransactionStatus};
+use atoll_ports::cluster::{ReplicaAccess, TransactionActivity};
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::site::COMMIT_IN_PROGRESS;
 
-impl TransactionStatus for Txn {
+impl TransactionActivity for Txn {
     fn has_writes(&self) -> bool {
         self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_run_ddl) || self.branch_set.has_writes()
     }

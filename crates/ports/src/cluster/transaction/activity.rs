@@ -5,7 +5,7 @@ use crate::counters::TransactionCounters;
 use atoll_model::SiteId;
 
 /// Reports the writes, waits and accesses of a transaction.
-pub trait TransactionStatus: Send + Sync {
+pub trait TransactionActivity: Send + Sync {
     /// Returns true if the transaction has written anything.
     fn has_writes(&self) -> bool;
 

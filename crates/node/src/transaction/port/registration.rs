@@ -8,7 +8,7 @@ use crate::concurrency::snapshot_registry::ExportedSnapshot;
 use crate::transaction::branches::BranchList;
 use crate::transaction::{Txn, timestamp};
 use atoll_model::{CatalogVersion, CommitTime, RelationId, clock};
-use atoll_ports::cluster::{TransactionInfo, TransactionState, TransactionStatus as _};
+use atoll_ports::cluster::{TransactionActivity as _, TransactionInfo, TransactionState};
 use atoll_ports::site::ParticipantId;
 use atoll_protocol::locks::Mode;
 use std::sync::atomic::Ordering;
