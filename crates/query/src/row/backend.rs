@@ -92,7 +92,7 @@ pub(super) struct TransactionBackend<'a> {
 impl<'a> TransactionBackend<'a> {
     pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, is_cursor: bool) -> Self {
         plan.declare_reads(&*cx.txn, plan.sources.scans > 1);
-        let needs_frame = plan.summary.needs_frame() || (plan.writes() && cx.nesting.records_writes());
+        let needs_frame = plan.summary.needs_frame() || (plan.writes() && cx.nesting.needs_evaluator(plan));
         let needed = plan.large_values.locked;
         TransactionBackend {
             plan,

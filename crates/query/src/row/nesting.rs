@@ -2,10 +2,12 @@
 
 use super::RowTrackers;
 use super::open_scans::{OpenScans, OriginalRows};
+use super::plan::RowPlan;
 use super::postponed::Postponed;
 use super::summary::Summary;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Table};
+use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::RowChange;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -49,7 +51,7 @@ pub(super) trait WaitingStatement: Send + Sync {
 #[derive(Default)]
 pub struct Nesting {
     /// The outermost statement comes first.
-    pub(super) frames: Mutex<Vec<Arc<dyn WaitingStatement>>>,
+    pub(super) frames: RareMutex<Vec<Arc<dyn WaitingStatement>>>,
     /// Increases whenever a nested statement may have written or had another effect.
     writes: AtomicU64,
     pub(super) trigger_depth: AtomicUsize,
@@ -78,7 +80,7 @@ impl Nesting {
     }
 
     pub(super) fn has_waiting_statements(&self) -> bool {
-        !self.frames.lock().is_empty()
+        self.frames.is_used_and(|frames| !frames.is_empty())
     }
 
     pub(super) fn writes(&self) -> u64 {
@@ -89,14 +91,22 @@ impl Nesting {
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Returns true if a statement cannot run as a point plan or a lookup now. Those neither record their changes for
+    /// cursors and waiting statements, nor hide the recorded ones from a STABLE function.
+    pub fn needs_evaluator(&self, plan: &RowPlan) -> bool {
+        if plan.writes() {
+            return self.records_writes();
+        }
+        let is_stable = self.frames.is_used_and(|frames| frames.last().is_some_and(|frame| frame.shares_rows()));
+        let mut scanned = plan.summary.scanned.iter().filter_map(|id| plan.catalog.tables().get(id));
+        is_stable && scanned.any(|table| !matches!(self.hidden_writes(None, table), Ok(None)))
+    }
+
     /// Returns true if a waiting statement may read a table or a cursor tracks its rows, so that writes must be recorded.
     pub fn records_writes(&self) -> bool {
+        let may_read = |summary: &Summary| summary.calls_stable_routines || !summary.scanned.is_empty();
         !self.trackers.is_empty()
-            || self
-                .frames
-                .lock()
-                .iter()
-                .any(|frame| frame.summary().calls_stable_routines || !frame.summary().scanned.is_empty())
+            || self.frames.is_used_and(|frames| frames.iter().any(|frame| may_read(frame.summary())))
     }
 
     /// Returns true if a waiting statement keeps the old rows of a table's changes, which must then have all values.

@@ -9,6 +9,7 @@ use super::plan::RowPlan;
 use crate::{row_address, row_id};
 use atoll_model::{RelationId, Result, Row, Table, Value};
 use atoll_ports::cluster::Transaction;
+use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::RowChange;
 use atoll_sql::types::Datum;
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ type Key = (RelationId, Arc<[u8]>);
 
 /// The trackers of a session.
 #[derive(Default)]
-pub struct RowTrackers(Mutex<Vec<Weak<RowTracker>>>);
+pub struct RowTrackers(RareMutex<Vec<Weak<RowTracker>>>);
 
 /// The table rows behind the result of one query.
 pub struct RowTracker {
@@ -94,12 +95,12 @@ impl RowTrackers {
     }
 
     fn all(&self) -> Vec<Arc<RowTracker>> {
-        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+        self.0.if_used(|trackers| trackers.iter().filter_map(Weak::upgrade).collect()).unwrap_or_default()
     }
 
     /// Returns true if no cursor tracks its rows.
     pub fn is_empty(&self) -> bool {
-        self.0.lock().iter().all(|tracker| tracker.strong_count() == 0)
+        !self.0.is_used_and(|trackers| trackers.iter().any(|tracker| tracker.strong_count() > 0))
     }
 
     pub(super) fn record<'c>(&self, table: &Table, changes: impl Iterator<Item = &'c RowChange> + Clone) -> Result<()> {
