@@ -3,6 +3,7 @@
 use super::nesting::Nesting;
 use super::observer::Observer;
 use super::plan::RowPlan;
+use super::route_kind::RouteSet;
 use super::row_source::{RowSource, ScanContext};
 use crate::access::{CursorMark, SessionAccess, TransitionTable};
 use crate::broker::ExternalServices;
@@ -61,8 +62,8 @@ pub struct RunContext {
     pub started_at: i64,
     /// The time from which AS OF SYSTEM TIME counts back. Unlike `started_at`, it advances within a query string.
     pub execution_start: i64,
-    /// False if the session has turned the batch executor off.
-    pub allows_batches: bool,
+    /// The routes that the session has turned off.
+    pub disabled_routes: RouteSet,
     /// False if a query that may be large goes straight to the batch executor.
     pub small_plans: bool,
     /// The access paths and methods that the session lets the planner choose.

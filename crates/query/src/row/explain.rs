@@ -8,6 +8,7 @@ use super::plan::RowPlan;
 use super::program::Program;
 use super::query;
 use super::recursions;
+use super::route_kind::RouteKind;
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::{Error, Result};
 use atoll_ports::work::Chain;
@@ -75,7 +76,7 @@ async fn internal_report<'a>(
     let started_at = Instant::now();
     let cx = cx.at_system_times(plan, parameters).await?.unwrap_or(cx);
     // A small change runs on the row executor, but only the parts show its fragments and sites.
-    let uses_batches = cx.allows_batches
+    let uses_batches = !cx.disabled_routes.contains(RouteKind::Batches)
         && plan.allows_batches()
         && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
     let program = plan.program(&cx, parameters, if uses_batches { Executors::Batches } else { Executors::Rows });

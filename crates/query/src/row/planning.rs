@@ -7,6 +7,7 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::program::{Generation, Program, Request};
+use super::route_kind::RouteKind;
 use super::scan;
 use super::statistics::PlanStatistics;
 use crate::read::DistributionMode;
@@ -26,7 +27,7 @@ const CURSOR_SHARE: f64 = 0.1;
 impl RowPlan {
     /// Returns true if the batch executor can take part in a run.
     pub(super) fn may_use_batches(&self, cx: &RunContext) -> bool {
-        self.may_be_large && cx.allows_batches && !self.skips_large_values(cx)
+        self.may_be_large && !cx.disabled_routes.contains(RouteKind::Batches) && !self.skips_large_values(cx)
     }
 
     /// Returns true if the batch executor would spend most of its time on values that the row executor leaves unread.

@@ -12,6 +12,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::point_plan::{IndexLookup, LockingLookup, Operation, Point, Update};
 use super::restarts::Restarts;
+use super::route_kind::RouteSet;
 use super::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
@@ -41,6 +42,8 @@ pub struct PointContext<'a> {
     pub transaction_start: i64,
     /// The start of the statement, in the same unit.
     pub statement_start: i64,
+    /// The routes that the session has turned off.
+    pub disabled_routes: RouteSet,
 }
 
 impl<'a> PointContext<'a> {
@@ -51,6 +54,7 @@ impl<'a> PointContext<'a> {
             interrupt: &cx.interrupt,
             transaction_start: cx.session.transaction_start(),
             statement_start: cx.started_at,
+            disabled_routes: cx.disabled_routes,
         }
     }
 }

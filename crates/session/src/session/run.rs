@@ -307,6 +307,7 @@ impl Runner<'_> {
                 interrupt: &self.block.state.interrupt,
                 transaction_start: self.block.transaction_start(),
                 statement_start: self.block.statement_start(),
+                disabled_routes: self.block.settings().disabled_routes(),
             };
             return row::run_point(plan, point, &parameters).await;
         }

@@ -187,7 +187,7 @@ pub(super) async fn run(
         declared_types: plan.map(|plan| plan.declared_types.clone()).unwrap_or_default(),
         values: portal.values.to_vec(),
         types: portal.types.to_vec(),
-        settings: block.settings().for_call(),
+        settings: block.settings().for_call(&*block.shared().cluster),
         process_id: state.process_id,
         addresses: *state.addresses.lock(),
         transaction_start: block.transaction_start(),

@@ -27,11 +27,15 @@ pub(super) const REPORTED_SETTINGS: [&str; 13] = [
     "standard_conforming_strings",
 ];
 
+/// The setting that turns routes off.
+pub(super) const DISABLED_ROUTES: &str = "atoll.disabled_routes";
+
 /// The names and defaults of the settings that every session stores. `unlisted` handles PostgreSQL's other settings.
 pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.check_ctid_ranges", "on"),
+    (DISABLED_ROUTES, ""),
     ("atoll.distribute", "auto"),
     ("atoll.executor", "auto"),
     ("atoll.explain_internal", "off"),

@@ -24,12 +24,15 @@ pub(crate) use values::{Forwarding, Relay, isolation, text_of, warning};
 use atoll_model::text::DateStyle;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};
 use atoll_ports::calls::CallSettings;
+use atoll_ports::cluster::{Cluster, Release};
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
 use atoll_query::read::DistributionMode;
-use atoll_query::row::LocalReads;
+use atoll_query::row::{LocalReads, RouteSet};
 use atoll_sql::catalog::{self, SettingDefinition};
-use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, SUPERUSER_SETTINGS};
+use builtin::{
+    BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, SUPERUSER_SETTINGS,
+};
 use clock::ClockChange;
 use parsed::ParsedSettings;
 use std::collections::BTreeMap;
@@ -481,8 +484,11 @@ impl Settings {
     }
 
     /// Returns what a shipped call needs to restore these settings.
-    pub(crate) fn for_call(&self) -> CallSettings {
+    pub(crate) fn for_call(&self, cluster: &dyn Cluster) -> CallSettings {
         let changed = self.values.iter().zip(BUILTIN.values.values()).filter(|((_, own), default)| own != default);
+        // An earlier host would decline every call that has a setting which it does not know.
+        let is_known = |name: &str| name != DISABLED_ROUTES || cluster.maintenance().all_nodes_run(Release::V0_6);
+        let changed = changed.filter(|((name, _), _)| is_known(name));
         let changed = changed.map(|((name, value), _)| ((*name).to_owned(), value.clone()));
         let values = changed.chain(self.custom.iter().map(|(name, value)| (name.clone(), value.to_string())));
         CallSettings { database: self.identity.database, values: values.collect(), has_fixed_role: self.has_fixed_role }
@@ -612,9 +618,9 @@ impl Settings {
         self.parsed.distribution
     }
 
-    /// Returns false if `atoll.executor` has turned the batch executor off.
-    pub(crate) fn allows_batches(&self) -> bool {
-        self.parsed.allows_batches
+    /// Returns the routes that `atoll.disabled_routes` or another setting has turned off.
+    pub(crate) fn disabled_routes(&self) -> RouteSet {
+        self.parsed.disabled_routes
     }
 }
 

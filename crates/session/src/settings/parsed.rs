@@ -2,10 +2,11 @@
 //!
 //! Invariant: the values have been validated, so parsing cannot fail.
 
+use super::builtin::DISABLED_ROUTES;
 use super::values::{Forwarding, Relay, isolation, parse_duration};
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::read::DistributionMode;
-use atoll_query::row::LocalReads;
+use atoll_query::row::{LocalReads, RouteKind, RouteSet};
 use atoll_sql::planner::Switches;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub(super) struct ParsedSettings {
     pub(super) switches: Switches,
     pub(super) distribution: DistributionMode,
     pub(super) local_reads: LocalReads,
-    pub(super) allows_batches: bool,
+    pub(super) disabled_routes: RouteSet,
     pub(super) has_request_id: bool,
     pub(super) reports_writes: bool,
     pub(super) tracks_procedural_functions: bool,
@@ -77,8 +78,23 @@ impl ParsedSettings {
             },
             distribution: DistributionMode::from_setting(&values["atoll.distribute"]),
             local_reads: LocalReads::from_setting(&values["atoll.local_reads"]),
-            allows_batches: values["atoll.executor"] != "rows",
+            disabled_routes: disabled_routes(values),
             cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
         }
     }
+}
+
+/// Returns the routes that are listed as disabled, or that a setting of their own turns off.
+fn disabled_routes(values: &BTreeMap<&'static str, String>) -> RouteSet {
+    let mut routes = RouteSet::parse(&values[DISABLED_ROUTES]).unwrap_or_default();
+    if values["atoll.executor"] == "rows" {
+        routes = routes.with(RouteKind::Batches);
+    }
+    if values["atoll.local_reads"] == "off" {
+        routes = routes.with(RouteKind::FollowerRows);
+    }
+    if values["atoll.small_plans"] == "off" {
+        routes = routes.with(RouteKind::Call);
+    }
+    routes
 }

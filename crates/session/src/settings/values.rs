@@ -2,12 +2,13 @@
 //!
 //! Invariant: a validated value is in the form that SHOW returns.
 
-use super::builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS};
+use super::builtin::{BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS};
 use super::units::{normalize, switch};
 use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::site::Isolation;
 use atoll_query::names::split_identifiers;
+use atoll_query::row::{RouteKind, RouteSet};
 use atoll_sql::catalog::setting_named;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::OptionValue;
@@ -153,6 +154,10 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             digits.map(|digits| digits.to_string()).ok_or_else(invalid)
         }
         "standard_conforming_strings" => require_one_of(&["on", "true", "1", "yes"]).map(|_| "on".into()),
+        DISABLED_ROUTES => RouteSet::parse(value).map(|_| lower.clone()).ok_or_else(|| {
+            let names: Vec<_> = RouteKind::optional().map(RouteKind::name).collect();
+            invalid().hint(format!("Available values: {}.", names.join(", ")))
+        }),
         "atoll.cache_ttl" if lower == "tables" => Ok(lower),
         "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request ID can be at most 255 bytes long.")),
         "atoll.check_ctid_ranges" | "atoll.explain_internal" | "atoll.report_writes" | "row_security" => {

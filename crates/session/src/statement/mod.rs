@@ -125,7 +125,7 @@ impl StatementContext {
             interrupt: self.view.session.interrupt.clone().with_timeout(settings.statement_timeout()),
             started_at: self.view.statement_start,
             execution_start: self.view.execution_start,
-            allows_batches: settings.allows_batches(),
+            disabled_routes: settings.disabled_routes(),
             external: self.shared.external.clone(),
             has_portable_results: false,
             input: None,
