@@ -34,8 +34,9 @@ use atoll_ports::site::{Isolation, LockWait};
 use atoll_sql::algebra::{self, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::{Function, Volatility};
 use atoll_sql::eval::{
-    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile,
-    StoredRow, TableRows, TableSize,
+    Announcements, Backend, Calls, ChangeTargets, Executor, LockRequest, Locked, LookupCost, MemoryPool, Meter,
+    Restriction, RowEvent, RowId, ScanRequest, SpillFile, Spilling, StoredRow, TableRows, TableSize, Triggers,
+    WriteBatches, Writes,
 };
 use atoll_sql::types::Datum;
 use std::sync::Arc;
@@ -259,15 +260,7 @@ impl Drop for TransactionBackend<'_> {
     }
 }
 
-#[dyn_async]
-impl Backend for TransactionBackend<'_> {
-    fn needs_announcements(&self) -> bool {
-        // The first scan announces an only site itself.
-        self.plan.sources.scans > 1
-            && self.plan.sources.sites.len() > 1
-            && !self.parts.as_ref().is_some_and(|parts| parts.cover_all_scans)
-    }
-
+impl Announcements for TransactionBackend<'_> {
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {
         if let Source::Table(_) | Source::Fragment(..) = self.plan.source(table)? {
             let reader = self.cx.reader_of(self.plan, table)?;
@@ -280,7 +273,10 @@ impl Backend for TransactionBackend<'_> {
         }
         Ok(())
     }
+}
 
+#[dyn_async]
+impl Backend for TransactionBackend<'_> {
     fn size(&self, table: &algebra::Table) -> TableSize {
         match self.plan.source(table) {
             Ok(Source::Table(table) | Source::Fragment(table, _)) => scan::size(self.cx, table),
@@ -305,10 +301,6 @@ impl Backend for TransactionBackend<'_> {
         let rows = ROWS_PER_ROUND_TRIP + 2 * LookupCost::LOCAL.rows * table.fragments.len() as u64;
         let min_lookups = if is_serializable { LookupCost::LOCAL.min_lookups } else { 0 };
         LookupCost { rows, min_lookups, is_remote: true }
-    }
-
-    fn record_switch_to_hash(&mut self) {
-        self.plan.hash_switches.fetch_add(1, Ordering::Relaxed);
     }
 
     fn may_read_ahead(&self, table: &algebra::Table) -> bool {
@@ -361,6 +353,72 @@ impl Backend for TransactionBackend<'_> {
         Ok(self.registered(block_range::checked(Box::new(scan), plan, cx, table, &request.restrictions), false))
     }
 
+    async fn lock(&mut self, table: &algebra::Table, id: &RowId, request: LockRequest) -> Result<Locked> {
+        if let Source::System(_) | Source::Input = self.plan.source(table)? {
+            return Ok(Locked::Unchanged);
+        }
+        let table = self.plan.table(table)?;
+        if let Some(filter) = &mut self.lock_filter
+            && filter.skips(table.table.id, id).await?
+        {
+            return Ok(Locked::Skipped);
+        }
+        let (position, key) = row_id::locate(id, &table.table, &*self.cx.txn).await?;
+        let (mode, wait) = lock_options(request.strength, request.wait);
+        let needed = table.needed_positions(request.needed);
+        let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait, needed).await?.pop();
+        let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
+        // Later statements have renewed the snapshot that `changed` refers to.
+        let outlives_snapshot = (self.is_cursor || self.scanning_frame().is_some()) && request.accepts_change;
+        match locked.row {
+            Some(_) if !locked.changed && !outlives_snapshot => Ok(Locked::Unchanged),
+            Some(row) if request.accepts_change => table.to_datums(row).map(Locked::Changed),
+            None if self.is_cursor || wait == LockWait::SkipLocked => Ok(Locked::Skipped),
+            // A row that is missing may have moved to another key or fragment, where a new snapshot finds it.
+            _ => Err(self.stale_snapshot()),
+        }
+    }
+
+    fn announcements(&mut self) -> Option<&mut dyn Announcements> {
+        // The first scan announces an only site itself.
+        let is_needed = self.plan.sources.scans > 1
+            && self.plan.sources.sites.len() > 1
+            && !self.parts.as_ref().is_some_and(|parts| parts.cover_all_scans);
+        if is_needed { Some(self) } else { None }
+    }
+
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        Some(self)
+    }
+
+    fn spilling(&self) -> Option<&dyn Spilling> {
+        Some(self.cx)
+    }
+
+    fn calls(&mut self) -> Option<&mut dyn Calls> {
+        Some(self)
+    }
+
+    fn writes(&mut self) -> Option<&mut dyn Writes> {
+        Some(self)
+    }
+
+    fn write_batches(&mut self) -> Option<&mut dyn WriteBatches> {
+        Some(self)
+    }
+
+    fn change_targets(&mut self) -> Option<&mut dyn ChangeTargets> {
+        Some(self)
+    }
+
+    fn triggers(&mut self, table: &algebra::Table) -> Option<&mut dyn Triggers> {
+        let has_triggers = self.plan.summary.triggered.iter().any(|(relation, ..)| relation.0 == table.oid);
+        if has_triggers { Some(self) } else { None }
+    }
+}
+
+#[dyn_async]
+impl Executor for TransactionBackend<'_> {
     fn meter(&mut self, relation: &Relation) -> Option<Box<dyn Meter>> {
         Some(self.cx.observer_of(self.plan)?.meter(relation))
     }
@@ -374,29 +432,36 @@ impl Backend for TransactionBackend<'_> {
         Some((columns, self.registered(rows, true)))
     }
 
-    fn check_progress(&mut self) -> Result<()> {
+    async fn yield_now(&mut self) -> Result<()> {
+        tokio::task::yield_now().await;
         match &mut self.watch {
             Some(watch) if !self.has_flushed => watch.check(self.plan, self.cx),
             _ => Ok(()),
         }
     }
 
-    async fn yield_now(&mut self) {
-        tokio::task::yield_now().await;
-    }
-
     fn memory_pool(&self) -> Option<Box<dyn MemoryPool>> {
         self.parts.is_some().then(|| self.cx.engine.reserve_memory())
     }
 
-    fn spill_threshold(&self) -> Option<usize> {
-        Some(self.cx.engine.spill_threshold())
+    fn record_switch_to_hash(&mut self) {
+        self.plan.hash_switches.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[dyn_async]
+impl Spilling for RunContext {
+    fn spill_threshold(&self) -> usize {
+        self.engine.spill_threshold()
     }
 
-    async fn create_spill_file(&mut self) -> Result<Arc<dyn SpillFile>> {
-        self.cx.engine.create_spill_file(self.cx.txn.counters().database()).await
+    async fn create_spill_file(&self) -> Result<Arc<dyn SpillFile>> {
+        self.engine.create_spill_file(self.txn.counters().database()).await
     }
+}
 
+#[dyn_async]
+impl Writes for TransactionBackend<'_> {
     async fn find_conflict(
         &mut self,
         table: &algebra::Table,
@@ -414,19 +479,6 @@ impl Backend for TransactionBackend<'_> {
         conflicts.find(self.plan, self.cx, self.plan.table(table)?, key, row).await
     }
 
-    fn batches_conflicts(&mut self, table: &algebra::Table) -> bool {
-        let (Some(conflicts), Some(stored)) = (&mut self.conflicts, self.plan.find_table(table)) else { return false };
-        self.plan.write_timing != WriteTiming::AfterEachRow && conflicts.is_remote(&stored.table, &*self.cx.cluster)
-    }
-
-    async fn announce_conflicts(&mut self, table: &algebra::Table, keys: &[usize], rows: &[Vec<Datum>]) -> Result<()> {
-        // Once nested statements have needed the buffered rows, each lookup first writes them.
-        let has_flushed = self.frame.as_ref().is_some_and(|frame| frame.has_flushed());
-        let Some(conflicts) = self.conflicts.as_mut().filter(|_| !has_flushed) else { return Ok(()) };
-        let keys: Vec<&UniqueKey> = keys.iter().map(|key| &table.unique_keys[*key]).collect();
-        conflicts.prefetch(self.plan, self.cx, self.plan.table(table)?, &keys, rows).await
-    }
-
     fn normalize(&self, table: &algebra::Table, values: &mut [Datum]) -> Result<()> {
         let stored = self.plan.table(table)?;
         if let Some(version) = values.last_mut().filter(|_| table.has_row_version()) {
@@ -438,71 +490,6 @@ impl Backend for TransactionBackend<'_> {
             values.iter_mut().zip(stored.to_datums(row)?).for_each(|(value, normalized)| *value = normalized);
         }
         Ok(())
-    }
-
-    fn limits_changes(&self) -> bool {
-        self.matched_rows.is_some()
-    }
-
-    fn may_change(&self, id: &RowId) -> Result<bool> {
-        self.matched_rows.as_ref().map_or(Ok(true), |rows| rows.contains(id))
-    }
-
-    fn has_latest_versions(&self) -> bool {
-        self.latest_versions.is_some()
-    }
-
-    fn latest_version(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<Vec<Datum>>> {
-        let Some(latest) = &mut self.latest_versions else { return Ok(None) };
-        let Some(row) = latest.recheck(table, id)?.cloned() else { return Ok(None) };
-        self.plan.table(table)?.to_datums(row).map(Some)
-    }
-
-    fn locks_ahead(&self) -> bool {
-        self.plan.summary.locks_ahead()
-    }
-
-    async fn lock_ahead(&mut self, change: &Modify, rows: Vec<(RowId, Vec<Datum>)>) -> Result<()> {
-        let frame = self.frame();
-        let Some(stale) = self.locked_rows.lock(&frame, self.plan, change, rows).await? else { return Ok(()) };
-        self.matched_rows = MatchedRows::of(self.plan, &stale)?;
-        self.stale_changes = vec![stale];
-        Err(self.stale_snapshot())
-    }
-
-    fn has_triggers(&self, table: &algebra::Table) -> bool {
-        self.plan.summary.triggered.iter().any(|(relation, ..)| relation.0 == table.oid)
-    }
-
-    async fn before_row(&mut self, event: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
-        let frame = self.frame();
-        let rules = self.plan.summary.rules.table(RelationId(event.table.oid))?;
-        let _suspension = frame.suspend(&mut self.changes);
-        rules.fire_before_row(self.cx, event).await
-    }
-
-    async fn after_row(&mut self, event: RowEvent<'_>) -> Result<()> {
-        let frame = self.frame();
-        let rules = self.plan.summary.rules.table(RelationId(event.table.oid))?;
-        let _suspension = frame.suspend(&mut self.changes);
-        frame.events.add_row(self.cx, &rules, event).await
-    }
-
-    async fn call_routine(
-        &mut self,
-        call: &RoutineCall,
-        arguments: Vec<Datum>,
-        is_implicit: bool,
-    ) -> Result<Vec<Datum>> {
-        if !is_implicit
-            && let Some(inlined) = &mut self.inlined
-            && let Some(result) = inlined.evaluate(self.cx, call, &arguments)
-        {
-            return result.map(|value| vec![value]);
-        }
-        let frame = self.frame();
-        let _suspension = frame.suspend_for(call, &mut self.changes);
-        self.cx.session_for(is_implicit).call_routine(call, arguments).await
     }
 
     fn insert(&mut self, table: &algebra::Table, values: Vec<Datum>) -> Result<RowId> {
@@ -533,7 +520,10 @@ impl Backend for TransactionBackend<'_> {
     fn delete(&mut self, table: &algebra::Table, id: &RowId) -> Result<()> {
         self.change(table, id, None)
     }
+}
 
+#[dyn_async]
+impl WriteBatches for TransactionBackend<'_> {
     fn needs_flush(&self) -> bool {
         match self.plan.write_timing {
             _ if self.identities.is_none() => false,
@@ -557,30 +547,87 @@ impl Backend for TransactionBackend<'_> {
         Ok(())
     }
 
-    async fn lock(&mut self, table: &algebra::Table, id: &RowId, request: LockRequest) -> Result<Locked> {
-        if let Source::System(_) | Source::Input = self.plan.source(table)? {
-            return Ok(Locked::Unchanged);
-        }
-        let table = self.plan.table(table)?;
-        if let Some(filter) = &mut self.lock_filter
-            && filter.skips(table.table.id, id).await?
+    fn batches_conflicts(&mut self, table: &algebra::Table) -> bool {
+        let (Some(conflicts), Some(stored)) = (&mut self.conflicts, self.plan.find_table(table)) else { return false };
+        self.plan.write_timing != WriteTiming::AfterEachRow && conflicts.is_remote(&stored.table, &*self.cx.cluster)
+    }
+
+    async fn announce_conflicts(&mut self, table: &algebra::Table, keys: &[usize], rows: &[Vec<Datum>]) -> Result<()> {
+        // Once nested statements have needed the buffered rows, each lookup first writes them.
+        let has_flushed = self.frame.as_ref().is_some_and(|frame| frame.has_flushed());
+        let Some(conflicts) = self.conflicts.as_mut().filter(|_| !has_flushed) else { return Ok(()) };
+        let keys: Vec<&UniqueKey> = keys.iter().map(|key| &table.unique_keys[*key]).collect();
+        conflicts.prefetch(self.plan, self.cx, self.plan.table(table)?, &keys, rows).await
+    }
+}
+
+#[dyn_async]
+impl ChangeTargets for TransactionBackend<'_> {
+    fn limits_changes(&self) -> bool {
+        self.matched_rows.is_some()
+    }
+
+    fn may_change(&self, id: &RowId) -> Result<bool> {
+        self.matched_rows.as_ref().map_or(Ok(true), |rows| rows.contains(id))
+    }
+
+    fn has_latest_versions(&self) -> bool {
+        self.latest_versions.is_some()
+    }
+
+    fn latest_version(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<Vec<Datum>>> {
+        let Some(latest) = &mut self.latest_versions else { return Ok(None) };
+        let Some(row) = latest.recheck(table, id)?.cloned() else { return Ok(None) };
+        self.plan.table(table)?.to_datums(row).map(Some)
+    }
+
+    fn locks_ahead(&self) -> bool {
+        self.plan.summary.locks_ahead()
+    }
+
+    async fn lock_ahead(&mut self, change: &Modify, rows: Vec<(RowId, Vec<Datum>)>) -> Result<()> {
+        let frame = self.frame();
+        let Some(stale) = self.locked_rows.lock(&frame, self.plan, change, rows).await? else { return Ok(()) };
+        self.matched_rows = MatchedRows::of(self.plan, &stale)?;
+        self.stale_changes = vec![stale];
+        Err(self.stale_snapshot())
+    }
+}
+
+#[dyn_async]
+impl Triggers for TransactionBackend<'_> {
+    async fn before_row(&mut self, event: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
+        let frame = self.frame();
+        let rules = self.plan.summary.rules.table(RelationId(event.table.oid))?;
+        let _suspension = frame.suspend(&mut self.changes);
+        rules.fire_before_row(self.cx, event).await
+    }
+
+    async fn after_row(&mut self, event: RowEvent<'_>) -> Result<()> {
+        let frame = self.frame();
+        let rules = self.plan.summary.rules.table(RelationId(event.table.oid))?;
+        let _suspension = frame.suspend(&mut self.changes);
+        frame.events.add_row(self.cx, &rules, event).await
+    }
+}
+
+#[dyn_async]
+impl Calls for TransactionBackend<'_> {
+    async fn call_routine(
+        &mut self,
+        call: &RoutineCall,
+        arguments: Vec<Datum>,
+        is_implicit: bool,
+    ) -> Result<Vec<Datum>> {
+        if !is_implicit
+            && let Some(inlined) = &mut self.inlined
+            && let Some(result) = inlined.evaluate(self.cx, call, &arguments)
         {
-            return Ok(Locked::Skipped);
+            return result.map(|value| vec![value]);
         }
-        let (position, key) = row_id::locate(id, &table.table, &*self.cx.txn).await?;
-        let (mode, wait) = lock_options(request.strength, request.wait);
-        let needed = table.needed_positions(request.needed);
-        let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait, needed).await?.pop();
-        let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
-        // Later statements have renewed the snapshot that `changed` refers to.
-        let outlives_snapshot = (self.is_cursor || self.scanning_frame().is_some()) && request.accepts_change;
-        match locked.row {
-            Some(_) if !locked.changed && !outlives_snapshot => Ok(Locked::Unchanged),
-            Some(row) if request.accepts_change => table.to_datums(row).map(Locked::Changed),
-            None if self.is_cursor || wait == LockWait::SkipLocked => Ok(Locked::Skipped),
-            // A row that is missing may have moved to another key or fragment, where a new snapshot finds it.
-            _ => Err(self.stale_snapshot()),
-        }
+        let frame = self.frame();
+        let _suspension = frame.suspend_for(call, &mut self.changes);
+        self.cx.session_for(is_implicit).call_routine(call, arguments).await
     }
 
     fn reserve_identities(&mut self, sequence: u32, count: u32) {

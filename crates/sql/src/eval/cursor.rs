@@ -63,7 +63,7 @@ pub(super) enum Step<'a> {
     Test(Box<RowTest<'a>>),
 }
 
-type RowTest<'a> = dyn FnMut(&Machine<'a>) -> Result<bool> + Send + 'a;
+type RowTest<'a> = dyn FnMut(&mut Machine<'a>) -> Result<bool> + Send + 'a;
 
 impl<'a> Step<'a> {
     /// Returns true if the row is kept.
@@ -166,7 +166,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns a cursor over the rows for which `test` returns true.
-    pub fn filter(self, test: impl FnMut(&Machine<'a>) -> Result<bool> + Send + 'a) -> Self {
+    pub fn filter(self, test: impl FnMut(&mut Machine<'a>) -> Result<bool> + Send + 'a) -> Self {
         self.then(Step::Test(Box::new(test)))
     }
 

@@ -2,16 +2,18 @@
 //!
 //! Invariant: the caller passes nothing that needs a backend. Anything that does fails with an internal error.
 
-use super::backend::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
+use super::backend::{
+    Announcements, Backend, Calls, ChangeTargets, Executor, LockRequest, Locked, LookupCost, RowId, ScanRequest,
+    Spilling, TableRows, TableSize, Triggers, WriteBatches, Writes, unavailable,
+};
 use super::machine::Machine;
 use super::program::Program;
 use super::scalar;
-use crate::algebra::{ColumnId, Expr, Table, UniqueKey};
-use crate::catalog::Function;
+use crate::algebra::{ColumnId, Expr, Table};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result};
+use atoll_model::Result;
 
 const ROWS_PER_INTERRUPT_CHECK: usize = 64;
 /// The size of the results that are counted against the memory limit together.
@@ -62,54 +64,61 @@ pub fn evaluate_rows(
 #[derive(Debug)]
 pub struct Detached;
 
-fn unavailable<T>() -> Result<T> {
-    Err(Error::internal("tables and the session are not available to this part of the statement"))
-}
-
 #[dyn_async]
 impl Backend for Detached {
-    fn announce(&mut self, _: &Table, _: &[(usize, Restriction)]) -> Result<()> {
-        unavailable()
-    }
-
     fn size(&self, _: &Table) -> TableSize {
         TableSize::default()
     }
 
+    fn lookup_cost(&self, _: &Table) -> LookupCost {
+        LookupCost::LOCAL
+    }
+
+    fn may_read_ahead(&self, _: &Table) -> bool {
+        false
+    }
+
+    fn batches_lookups(&self, _: &Table) -> bool {
+        false
+    }
+
     fn scan(&mut self, _: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
-        unavailable()
-    }
-
-    async fn find_conflict(&mut self, _table: &Table, _key: &UniqueKey, _row: &[Datum]) -> Result<Option<StoredRow>> {
-        unavailable()
-    }
-
-    fn insert(&mut self, _: &Table, _: Vec<Datum>) -> Result<RowId> {
-        unavailable()
-    }
-
-    fn update(&mut self, _: &Table, _: &RowId, _: Vec<Datum>, _: &[usize]) -> Result<()> {
-        unavailable()
-    }
-
-    fn delete(&mut self, _: &Table, _: &RowId) -> Result<()> {
-        unavailable()
+        Err(unavailable("tables"))
     }
 
     async fn lock(&mut self, _table: &Table, _id: &RowId, _request: LockRequest) -> Result<Locked> {
-        unavailable()
+        Err(unavailable("tables"))
     }
 
-    async fn next_identity(&mut self, _sequence: u32) -> Result<i64> {
-        unavailable()
+    fn announcements(&mut self) -> Option<&mut dyn Announcements> {
+        None
     }
 
-    async fn call_session_function(
-        &mut self,
-        _function: &Function,
-        _arguments: &[Datum],
-        _is_implicit: bool,
-    ) -> Result<Datum> {
-        unavailable()
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        None
+    }
+
+    fn spilling(&self) -> Option<&dyn Spilling> {
+        None
+    }
+
+    fn calls(&mut self) -> Option<&mut dyn Calls> {
+        None
+    }
+
+    fn writes(&mut self) -> Option<&mut dyn Writes> {
+        None
+    }
+
+    fn write_batches(&mut self) -> Option<&mut dyn WriteBatches> {
+        None
+    }
+
+    fn change_targets(&mut self) -> Option<&mut dyn ChangeTargets> {
+        None
+    }
+
+    fn triggers(&mut self, _: &Table) -> Option<&mut dyn Triggers> {
+        None
     }
 }

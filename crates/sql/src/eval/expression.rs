@@ -124,14 +124,14 @@ fn waiting<'a, 'm>(m: &'m mut Machine<'a>, expr: &'a Expr) -> Growing<'m, Result
                 Ok(Datum::Null)
             }
             ExprKind::Subquery(query) => subquery::evaluate(m, query, &expr.ty).await,
-            ExprKind::NextIdentity(sequence) => m.backend.next_identity(*sequence).await.map(Datum::Int8),
+            ExprKind::NextIdentity(sequence) => m.calls()?.next_identity(*sequence).await.map(Datum::Int8),
             ExprKind::Call(call) if let Some(defined) = &call.routine => routine::scalar(m, defined, call).await,
             ExprKind::Call(call) if call.code.is_none() => {
                 let arguments = evaluate_all(m, &call.arguments).await?;
                 if call.function.strict && arguments.iter().any(Datum::is_null) {
                     return Ok(Datum::Null);
                 }
-                m.backend.call_session_function(call.function, &arguments, call.is_implicit).await
+                m.calls()?.call_session_function(call.function, &arguments, call.is_implicit).await
             }
             _ => {
                 let mut values = Vec::new();

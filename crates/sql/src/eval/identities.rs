@@ -17,7 +17,9 @@ pub(super) fn reserving<'a>(m: &mut Machine<'a>, rows: Cursor<'a>, input: &Relat
     match (input, modify.actions.as_slice()) {
         (Relation::Unit, _) => rows,
         (Relation::Values { rows: values, .. }, _) => {
-            sequences(values.iter().flatten()).into_iter().for_each(|id| m.backend.reserve_identities(id, 1));
+            if let Some(calls) = m.backend.calls() {
+                sequences(values.iter().flatten()).into_iter().for_each(|id| calls.reserve_identities(id, 1));
+            }
             rows
         }
         (_, [(None, Action::Insert(values, _))]) => match sequences(values.iter()) {
@@ -52,7 +54,8 @@ impl<'a> Preparation<'a> for Reserve {
         if let Some(error) = batch.error() {
             return Err(error.clone());
         }
-        self.0.iter().for_each(|id| m.backend.reserve_identities(*id, batch.row_count() as u32));
+        let calls = m.calls()?;
+        self.0.iter().for_each(|id| calls.reserve_identities(*id, batch.row_count() as u32));
         Ok(())
     }
 }

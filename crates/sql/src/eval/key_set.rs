@@ -99,5 +99,5 @@ impl KeySet {
 }
 
 async fn new_writer(m: &mut Machine<'_>) -> Result<PageWriter> {
-    Ok(PageWriter::with_page_size(m.backend.create_spill_file().await?, SEARCHED_PAGE_BYTES))
+    Ok(PageWriter::with_page_size(m.spilling()?.create_spill_file().await?, SEARCHED_PAGE_BYTES))
 }

@@ -161,7 +161,8 @@ impl<'a> Operator<'a> for LatestVersions<'a> {
                 return Ok(false);
             }
             if let Some(id) = m.row_id(self.scan.row_id)
-                && let Some(values) = m.backend.latest_version(&self.scan.table, &id)?
+                && let Some(targets) = m.backend.change_targets()
+                && let Some(values) = targets.latest_version(&self.scan.table, &id)?
             {
                 self.recheck.load(m, self.scan, &values);
             }

@@ -1,6 +1,6 @@
 //! The state that the operators of one running statement share.
 
-use super::backend::{Backend, RowId};
+use super::backend::{Backend, Calls, RowId, Spilling, Triggers, Writes, unavailable};
 use super::buffer::{self, Usage, ValueSet};
 use super::constant_cache::ConstantCache;
 use super::cursor::Cursor;
@@ -11,12 +11,13 @@ use super::rescan::Rescan;
 use super::scan::ScanKey;
 use super::spool::Spool;
 use super::subquery::Members;
-use crate::algebra::{BoundPath, ColumnId, CommonTableId};
+use crate::algebra::{BoundPath, ColumnId, CommonTableId, Table};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::{Result, effort};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::task::Poll;
 
 /// The number of steps between two checks for an interrupt.
 const INTERRUPT_INTERVAL: usize = 1024;
@@ -73,7 +74,7 @@ impl<'a> Machine<'a> {
         environment: &'a dyn Environment,
     ) -> Self {
         Machine {
-            memory: Usage::new(backend.memory_pool()),
+            memory: Usage::new(backend.executor().and_then(|executor| executor.memory_pool())),
             backend,
             environment,
             parameters,
@@ -97,6 +98,22 @@ impl<'a> Machine<'a> {
         }
     }
 
+    pub fn calls(&mut self) -> Result<&mut dyn Calls> {
+        self.backend.calls().ok_or_else(|| unavailable("sequences and session functions"))
+    }
+
+    pub fn writes(&mut self) -> Result<&mut dyn Writes> {
+        self.backend.writes().ok_or_else(|| unavailable("writes"))
+    }
+
+    pub fn triggers(&mut self, table: &Table) -> Result<&mut dyn Triggers> {
+        self.backend.triggers(table).ok_or_else(|| unavailable("triggers"))
+    }
+
+    pub fn spilling(&self) -> Result<&dyn Spilling> {
+        self.backend.spilling().ok_or_else(|| unavailable("spill files"))
+    }
+
     /// Returns a new share of the statement's memory.
     pub fn usage(&self) -> Usage {
         self.memory.sibling()
@@ -110,7 +127,8 @@ impl<'a> Machine<'a> {
         if bytes < MIN_SPILL_BYTES && counted.is_ok() {
             return Ok(false);
         }
-        let Some(threshold) = self.backend.spill_threshold() else { return counted.map(|()| false) };
+        let Some(spilling) = self.backend.spilling() else { return counted.map(|()| false) };
+        let threshold = spilling.spill_threshold();
         Ok(bytes >= MIN_SPILL_BYTES && (counted.is_err() || bytes > threshold.min(usage.remaining_bytes())))
     }
 
@@ -198,10 +216,24 @@ impl<'a> Machine<'a> {
             return Ok(());
         }
         self.steps = 0;
-        self.backend.yield_now().await;
-        self.backend.check_progress()?;
+        match self.backend.executor() {
+            Some(executor) => executor.yield_now().await?,
+            None => yield_once().await,
+        }
         self.environment.check_interrupt()
     }
+}
+
+/// Lets other tasks run, on any runtime.
+fn yield_once() -> impl Future<Output = ()> {
+    let mut has_yielded = false;
+    std::future::poll_fn(move |context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
 }
 
 /// Returns the size of a value, if the work of an operation grows with it.

@@ -63,8 +63,9 @@ mod window;
 
 pub use assignment::Assignment;
 pub use backend::{
-    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile,
-    StoredRow, TableRows, TableSize,
+    Announcements, Backend, Calls, ChangeTargets, Executor, LockRequest, Locked, LookupCost, MemoryPool, Meter,
+    Restriction, RowEvent, RowId, ScanRequest, SpillFile, Spilling, StoredRow, TableRows, TableSize, Triggers,
+    WriteBatches, Writes,
 };
 pub use detached::{Detached, evaluate_rows};
 pub use evaluator::{Evaluator, constant_restriction, evaluate_constant, evaluate_in_place};
@@ -95,7 +96,7 @@ impl<'a> Execution<'a> {
     /// Starts a plan, with one value for each of its parameters.
     ///
     /// # Errors
-    /// Those of [`Backend::announce`].
+    /// Those of [`Announcements::announce`].
     pub fn new(
         plan: &'a Plan,
         parameters: &'a [Datum],
@@ -111,7 +112,7 @@ impl<'a> Execution<'a> {
     /// Starts a part of a plan that has `columns` columns in total.
     ///
     /// # Errors
-    /// Those of [`Backend::announce`].
+    /// Those of [`Announcements::announce`].
     pub fn of_relation(
         relation: &'a Relation,
         columns: usize,

@@ -21,14 +21,21 @@ pub(super) async fn locking<'a>(
     input: &'a Relation,
     modify: &'a Modify,
 ) -> Result<Cursor<'a>> {
-    if let Some(column) = modify.old_row.as_ref().map(|old| old.row_id).filter(|_| m.backend.limits_changes()) {
-        cursor = cursor.filter(move |m| m.row_id(column).map_or(Ok(true), |id| m.backend.may_change(&id)));
+    let Some(old) = &modify.old_row else { return Ok(cursor) };
+    let Some(change_targets) = m.backend.change_targets() else { return Ok(cursor) };
+    if change_targets.limits_changes() {
+        let column = old.row_id;
+        cursor = cursor.filter(move |m| match (m.row_id(column), m.backend.change_targets()) {
+            (Some(id), Some(change_targets)) => change_targets.may_change(&id),
+            _ => Ok(true),
+        });
     }
-    if let Some(old) = modify.old_row.as_ref().filter(|_| m.backend.has_latest_versions()) {
+    if change_targets.has_latest_versions() {
         cursor = lock::with_latest_versions(cursor, input, old.row_id);
     }
-    let locks_ahead = m.backend.locks_ahead() && modify.table.view.is_none();
-    let Some(old) = modify.old_row.as_ref().filter(|_| locks_ahead) else { return Ok(cursor) };
+    if !change_targets.locks_ahead() || modify.table.view.is_some() {
+        return Ok(cursor);
+    }
     let columns = input.columns();
     let mut usage = m.usage();
     let mut rows = Vec::new();
@@ -44,7 +51,9 @@ pub(super) async fn locking<'a>(
             targets.push((id, m.row(&old.columns)));
         }
     }
-    m.backend.lock_ahead(modify, targets).await?;
+    if let Some(change_targets) = m.backend.change_targets() {
+        change_targets.lock_ahead(modify, targets).await?;
+    }
     Ok(Cursor::over(columns, rows).holding(usage))
 }
 
@@ -72,8 +81,10 @@ pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result
             Action::Insert(values, on_conflict) => {
                 let row = new_row(m, values).await?;
                 let has_changed = insert(m, modify, row, on_conflict.as_deref()).await?;
-                if m.backend.needs_flush() {
-                    m.backend.flush().await?;
+                if let Some(batches) = m.backend.write_batches()
+                    && batches.needs_flush()
+                {
+                    batches.flush().await?;
                     m.changed.clear();
                 }
                 Ok(has_changed)
@@ -146,7 +157,7 @@ pub(super) async fn complete<'a>(
     // The row from a trigger lacks `xmin`.
     row.resize(table.columns.len(), Datum::Null);
     if table.view.is_none() {
-        m.backend.normalize(table, &mut row)?;
+        m.writes()?.normalize(table, &mut row)?;
     }
     m.set_row(&modify.new_row, &row);
     for (index, expr) in &modify.generated {
@@ -196,21 +207,24 @@ async fn insert<'a>(
     on_conflict: Option<&'a OnConflict>,
 ) -> Result<bool> {
     let table = &*modify.table;
-    let has_triggers = m.backend.has_triggers(&modify.table);
+    let has_triggers = m.backend.triggers(table).is_some();
     if has_triggers {
         let event =
             RowEvent { table, old: None, old_version: None, new: Some(table.without_version(&row)), assigned: &[] };
-        let Some(new) = m.backend.before_row(event).await? else { return Ok(false) };
+        let Some(new) = m.triggers(table)?.before_row(event).await? else { return Ok(false) };
         row = new;
     }
     let row = complete(m, modify, row, None).await?;
     if let Some(OnConflict { keys, update }) = on_conflict {
         m.set_row(modify.xmax.as_slice(), &[Datum::Oid(0)]);
-        if m.backend.batches_conflicts(table) {
-            m.backend.announce_conflicts(table, keys, std::slice::from_ref(&row)).await?;
+        if let Some(batches) = m.backend.write_batches()
+            && batches.batches_conflicts(table)
+        {
+            batches.announce_conflicts(table, keys, std::slice::from_ref(&row)).await?;
         }
         for key in keys {
-            match (m.backend.find_conflict(table, &table.unique_keys[*key], &row).await?, update) {
+            let conflict = m.writes()?.find_conflict(table, &table.unique_keys[*key], &row).await?;
+            match (conflict, update) {
                 (Some(stored), Some(update)) => return resolve_conflict(m, modify, update, stored, &row).await,
                 (Some(_), None) => return Ok(false),
                 (None, _) => {}
@@ -219,7 +233,7 @@ async fn insert<'a>(
     }
     check_row(m, modify, CheckedRow::Written).await?;
     if has_triggers {
-        m.backend
+        m.triggers(table)?
             .after_row(RowEvent {
                 table,
                 old: None,
@@ -230,7 +244,7 @@ async fn insert<'a>(
             .await?;
     }
     if table.view.is_none() {
-        let id = m.backend.insert(table, row)?;
+        let id = m.writes()?.insert(table, row)?;
         m.changed.insert((table.oid, id));
     }
     Ok(report(m, modify, "INSERT"))
@@ -272,7 +286,7 @@ async fn update<'a>(
     if modify.old_row.is_some() {
         check_row(m, modify, CheckedRow::ToUpdate).await?;
     }
-    let has_triggers = m.backend.has_triggers(table);
+    let has_triggers = m.backend.triggers(table).is_some();
     let (old, targets) = if has_triggers || !modify.generated.is_empty() {
         (row.clone(), modify.updated_columns(assignments))
     } else {
@@ -293,7 +307,7 @@ async fn update<'a>(
             new: Some(table.without_version(&row)),
             assigned: &trigger_columns,
         };
-        let Some(new) = m.backend.before_row(event).await? else { return Ok(skip(m, modify, id)) };
+        let Some(new) = m.triggers(table)?.before_row(event).await? else { return Ok(skip(m, modify, id)) };
         row = new;
     }
     let row = complete(m, modify, row, Some((old.as_slice(), targets.as_slice()))).await?;
@@ -304,7 +318,7 @@ async fn update<'a>(
     let generated = modify.generated.iter().filter(|(index, _)| !is_kept(*index));
     let mut assigned: Vec<usize> = assignments.values.iter().chain(generated).map(|(index, _)| *index).collect();
     if has_triggers {
-        m.backend
+        m.triggers(table)?
             .after_row(RowEvent {
                 table,
                 old: Some(table.without_version(&old)),
@@ -316,7 +330,7 @@ async fn update<'a>(
         assigned = (0..row.len()).filter(|index| assigned.contains(index) || row[*index] != old[*index]).collect();
     }
     if table.view.is_none() {
-        m.backend.update(table, id, row, &assigned)?;
+        m.writes()?.update(table, id, row, &assigned)?;
     }
     Ok(report(m, modify, "UPDATE"))
 }
@@ -324,7 +338,7 @@ async fn update<'a>(
 async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[Datum]) -> Result<bool> {
     let table = &*modify.table;
     check_row(m, modify, CheckedRow::ToDelete).await?;
-    if m.backend.has_triggers(table) {
+    if let Some(triggers) = m.backend.triggers(table) {
         let event = RowEvent {
             table,
             old: Some(table.without_version(row)),
@@ -332,14 +346,14 @@ async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[
             new: None,
             assigned: &[],
         };
-        if m.backend.before_row(event).await?.is_none() {
+        if triggers.before_row(event).await?.is_none() {
             return Ok(skip(m, modify, id));
         }
-        m.backend.after_row(event).await?;
+        triggers.after_row(event).await?;
     }
     m.set_row(&modify.new_row, row);
     if table.view.is_none() {
-        m.backend.delete(table, id)?;
+        m.writes()?.delete(table, id)?;
     }
     Ok(report(m, modify, "DELETE"))
 }

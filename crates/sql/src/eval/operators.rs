@@ -60,7 +60,7 @@ pub(super) fn open<'a, 'm>(
     relation: &'a Relation,
     hints: Hints<'a>,
 ) -> Growing<'m, Result<Cursor<'a>>> {
-    match m.backend.meter(relation) {
+    match m.backend.executor().and_then(|executor| executor.meter(relation)) {
         Some(meter) => measure::open(m, relation, hints, meter),
         None => open_unmeasured(m, relation, hints),
     }
@@ -71,7 +71,7 @@ pub(super) fn open_unmeasured<'a, 'm>(
     relation: &'a Relation,
     mut hints: Hints<'a>,
 ) -> Growing<'m, Result<Cursor<'a>>> {
-    if let Some((columns, rows)) = m.backend.compute(relation) {
+    if let Some((columns, rows)) = m.backend.executor().and_then(|executor| executor.compute(relation)) {
         return opened(Ok(scan::read(columns, None, rows)));
     }
     // A future for all operators would be as large as the largest one, and every level of every plan allocates one.

@@ -155,8 +155,11 @@ async fn build(m: &mut Machine<'_>, run: &Run<'_, '_>, max_rows: u64) -> Result<
         Err(error) if error.kind() == ErrorKind::OutOfMemory || is_data_error(&error) => Rescan::Abandoned,
         Err(error) => return Err(error),
     };
-    if run.scan.hashed_rows.is_none() && state.index().is_some() {
-        m.backend.record_switch_to_hash();
+    if run.scan.hashed_rows.is_none()
+        && state.index().is_some()
+        && let Some(executor) = m.backend.executor()
+    {
+        executor.record_switch_to_hash();
     }
     m.rescans.insert(run.key, state);
     Ok(())

@@ -15,7 +15,10 @@ pub(super) async fn call<'a>(m: &mut Machine<'a>, call: &RoutineCall, written: &
     if call.routine.strict && arguments.iter().any(Datum::is_null) {
         return Ok(Vec::new());
     }
-    m.backend.call_routine(call, arguments, written.is_implicit).await
+    let Some(calls) = m.backend.calls() else {
+        return Err(Error::unsupported(format!("function {} is not supported here", call.routine)));
+    };
+    calls.call_routine(call, arguments, written.is_implicit).await
 }
 
 /// Calls a function that returns one value. If that cannot change during the statement, the function runs only once.

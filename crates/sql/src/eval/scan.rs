@@ -235,11 +235,13 @@ fn requested_order(
 
 /// Announces the scans of a statement that has several, with the restrictions that are known at its start.
 pub(super) fn announce<'a>(m: &mut Machine<'a>, root: &'a Relation) -> Result<()> {
-    let scans = if m.backend.needs_announcements() { algebra::scans(root) } else { Vec::new() };
+    let scans = if m.backend.announcements().is_some() { algebra::scans(root) } else { Vec::new() };
     for (scan, conditions) in scans.iter().filter(|_| scans.len() > 1) {
         let bounds = algebra::bounds(scan, conditions, &mut Expr::is_constant);
         let restrictions = try_restrictions(m, &bounds);
-        m.backend.announce(&scan.table, &restrictions)?;
+        if let Some(announcements) = m.backend.announcements() {
+            announcements.announce(&scan.table, &restrictions)?;
+        }
     }
     Ok(())
 }

@@ -74,7 +74,7 @@ impl Sorter {
     async fn write_run(&mut self, m: &mut Machine<'_>) -> Result<()> {
         let file = match self.file.take() {
             Some(file) => file,
-            None => m.backend.create_spill_file().await?,
+            None => m.spilling()?.create_spill_file().await?,
         };
         self.file = Some(Arc::clone(&file));
         self.sort();
@@ -93,7 +93,7 @@ impl Sorter {
         self.file = None;
         let mut runs = std::mem::take(&mut self.runs);
         while fan_in(&runs) < runs.len() {
-            let file = m.backend.create_spill_file().await?;
+            let file = m.spilling()?.create_spill_file().await?;
             let mut remaining = std::mem::take(&mut runs);
             while !remaining.is_empty() {
                 let later = remaining.split_off(fan_in(&remaining));

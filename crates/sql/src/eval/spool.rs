@@ -66,7 +66,7 @@ impl RowBuffer {
         let counted = self.usage.add_row(&[], &row);
         self.rows.push(row);
         if m.must_spill(&self.usage, counted)? {
-            self.overflow = Some(Box::new(PageWriter::new(m.backend.create_spill_file().await?)));
+            self.overflow = Some(Box::new(PageWriter::new(m.spilling()?.create_spill_file().await?)));
         }
         Ok(())
     }

@@ -22,7 +22,9 @@ pub(super) fn announcing<'a>(
     modify: &'a Modify,
 ) -> Cursor<'a> {
     let [(None, Action::Insert(values, Some(on_conflict)))] = modify.actions.as_slice() else { return rows };
-    if matches!(input, Relation::Unit) || !m.backend.batches_conflicts(&modify.table) {
+    if matches!(input, Relation::Unit)
+        || !m.backend.write_batches().is_some_and(|batches| batches.batches_conflicts(&modify.table))
+    {
         return rows;
     }
     // A routine must see the changes of the earlier rows.
@@ -48,7 +50,8 @@ impl<'a> Preparation<'a> for Announce<'a> {
             batch.peek(m, index);
             guesses.extend(guess_row(m, self.values).await);
         }
-        m.backend.announce_conflicts(&self.modify.table, &self.on_conflict.keys, &guesses).await
+        let Some(batches) = m.backend.write_batches() else { return Ok(()) };
+        batches.announce_conflicts(&self.modify.table, &self.on_conflict.keys, &guesses).await
     }
 }
 

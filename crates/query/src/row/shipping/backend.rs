@@ -13,10 +13,11 @@ use atoll_macros::dyn_async;
 use atoll_model::{ColumnMask, Error, Result, Value};
 use atoll_ports::shipping::{MAX_CACHED_BYTES, MAX_CACHED_ROWS, ShippedLock, ShippedOutcome, ShippedResult};
 use atoll_ports::site::{LockMode, LockWait, LockedRow};
-use atoll_sql::algebra::{Table, UniqueKey};
-use atoll_sql::catalog::Function;
-use atoll_sql::eval::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
-use atoll_sql::types::Datum;
+use atoll_sql::algebra::Table;
+use atoll_sql::eval::{
+    Announcements, Backend, Calls, ChangeTargets, Executor, LockRequest, Locked, LookupCost, RowId, ScanRequest,
+    Spilling, TableRows, TableSize, Triggers, WriteBatches, Writes,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -89,22 +90,22 @@ impl<'a> BranchBackend<'a> {
     }
 }
 
-fn not_shipped<T>() -> Result<T> {
-    Err(Error::internal("a shipped query can neither write nor use its session"))
-}
-
 #[dyn_async]
 impl Backend for BranchBackend<'_> {
-    fn needs_announcements(&self) -> bool {
+    fn size(&self, table: &Table) -> TableSize {
+        scan::size(&self.reader, &self.plan.tables[table.oid as usize].table)
+    }
+
+    fn lookup_cost(&self, _: &Table) -> LookupCost {
+        LookupCost::LOCAL
+    }
+
+    fn may_read_ahead(&self, _: &Table) -> bool {
         false
     }
 
-    fn announce(&mut self, _: &Table, _: &[(usize, Restriction)]) -> Result<()> {
-        Ok(())
-    }
-
-    fn size(&self, table: &Table) -> TableSize {
-        scan::size(&self.reader, &self.plan.tables[table.oid as usize].table)
+    fn batches_lookups(&self, _: &Table) -> bool {
+        false
     }
 
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
@@ -114,10 +115,6 @@ impl Backend for BranchBackend<'_> {
             return Ok(Box::new(lookup));
         }
         Ok(Box::new(TableScan::start(&self.reader, table, &request, false)))
-    }
-
-    async fn yield_now(&mut self) {
-        tokio::task::yield_now().await;
     }
 
     async fn lock(&mut self, table: &Table, id: &RowId, request: LockRequest) -> Result<Locked> {
@@ -138,32 +135,35 @@ impl Backend for BranchBackend<'_> {
         }
     }
 
-    async fn find_conflict(&mut self, _table: &Table, _key: &UniqueKey, _row: &[Datum]) -> Result<Option<StoredRow>> {
-        not_shipped()
+    fn announcements(&mut self) -> Option<&mut dyn Announcements> {
+        None
     }
 
-    fn insert(&mut self, _: &Table, _: Vec<Datum>) -> Result<RowId> {
-        not_shipped()
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        None
     }
 
-    fn update(&mut self, _: &Table, _: &RowId, _: Vec<Datum>, _: &[usize]) -> Result<()> {
-        not_shipped()
+    fn spilling(&self) -> Option<&dyn Spilling> {
+        None
     }
 
-    fn delete(&mut self, _: &Table, _: &RowId) -> Result<()> {
-        not_shipped()
+    fn calls(&mut self) -> Option<&mut dyn Calls> {
+        None
     }
 
-    async fn next_identity(&mut self, _sequence: u32) -> Result<i64> {
-        not_shipped()
+    fn writes(&mut self) -> Option<&mut dyn Writes> {
+        None
     }
 
-    async fn call_session_function(
-        &mut self,
-        _function: &Function,
-        _arguments: &[Datum],
-        _is_implicit: bool,
-    ) -> Result<Datum> {
-        not_shipped()
+    fn write_batches(&mut self) -> Option<&mut dyn WriteBatches> {
+        None
+    }
+
+    fn change_targets(&mut self) -> Option<&mut dyn ChangeTargets> {
+        None
+    }
+
+    fn triggers(&mut self, _: &Table) -> Option<&mut dyn Triggers> {
+        None
     }
 }

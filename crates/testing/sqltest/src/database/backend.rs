@@ -11,11 +11,11 @@ use super::planning;
 use super::scope::Scope;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
-use atoll_sql::algebra::{Order, Plan, Table, UniqueKey};
+use atoll_sql::algebra::{Order, Plan, RoutineCall, Table, UniqueKey};
 use atoll_sql::catalog::Function;
 use atoll_sql::eval::{
-    Backend, Execution, LockRequest, Locked, LookupCost, Restriction, RowId, ScanRequest, StoredRow, TableRows,
-    TableSize,
+    Announcements, Backend, Calls, ChangeTargets, Execution, Executor, LockRequest, Locked, LookupCost, Restriction,
+    RowId, ScanRequest, Spilling, StoredRow, TableRows, TableSize, Triggers, WriteBatches, Writes,
 };
 use atoll_sql::functions::Environment;
 use atoll_sql::syntax::tree::Expr;
@@ -51,10 +51,6 @@ impl<'a> StatementBackend<'a> {
 
 #[dyn_async]
 impl Backend for StatementBackend<'_> {
-    fn announce(&mut self, _: &Table, _: &[(usize, Restriction)]) -> Result<()> {
-        Ok(())
-    }
-
     fn size(&self, _: &Table) -> TableSize {
         TableSize::default()
     }
@@ -90,9 +86,53 @@ impl Backend for StatementBackend<'_> {
         Ok(Box::new(Rows { rows: rows.collect(), is_ordered }))
     }
 
+    /// No other session can hold a lock.
+    async fn lock(&mut self, _: &Table, _: &RowId, _: LockRequest) -> Result<Locked> {
+        Ok(Locked::Unchanged)
+    }
+
+    fn announcements(&mut self) -> Option<&mut dyn Announcements> {
+        None
+    }
+
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        None
+    }
+
+    fn spilling(&self) -> Option<&dyn Spilling> {
+        None
+    }
+
+    fn calls(&mut self) -> Option<&mut dyn Calls> {
+        Some(self)
+    }
+
+    fn writes(&mut self) -> Option<&mut dyn Writes> {
+        Some(self)
+    }
+
+    fn write_batches(&mut self) -> Option<&mut dyn WriteBatches> {
+        None
+    }
+
+    fn change_targets(&mut self) -> Option<&mut dyn ChangeTargets> {
+        None
+    }
+
+    fn triggers(&mut self, _: &Table) -> Option<&mut dyn Triggers> {
+        None
+    }
+}
+
+#[dyn_async]
+impl Writes for StatementBackend<'_> {
     async fn find_conflict(&mut self, table: &Table, key: &UniqueKey, values: &[Datum]) -> Result<Option<StoredRow>> {
         let row = self.current_rows(table)?.find(key, values)?;
         Ok(row.map(|row| StoredRow { id: Some(row.id.clone()), values: row.values.to_vec() }))
+    }
+
+    fn normalize(&self, _: &Table, _: &mut [Datum]) -> Result<()> {
+        Ok(())
     }
 
     fn insert(&mut self, table: &Table, values: Vec<Datum>) -> Result<RowId> {
@@ -108,11 +148,20 @@ impl Backend for StatementBackend<'_> {
     fn delete(&mut self, table: &Table, id: &RowId) -> Result<()> {
         self.current_rows(table)?.delete(table, id)
     }
+}
 
-    /// No other session can hold a lock.
-    async fn lock(&mut self, _: &Table, _: &RowId, _: LockRequest) -> Result<Locked> {
-        Ok(Locked::Unchanged)
+#[dyn_async]
+impl Calls for StatementBackend<'_> {
+    async fn call_routine(
+        &mut self,
+        call: &RoutineCall,
+        _arguments: Vec<Datum>,
+        _is_implicit: bool,
+    ) -> Result<Vec<Datum>> {
+        Err(Error::unsupported(format!("function {} is not supported here", call.routine)))
     }
+
+    fn reserve_identities(&mut self, _: u32, _: u32) {}
 
     async fn next_identity(&mut self, sequence: u32) -> Result<i64> {
         functions::advance(self.scope, sequence)

@@ -1,0 +1,36 @@
+//! The capability of a backend that belongs to a session: sequences, routines and the functions that need the catalog.
+
+use crate::algebra::RoutineCall;
+use crate::catalog::Function;
+use crate::types::Datum;
+use atoll_macros::dyn_async;
+use atoll_model::Result;
+
+/// Computing the expressions that need a session.
+#[dyn_async]
+#[allow(clippy::missing_errors_doc, reason = "the errors depend on the implementation")]
+pub trait Calls: Send {
+    /// Runs a user-defined function, and returns one value for each row of its result. See also
+    /// [`FunctionCall::is_implicit`](crate::algebra::FunctionCall::is_implicit).
+    async fn call_routine(
+        &mut self,
+        call: &RoutineCall,
+        arguments: Vec<Datum>,
+        is_implicit: bool,
+    ) -> Result<Vec<Datum>>;
+
+    /// Announces further calls of [`Calls::next_identity`].
+    fn reserve_identities(&mut self, sequence: u32, count: u32);
+
+    /// Returns the next value for an identity column.
+    async fn next_identity(&mut self, sequence: u32) -> Result<i64>;
+
+    /// Runs a function that has no entry in the [registry](crate::functions::lookup) because it needs the catalog or
+    /// the session, such as `nextval` or `current_setting`. A set is returned as an array.
+    async fn call_session_function(
+        &mut self,
+        function: &Function,
+        arguments: &[Datum],
+        is_implicit: bool,
+    ) -> Result<Datum>;
+}
