@@ -49,7 +49,6 @@ pub mod scram;
 pub mod scrub;
 pub mod services;
 pub mod session;
-pub mod shipping;
 pub mod site;
 pub mod splits;
 pub mod statistics;

@@ -6,7 +6,7 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
-//! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
+//! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `calls`, `usage` |
 //! | reads that lock | `single_row_lock` |
 //! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
@@ -55,7 +55,6 @@ mod reader;
 mod row_locks;
 mod savepoints;
 mod schema;
-mod shipping;
 mod single_row_lock;
 mod snapshot_catalog;
 mod snapshot_state;

@@ -12,7 +12,6 @@ use crate::query::{SiteExpr, SiteQuery};
 use crate::replica::Replica;
 use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::{BatchStream, KeyRange, ScanFilter, ScanRequest};
-use crate::shipping::{ShippedQuery, ShippedResult};
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Result, Value};
 use serde::{Deserialize, Serialize};
@@ -166,13 +165,6 @@ pub enum Buffering {
 /// Saving round trips to another node, which then does several steps in one request.
 #[dyn_async]
 pub trait Shipping: Send + Sync {
-    /// Runs a [shipped query](crate::shipping), given one replica of each of its tables. Only a branch on another node
-    /// accepts one.
-    ///
-    /// # Errors
-    /// As [`Branch::lock`](super::Branch::lock).
-    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult>;
-
     /// Runs a [shipped call](crate::calls). Only a branch on another node accepts one.
     ///
     /// # Errors

@@ -17,7 +17,6 @@ use crate::group::{
 use crate::query::{SiteExpr, SiteQuery};
 use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::BatchStream;
-use crate::shipping::{ShippedQuery, ShippedResult};
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{CommitTime, Error, FragmentId, Result, SiteId, Value};
@@ -297,12 +296,6 @@ impl dyn Branch + '_ {
             return Err(Error::unsupported("updating a row in a single request is not supported by this site"));
         };
         pushdown.update_returning(replica, key, set).await
-    }
-
-    /// Runs a shipped query on another node, or declines it.
-    pub async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
-        let Some(shipping) = self.shipping() else { return Ok(ShippedResult::default()) };
-        shipping.run_shipped(tables, query).await
     }
 
     /// Runs a shipped call on another node, or declines it.

@@ -1,7 +1,6 @@
 //! Interrupts work that does not yield to the async runtime, such as planning and the evaluation of an expression.
 //!
-//! Invariant: every environment in which this crate evaluates an expression has an [`Interrupt`], except that of a
-//! shipped query, which has a time limit instead.
+//! Invariant: every environment in which this crate evaluates an expression has an [`Interrupt`].
 
 mod environment;
 mod resident_memory;
@@ -9,7 +8,7 @@ mod time_slice;
 
 pub(crate) use environment::DetachedEnvironment;
 pub use resident_memory::resident_bytes;
-pub(crate) use time_slice::{check_time_slice, run_blocking};
+pub(crate) use time_slice::run_blocking;
 
 use atoll_model::{Error, ErrorKind, Result, effort};
 use atoll_ports::session::Canceller;
@@ -64,7 +63,7 @@ impl Interrupt {
             // No routine catches an indeterminate error.
             return Err(Error::new(ErrorKind::ProgramLimit, "the shipped call has not yielded in time").indeterminate());
         } else {
-            return check_time_slice(now);
+            return time_slice::check_time_slice(now);
         };
         Err(Error::new(ErrorKind::QueryCanceled, message))
     }

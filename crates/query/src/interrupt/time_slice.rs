@@ -42,7 +42,7 @@ pub(crate) fn run_blocking<T>(compute: impl FnOnce() -> T) -> T {
 ///
 /// # Errors
 /// 53200 if the statement must stop because the node is running out of memory.
-pub(crate) fn check_time_slice(now: Instant) -> Result<()> {
+pub(super) fn check_time_slice(now: Instant) -> Result<()> {
     SLICE.with_borrow_mut(|slice| {
         if slice.ends_at.is_some_and(|end| now < end) {
             return slice.memory.check();

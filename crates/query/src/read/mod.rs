@@ -57,7 +57,6 @@ pub(crate) use engine::PhysicalPlan;
 pub(crate) use error::{external, function_error, map_error};
 pub(crate) use estimates::{Estimates, RecordId};
 pub use exchange::DistributionMode;
-pub(crate) use exchange::codec::plan_format;
 pub(crate) use explain::{Report, Step};
 pub use function_codec::FunctionCodec;
 pub(crate) use kernels::{MAX, MIN, RowOrder, SUM, checked_arithmetic, numbers, numeric, words};

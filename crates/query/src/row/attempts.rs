@@ -131,26 +131,19 @@ async fn repeat(
         let mut uses_batches = false;
         let mut may_have_had_effects = false;
         let attempt = async {
-            let shipped = if keeps_snapshot { None } else { backend.ship(parameters, max_rows).await? };
-            let program = match shipped {
-                Some(program) => program,
-                None => {
-                    let executors = match (may_use_batches && batch_error.is_none() && !keeps_snapshot, is_overrun) {
-                        (false, _) => Executors::Rows,
-                        (true, true) => Executors::Batches,
-                        (true, false) => plan.executors(cx),
-                    };
-                    let program = plan.program(cx, parameters, Target { executors, max_rows });
-                    uses_batches = program.uses_batches;
-                    backend.watch = Watch::new(plan, &program, parameters, None);
-                    if uses_batches {
-                        backend.set_parts(Box::pin(Parts::prepare(plan, &program, cx, parameters)).await?);
-                    } else if executors != Executors::Rows {
-                        backend.set_parts(Parts::default());
-                    }
-                    program
-                }
+            let executors = match (may_use_batches && batch_error.is_none() && !keeps_snapshot, is_overrun) {
+                (false, _) => Executors::Rows,
+                (true, true) => Executors::Batches,
+                (true, false) => plan.executors(cx),
             };
+            let program = plan.program(cx, parameters, Target { executors, max_rows });
+            uses_batches = program.uses_batches;
+            backend.watch = Watch::new(plan, &program, parameters, None);
+            if uses_batches {
+                backend.set_parts(Box::pin(Parts::prepare(plan, &program, cx, parameters)).await?);
+            } else if executors != Executors::Rows {
+                backend.set_parts(Parts::default());
+            }
             may_have_had_effects = plan.has_effects;
             evaluate(&program, parameters, &mut backend, &environment, max_rows).await
         };
@@ -198,7 +191,7 @@ async fn repeat(
             let locked = std::mem::take(&mut backend.stale_changes);
             latest_versions = Box::pin(LatestVersions::of(locked, backend.latest_versions.take(), &*cx.txn)).await?;
         }
-        keeps_snapshot &= latest_versions.is_some() || backend.has_stale_shipment;
+        keeps_snapshot &= latest_versions.is_some();
         if !keeps_snapshot {
             cx.txn.begin_statement().await?;
         }

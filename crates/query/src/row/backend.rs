@@ -14,16 +14,13 @@ use super::nested::{Frame, LockedRows};
 use super::nesting::WaitingStatement;
 use super::overrun::Watch;
 use super::plan::{RowPlan, WriteTiming};
-use super::program::Program;
 use super::recheck::{LatestVersions, MatchedRows};
 use super::row_source::ScanContext as _;
 use super::scalar::InlinedCalls;
 use super::scan::{self, TableScan};
-use super::shipping::{Shipped, ShippedRows, Shipper};
 use super::usage::Usage;
 use super::virtual_tables::{self, SystemTables};
 use super::{block_range, flush};
-use crate::node_address::address;
 use crate::schema::Source;
 use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
@@ -70,8 +67,6 @@ pub(super) struct TransactionBackend<'a> {
     is_abandoned: bool,
     /// Present for a statement that may be large.
     parts: Option<Parts>,
-    /// The result of the part that has run on another node, until the evaluator reads it.
-    shipped: Option<Box<ShippedRows>>,
     /// Present if the run can start again with parts.
     pub(super) watch: Option<Watch<'a>>,
     /// Present for the query of a [`LockingCursor`](super::LockingCursor).
@@ -80,8 +75,6 @@ pub(super) struct TransactionBackend<'a> {
     pub(super) has_stale_snapshot: bool,
     /// The only rows that the statement may change, after a stale snapshot.
     pub(super) matched_rows: Option<MatchedRows>,
-    /// True if the host of a shipped change has found the stale snapshot. It does not report the changed rows.
-    pub(super) has_stale_shipment: bool,
     /// The locked changes that have revealed a stale snapshot.
     pub(super) stale_changes: Vec<TableChanges>,
     /// Present if this attempt continues on a stale snapshot.
@@ -111,12 +104,10 @@ impl<'a> TransactionBackend<'a> {
             lookups: LookupTables::default(),
             is_abandoned: false,
             parts: None,
-            shipped: None,
             watch: None,
             lock_filter: None,
             has_stale_snapshot: false,
             matched_rows: None,
-            has_stale_shipment: false,
             stale_changes: Vec::new(),
             latest_versions: None,
             has_flushed: false,
@@ -146,24 +137,6 @@ impl<'a> TransactionBackend<'a> {
     pub(super) fn set_parts(&mut self, parts: Parts) {
         self.fragments_read += parts.fragments();
         self.parts = Some(parts);
-    }
-
-    /// Runs a part of the statement on the node that has its tables, if possible, and returns its program.
-    pub(super) async fn ship(&mut self, parameters: &[Datum], max_rows: Option<usize>) -> Result<Option<Arc<Program>>> {
-        let Some(shipper) = Shipper::new(self.plan, self.cx, parameters, max_rows) else { return Ok(None) };
-        let program = shipper.program.clone();
-        match Box::pin(shipper.run()).await? {
-            Shipped::Rows(rows) => {
-                self.fragments_read += rows.fragments;
-                self.shipped = Some(Box::new(rows));
-                Ok(Some(program))
-            }
-            Shipped::StaleSnapshot => {
-                self.has_stale_shipment = true;
-                Err(self.stale_snapshot())
-            }
-            Shipped::Declined => Ok(None),
-        }
     }
 
     /// Leaves this attempt out of the metrics.
@@ -424,10 +397,6 @@ impl Executor for TransactionBackend<'_> {
     }
 
     fn compute(&mut self, relation: &Relation) -> Option<(Vec<algebra::ColumnId>, Box<dyn TableRows>)> {
-        if let Some(mut rows) = self.shipped.take_if(|rows| rows.relation == address(relation)) {
-            let columns = std::mem::take(&mut rows.columns);
-            return Some((columns, self.registered(rows, false)));
-        }
         let (columns, rows) = self.parts.as_mut()?.start(relation, self.cx)?;
         Some((columns, self.registered(rows, true)))
     }

@@ -75,8 +75,6 @@ mod rules;
 mod scalar;
 mod scan;
 mod set_functions;
-mod shipment;
-mod shipping;
 mod sources;
 mod statistics;
 mod statistics_stamp;
@@ -113,7 +111,6 @@ pub use query::query_rows;
 pub use route_kind::{RouteKind, RouteSet};
 pub(crate) use row_filter::RowFilter;
 pub use scalar::{ScalarEvaluator, evaluate_scalar, inline_scalar};
-pub use shipping::ShippedPlans;
 pub use system_time::resolve_system_time;
 pub use table_copier::TableCopier;
 pub use tracking::{RowTracker, RowTrackers};
@@ -134,7 +131,6 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
 use program::Program;
 use query::{Mode, chunks, run_large};
-use shipping::Shipper;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -193,16 +189,6 @@ async fn dispatch(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -
 /// Runs a query that neither writes nor locks.
 async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let is_inline = plan.is_likely_short();
-    if let Some(shipper) = Shipper::new(plan, &cx, &parameters, None) {
-        let (result, steps) = history::measure(Box::pin(shipper.query()).as_mut()).await;
-        if let Some(rows) = result? {
-            if plan.may_use_batches(&cx) {
-                crate::metrics::record_small_plan(true);
-            }
-            plan.history.record_steps(steps);
-            return Ok(Execution::Rows { columns: plan.columns.clone(), rows, tag: tag(Command::Select) });
-        }
-    }
     let executors = plan.executors(&cx);
     let program = location::query_program(plan, &cx, &parameters, executors.into()).await?;
     if program.uses_batches || executors == Executors::Batches {

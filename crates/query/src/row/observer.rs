@@ -40,8 +40,6 @@ pub(super) struct Record {
     pub(super) parts: HashMap<usize, PartSummary>,
     /// The time that planning them took.
     pub(super) planning: Duration,
-    /// The replica group on whose host the statement runs.
-    pub(super) shipped_to: Option<SiteId>,
     /// True if this node's members of replica groups serve the reads in place of their leaders.
     pub(super) uses_local_replicas: bool,
     /// The rows that a point plan has changed.
@@ -80,12 +78,6 @@ impl Observer {
     /// Begins an attempt that reads only this node's rows.
     pub(super) fn record_local_run(&self, program: Arc<Program>, uses_local_replicas: bool) {
         *self.record.lock() = Record { program: Some(program), uses_local_replicas, ..Record::default() };
-    }
-
-    /// Begins an attempt whose shipped part has returned its rows.
-    pub(super) fn record_shipment(&self, program: Arc<Program>, group: SiteId, rows: usize, bytes: usize) {
-        let sites = BTreeMap::from([(group, SiteReads { rows, bytes, ..SiteReads::default() })]);
-        *self.record.lock() = Record { program: Some(program), shipped_to: Some(group), sites, ..Record::default() };
     }
 
     pub(super) fn record_rows(&self, site: SiteId, fragment: &FragmentRef, rows: &[Row]) {

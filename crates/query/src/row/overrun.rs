@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The typical time in microseconds between two checks of the evaluator.
-pub(super) const TIME_PER_CHECK: f64 = 400.0;
+const TIME_PER_CHECK: f64 = 400.0;
 
 /// Compares the progress of one run with its estimate.
 pub(super) struct Watch<'a> {

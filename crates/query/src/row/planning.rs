@@ -101,17 +101,6 @@ impl RowPlan {
         self.find_program(cx, parameters, Target { executors: Executors::Batches, max_rows }, false)
     }
 
-    /// Records that a run on the row executor of another node has overrun its estimate after this many microseconds.
-    pub(super) fn record_overrun(&self, cx: &RunContext, parameters: &[Datum], max_rows: Option<usize>, time: f64) {
-        let target = Target { executors: Executors::Cheapest, max_rows };
-        for is_hosted in [false, true] {
-            let program = self.find_program(cx, parameters, target, is_hosted);
-            if !program.uses_batches {
-                program.suspend(time);
-            }
-        }
-    }
-
     /// Returns the program for the node that has all tables of the statement.
     pub(super) fn hosted_program(&self, cx: &RunContext, parameters: &[Datum], target: Target) -> Arc<Program> {
         self.find_program(cx, parameters, target, true)

@@ -2,7 +2,6 @@
 //!
 //! Invariant: any program of a statement is correct for any of its runs, so a wrong key costs only time.
 
-use super::shipment::Shipment;
 use super::statistics_stamp::StatisticsStamp;
 use atoll_model::effort;
 use atoll_sql::algebra::{self, ColumnId, Estimate, Expr, Path, Plan, Scan};
@@ -32,17 +31,14 @@ pub(super) struct Program {
     pub(super) target: Target,
     /// True if the plan has parts for the batch executor.
     pub(super) uses_batches: bool,
-    /// Set when the program is first about to be shipped.
-    pub(super) shipment: OnceLock<Option<Arc<Shipment>>>,
     /// The microseconds for which the batch executor runs the statement instead, after the estimate has proved wrong.
     suspension: AtomicU64,
 }
 
 impl Program {
     pub(super) fn new(algebra: Arc<Plan>, estimate: Estimate, target: Target, uses_batches: bool) -> Arc<Program> {
-        let shipment = OnceLock::new();
         let suspension = AtomicU64::new(0);
-        Arc::new(Program { algebra, estimate, target, uses_batches, shipment, suspension })
+        Arc::new(Program { algebra, estimate, target, uses_batches, suspension })
     }
 
     /// Compares the [`effort`] of a run on the row executor with the estimate. Returns false if it was far greater.

@@ -12,10 +12,8 @@ use atoll_node::Node;
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::{BatchStream, Database};
-use atoll_ports::shipping::{ShippedQuery, ShippedResult};
-use atoll_ports::site::{Branch, Replica, Site};
+use atoll_ports::site::{Branch, Site};
 use atoll_query::Workspace;
-use atoll_query::row::ShippedPlans;
 use parking_lot::RwLock;
 
 /// The host of this node's replica groups.
@@ -23,18 +21,12 @@ pub struct GroupHost {
     /// The epoch of the last term that this node joined, and its `Node` in that term.
     term: RwLock<(u64, Weak<Node>)>,
     workspace: Workspace,
-    plans: ShippedPlans,
     database: RwLock<Option<Weak<dyn Database>>>,
 }
 
 impl GroupHost {
     pub fn new(workspace: Workspace) -> Arc<GroupHost> {
-        Arc::new(GroupHost {
-            term: RwLock::default(),
-            workspace,
-            plans: ShippedPlans::default(),
-            database: RwLock::default(),
-        })
+        Arc::new(GroupHost { term: RwLock::default(), workspace, database: RwLock::default() })
     }
 
     /// Sets the engine that runs shipped calls.
@@ -71,24 +63,6 @@ impl SiteHost for GroupHost {
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         let (current_epoch, node) = &*self.term.read();
         node.upgrade().filter(|_| *current_epoch == epoch).ok_or_else(term_ended)?.group(id)
-    }
-
-    async fn run_shipped(
-        &self,
-        branch: &Arc<dyn Branch>,
-        tables: Vec<Replica>,
-        query: &ShippedQuery,
-    ) -> Result<ShippedResult> {
-        let epoch = self.term.read().0;
-        // A group that has left this node reports that through the branch, when the caller runs the query itself.
-        match tables.first().and_then(|replica| self.site(replica.site, epoch).ok()) {
-            Some(group) => self.plans.run(group, branch.clone(), tables, query).await,
-            None => Ok(ShippedResult::default()),
-        }
-    }
-
-    fn is_likely_short(&self, query: &ShippedQuery) -> bool {
-        self.plans.is_likely_short(query)
     }
 
     async fn run_call(&self, branch: &Arc<dyn Branch>, call: &ShippedCall, is_alone: bool) -> CallOutcome {

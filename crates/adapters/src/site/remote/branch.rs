@@ -6,7 +6,7 @@ use super::RemoteNode;
 use super::branch_stream::{BranchResponse, BranchStream};
 use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
-use super::locked_rows::LockedRowCache;
+use super::locked_rows::{LockedRowCache, MAX_CACHED_ROWS};
 use super::scan::Scan;
 use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
 use crate::site::clock::Clock;
@@ -18,7 +18,6 @@ use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
-use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, Buffering, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation,
     KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
@@ -567,23 +566,6 @@ impl UpdatePushdown for RemoteBranch {
 
 #[dyn_async]
 impl Shipping for RemoteBranch {
-    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
-        self.node.peer.rollbacks.wait_before_locking(query.lock_wait.unwrap_or(LockWait::Wait)).await;
-        let generation = self.state.lock().locked_rows.generation();
-        let (result, numbers): (ShippedResult, _) =
-            self.call_for_replicas(tables, |tables| Request::Shipped(tables, Cow::Borrowed(query))).await?;
-        let mut state = self.state.lock();
-        if query.lock_wait.is_some() {
-            state.pinned.extend(numbers);
-        }
-        for lock in &result.locks {
-            let Some(table) = tables.get(lock.table) else { continue };
-            let replica = Replica { fragment: lock.fragment, ..table.clone() };
-            state.locked_rows.insert(generation, &replica, lock.mode, &lock.row);
-        }
-        Ok(result)
-    }
-
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
         if call.scope.may_write() {
             // The statement may use NOWAIT.

@@ -110,7 +110,7 @@ impl PinnedDefinitions {
         let mut pin = |replica_ref: &ReplicaRef| self.replica(cache, replica_ref.clone()).map(drop);
         match request {
             Request::Lock(replica_ref, ..) | Request::LockExisting(replica_ref, ..) => pin(replica_ref),
-            Request::Shipped(tables, query) if query.lock_wait.is_some() => tables.iter().try_for_each(pin),
+            Request::RunPlan(tables, plan) if plan.lock_wait.is_some() => tables.iter().try_for_each(pin),
             Request::Steps(steps) => steps.iter().map(|(replica_ref, _)| replica_ref).try_for_each(pin),
             _ => Ok(()),
         }

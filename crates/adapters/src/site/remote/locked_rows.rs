@@ -4,9 +4,13 @@
 //! writes and rollbacks updates or clears the cache.
 
 use atoll_model::{Row, SqlType, UNCONSTRAINED_SCALE, Value};
-use atoll_ports::shipping::{MAX_CACHED_BYTES, MAX_CACHED_ROWS};
 use atoll_ports::site::{LockMode, LockedRow, Replica, RowChange};
 use std::sync::Arc;
+
+/// The maximum number of rows that a branch caches.
+pub(super) const MAX_CACHED_ROWS: usize = 256;
+/// The maximum size of those rows.
+const MAX_CACHED_BYTES: usize = 128 << 10;
 
 #[derive(Default)]
 pub(super) struct LockedRowCache {

@@ -36,7 +36,7 @@ impl NumberedDefinition {
     }
 
     fn definition(&self, node: &Peer) -> Definition {
-        // Shipped queries and the external members of a replica group need the list of fragments.
+        // The external members of a replica group need the list of fragments.
         if node.is_for_groups() {
             Definition::Json(Box::new((*self.table).clone()))
         } else {

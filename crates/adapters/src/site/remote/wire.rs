@@ -15,9 +15,8 @@
 
 use atoll_model::{ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
 use atoll_ports::calls::{CallCommit, ShippedCall};
-use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
+use atoll_ports::group::{Blob, LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
-use atoll_ports::shipping::ShippedQuery;
 use atoll_ports::site::{
     BranchOptions, CommitTiming, GuardedInsert, KeyRange, LockMode, LockWait, PreparedName, RangeScan, RowChange,
     ScanRequest, StepAction,
@@ -162,8 +161,8 @@ pub(super) enum Request<'a> {
     ShareViews(Vec<ReplicaRef>, Cow<'a, str>),
     /// `PhysicalResponse`.
     Physical(MemberId, PhysicalRequest),
-    /// `ShippedResult`.
-    Shipped(Vec<ReplicaRef>, Cow<'a, ShippedQuery>),
+    /// [`DECLINED_PLAN`]. Only release 0.5.0 sends it.
+    RunPlan(Vec<ReplicaRef>, Box<EncodedPlan>),
     /// Never sent.
     RetiredApplyAndLockParents(Retired),
     /// `CommitTime`.
@@ -198,10 +197,23 @@ impl Request<'_> {
                 | Request::Lock(..)
                 | Request::LockExisting(..)
                 | Request::FindUnique(..)
-                | Request::Shipped(..)
+                | Request::RunPlan(..)
         )
     }
 }
+
+/// A query that a node of release 0.5.0 asks a group's host to run.
+#[derive(Serialize, Deserialize)]
+pub(super) struct EncodedPlan {
+    id: [u8; 16],
+    plan: Option<Blob>,
+    arguments: Blob,
+    /// Present if the query locks rows. The sender then counts on the definitions being pinned.
+    pub(super) lock_wait: Option<LockWait>,
+}
+
+/// The response after which that node runs the query itself: the first variant of an enum, and three empty lists.
+pub(super) const DECLINED_PLAN: [u8; 4] = [0; 4];
 
 /// A request that belongs to no branch. Each variant documents the `Ok` type of its response.
 #[derive(Serialize, Deserialize)]

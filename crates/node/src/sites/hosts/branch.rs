@@ -17,7 +17,6 @@ use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::VoteRequest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
-use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, Buffering, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
     LockMode, LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
@@ -520,10 +519,6 @@ impl UpdatePushdown for RoutedBranch {
 
 #[dyn_async]
 impl Shipping for RoutedBranch {
-    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
-        self.0.call(|at| async move { at.branch.run_shipped(tables, query).await }).await
-    }
-
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
         let _timer = self.0.write_time.start();
         self.changing().call(|at| async move { at.branch.run_call(call).await }).await

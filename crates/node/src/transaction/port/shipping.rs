@@ -1,18 +1,13 @@
 //! Implements [`StatementShipping`]: running a statement on the node that hosts its rows.
 
-use crate::transaction::{Txn, calls, shipping};
+use crate::transaction::{Txn, calls};
 use atoll_macros::dyn_async;
 use atoll_model::{RelationId, Result, SiteId};
 use atoll_ports::calls::{CallCommit, CallOutcome, CallStatement};
 use atoll_ports::cluster::StatementShipping;
-use atoll_ports::shipping::{ShippedQuery, ShippedResult, ShippedTable};
 
 #[dyn_async]
 impl StatementShipping for Txn {
-    async fn run_shipped(&self, site: SiteId, tables: &[ShippedTable], query: &ShippedQuery) -> Result<ShippedResult> {
-        shipping::run(self, site, tables, query).await
-    }
-
     fn can_ship_call(&self, site: SiteId) -> bool {
         calls::can_lend(self, site)
     }

@@ -1,19 +1,12 @@
 //! Running a statement on the node that hosts its rows.
 
 use crate::calls::{CallCommit, CallOutcome, CallStatement};
-use crate::shipping::{ShippedQuery, ShippedResult, ShippedTable};
 use atoll_macros::dyn_async;
 use atoll_model::{RelationId, Result, SiteId};
 
 /// Runs statements at a replica group, as part of the transaction.
 #[dyn_async]
 pub trait StatementShipping: Send + Sync {
-    /// Runs a [shipped query](crate::shipping) at the replica group that stores all of its tables.
-    ///
-    /// # Errors
-    /// As its scans and locks.
-    async fn run_shipped(&self, site: SiteId, tables: &[ShippedTable], query: &ShippedQuery) -> Result<ShippedResult>;
-
     /// Returns true if a branch at a replica group is all that a statement needs to know of the transaction.
     fn can_ship_call(&self, site: SiteId) -> bool;
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct WireEnvironment {
+pub(super) struct WireEnvironment {
     zone: String,
     date_style: String,
     interval_style: String,
@@ -38,7 +38,7 @@ impl WireEnvironment {
         })
     }
 
-    pub fn settings(&self) -> Result<Settings> {
+    fn settings(&self) -> Result<Settings> {
         Ok(Settings {
             zone: TimeZone::parse_setting(&self.zone)?,
             date_style: DateStyle::parse_setting(&self.date_style, DateStyle::default())?,

@@ -3,11 +3,10 @@
 //! Invariant: an encoded expression depends only on its columns and on the [environment](super::environment).
 
 use super::types::{TypeTable, type_id};
-use super::values::from_binary;
 use atoll_sql::algebra::{ColumnId, Conversion, Expr, ExprKind, FunctionCall, Subscripts, Test};
 use atoll_sql::catalog::{self, FunctionKind, Volatility};
 use atoll_sql::syntax::tree::Position;
-use atoll_sql::types::{Datum, Settings, Type};
+use atoll_sql::types::{Datum, NO_MODIFIER, Settings, Type};
 use serde::{Deserialize, Serialize};
 
 /// Each operation with the position of its type. Its operands follow it, in the order of [`Expr::operands`].
@@ -45,8 +44,6 @@ enum Operation {
     Field(usize),
     Subscript(WireSubscripts),
     Assign(WireSubscripts),
-    /// A part that the [enclosing relation](super::relation) encodes. The tasks of distributed queries have none.
-    Gap,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -86,35 +83,20 @@ enum WireSubscripts {
 
 impl WireExpr {
     pub fn new(expr: &Expr, types: &mut TypeTable) -> Option<Self> {
-        WireExpr::with_gaps(expr, types).and_then(|(encoded, gaps)| gaps.is_empty().then_some(encoded))
-    }
-
-    /// Encodes as much of an expression as possible, and also returns the other parts.
-    pub fn with_gaps<'e>(expr: &'e Expr, types: &mut TypeTable) -> Option<(Self, Vec<&'e Expr>)> {
         let mut operations = Vec::new();
-        let mut gaps = Vec::new();
         let mut pending = vec![expr];
         while let Some(expr) = pending.pop() {
-            let operation = operation(expr).unwrap_or(Operation::Gap);
-            match operation {
-                Operation::Gap => gaps.push(expr),
-                _ => pending.extend(expr.operands().into_iter().rev()),
-            }
-            operations.push((operation, types.add(&expr.ty)?));
+            operations.push((operation(expr)?, types.add(&expr.ty)?));
+            pending.extend(expr.operands().into_iter().rev());
         }
-        Some((WireExpr(operations), gaps))
+        Some(WireExpr(operations))
     }
 
     pub fn decode(&self, types: &[Type]) -> Option<Expr> {
-        self.fill(types, Vec::new())
-    }
-
-    /// Decodes an expression, given the parts that [`WireExpr::with_gaps`] has left out.
-    pub fn fill(&self, types: &[Type], mut gaps: Vec<ExprKind>) -> Option<Expr> {
         let mut stack = OperandStack(Vec::new());
         for (operation, ty) in self.0.iter().rev() {
             let ty = types.get(*ty)?;
-            let kind = stack.apply(operation, ty, &mut gaps)?;
+            let kind = stack.apply(operation, ty)?;
             stack.0.push(Expr::new(kind, ty.clone(), Position::default()));
         }
         stack.0.pop().filter(|_| stack.0.is_empty())
@@ -185,12 +167,14 @@ fn subscripts(subscripts: &Subscripts) -> WireSubscripts {
 struct OperandStack(Vec<Expr>);
 
 impl OperandStack {
-    fn apply(&mut self, operation: &Operation, ty: &Type, gaps: &mut Vec<ExprKind>) -> Option<ExprKind> {
+    fn apply(&mut self, operation: &Operation, ty: &Type) -> Option<ExprKind> {
         Some(match operation {
             Operation::Null => ExprKind::Constant(Datum::Null),
             Operation::NamedOid(oid, name) => ExprKind::Constant(Datum::NamedOid(*oid, name.as_str().into())),
-            Operation::Constant(bytes) => ExprKind::Constant(from_binary(bytes, ty, &Settings::default())?),
-            Operation::Gap => gaps.pop()?,
+            Operation::Constant(bytes) => {
+                let ty = Type { modifier: NO_MODIFIER, ..ty.clone() };
+                ExprKind::Constant(Datum::decode(bytes, &ty, &Settings::default()).ok()?)
+            }
             Operation::Column(column) => ExprKind::Column(ColumnId(*column)),
             Operation::Operand => ExprKind::Operand,
             Operation::Let => ExprKind::Let(self.boxed()?, self.boxed()?),

@@ -1,4 +1,4 @@
-//! Encodes the functions of lowered plans for the tasks of a distributed query, and the plans of shipped queries.
+//! Encodes the functions of lowered plans for the tasks of a distributed query.
 //!
 //! Expressions and types are encoded as flat lists, so a task's message has a fixed nesting depth. Any change here
 //! needs a new plan format.
@@ -7,15 +7,9 @@
 
 mod environment;
 mod expr;
-mod relation;
 #[cfg(test)]
 mod tests;
 mod types;
-mod values;
-
-pub(crate) use environment::WireEnvironment;
-pub(crate) use relation::{DecodedRelation, References, read_relation, write_relation};
-pub(crate) use values::{read_item, read_value, write_item, write_value};
 
 use super::codec::{Codec, Digits, DisplayScale, Form, Output};
 use super::function::{RowFunction, SharedEnvironment};
@@ -25,6 +19,7 @@ use crate::read::FunctionCodec;
 use atoll_model::{Error, ErrorKind, Result, SqlType};
 use atoll_sql::types::Type;
 use datafusion::logical_expr::ScalarUDF;
+use environment::WireEnvironment;
 use expr::WireExpr;
 use serde::{Deserialize, Serialize};
 use types::{TypeTable, WireType};

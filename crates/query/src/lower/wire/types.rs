@@ -61,11 +61,6 @@ impl TypeTable {
         Some(self.types.len() - 1)
     }
 
-    /// Returns true if decoding yields the types that were added.
-    pub fn is_exact(&self) -> bool {
-        decode(&self.encoded).is_some_and(|decoded| decoded == self.types)
-    }
-
     fn encode(&mut self, ty: &Type) -> Option<WireType> {
         let Some(user) = &ty.user else {
             let fields = ty.row.as_ref().map_or(Some(None), |row| self.fields(row).map(Some))?;

@@ -8,7 +8,7 @@
 //!
 //! Invariant: a distributed plan returns the rows of the plan that it replaces, from the same snapshot.
 
-pub(super) mod codec;
+mod codec;
 mod distributor;
 mod planner;
 pub(super) mod runtime;

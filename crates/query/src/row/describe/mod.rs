@@ -16,7 +16,6 @@ use super::observer::{Observer, Record};
 use super::plan::RowPlan;
 use super::program::Program;
 use super::recursions;
-use super::shipping::Shipper;
 use crate::LoweredFunctions;
 use crate::explain::{Actual, ExplainOptions, Explanation, Reads, Tree};
 use crate::node_address::address;
@@ -68,7 +67,6 @@ pub(super) async fn explain(
     let program = record.program.take().unwrap_or_else(|| plan.program(&cx, parameters, Executors::Rows));
     if let Some((duration, count)) = outcome {
         add_point_run(plan, &program, &mut record, duration, count);
-        add_shipped_query(&program, &mut record, duration);
     }
     let execution = outcome.map(|(duration, _)| duration.saturating_sub(record.planning));
     let work = chain.map(|chain| chain.finish());
@@ -123,7 +121,7 @@ async fn run(
 /// its `count` rows.
 fn add_point_run(plan: &RowPlan, program: &Program, record: &mut Record, duration: Duration, count: u64) {
     let is_change = plan.is_point() && plan.writes();
-    let is_lookup = plan.global_lookup.is_some() && record.shipped_to.is_none() && record.parts.is_empty();
+    let is_lookup = plan.global_lookup.is_some() && record.parts.is_empty();
     if !(is_change || is_lookup) || !record.actuals.is_empty() {
         return;
     }
@@ -135,20 +133,8 @@ fn add_point_run(plan: &RowPlan, program: &Program, record: &mut Record, duratio
     }
 }
 
-/// Measures the root of a shipped query, which no operator on this node has read.
-fn add_shipped_query(program: &Program, record: &mut Record, duration: Duration) {
-    if let Some(reads) = record.shipped_to.and_then(|group| record.sites.get(&group)) {
-        let rows = reads.rows as u64;
-        let actual = Actual { loops: 1, rows, startup: duration, total: duration, ..Actual::default() };
-        record.actuals.entry(address(&program.algebra.root)).or_insert(actual);
-    }
-}
-
 /// Makes the choices of [`super::run`].
 async fn predict(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Record> {
-    if let Some(Shipper { program, group, .. }) = Shipper::new(plan, cx, parameters, None) {
-        return Ok(Record { program: Some(program), shipped_to: Some(group), ..Record::default() });
-    }
     let executors = plan.executors(cx);
     if !plan.writes_or_locks()
         && let Some(LocalProgram { program, groups }) = location::choose(plan, cx, parameters, executors.into())
@@ -176,7 +162,7 @@ async fn describe(
     options: &ExplainOptions,
 ) -> Result<(Tree, Reads)> {
     let plan = statement.plan;
-    let Record { mut parts, shipped_to, actuals, sites, point_rows, uses_local_replicas, .. } = record;
+    let Record { mut parts, actuals, sites, point_rows, uses_local_replicas, .. } = record;
     let mut tree = Tree::default();
     let mut reads = Reads { tables: Vec::new(), sites, uses_local_replicas };
     let part_options = DescribeOptions {
@@ -190,20 +176,18 @@ async fn describe(
         let (node, names) = part.plan.describe(part_options, &mut tree, &mut reads).await?;
         described.insert(address(relation), DescribedPart::new(node, &names, &part));
     }
-    let shipped = program.shipment.get().and_then(Option::as_ref).zip(shipped_to);
     let describer = Describer {
         statement,
         tree,
         parts: described,
         actuals: options.analyze.then_some(&actuals),
-        shipped: shipped.map(|(shipment, group)| (shipment.relation, plan.catalog.sites().name_of(group))),
         lists_outputs: options.verbose,
         state: State::default(),
     };
     let (tree, scans) = describer.describe(program.estimate);
     for (table, fragments) in scans {
         // The scans that have run on this node have recorded their sites.
-        if !options.analyze || shipped_to.is_some() || point_rows.is_some() {
+        if !options.analyze || point_rows.is_some() {
             let reader = cx.reader_of(plan, table)?;
             let mut rows = point_rows.unwrap_or(0);
             for &position in &fragments.kept {

@@ -55,8 +55,6 @@ pub(super) struct Describer<'a> {
     pub parts: HashMap<usize, DescribedPart>,
     /// `None` where operators are not measured.
     pub actuals: Option<&'a HashMap<usize, Actual>>,
-    /// The relation that runs on the host of a replica group, and the name of that group.
-    pub shipped: Option<(usize, String)>,
     pub lists_outputs: bool,
     pub state: State<'a>,
 }
@@ -111,19 +109,13 @@ impl<'a> Describer<'a> {
             self.state.names.extend(part.names);
             return part.node.into();
         }
-        let actuals = self.actuals;
-        let group = self.shipped.take_if(|(part, _)| *part == address(relation));
-        // The host does not measure its operators.
-        self.actuals = actuals.filter(|_| group.is_none());
         let mut own = stack::grow(|| self.operator(relation, narrowing));
         self.add_subqueries(relation, &mut own.node);
         if !is_part(&own.node) {
             own.node.set_rows(estimate.rows);
             own.node.cost = Some(estimate.cost);
         }
-        self.actuals = actuals;
-        own.node.extend(Property::ShippedTo, group.map(|(_, name)| name));
-        if let Some(actuals) = actuals.filter(|_| !is_part(&own.node)) {
+        if let Some(actuals) = self.actuals.filter(|_| !is_part(&own.node)) {
             let below = own.node.actual;
             let mut actual = actuals.get(&address(relation)).copied().unwrap_or_default();
             actual.removed_rows = match (below, relation) {

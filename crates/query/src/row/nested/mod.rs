@@ -156,13 +156,8 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
         return attempts::run(plan, cx, parameters, max_rows).await;
     }
     let mut backend = TransactionBackend::new(plan, cx, false);
-    let shipped = backend.ship(parameters, max_rows).await?;
-    let program = match shipped {
-        Some(program) => program,
-        None => {
-            location::query_program(plan, cx, parameters, Target { executors: executors(plan, cx), max_rows }).await?
-        }
-    };
+    let program =
+        location::query_program(plan, cx, parameters, Target { executors: executors(plan, cx), max_rows }).await?;
     if program.uses_batches {
         backend.abandon();
         let rows = query::collect(plan, program, cx, parameters, max_rows).await?;

@@ -34,7 +34,7 @@ impl Locator {
         if table.global_indexes.is_empty() || !table.is_placed_by_values() {
             return None;
         }
-        let (RowSource::Transaction(txn) | RowSource::Observed(txn, _)) = cx.source() else { return None };
+        let (RowSource::Transaction(txn) | RowSource::Observed(txn, _)) = cx.source();
         // A statement that reads several groups has a timestamp, at which it can read any other.
         let first_site = &table.fragments[*fragments.first()?].replicas;
         if fragments.iter().all(|position| table.fragments[*position].replicas == *first_site)

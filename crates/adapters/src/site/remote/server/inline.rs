@@ -110,7 +110,6 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
         Command::Request(_, Request::ScanRanges(_, scan)) => {
             scan.batch_size <= MAX_SCAN_ROWS && scan.range_count() <= MAX_SCAN_ROWS
         }
-        Command::Request(_, Request::Shipped(_, query)) => server.host.is_likely_short(query),
         Command::Request(_, Request::Call(call)) => server.host.is_short_call(call),
         Command::Request(_, request) => matches!(
             request,
@@ -120,6 +119,7 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
                 | Request::UpdateRow(..)
                 | Request::UpdateAndRead(..)
                 | Request::UpdateReturning(..)
+                | Request::RunPlan(..)
                 | Request::Vote(_)
         ),
         _ => true,

@@ -2,14 +2,13 @@
 
 use super::state::SharedState;
 use super::update::{small_new_row, update_row};
-use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
+use crate::site::remote::wire::{DECLINED_PLAN, Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse, ResolveResponse};
 use atoll_ports::pacing;
-use atoll_ports::shipping::ShippedResult;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck, PreparedBranch, Site,
     Step, StepResult, perform_steps,
@@ -28,7 +27,7 @@ use std::time::Duration;
 pub(super) enum ResponseBody {
     Done(()),
     Flag(bool),
-    Shipped(ShippedResult),
+    DeclinedPlan([u8; 4]),
     Call(atoll_ports::calls::CallOutcome),
     Change(Option<atoll_ports::site::RowChange>),
     Row(Option<Row>),
@@ -89,9 +88,10 @@ pub(super) async fn handle_branch_request(
             }
             ResponseBody::Steps(perform_steps(&*branch, &steps).await?)
         }
-        Request::Shipped(tables, query) => {
-            let tables = tables.into_iter().map(replica).collect::<Result<Vec<_>>>()?;
-            ResponseBody::Shipped(server.host.run_shipped(&branch, tables, &query).await?)
+        Request::RunPlan(tables, _) => {
+            // The sender refers to these definitions by their numbers from now on.
+            tables.into_iter().try_for_each(|replica_ref| replica(replica_ref).map(drop))?;
+            ResponseBody::DeclinedPlan(DECLINED_PLAN)
         }
         Request::ApplyOnce(replica_ref, changes, request) => {
             ResponseBody::Done(branch.apply_once(&replica(replica_ref)?, changes.into_owned(), &request).await?)

@@ -8,8 +8,7 @@ use atoll_model::{Error, ErrorKind, Result, SiteId, Timestamp};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::shipping::{ShippedQuery, ShippedResult};
-use atoll_ports::site::{Branch, Replica, Site};
+use atoll_ports::site::{Branch, Site};
 use atoll_ports::task::{TaskScope, delay_point};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -29,31 +28,13 @@ pub trait SiteHost: Send + Sync {
     /// The errors of [`QueryPushdown::query`](atoll_ports::site::QueryPushdown::query).
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream>;
 
-    /// Runs a shipped query in this branch, or declines it. Dropping the future cancels the query.
-    ///
-    /// # Errors
-    /// The errors of [`Shipping::run_shipped`](atoll_ports::site::Shipping::run_shipped).
-    async fn run_shipped(
-        &self,
-        _branch: &Arc<dyn Branch>,
-        _tables: Vec<Replica>,
-        _query: &ShippedQuery,
-    ) -> Result<ShippedResult> {
-        Ok(ShippedResult::default())
-    }
-
-    /// Returns true if a shipped query is unlikely to delay the other tasks of its thread.
-    fn is_likely_short(&self, _query: &ShippedQuery) -> bool {
-        false
-    }
-
     /// Runs a shipped call in this branch, or declines it. Dropping the future cancels the call. If the call
     /// `is_alone` in the branch, declining it may roll the branch back.
     async fn run_call(&self, _branch: &Arc<dyn Branch>, _call: &ShippedCall, _is_alone: bool) -> CallOutcome {
         CallOutcome::default()
     }
 
-    /// Like [`SiteHost::is_likely_short`], for a shipped call.
+    /// Returns true if a shipped call is unlikely to delay the other tasks of its thread.
     fn is_short_call(&self, _call: &ShippedCall) -> bool {
         false
     }

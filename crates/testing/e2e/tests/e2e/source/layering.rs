@@ -172,7 +172,7 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
     ("query/lower", "comparison expr", "lowering descends the expressions"),
     (
         "query/row",
-        "attempts backend batch computed conflicts flush nested query recursions shipping triggers",
+        "attempts backend batch computed conflicts flush nested query recursions triggers",
         "a statement evaluates its parts, index expressions, triggers and routines as statements",
     ),
     ("query/row", "plan rules summary", "a plan contains the plans of its triggers and constraints"),
