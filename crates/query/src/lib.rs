@@ -4,6 +4,7 @@
 //! DataFusion through `lower` and [`read`]. The crate reaches a session only through [`access`].
 
 pub mod access;
+pub mod authorization;
 pub mod broker;
 pub mod cache;
 pub mod catalogs;

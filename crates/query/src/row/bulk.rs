@@ -3,6 +3,7 @@
 //! Invariant: the rows get the defaults and the checks of `INSERT … OVERRIDING SYSTEM VALUE`, but their values are
 //! converted only for the CHECK constraints that read them.
 
+use super::authorized::AuthorizedPlan;
 use super::backend::TransactionBackend;
 use super::constraints::Constraints;
 use super::context::RunContext;
@@ -44,7 +45,7 @@ const SCAN_BYTES: usize = 16 << 20;
 pub struct BulkInsert {
     cx: RunContext,
     /// `INSERT … DEFAULT VALUES`, from which the defaults and the constraints are taken.
-    plan: RowPlan,
+    plan: Arc<RowPlan>,
     table: Arc<StoredTable>,
     positions: Vec<usize>,
     /// The types of the columns at `positions`.
@@ -56,42 +57,39 @@ pub struct BulkInsert {
 }
 
 impl BulkInsert {
-    /// Locks a table for rows that have the columns at `positions`. The caller checks that its role may change it.
+    /// Locks the target of an INSERT, for rows that have the columns at `positions`. If the statement names a single
+    /// fragment, only the rows of that fragment are accepted.
     ///
     /// # Errors
     /// Those of locking the table.
-    pub async fn new(
-        cx: RunContext,
-        definitions: &Arc<Definitions>,
-        identity: &Identity,
-        table: &Arc<Table>,
-        positions: Vec<usize>,
-    ) -> Result<BulkInsert> {
+    pub async fn new(cx: RunContext, insert: AuthorizedPlan<'_>, positions: Vec<usize>) -> Result<BulkInsert> {
+        let invalid = || Error::internal("the statement is not an INSERT into a table");
+        let table = insert.targets.first().ok_or_else(invalid)?;
         cx.txn.lock_table(table, TableLock::Write).await?;
-        let invalid = || Error::internal(format!("could not plan an INSERT into \"{}\"", table.name));
-        let target = definitions.relation(&table.name)?.ok_or_else(invalid)?;
-        let insert = BulkInsert::statement(build::qualified_name(&target.schema, &target.name), &[]);
-        let plan =
-            RowPlan::bind(&insert, definitions, identity, BindOptions { is_internal: true, ..BindOptions::default() })?;
+        let plan = BulkInsert::server_plan(&insert.definitions, &insert.identity, table)?;
         let Relation::Project(input, _) = &plan.algebra.root else { return Err(invalid()) };
         let Relation::Modify(_, modify) = &**input else { return Err(invalid()) };
         let [(_, Action::Insert(values, _))] = modify.actions.as_slice() else { return Err(invalid()) };
-        let stored = plan.table(&modify.table)?.clone();
+        let whole = plan.table(&modify.table)?;
+        let mut targets = insert.accesses().iter().filter(|access| access.insert.is_some());
+        let stored = targets.find_map(|access| insert.find_table(&access.table)).unwrap_or(whole).clone();
         let constraints = Constraints::of(modify);
-        let defaults = stored.visible.iter().copied().zip(values.iter().cloned());
+        let defaults = whole.visible.iter().copied().zip(values.iter().cloned());
         let defaults = defaults.filter(|(position, _)| !positions.contains(position)).collect();
         let types = positions.iter().map(|position| table.columns[*position].ty.clone()).collect();
         Ok(BulkInsert { cx, plan, table: stored, positions, types, defaults, constraints, rows: 0 })
     }
 
-    /// Accepts only the rows that belong to the target of `insert`, which may be a single fragment.
-    #[must_use]
-    pub fn within(mut self, insert: &RowPlan) -> Self {
-        let mut targets = insert.accesses().iter().filter(|access| access.insert.is_some());
-        if let Some(target) = targets.find_map(|access| insert.find_table(&access.table)) {
-            self.table = target.clone();
-        }
-        self
+    /// Binds the server's `INSERT … DEFAULT VALUES` into a table.
+    ///
+    /// # Errors
+    /// Those of the binder.
+    pub fn server_plan(definitions: &Arc<Definitions>, identity: &Identity, table: &Table) -> Result<Arc<RowPlan>> {
+        let missing = || Error::internal(format!("could not plan an INSERT into \"{}\"", table.name));
+        let target = definitions.relation(&table.name)?.ok_or_else(missing)?;
+        let insert = insert_statement(build::qualified_name(&target.schema, &target.name), &[]);
+        let options = BindOptions { is_internal: true, ..BindOptions::default() };
+        RowPlan::bind(&insert, definitions, identity, options).map(Arc::new)
     }
 
     /// Returns an INSERT that binds only if rows with these columns can be inserted into the table.

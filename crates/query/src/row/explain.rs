@@ -1,6 +1,7 @@
 //! The entry point of EXPLAIN, and the row executor's part of EXPLAIN (INTERNAL). That format has one line for each
 //! operator that does more than compute or select columns.
 
+use super::authorized::AuthorizedPlan;
 use super::batch::Parts;
 use super::context::RunContext;
 use super::describe::ExplainedCommand;
@@ -27,7 +28,7 @@ const MAX_INDENT: usize = 64;
 /// Explains a statement. The internal format shows it as it runs if it is large. With ANALYZE, a `command` runs in
 /// place of the statement.
 pub fn explain<'a>(
-    plan: &'a Arc<RowPlan>,
+    plan: AuthorizedPlan<'a>,
     cx: RunContext,
     parameters: &'a [Datum],
     options: &'a ExplainOptions,
@@ -43,7 +44,7 @@ pub fn explain<'a>(
 }
 
 async fn explain_in_format(
-    plan: &Arc<RowPlan>,
+    plan: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
@@ -53,7 +54,7 @@ async fn explain_in_format(
         return super::describe::explain(plan, cx, parameters, options, command).boxed().await;
     }
     if !options.analyze {
-        return internal_report(plan, cx, parameters, options).boxed().await?.lines().boxed().await;
+        return internal_report(plan.as_arc(), cx, parameters, options).boxed().await?.lines().boxed().await;
     }
     if command.is_some() {
         return Err(Error::unsupported(
@@ -61,7 +62,7 @@ async fn explain_in_format(
         ));
     }
     let chain = Chain::default();
-    let mut report = chain.count(internal_report(plan, cx, parameters, options).boxed()).await?;
+    let mut report = chain.count(internal_report(plan.as_arc(), cx, parameters, options).boxed()).await?;
     report.work = Some(chain.finish());
     report.lines().boxed().await
 }

@@ -2,19 +2,18 @@
 //!
 //! Invariant: only the latest version of a row is written, under the table's exclusive lock or under the row's lock.
 
+use super::authorized::AuthorizedPlan;
 use super::computed::Computer;
 use super::context::RunContext;
-use super::plan::{BindOptions, RowPlan};
-use crate::access::Identity;
+use super::plan::RowPlan;
 use crate::rows;
-use crate::schema::{Definitions, is_embedded};
+use crate::schema::is_embedded;
 use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value, probes};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use atoll_ports::task::delay_point;
-use atoll_sql::syntax::tree::{Query, Select};
 use datafusion::arrow::array::Array as _;
 use futures::TryStreamExt;
 use std::collections::VecDeque;
@@ -35,26 +34,16 @@ type Cursor = (usize, Option<Key>);
 /// and with a violation of its constraint.
 pub struct IndexBuild<'a> {
     cx: RunContext,
-    plan: RowPlan,
+    plan: Arc<RowPlan>,
     table: &'a Arc<Table>,
     index: &'a Index,
 }
 
 impl<'a> IndexBuild<'a> {
-    /// Prepares the evaluation of the index's expressions.
-    ///
-    /// # Errors
-    /// Those of the binder.
-    pub fn new(
-        cx: RunContext,
-        definitions: &Arc<Definitions>,
-        identity: &Identity,
-        table: &'a Arc<Table>,
-        index: &'a Index,
-    ) -> Result<Self> {
-        let plan =
-            RowPlan::bind(&Query::from(Select::default()).into(), definitions, identity, BindOptions::default())?;
-        Ok(IndexBuild { cx, plan, table, index })
+    /// Prepares the evaluation of the index's expressions, with the definitions and the role of an
+    /// [empty plan](RowPlan::empty).
+    pub fn new(cx: RunContext, plan: AuthorizedPlan<'_>, table: &'a Arc<Table>, index: &'a Index) -> Self {
+        IndexBuild { cx, plan: plan.as_arc().clone(), table, index }
     }
 
     /// Locks the table against writers, and updates all rows.

@@ -3,6 +3,7 @@
 //! Invariant: as in PostgreSQL, a fetch omits the rows that the transaction has updated or deleted since the
 //! declaration. That is decided at the fetch, because a rollback to a savepoint can bring a row back.
 
+use super::authorized::AuthorizedPlan;
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
@@ -39,7 +40,8 @@ struct State {
 
 impl LockingCursor {
     /// Opens a query that changes no table and returns the IDs of its locked rows. Also returns its result.
-    pub fn open(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> (LockingCursor, BatchStream) {
+    pub fn open(plan: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> (LockingCursor, BatchStream) {
+        let plan = plan.as_arc();
         let tracker = cx.nesting.trackers.track_tables(plan);
         let unread = output::generate(|sink| produce(plan.clone(), cx, parameters, tracker.clone(), sink).boxed());
         let ahead = VecDeque::new();

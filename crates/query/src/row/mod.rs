@@ -14,6 +14,7 @@ mod address_columns;
 mod address_inputs;
 mod admission;
 mod attempts;
+mod authorized;
 mod backend;
 mod batch;
 mod block_range;
@@ -92,6 +93,7 @@ mod virtual_tables;
 
 pub use crate::access::{TransitionTable, TriggerCall};
 pub use crate::metrics::{record_relayed, record_shipped};
+pub use authorized::{AuthorizedPlan, CurrentRole, Principal, authorize};
 pub use bulk::BulkInsert;
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use context::{LocalReads, RunContext};
@@ -138,13 +140,14 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
-pub fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> BoxFuture<'_, Result<Execution>> {
+pub fn run(plan: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> BoxFuture<'_, Result<Execution>> {
     dispatch(plan, cx, parameters).boxed()
 }
 
-async fn dispatch(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
+async fn dispatch(authorized: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
+    let plan = authorized.as_arc();
     if plan.is_point() && !cx.nesting.records_writes() {
-        return run_point(plan, PointContext::of(&cx), &parameters).await;
+        return run_point(authorized, PointContext::of(&cx), &parameters).await;
     }
     if let Some(lookup) = plan.global_lookup.as_deref().filter(|_| !cx.nesting.records_writes()) {
         let result = Box::pin(point::run_global_lookup(plan, lookup, PointContext::of(&cx), &parameters)).await?;
@@ -255,11 +258,12 @@ fn streamed(plan: &RowPlan, stream: BatchStream) -> Execution {
 /// # Errors
 /// 0A000 if the query changes a table, and those of the query.
 pub fn open_cursor(
-    plan: &Arc<RowPlan>,
+    plan: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: Vec<Datum>,
     reads_all: bool,
 ) -> BoxFuture<'_, Result<BatchStream>> {
+    let plan = plan.as_arc();
     Box::pin(async move {
         if plan.writes() {
             return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
@@ -282,13 +286,13 @@ pub fn open_cursor(
 /// # Errors
 /// As for [`run`].
 pub fn run_to_batches(
-    plan: Arc<RowPlan>,
+    plan: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: Vec<Datum>,
-) -> BoxFuture<'static, Result<BatchStream>> {
+) -> BoxFuture<'_, Result<BatchStream>> {
     Box::pin(async move {
         if !plan.writes_or_locks() {
-            return open_cursor(&plan, cx, parameters, true).await;
+            return open_cursor(plan, cx, parameters, true).await;
         }
         let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
         let (_, rows) = run_to_completion(&plan, &cx, &parameters).await?;

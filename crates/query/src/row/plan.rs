@@ -17,6 +17,7 @@ use super::stored_table::StoredTable;
 use super::summary::Summary;
 use super::union_limits;
 use crate::access::{FilterColumns, Identity, TransitionTable};
+use crate::authorization::PrivilegeCheckCache;
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value, effort};
@@ -57,8 +58,7 @@ pub struct BindOptions<'a> {
     pub allows_repeated_upserts: bool,
     /// True if the query never runs, as for WITH NO DATA. It may then name materialized views that are not populated.
     pub is_never_run: bool,
-    /// True if set-returning SQL functions may be inlined. The caller must check the privileges on
-    /// [`RowPlan::inlined_functions`].
+    /// True if set-returning SQL functions may be inlined.
     pub inlines_functions: bool,
     /// The IDs that a query returns after its columns, for a [`RowTracker`](super::RowTracker).
     pub row_ids: algebra::RowIds,
@@ -83,6 +83,9 @@ pub struct RowPlan {
     pub(super) is_internal: bool,
     /// See [`BindOptions::is_replicated`].
     pub(super) is_replicated: bool,
+    /// True if the server has written the statement, which can then run as [`Principal::Server`](super::Principal).
+    pub(super) is_written_by_server: bool,
+    pub(super) privilege_check: PrivilegeCheckCache,
     /// The operators, before the planner has chosen how they run.
     pub algebra: Arc<algebra::Plan>,
     /// The definitions that the statement was bound with.
@@ -163,6 +166,16 @@ impl RowPlan {
         options: BindOptions<'_>,
     ) -> Result<RowPlan> {
         RowPlan::new(definitions, identity, options, &|context, declared| context.arguments(exprs, types, declared))
+    }
+
+    /// Binds the server's plan for work on stored rows that no statement describes. It supplies only the definitions.
+    ///
+    /// # Errors
+    /// Those of the binder.
+    pub fn empty(definitions: &Arc<Definitions>, identity: &Identity) -> Result<Arc<RowPlan>> {
+        let query = tree::Query::from(tree::Select::default());
+        let options = BindOptions { built_ins_only: true, ..BindOptions::default() };
+        RowPlan::bind(&query.into(), definitions, identity, options).map(Arc::new)
     }
 
     /// Creates a plan from the algebra that `bind` produces for the declared parameter types.
@@ -264,6 +277,8 @@ impl RowPlan {
             identity: identity.clone(),
             is_internal: options.is_internal,
             is_replicated,
+            is_written_by_server: options.is_internal || is_replicated || options.built_ins_only,
+            privilege_check: PrivilegeCheckCache::default(),
             has_effects: false,
             consumes_changes: false,
             may_be_large: false,
@@ -445,6 +460,7 @@ impl RowPlan {
     }
 
     /// Returns each use of a table or view.
+    #[inline]
     pub fn accesses(&self) -> &[TableAccess] {
         &self.algebra.accesses
     }

@@ -5,6 +5,7 @@
 //! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
 //! latest version of the row that it locks, and never has to start again.
 
+use super::authorized::AuthorizedPlan;
 use super::changes;
 use super::constraints::Constraints;
 use super::context::RunContext;
@@ -63,7 +64,8 @@ impl<'a> PointContext<'a> {
 ///
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
-pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum]) -> Result<Execution> {
+pub async fn run_point(plan: AuthorizedPlan<'_>, cx: PointContext<'_>, parameters: &[Datum]) -> Result<Execution> {
+    let plan: &RowPlan = plan.as_arc();
     let point = plan.point.as_ref().filter(|_| parameters.len() == plan.algebra.parameters.len());
     let point = point.ok_or_else(|| Error::internal("the statement has no point plan for these parameters"))?;
     let run = Run { plan, point, cx, parameters };

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a query starts again only in the same snapshot, and before it has returned a row or had an effect.
 
+use super::authorized::AuthorizedPlan;
 use super::backend::TransactionBackend;
 use super::batch::{self, Parts};
 use super::context::RunContext;
@@ -41,11 +42,11 @@ pub(super) async fn run_large(
 /// # Errors
 /// Those of the query, and 53200 if the rows do not fit in memory.
 pub fn query_rows<'a>(
-    plan: &'a RowPlan,
+    plan: AuthorizedPlan<'a>,
     cx: &'a RunContext,
     parameters: &'a [Datum],
 ) -> BoxFuture<'a, Result<Vec<Vec<Datum>>>> {
-    collect_rows(plan, cx, parameters).boxed()
+    collect_rows(plan.as_arc(), cx, parameters).boxed()
 }
 
 async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {

@@ -48,7 +48,7 @@ pub(super) struct BoundTrigger {
     pub(super) columns: Vec<usize>,
     pub(super) condition: Option<RowPlan>,
     /// The plan that a built-in function evaluates.
-    pub built_in_plan: OnceLock<Result<RowPlan>>,
+    pub built_in_plan: OnceLock<Result<Arc<RowPlan>>>,
 }
 
 /// Selects row triggers by the relation to which they belong.

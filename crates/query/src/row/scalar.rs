@@ -2,6 +2,7 @@
 //!
 //! Invariant: such a query reads no table and calls no routine, so it needs neither a snapshot nor operators.
 
+use super::authorized::AuthorizedPlan;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
@@ -16,8 +17,8 @@ use std::collections::BTreeMap;
 const INLINE_FROM_CALL: u64 = 8;
 
 /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
-pub fn evaluate_scalar(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Option<Result<Datum>> {
-    only_expression(plan).map(|expr| eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(plan, cx)))
+pub fn evaluate_scalar(plan: AuthorizedPlan<'_>, cx: &RunContext, parameters: &[Datum]) -> Option<Result<Datum>> {
+    only_expression(&plan).map(|expr| eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(&plan, cx)))
 }
 
 /// Like [`evaluate_scalar`], for many evaluations of plans that have the same identity.
@@ -30,29 +31,33 @@ impl ScalarEvaluator {
     }
 
     /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
-    pub fn evaluate<'v>(&self, plan: &RowPlan, parameter: &dyn Fn(usize) -> &'v Datum) -> Option<Result<Datum>> {
-        only_expression(plan).map(|expr| eval::evaluate_in_place(expr, parameter, &self.0))
+    pub fn evaluate<'v>(
+        &self,
+        plan: AuthorizedPlan<'_>,
+        parameter: &dyn Fn(usize) -> &'v Datum,
+    ) -> Option<Result<Datum>> {
+        only_expression(&plan).map(|expr| eval::evaluate_in_place(expr, parameter, &self.0))
     }
 
     /// Like [`ScalarEvaluator::evaluate`], for the new value of the variable at index `target`.
     pub fn assignment<'v>(
         &self,
-        plan: &RowPlan,
+        plan: AuthorizedPlan<'_>,
         target: usize,
         parameter: &dyn Fn(usize) -> &'v Datum,
     ) -> Option<Result<eval::Assignment>> {
         let variables = &plan.algebra.variables;
         let is_target = |index: usize| variables[index].index == target && variables[index].field.is_none();
-        only_expression(plan).map(|expr| eval::Assignment::evaluate(expr, &is_target, parameter, &self.0))
+        only_expression(&plan).map(|expr| eval::Assignment::evaluate(expr, &is_target, parameter, &self.0))
     }
 }
 
 /// Like [`evaluate_scalar`], but returns a function of the routine's variables.
-pub fn inline_scalar(plan: &RowPlan, cx: &RunContext) -> Option<InlineFunction> {
-    let expr = Expr::clone(only_expression(plan)?);
+pub fn inline_scalar(plan: AuthorizedPlan<'_>, cx: &RunContext) -> Option<InlineFunction> {
+    let expr = Expr::clone(only_expression(&plan)?);
     let indexes = plan.algebra.variables.iter().map(|variable| variable.field.is_none().then_some(variable.index));
     let indexes = indexes.collect::<Option<Vec<usize>>>()?;
-    let environment = StatementEnvironment::new(plan, cx);
+    let environment = StatementEnvironment::new(&plan, cx);
     Some(Box::new(move |variables: &[Datum]| {
         eval::evaluate_in_place(&expr, &|parameter| &variables[indexes[parameter]], &environment)
     }))

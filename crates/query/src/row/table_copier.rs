@@ -4,20 +4,18 @@
 //! - No user-defined routine runs. The rows keep their generated and hidden columns, and no constraint is evaluated.
 //! - Only object IDs change, and with them the fragments and index values that depend on them.
 
+use super::authorized::AuthorizedPlan;
 use super::computed::Computer;
 use super::context::RunContext;
 use super::copied_object_ids::ObjectIdTranslator;
-use super::plan::{BindOptions, RowPlan};
-use crate::access::Identity;
+use super::plan::RowPlan;
 use crate::rows;
-use crate::schema::Definitions;
 use atoll_model::{
     Column, ColumnMask, CopiedIds, Error, HiddenValue, Index, Result, Row, RowPlacement, SqlType, Table,
 };
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::{KeyRange, RowChunk, ScanRequest};
 use atoll_sql::algebra::{ComputedIndex, Expr, ExprKind};
-use atoll_sql::syntax::tree::{Query, Select};
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -30,19 +28,15 @@ const CHUNK_ROWS: usize = 4096;
 pub struct TableCopier {
     cx: RunContext,
     /// An empty query, which supplies the definitions.
-    plan: RowPlan,
+    plan: Arc<RowPlan>,
     object_ids: ObjectIdTranslator,
 }
 
 impl TableCopier {
-    /// Prepares the copy. `definitions` must have both databases.
-    ///
-    /// # Errors
-    /// Those of the binder.
-    pub fn new(cx: RunContext, definitions: &Arc<Definitions>, identity: &Identity, ids: CopiedIds) -> Result<Self> {
-        let plan =
-            RowPlan::bind(&Query::from(Select::default()).into(), definitions, identity, BindOptions::default())?;
-        Ok(TableCopier { cx, plan, object_ids: ObjectIdTranslator::new(definitions.catalog(), ids) })
+    /// Prepares the copy. The definitions of the [empty plan](RowPlan::empty) must have both databases.
+    pub fn new(cx: RunContext, plan: AuthorizedPlan<'_>, ids: CopiedIds) -> Self {
+        let object_ids = ObjectIdTranslator::new(plan.definitions.catalog(), ids);
+        TableCopier { cx, plan: plan.as_arc().clone(), object_ids }
     }
 
     /// Copies all rows of `source`, which the caller has locked against writers. The fragments of `target` must

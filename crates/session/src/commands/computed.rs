@@ -7,7 +7,7 @@ use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table};
 use atoll_ports::progress::Progress;
-use atoll_query::row::IndexBuild;
+use atoll_query::row::{self, IndexBuild, Principal, RowPlan};
 use atoll_sql::syntax::tree::{Name, QualifiedName};
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ pub(super) fn start_build<'a>(
     index: &'a Index,
 ) -> Result<IndexBuild<'a>> {
     let cx = cx.restricted_to(cx.catalog().security().owner_of(table.id));
-    IndexBuild::new(cx.run_context(), &cx.definitions(), cx.identity(), table, index)
+    let plan = RowPlan::empty(&cx.definitions(), cx.identity())?;
+    Ok(IndexBuild::new(cx.run_context(), row::authorize(&plan, Principal::Server)?, table, index))
 }
 
 /// Returns the column list of COPY. An empty list stays empty, unless the table has generated columns or is a partition

@@ -8,24 +8,25 @@ use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, SqlType, Tabl
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
 use atoll_ports::progress::Command;
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
-use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
+use atoll_query::row::{self, AuthorizedPlan, BindOptions, BulkInsert, Principal, RowPlan, RunContext};
 use atoll_query::{datums, object_names, rows};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
 
-/// Starts a COPY. For `COPY (…) TO`, `query` has the authorized plan and its parameters.
+/// Starts a COPY. For `COPY (…) TO`, `query` has the plan and its parameters.
 pub(crate) async fn run(
     cx: &StatementContext,
     statement: &CopyStatement,
-    query: Option<(Arc<RowPlan>, Vec<Datum>)>,
+    query: Option<(AuthorizedPlan<'_>, Vec<Datum>)>,
 ) -> Result<Execution> {
     let CopyStatement { relation, from, location, options, filter: _ } = statement;
     let file = copy_files::resolve(cx, location, *from).await?;
     let (format, compression) = file_format(options, file.as_ref())?;
     let mut options = copy_options(options, format, *from)?;
     let is_file = file.is_some() || format == CopyFormat::Parquet || compression != Compression::None;
+    let table_query;
     let (plan, parameters) = match relation {
         CopyRelation::Table { name, columns } => {
             let has_list = !columns.is_empty();
@@ -39,7 +40,8 @@ pub(crate) async fn run(
                     columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
                 build::select(targets, build::table(name.clone()), None).into()
             };
-            (locked_plan(cx, &select).await?, Vec::new())
+            table_query = locked_plan(cx, &select).await?;
+            (cx.authorize(&table_query)?, Vec::new())
         }
         CopyRelation::Query(_) => query.ok_or_else(|| Error::internal("the query of COPY has not been bound"))?,
     };
@@ -75,10 +77,11 @@ fn check_width(format: CopyFormat, columns: &[ResultColumn]) -> Result<()> {
     Ok(())
 }
 
-/// Binds and authorizes a statement, and locks its table for reading.
+/// Binds a statement, and locks its table for reading.
 async fn locked_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>> {
     loop {
         let plan = cx.bind(statement, BindOptions::default()).map_err(Error::without_position)?;
+        // A role without privileges must not take the lock.
         cx.authorize(&plan)?;
         if let Some(table) = plan.table_without_versions(&*cx.txn) {
             Box::pin(super::row_versions::add_in_block(cx, &table)).await?;
@@ -100,6 +103,7 @@ async fn copy_from(
     statement: &CopyStatement,
 ) -> Result<Execution> {
     let plan = locked_plan(cx, &BulkInsert::statement(name.clone(), names)).await?;
+    let plan = cx.authorize(&plan)?;
     super::triggers::check_copy_target(&plan)?;
     let table = plan.targets.first().ok_or_else(|| Error::internal("COPY FROM has no target table"))?;
     let positions = match names {
@@ -131,13 +135,10 @@ async fn copy_from(
     let threshold = super::large_load::copy_threshold(table, &positions, &*cx.txn, &*cx.shared.cluster);
     let spread_after = threshold.filter(|_| !runs_as_insert).map(|bytes| (table.id, bytes));
     let sink: Box<dyn atoll_ports::session::RowSink> = if runs_as_insert {
-        let copy = row::TriggeredCopy::new(cx.run_context(), &plan, table, &positions, filter, defaulted).await?;
-        cx.authorize(copy.plan())?;
-        Box::new(copy)
+        let principal = Principal::Role(cx);
+        Box::new(row::TriggeredCopy::new(cx.run_context(), plan, principal, &positions, filter, defaulted).await?)
     } else {
-        Box::new(
-            BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?.within(&plan),
-        )
+        Box::new(BulkInsert::new(cx.run_context(), plan, positions).await?)
     };
     let is_file = source.as_ref().is_some_and(|source| source.files.is_some());
     Ok(Execution::CopyIn(Box::new(CopyIn {

@@ -12,7 +12,7 @@ use atoll_model::{
 };
 use atoll_query::access::Identity;
 use atoll_query::datums::visible_positions;
-use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
+use atoll_query::row::{self, BindOptions, BulkInsert, Principal, RowPlan, RunContext};
 use atoll_sql::syntax::tree::Dml;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,16 +73,18 @@ pub(super) async fn check_enforced(cx: &StatementContext, step: &DdlStep) -> Res
 
 pub(super) async fn finds_row(cx: &StatementContext, query: &Dml, owner: Option<&str>) -> Result<bool> {
     let plan = bind(cx, query, &ddl::stored_path(cx.identity()), owner.is_none())?;
+    let plan = row::authorize(&plan, Principal::Server)?;
     let as_owner = owner.map(|owner| cx.restricted_to(owner));
-    Ok(!as_owner.as_ref().unwrap_or(cx).rows(&plan, &[]).await?.is_empty())
+    Ok(!as_owner.as_ref().unwrap_or(cx).rows(plan, &[]).await?.is_empty())
 }
 
 /// Runs a change that contains none of the caller's expressions.
 pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
     let plan = bind(cx, statement, cx.identity(), true)?;
+    let plan = row::authorize(&plan, Principal::Server)?;
     let target = plan.targets.first().ok_or_else(|| Error::internal("a step's statement has no target table"))?;
     let as_owner = cx.restricted_to(cx.catalog().security().owner_of(target.id));
-    as_owner.execute(&plan, vec![]).await.map(drop)
+    as_owner.execute(plan, vec![]).await.map(drop)
 }
 
 /// Runs the DELETE that empties a partition, and reports it to replication slots as a truncation.
@@ -116,6 +118,7 @@ pub(super) async fn copy(
     lock(cx, std::slice::from_ref(source)).await?;
     let catalog = cx.catalog();
     let plan = bind(cx, statement, cx.identity(), false)?;
+    let plan = row::authorize(&plan, Principal::Server)?;
     // A table that this statement has created takes the place of the source, and has no owner of its own yet.
     let existing = plan.targets.iter().map(|table| table.id).find(|id| initial_catalog.objects().has_relation(*id));
     let owned =
@@ -128,9 +131,9 @@ pub(super) async fn copy(
         }
         _ if role == CopyRole::Caller => {
             let run = RunContext { owner_session: Some(as_owner.run_context().session), ..cx.run_context() };
-            row::run(&plan, run, vec![]).await.map(drop)
+            row::run(plan, run, vec![]).await.map(drop)
         }
-        _ => as_owner.execute(&plan, vec![]).await.map(drop),
+        _ => as_owner.execute(plan, vec![]).await.map(drop),
     };
     cx.txn.set_copy_targets(vec![]);
     copied.map(|()| plan.objects()).map_err(|error| describe_existing_rows(source, error))
@@ -154,7 +157,9 @@ async fn copy_stored_values(
     from: &Arc<Table>,
     to: &Arc<Table>,
 ) -> Result<()> {
-    let mut insert = BulkInsert::new(cx.run_context(), &cx.definitions(), caller, to, visible_positions(to)).await?;
+    let plan = BulkInsert::server_plan(&cx.definitions(), caller, to)?;
+    let plan = row::authorize(&plan, Principal::Server)?;
+    let mut insert = BulkInsert::new(cx.run_context(), plan, visible_positions(to)).await?;
     insert.copy_from(from, &visible_positions(from)).await
 }
 

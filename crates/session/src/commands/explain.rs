@@ -7,11 +7,10 @@ use crate::statement::StatementContext;
 use atoll_model::{Result, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::read::ExplainOptions;
-use atoll_query::row::{self, ExplainedCommand, RowPlan, RunContext};
+use atoll_query::row::{self, AuthorizedPlan, ExplainedCommand, RunContext};
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, Statement, UtilityOption};
 use atoll_sql::types::Datum;
 use futures::FutureExt;
-use std::sync::Arc;
 
 /// Explains a statement that was parsed from `text`. `plan` is that of its query, if it has one.
 pub(super) async fn run(
@@ -19,7 +18,7 @@ pub(super) async fn run(
     options: &[UtilityOption],
     statement: &Statement,
     text: &str,
-    plan: Option<&Arc<RowPlan>>,
+    plan: Option<AuthorizedPlan<'_>>,
     parameters: &[Datum],
 ) -> Result<Execution> {
     let options = ExplainOptions::parse(options, cx.settings().explains_internally())?;
@@ -40,7 +39,7 @@ async fn explain_creation<'a>(
     options: &'a ExplainOptions,
     create: &'a CreateTable,
     text: &'a str,
-    plan: &'a Arc<RowPlan>,
+    plan: AuthorizedPlan<'a>,
     parameters: &'a [Datum],
 ) -> Result<Vec<String>> {
     if let Some(name) = temporary::name_of_new_table(cx, create)?

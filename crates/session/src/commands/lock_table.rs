@@ -4,14 +4,15 @@
 //! - Two modes that conflict in PostgreSQL conflict here.
 //! - Nothing is locked until the role's privileges on all relations have been checked.
 
+use crate::ddl;
 use crate::statement::StatementContext;
-use crate::{ddl, privileges};
 use atoll_model::{
     DdlLock, Error, ErrorKind, Footprint, NamedObject, RelationId, RelationName, Result, SYSTEM_SCHEMA, Table,
 };
 use atoll_ports::cluster::{SharedLock, TableLock, Transaction};
 use atoll_ports::monitor::LockTarget;
 use atoll_ports::site::Isolation;
+use atoll_query::authorization::check_lock;
 use atoll_query::row::BindOptions;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Dml, QualifiedName, TableLockMode, TableReference};
@@ -160,7 +161,7 @@ fn resolve(cx: &StatementContext, tables: &[TableReference], mode: TableLockMode
     let auth = cx.authorization();
     let role = &*cx.identity().current_user;
     let target = |id: RelationId, name: &RelationName, role: &str| -> Result<Target> {
-        privileges::check_lock(&auth, role, name, mode)?;
+        check_lock(&auth, role, name, mode)?;
         let table = catalog.tables().get(&id).cloned();
         let is_temporary = catalog.schemas().is_temporary(name.schema());
         Ok(Target { id, name: name.clone(), table, is_temporary })

@@ -14,7 +14,7 @@ use atoll_model::{
 use atoll_ports::session::{Execution, Notice};
 use atoll_query::access::Identity;
 use atoll_query::datums;
-use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
+use atoll_query::row::{self, AuthorizedPlan, BindOptions, BulkInsert, Principal, RowPlan, RunContext};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, QualifiedName};
@@ -24,12 +24,12 @@ use std::sync::Arc;
 /// Number of rows that are converted and written at a time.
 const WRITE_BATCH_ROWS: usize = 8192;
 
-/// Executes CREATE TABLE … AS or CREATE MATERIALIZED VIEW. The caller has bound and authorized the query's `plan`.
+/// Executes CREATE TABLE … AS or CREATE MATERIALIZED VIEW. `plan` is that of its query.
 pub(crate) async fn create_table_as(
     cx: &StatementContext,
     create: &CreateTable,
     text: &str,
-    plan: &Arc<RowPlan>,
+    plan: AuthorizedPlan<'_>,
     parameters: &[Datum],
 ) -> Result<Execution> {
     create_table_in(cx, &cx.run_context(), create, text, plan, parameters).await
@@ -41,7 +41,7 @@ pub(super) async fn create_table_in(
     run: &RunContext,
     create: &CreateTable,
     text: &str,
-    plan: &Arc<RowPlan>,
+    plan: AuthorizedPlan<'_>,
     parameters: &[Datum],
 ) -> Result<Execution> {
     let mut cx = cx.clone();
@@ -69,7 +69,7 @@ async fn create_and_populate(
     run: &RunContext,
     create: &CreateTable,
     text: &str,
-    plan: &Arc<RowPlan>,
+    plan: AuthorizedPlan<'_>,
     parameters: &[Datum],
 ) -> Result<Execution> {
     cx.with_binder(|binder| privileges::check_like_clauses(create, &cx.authorization(), binder))?;
@@ -84,7 +84,7 @@ async fn create_and_populate(
         return Err(Error::unsupported(format!("{tag} must not use data-modifying statements in WITH")));
     }
     let define = |binder: &ddl::Binder<'_>| -> Result<BoundDdl> {
-        let columns = ddl::columns_from_query(binder, output(plan), &query.columns)?;
+        let columns = ddl::columns_from_query(binder, output(&plan), &query.columns)?;
         ddl::create_table(binder, create, Some(columns))
     };
     // An invalid statement must fail before its query runs. The catalog can change in the meantime.
@@ -97,12 +97,12 @@ async fn create_and_populate(
     let is_skipped = bound.steps.is_empty();
     steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..bound }).await?;
     if !is_skipped {
-        warn_of_object_names(cx, &name, output(plan));
+        warn_of_object_names(cx, &name, output(&plan));
     }
     if is_skipped || !query.with_data {
         return Ok(Execution::Done { tag, rows: None });
     }
-    Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, cx.identity(), &name, output(plan), rows).await?) })
+    Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, cx.identity(), &name, output(&plan), rows).await?) })
 }
 
 /// Warns of each new column that has the type `text` instead of `regrole` or another alias of `oid`.
@@ -141,8 +141,8 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
     };
     if with_data {
         let (owner_cx, plan) = bind_view(cx, catalog.security().owner_of(table.id), view)?;
-        owner_cx.authorize(&plan)?;
-        let rows = view_rows(&owner_cx, &plan).await?;
+        let plan = owner_cx.authorize(&plan)?;
+        let rows = view_rows(&owner_cx, plan).await?;
         truncate.await?;
         populate(&owner_cx, owner_cx.identity(), &name, output(&plan), rows).await?;
     } else {
@@ -174,7 +174,7 @@ pub(crate) fn bind_view(
 }
 
 /// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
-async fn view_rows(cx: &StatementContext, plan: &Arc<RowPlan>) -> Result<Vec<Vec<Datum>>> {
+async fn view_rows(cx: &StatementContext, plan: AuthorizedPlan<'_>) -> Result<Vec<Vec<Datum>>> {
     plan.lock_for_reading(&*cx.txn).await?;
     let partials = plan.dependencies().map(|_| cx.shared.partial_aggregates.clone());
     row::query_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
@@ -209,7 +209,9 @@ async fn populate(
     let convert = |row: Vec<Datum>| -> Result<Vec<Value>> {
         row.into_iter().zip(&conversions).map(|(value, conversion)| conversion.apply(value, &settings)).collect()
     };
-    let mut insert = BulkInsert::new(cx.run_context(), &definitions, caller, table, positions).await?;
+    let plan = BulkInsert::server_plan(&definitions, caller, table)?;
+    let plan = row::authorize(&plan, Principal::Server)?;
+    let mut insert = BulkInsert::new(cx.run_context(), plan, positions).await?;
     let mut rows = rows.into_iter();
     while !rows.as_slice().is_empty() {
         let batch = rows.by_ref().take(WRITE_BATCH_ROWS).map(convert).collect::<Result<_>>()?;

@@ -7,6 +7,7 @@ use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, Column, Result, Table};
 use atoll_query::access::Identity;
+use atoll_query::row::{self, Principal};
 use atoll_query::{names, object_names};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::Dml;
@@ -54,13 +55,14 @@ async fn update_tables(cx: &StatementContext, owner: &str, tables: &[&Table], oi
         let filter = conditions.join(" OR ");
         let set = assignments.join(", ");
         let search = bind(format!("SELECT 1 FROM {name} t WHERE {filter} LIMIT 1"))?;
-        if !as_owner.rows(&search, &[]).await?.is_empty() {
+        let search = row::authorize(&search, Principal::Server)?;
+        if !as_owner.rows(search, &[]).await?.is_empty() {
             updates.push(format!("u{} AS (UPDATE {name} t SET {set} WHERE {filter})", table.id.0));
         }
     }
     if !updates.is_empty() {
         let plan = bind(format!("WITH {} SELECT 1", updates.join(", ")))?;
-        as_owner.execute(&plan, vec![]).await?;
+        as_owner.execute(row::authorize(&plan, Principal::Server)?, vec![]).await?;
     }
     Ok(())
 }

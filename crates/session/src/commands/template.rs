@@ -12,7 +12,7 @@ use atoll_model::{
     large_object_tables,
 };
 use atoll_ports::session::Execution;
-use atoll_query::row::TableCopier;
+use atoll_query::row::{self, Principal, RowPlan, TableCopier};
 use atoll_sql::syntax::tree::{Statement, UtilityOption};
 use std::sync::Arc;
 
@@ -103,7 +103,8 @@ async fn copy_rows(cx: &StatementContext, tables: &[TablePair], ids: CopiedIds) 
     let sources: Vec<RelationName> = tables.iter().map(|pair| pair.source.name.clone()).collect();
     data_steps::lock(cx, &sources).await?;
     cx.txn.set_reads_announced(false);
-    let copier = TableCopier::new(cx.run_context(), &cx.definitions(), cx.identity(), ids)?;
+    let plan = RowPlan::empty(&cx.definitions(), cx.identity())?;
+    let copier = TableCopier::new(cx.run_context(), row::authorize(&plan, Principal::Server)?, ids);
     for TablePair { source, target } in tables {
         cx.txn.set_copy_targets(vec![target.id]);
         let copied = copier.copy(source, target).await;

@@ -14,7 +14,7 @@ use atoll_model::{
 use atoll_ports::session::Notice;
 use atoll_ports::site::BranchOptions;
 use atoll_query::names::{PG_TEMP, SearchPath, split_identifiers};
-use atoll_query::row::BindOptions;
+use atoll_query::row::{self, BindOptions, Principal};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CreateTable, CreateView, ObjectKind, OnCommit, Persistence, QualifiedName, Statement};
 use std::time::Duration;
@@ -229,7 +229,7 @@ pub(crate) async fn before_commit(cx: &StatementContext) -> Result<()> {
             cx.txn.begin_statement().await?;
             let delete = build::delete(ddl::table_name(&catalog, name), None).into();
             let plan = cx.bind(&delete, BindOptions { is_internal: true, ..BindOptions::default() })?;
-            cx.execute(&plan, vec![]).await?;
+            cx.execute(row::authorize(&plan, Principal::Server)?, vec![]).await?;
         }
     }
     if dropped.is_empty() { Ok(()) } else { drop_objects(cx, &dropped).await }

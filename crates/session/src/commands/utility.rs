@@ -1,6 +1,6 @@
 //! The statements, other than queries and changes, that both clients and routines can run in a transaction.
 //!
-//! Invariant: the caller has checked the privileges of the statement's plan. Each command checks any others.
+//! Invariant: each command checks the privileges that it needs beyond those of the statement's plan.
 
 use super::event_triggers::{self, Command};
 use super::explain;
@@ -8,11 +8,10 @@ use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Error, Result, effort};
 use atoll_ports::session::Execution;
-use atoll_query::row::{self, RowPlan};
+use atoll_query::row::{self, AuthorizedPlan};
 use atoll_sql::syntax::tree::{CopyRelation, Dml, Statement, TableSource};
 use atoll_sql::types::Datum;
 use std::borrow::Cow;
-use std::sync::Arc;
 
 /// Returns the query or change that a statement runs, if any.
 pub(crate) fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
@@ -43,7 +42,7 @@ pub(crate) async fn run(
     cx: &StatementContext,
     statement: &Statement,
     text: &str,
-    plan: Option<&Arc<RowPlan>>,
+    plan: Option<AuthorizedPlan<'_>>,
     parameters: Vec<Datum>,
 ) -> Result<Execution> {
     if !event_triggers::exist(cx) {
@@ -60,7 +59,7 @@ async fn run_alone(
     cx: &StatementContext,
     statement: &Statement,
     text: &str,
-    plan: Option<&Arc<RowPlan>>,
+    plan: Option<AuthorizedPlan<'_>>,
     parameters: Vec<Datum>,
 ) -> Result<Execution> {
     let done = |tag| Ok(Execution::Done { tag, rows: None });

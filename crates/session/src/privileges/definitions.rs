@@ -4,16 +4,16 @@
 //! Invariant: all catalog commands of a DDL statement are checked before the first one is applied. The match on
 //! commands is exhaustive, so a new kind of command does not compile until it has a privilege rule here.
 
-use super::{
-    AuthorizationContext, check_administrator, check_relation, insufficient_privilege, permission_denied,
-    relation_kind, roles,
-};
+use super::{check_administrator, roles};
 use crate::ddl::{Binder, DdlStep, check_schema_create, endpoint_name};
 use atoll_model::{
     BLOBS_TABLE, BOOTSTRAP_ROLE, Catalog, CatalogCommand, Grant, GrantObject, NamedObject, NewColumn, NewForeignKey,
     NewFragmentation, NewTable, Privileges, RelationName, Result, SchemaId, Securable, TableChange,
 };
 use atoll_query::access::Identity;
+use atoll_query::authorization::{
+    AuthorizationContext, check_relation, insufficient_privilege, permission_denied, relation_kind,
+};
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, ObjectName, QualifiedName, Statement, TableElement};
 
 /// Checks privileges before a DDL statement is bound.

@@ -3,9 +3,9 @@
 //! Invariant: CREATEROLE never suffices to gain REPLICATION, BYPASSRLS, or the privileges of a superuser, a cluster
 //! administrator or a predefined role.
 
-use super::insufficient_privilege;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, RoleChange};
 use atoll_query::access::Identity;
+use atoll_query::authorization::insufficient_privilege;
 
 /// Rejects dropping or renaming the current user or the session user.
 pub(super) fn check_not_removing_own_role(command: &CatalogCommand, identity: &Identity) -> Result<()> {

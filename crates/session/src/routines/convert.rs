@@ -79,7 +79,7 @@ fn try_convert(frame: &mut Frame<'_>, source: &Typed, target: &Type) -> Option<R
     }
     frame.revalidate();
     let plan = frame.valid_plans.conversion(&source.ty, target)?;
-    frame.valid_plans.evaluate(plan, &frame.run, &|_| &source.value)
+    frame.valid_plans.evaluate(frame.cx.authorize(plan).ok()?, &frame.run, &|_| &source.value)
 }
 
 fn change_type<'a>(frame: &'a mut Frame<'_>, mut source: Typed, target: &'a Type) -> Recursion<'a, Result<Datum>> {
@@ -106,7 +106,8 @@ pub(super) async fn by_plan(frame: &mut Frame<'_>, source: Typed, target: &Type)
     frame.revalidate();
     let plan = conversion(frame, &source.ty, target)?;
     frame.valid_plans.add_conversion(&source.ty, target, &plan);
-    let result = frame.run_plan(&plan, &[source.value], None).await?;
+    let plan = frame.cx.authorize(&plan)?;
+    let result = frame.run_plan(plan, &[source.value], None).await?;
     Ok(result.rows.into_iter().flatten().next().unwrap_or_default())
 }
 

@@ -8,7 +8,8 @@ use crate::settings::Settings;
 use crate::settings::modes::READ_ONLY;
 use crate::statement::{PendingSettings, SessionView, StatementContext};
 use atoll_model::{Error, ErrorKind, Result, Routine, effort};
-use atoll_query::row::{self, NestedOptions, NestedResult, RowPlan, RunContext};
+use atoll_query::authorization::check_definer_current;
+use atoll_query::row::{self, AuthorizedPlan, NestedOptions, NestedResult, RunContext};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -134,7 +135,7 @@ impl<'a> Frame<'a> {
         let mut settings = Settings::clone(self.cx.settings());
         if routine.security_definer {
             let auth = self.cx.authorization();
-            crate::privileges::check_definer_current(&auth, &self.cx.identity().current_user, routine.id)?;
+            check_definer_current(&auth, &self.cx.identity().current_user, routine.id)?;
             let owner = auth.catalog_for(routine.id).security().owner_of(routine.id);
             settings.act_as(owner, auth.current().roles().is_superuser(owner));
         }
@@ -169,10 +170,10 @@ impl<'a> Frame<'a> {
         Ok(())
     }
 
-    /// Runs a plan whose privileges have been checked.
+    /// Runs a query or a change.
     pub async fn run_plan(
         &mut self,
-        plan: &RowPlan,
+        plan: AuthorizedPlan<'_>,
         parameters: &[Datum],
         max_rows: Option<usize>,
     ) -> Result<NestedResult> {

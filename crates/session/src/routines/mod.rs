@@ -26,8 +26,9 @@ use crate::statement::{RoutineRunner, SessionView, StatementContext};
 use atoll_model::{Error, ErrorKind, RelationId, Result, RoutineBody, RoutineKind, RoutineVolatility, TypeRef};
 use atoll_ports::session::Execution;
 use atoll_query::access::{InlineFunction, TriggerCall};
+use atoll_query::authorization;
 use atoll_query::routines::{self, Code};
-use atoll_query::row::RowPlan;
+use atoll_query::row::AuthorizedPlan;
 use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
 use atoll_query::system::functions::routines as built_in;
 use atoll_sql::algebra::Routine;
@@ -119,7 +120,7 @@ enum Caller<'a> {
 /// Runs a client's CALL, whose plan computes the arguments.
 pub(crate) async fn call(
     cx: &StatementContext,
-    plan: &RowPlan,
+    plan: AuthorizedPlan<'_>,
     parameters: &[Datum],
     control: Option<&dyn TransactionControl>,
 ) -> Result<Execution> {
@@ -209,7 +210,7 @@ fn invoke<'a>(
 fn check_execute(cx: &StatementContext, routine: &atoll_model::Routine) -> Result<()> {
     let auth = cx.authorization();
     cx.view.session.roles.check(auth.current().roles(), cx.settings())?;
-    crate::privileges::check_execute(&auth, &cx.identity().current_user, routine)
+    authorization::check_execute(&auth, &cx.identity().current_user, routine)
 }
 
 fn cached(

@@ -41,11 +41,11 @@ pub(super) fn inline(frame: &Frame<'_>, routine: &Routine, body: &Body<'_>) -> O
         collations,
         row_ids: RowIds::None,
     };
-    let (cached, _) = statements::prepare(frame, &source).ok()?;
+    let cached = statements::cached_plan(frame, &source).ok()?;
     if cached.columns.as_ref()?.fields.first()?.ty != routine.result {
         return None;
     }
-    let evaluate = row::inline_scalar(&cached.plan, &frame.run)?;
+    let evaluate = row::inline_scalar(frame.cx.authorize(&cached.plan).ok()?, &frame.run)?;
     let place = format!("SQL function \"{}\" statement 1", routine.name);
     Some(Box::new(move |arguments: &[Datum]| {
         evaluate(arguments).map_err(|error| error.within(place.clone()).without_position())

@@ -15,7 +15,7 @@ use atoll_model::{Error, ErrorKind, Result, Value, effort};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_query::access::{SessionAccess, check_reads_setting};
-use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
+use atoll_query::row::{self, AuthorizedPlan, BindOptions, NestedResult, RowPlan, RowTracker};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
@@ -107,8 +107,8 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
     }
     let mut attempts = 0;
     loop {
-        let (cached, parameters) = prepare(frame, source)?;
-        let plan = &cached.plan;
+        let cached = cached_plan(frame, source)?;
+        let (plan, parameters) = prepare(frame, source, &cached.plan)?;
         if !frame.is_volatile && (plan.writes() || plan.locks_rows) {
             let command = format!("{:?}", plan.algebra.command).to_uppercase();
             return Err(non_volatile(if plan.writes() { &command } else { "SELECT FOR UPDATE" }));
@@ -124,7 +124,7 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
         let can_restart = || frame.is_volatile && frame.cx.txn.options().isolation == Isolation::ReadCommitted;
         match result {
             Ok(NestedResult { count, mut rows }) => {
-                let tracker = frame.run.nesting.trackers.track(plan, &mut rows)?;
+                let tracker = frame.run.nesting.trackers.track(&plan, &mut rows)?;
                 return Ok(Output { columns: cached.columns.clone(), rows, count, procedure: None, tracker });
             }
             Err(error) if error.is_before_any_effect() && attempts < MAX_ATTEMPTS && can_restart() => attempts += 1,
@@ -144,8 +144,9 @@ pub(super) async fn try_postpone(
     if !is_insert || !frame.is_volatile || !frame.may_postpone_inserts || frame.cx.settings().has_become_read_only() {
         return Ok(false);
     }
-    let (cached, parameters) = prepare(frame, source)?;
-    row::postpone_insert(&cached.plan, &frame.run, &parameters, context).await
+    let cached = cached_plan(frame, source)?;
+    let (plan, parameters) = prepare(frame, source, &cached.plan)?;
+    row::postpone_insert(plan, &frame.run, &parameters, context).await
 }
 
 /// Runs a statement that is, or contains, the EXECUTE of a prepared statement of the session.
@@ -159,10 +160,9 @@ fn run_prepared<'a>(
         frame.cx.txn.require_own_node()?;
         let prepared = frame.cx.view.session.statements.lock().source(&execute.name)?;
         execute::check(execute, &prepared.statement, prepared.parameters.len())?;
-        let plan = bind_arguments(frame, outer, execute, &prepared.parameters)?;
-        let variables: Vec<Datum> =
-            plan.algebra.variables.iter().map(|own| value_of(own, outer.values).clone()).collect();
-        let arguments = frame.run_plan(&plan, &variables, None).await?.rows.pop().unwrap_or_default();
+        let plan = Arc::new(bind_arguments(frame, outer, execute, &prepared.parameters)?);
+        let (plan, variables) = prepare(frame, outer, &plan)?;
+        let arguments = frame.run_plan(plan, &variables, None).await?.rows.pop().unwrap_or_default();
         let values: Vec<Typed> = arguments
             .into_iter()
             .zip(&prepared.parameters)
@@ -201,7 +201,7 @@ pub(super) fn try_evaluate(frame: &mut Frame<'_>, id: usize, source: &Source<'_>
         let cached = cached_plan(frame, source)?;
         frame.valid_plans.add_expression(id, cached);
     }
-    let Some((plan, ty)) = frame.valid_plans.expression(id).and_then(single_column) else { return Ok(None) };
+    let Some((plan, ty)) = single_column(frame, id) else { return Ok(None) };
     Ok(evaluate(frame, plan, source.values).transpose()?.map(|value| Typed::new(value, ty.clone())))
 }
 
@@ -223,30 +223,34 @@ pub(super) fn try_assignment(
     frame.revalidate();
     let plan = plan_of_type(frame, id, values, ty)?;
     effort::add_steps(1);
-    let variables = plan.algebra.variables.as_slice();
-    let evaluator = frame.valid_plans.evaluator(plan, &frame.run);
+    let variables = plan.as_arc().algebra.variables.as_slice();
+    let evaluator = frame.valid_plans.evaluator(&plan, &frame.run);
     evaluator.assignment(plan, target, &|index| value_of(&variables[index], values))
 }
 
 /// Returns the plan of an expression, if it is valid and has type `ty`.
 #[inline]
-fn plan_of_type<'f>(frame: &'f Frame<'_>, id: usize, values: &[Typed], ty: &Type) -> Option<&'f RowPlan> {
-    let (plan, actual) = single_column(frame.valid_plans.expression(id)?)?;
-    (actual == ty && has_types_of(plan, values)).then_some(plan)
+fn plan_of_type<'f>(frame: &'f Frame<'_>, id: usize, values: &[Typed], ty: &Type) -> Option<AuthorizedPlan<'f>> {
+    let (plan, actual) = single_column(frame, id)?;
+    (actual == ty && has_types_of(&plan, values)).then_some(plan)
 }
 
-/// Returns a plan that has one column and needs no privilege, with the type of that column.
+/// Returns the plan of an expression if it has one column and uses no table, with the type of that column.
 #[inline]
-fn single_column(cached: &CachedPlan) -> Option<(&RowPlan, &Type)> {
+fn single_column<'f>(frame: &'f Frame<'_>, id: usize) -> Option<(AuthorizedPlan<'f>, &'f Type)> {
+    let cached = frame.valid_plans.expression(id)?;
     let [column] = cached.columns.as_ref()?.fields.as_slice() else { return None };
-    // Privileges are checked for each run, even on a table whose scan the plan has lost.
-    cached.plan.accesses().is_empty().then_some((&*cached.plan, &column.ty))
+    // `run` checks such a plan, and reports an error.
+    if !cached.plan.accesses().is_empty() {
+        return None;
+    }
+    Some((frame.cx.authorize(&cached.plan).ok()?, &column.ty))
 }
 
 #[inline]
-fn evaluate(frame: &Frame<'_>, plan: &RowPlan, values: &[Typed]) -> Option<Result<Datum>> {
+fn evaluate(frame: &Frame<'_>, plan: AuthorizedPlan<'_>, values: &[Typed]) -> Option<Result<Datum>> {
     effort::add_steps(1);
-    let variables = plan.algebra.variables.as_slice();
+    let variables = plan.as_arc().algebra.variables.as_slice();
     frame.valid_plans.evaluate(plan, &frame.run, &|index| value_of(&variables[index], values))
 }
 
@@ -270,21 +274,19 @@ fn top_level_only(command: &str) -> Error {
     Error::new(ErrorKind::ActiveTransaction, format!("{command} cannot be executed from a function"))
 }
 
-/// Returns the authorized plan of a statement, and the values of its parameters.
-pub(super) fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, Vec<Datum>)> {
-    let cx = &frame.cx;
-    let cached = cached_plan(frame, source)?;
-    if !cached.plan.accesses().is_empty() {
-        let role = &cx.identity().current_user;
-        cached.privilege_check.check(&cx.authorization(), role, || cx.authorize(&cached.plan))?;
-    }
-    let parameters =
-        cached.plan.algebra.variables.iter().map(|variable| value_of(variable, source.values).clone()).collect();
-    Ok((cached, parameters))
+/// Authorizes a statement's plan, and returns it with the values of its parameters.
+fn prepare<'p>(
+    frame: &Frame<'_>,
+    source: &Source<'_>,
+    plan: &'p Arc<RowPlan>,
+) -> Result<(AuthorizedPlan<'p>, Vec<Datum>)> {
+    let plan = frame.cx.authorize(plan)?;
+    let parameters = plan.algebra.variables.iter().map(|variable| value_of(variable, source.values).clone()).collect();
+    Ok((plan, parameters))
 }
 
 /// Returns the plan of a statement, which it binds unless the last one is still valid.
-fn cached_plan(frame: &Frame<'_>, source: &Source<'_>) -> Result<Arc<CachedPlan>> {
+pub(super) fn cached_plan(frame: &Frame<'_>, source: &Source<'_>) -> Result<Arc<CachedPlan>> {
     let cx = &frame.cx;
     let is_valid =
         |plan: &RowPlan| plan.is_valid_for(&cx.catalog(), cx.identity()) && has_types_of(plan, source.values);
@@ -318,7 +320,7 @@ fn bind(frame: &Frame<'_>, source: &Source<'_>) -> Result<RowPlan> {
 }
 
 /// Runs a procedure with the arguments that `plan` computes.
-pub(super) async fn call(frame: &mut Frame<'_>, plan: &RowPlan, parameters: &[Datum]) -> Result<Output> {
+pub(super) async fn call(frame: &mut Frame<'_>, plan: AuthorizedPlan<'_>, parameters: &[Datum]) -> Result<Output> {
     let procedure = plan.algebra.procedure.clone().ok_or_else(|| Error::internal("CALL has no procedure"))?;
     let arguments = frame.run_plan(plan, parameters, None).await?.rows.pop().unwrap_or_default();
     let caller = frame.control.map_or(Caller::Statement, Caller::NonAtomic);
@@ -346,8 +348,9 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
     match statement {
         _ if !frame.is_volatile => return Err(non_volatile(&command())),
         S::Call(_) => {
-            let (cached, parameters) = prepare(frame, source)?;
-            return call(frame, &cached.plan, &parameters).await;
+            let cached = cached_plan(frame, source)?;
+            let (plan, parameters) = prepare(frame, source, &cached.plan)?;
+            return call(frame, plan, &parameters).await;
         }
         S::Do { language, code } => {
             run_block(&cx, language.as_deref(), code, frame.control).await?;
@@ -410,8 +413,8 @@ async fn run_command(frame: &Frame<'_>, source: &Source<'_>) -> Result<Output> {
     frame.run.nesting.begin_utility(&frame.run).await?;
     let is_restricted = frame.cx.settings().has_become_read_only();
     let _read_only = if is_restricted { ReadOnlyGuard::enter(&frame.run).await? } else { None };
-    let (cached, parameters) = utility::dml_of(source.statement)?.map(|_| prepare(frame, source)).transpose()?.unzip();
-    let plan = cached.as_ref().map(|cached| &cached.plan);
+    let cached = utility::dml_of(source.statement)?.map(|_| cached_plan(frame, source)).transpose()?;
+    let (plan, parameters) = cached.as_ref().map(|cached| prepare(frame, source, &cached.plan)).transpose()?.unzip();
     Ok(match utility::run(&frame.cx, source.statement, source.text, plan, parameters.unwrap_or_default()).await? {
         Execution::Rows { rows, .. } => {
             let line = |value| if let Value::Text(line) = value { Some(line) } else { None };

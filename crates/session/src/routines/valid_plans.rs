@@ -5,7 +5,7 @@
 
 use crate::statement::routines::CachedPlan;
 use atoll_model::{Catalog, Result};
-use atoll_query::row::{RowPlan, RunContext, ScalarEvaluator};
+use atoll_query::row::{AuthorizedPlan, RowPlan, RunContext, ScalarEvaluator};
 use atoll_sql::types::{Datum, Type};
 use std::sync::{Arc, OnceLock};
 
@@ -46,8 +46,8 @@ impl ValidPlans {
         self.expressions[id] = Some(cached);
     }
 
-    pub fn conversion(&self, source: &Type, target: &Type) -> Option<&RowPlan> {
-        self.conversions.iter().find(|own| own.source == *source && own.target == *target).map(|own| &*own.plan)
+    pub fn conversion(&self, source: &Type, target: &Type) -> Option<&Arc<RowPlan>> {
+        self.conversions.iter().find(|own| own.source == *source && own.target == *target).map(|own| &own.plan)
     }
 
     pub fn add_conversion(&mut self, source: &Type, target: &Type, plan: &Arc<RowPlan>) {
@@ -59,11 +59,11 @@ impl ValidPlans {
     /// Returns the value of one of the plans, or `None` if it is more than one expression that does not wait.
     pub fn evaluate<'v>(
         &self,
-        plan: &RowPlan,
+        plan: AuthorizedPlan<'_>,
         run: &RunContext,
         parameter: &dyn Fn(usize) -> &'v Datum,
     ) -> Option<Result<Datum>> {
-        self.evaluator(plan, run).evaluate(plan, parameter)
+        self.evaluator(&plan, run).evaluate(plan, parameter)
     }
 
     /// Returns the evaluator of all the plans, given any of them.

@@ -54,9 +54,9 @@ impl ConsumerStatement {
     /// Runs the statement for `events`, which are rows of `topic`. The caller has begun the statement.
     pub(crate) async fn run(&self, cx: &StatementContext, topic: &Arc<Table>, events: Arc<[Row]>) -> Result<()> {
         let bound = self.bind(cx, topic)?;
-        cx.authorize(&bound.plan)?;
+        let plan = cx.authorize(&bound.plan)?;
         let started_at = Instant::now();
-        let result = row::run(&bound.plan, RunContext { input: Some(events), ..cx.run_context() }, vec![]).await;
+        let result = row::run(plan, RunContext { input: Some(events), ..cx.run_context() }, vec![]).await;
         let run = StatementRun {
             slot: &bound.stats,
             sql: &self.text,

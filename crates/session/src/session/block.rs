@@ -4,7 +4,6 @@
 
 use super::timer::TransactionTimer;
 use super::transaction::{self, CurrentTransaction};
-use crate::privileges::AuthorizationContext;
 use crate::routines::Routines;
 use crate::services::idempotency::Transactions;
 use crate::settings::Settings;
@@ -17,6 +16,7 @@ use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::session::{Notice, Prepared};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::access::Identity;
+use atoll_query::authorization::AuthorizationContext;
 use atoll_query::broker::OutgoingEvents;
 use atoll_sql::syntax::tree::{Statement, TransactionControl};
 use std::pin::pin;

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a bound statement can be shared by sessions, so it holds no session state.
 
-use crate::privileges::PrivilegeCheckCache;
 use crate::shared::forecast::Forecast;
 use crate::stats::StatsSlot;
 use atoll_model::{Catalog, Error, Result, SiteId, SqlType, Value};
@@ -58,7 +57,6 @@ pub(super) struct Bound {
     pub(super) plan: Option<Arc<RowPlan>>,
     /// The identity that the statement was bound for.
     pub(super) identity: Identity,
-    pub(super) privilege_check: PrivilegeCheckCache,
     pub(super) stats: StatsSlot,
     pub(super) cache_policy: OnceLock<Option<CachePolicy>>,
     /// Where a query or a change without routines can run.
@@ -81,7 +79,6 @@ impl Bound {
             syntax,
             plan,
             identity,
-            privilege_check: PrivilegeCheckCache::default(),
             stats: StatsSlot::default(),
             cache_policy: OnceLock::new(),
             forecast: OnceLock::new(),

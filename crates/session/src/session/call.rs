@@ -10,6 +10,7 @@ use crate::routines::{self, TransactionControl};
 use crate::statement::StatementContext;
 use atoll_model::{Error, Result};
 use atoll_ports::session::Execution;
+use atoll_query::row::AuthorizedPlan;
 use atoll_sql::syntax::tree::Statement;
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
@@ -45,11 +46,12 @@ pub(super) async fn run(
     block: &mut TransactionBlock,
     cursors: &mut Cursors,
     portal: Portal<'_>,
+    plan: Option<AuthorizedPlan<'_>>,
     is_first: bool,
 ) -> Result<Execution> {
     let control = (is_first && !block.is_open()).then_some(Control(Mutex::new((block, cursors))));
     let control = control.as_ref().map(|control| control as &dyn TransactionControl);
-    match (&portal.bound.syntax.statement, &portal.bound.plan) {
+    match (&portal.bound.syntax.statement, plan) {
         (Statement::Do { language, code }, _) => {
             routines::run_block(cx, language.as_deref(), code, control).await?;
             Ok(Execution::Done { tag: "DO", rows: None })

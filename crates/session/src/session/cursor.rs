@@ -11,7 +11,7 @@ use crate::statement::{SessionState, StatementContext};
 use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Result, Row, Value, Zone, clock};
 use atoll_ports::session::{Execution, ResultColumn};
-use atoll_query::row::{self, LockingCursor, RowPlan, RunContext};
+use atoll_query::row::{self, AuthorizedPlan, LockingCursor, RunContext};
 use atoll_sql::syntax::tree::{DeclareCursor, FetchDirection};
 use atoll_sql::types::Datum;
 use parking_lot::MutexGuard;
@@ -50,7 +50,7 @@ impl Cursors {
         cx: &StatementContext,
         declare: &DeclareCursor,
         sql: &Arc<str>,
-        plan: &Arc<RowPlan>,
+        plan: AuthorizedPlan<'_>,
         parameters: Vec<Datum>,
         reads_all: bool,
     ) -> Result<()> {
@@ -85,7 +85,7 @@ impl Cursors {
         if reads_all {
             rows.materialize().await?;
         }
-        let cursor = Cursor::Declared(Box::new(DeclaredRows::new(plan.clone(), rows, locking)));
+        let cursor = Cursor::Declared(Box::new(DeclaredRows::new(plan.as_arc().clone(), rows, locking)));
         let can_scroll = scroll != Some(false);
         let declaration = Declaration { sql: sql.clone(), time: clock::now(), binary, can_scroll, hold };
         self.lock().open(Some(name.as_str()), cursor, Some(declaration), cx.view.savepoints).map(drop)

@@ -1,7 +1,6 @@
 //! Runs the [shipped calls](atoll_ports::calls) of other nodes' sessions.
 //!
-//! Invariant: the session's node has authorized the statement with the same catalog and identity. The statements of
-//! its routines are authorized here.
+//! Invariant: the statement is bound and authorized with the catalog and the identity that the session's node has used.
 
 use super::shipping::{MAX_CALL_BYTES, has_local_state};
 use crate::routines::{self, Routines};
@@ -74,7 +73,7 @@ impl CallHost {
         .await;
         pacing::record_statement(started_at.elapsed());
         let draws = std::mem::take(&mut *cx.view.session.draws.lock());
-        (answer(&cx.view.session, result), draws)
+        (result.transpose().and_then(|result| answer(&cx.view.session, result)), draws)
     }
 
     /// Implements [`Database::is_short_call`](atoll_ports::session::Database::is_short_call).
@@ -127,7 +126,6 @@ fn prepare(cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
     }
     let options = BindOptions { text: &call.sql, declared_types, ..BindOptions::default() };
     let plan = match syntax::parse(&sql).ok()?.pop()?.statement {
-        // The session has inlined the same functions, and has checked the privileges on them.
         Statement::Dml(dml) => {
             RowPlan::bind(&dml, &cx.definitions(), cx.identity(), BindOptions { inlines_functions: true, ..options })
         }
@@ -143,14 +141,17 @@ fn prepare(cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
     Some(Runnable::Plan(plan))
 }
 
-async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatement) -> Result<Execution> {
+/// Returns `None` to decline the call.
+async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatement) -> Result<Option<Execution>> {
     match runnable {
         Runnable::Plan(plan) => {
+            // The session's node has passed the same check, and decides again if the catalog has changed since.
+            let Ok(plan) = cx.authorize(plan) else { return Ok(None) };
             let parameters = plan.parameters(&call.values, &call.types, call.transaction_start)?;
             if plan.algebra.procedure.is_some() {
-                routines::call(cx, plan, &parameters, None).await
+                routines::call(cx, plan, &parameters, None).await.map(Some)
             } else {
-                cx.execute(plan, parameters).await
+                cx.execute(plan, parameters).await.map(Some)
             }
         }
         Runnable::Block(statement) => {
@@ -158,7 +159,7 @@ async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatemen
                 return Err(Error::internal("unexpected statement in a shipped call"));
             };
             routines::run_block(cx, language.as_deref(), code, None).await?;
-            Ok(Execution::Done { tag: "DO", rows: None })
+            Ok(Some(Execution::Done { tag: "DO", rows: None }))
         }
     }
 }

@@ -32,7 +32,6 @@ mod utility;
 pub(crate) use guest::CallHost;
 pub(crate) use parse::generated;
 
-use crate::privileges::SuperuserCache;
 use crate::services::{blobs, idempotency};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
@@ -50,6 +49,7 @@ use atoll_ports::session::{
     Session, StoredResponse, TransactionStatus, Usage,
 };
 use atoll_ports::site::ReadConsistency;
+use atoll_query::authorization::SuperuserCache;
 use atoll_query::row::RowPlan;
 use atoll_sql::syntax::redact_error;
 use block::{Replay, TransactionBlock};

@@ -14,14 +14,14 @@ use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::{caching, call, control, shipping, utility};
 use crate::commands::{concurrent, large_load, row_versions};
-use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
 use crate::statement::{StatementContext, cancelled_error, execute};
 use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::{OnlyStatement, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
-use atoll_query::row::{self, PointContext, RowPlan};
+use atoll_query::authorization::SuperuserCache;
+use atoll_query::row::{self, AuthorizedPlan, PointContext, Principal, RowPlan};
 use atoll_sql::syntax::tree::{Execute, Statement};
 use atoll_sql::types::{self, Datum};
 use futures::{StreamExt, stream};
@@ -102,7 +102,7 @@ impl Runner<'_> {
         let txn = self.block.transaction()?;
         let cx = self.context(&txn);
         let parameters = self.parameters(portal, arguments)?;
-        cx.authorize(arguments)?;
+        let arguments = self.authorize(arguments, txn.catalog())?;
         let rows = cx.rows(arguments, &parameters).await?;
         let settings = types::Settings::with_zone(&Zone::UTC);
         let as_text = |value: &Datum| {
@@ -204,8 +204,8 @@ impl Runner<'_> {
                 return Ok(None);
             }
         }
-        self.authorize(portal.bound, catalog)?;
-        if let Some(plan) = &portal.bound.plan
+        let plan = portal.bound.plan.as_ref().map(|plan| self.authorize(plan, catalog)).transpose()?;
+        if let Some(plan) = plan
             && plan.lock_for_reading(&**txn).await?
         {
             return Ok(None);
@@ -214,9 +214,9 @@ impl Runner<'_> {
             && self.block.is_clustered
             && let Some(destination) = shipping::choose(self.block, &**txn, portal, is_first)
         {
-            return Box::pin(shipping::run(self.block, &**txn, portal, destination)).await;
+            return Box::pin(shipping::run(self.block, &**txn, portal, plan, destination)).await;
         }
-        self.run_locally(txn, portal, is_first).await.map(Some)
+        self.run_locally(txn, portal, plan, is_first).await.map(Some)
     }
 
     /// Makes the next table whose `xmin` a statement reads store that column. Returns false if all of them do.
@@ -228,8 +228,8 @@ impl Runner<'_> {
     ) -> Result<bool> {
         let Some(plan) = &portal.bound.plan else { return Ok(false) };
         let Some(table) = plan.table_without_versions(&**txn) else { return Ok(false) };
+        self.authorize(plan, txn.catalog())?;
         let cx = self.context(txn);
-        cx.authorize(plan)?;
         if is_first {
             Box::pin(row_versions::add_separately(&cx, table.id, txn.options().lock_timeout)).await?;
             self.block.current.rollback();
@@ -243,16 +243,17 @@ impl Runner<'_> {
         &mut self,
         txn: &Arc<dyn Transaction>,
         portal: Portal<'_>,
+        plan: Option<AuthorizedPlan<'_>>,
         is_first: bool,
     ) -> Result<Execution> {
-        let Some(plan) = portal.bound.dml_plan() else {
+        let Some(plan) = plan.filter(|_| portal.bound.syntax.is_dml()) else {
             // EXPLAIN reads only for its plan, which declares that itself. A timestamp would add to its round trips.
             if !matches!(portal.bound.syntax.statement, Statement::Explain { .. }) {
                 txn.set_reads_announced(false);
             }
             let cx = self.context(txn);
             if matches!(portal.bound.syntax.statement, Statement::Call(_) | Statement::Do { .. }) {
-                return Box::pin(call::run(&cx, self.block, self.cursors, portal, is_first)).await;
+                return Box::pin(call::run(&cx, self.block, self.cursors, portal, plan, is_first)).await;
             }
             let syntax = &portal.bound.syntax;
             let is_alone = is_first && !self.block.is_open() && !txn.options().read_only;
@@ -261,18 +262,18 @@ impl Runner<'_> {
                 self.block.current.rollback();
                 return Box::pin(concurrent::run(&cx, &syntax.statement, &syntax.text)).await;
             }
-            return Box::pin(utility::run(&cx, self.block, self.cursors, portal)).await;
+            return Box::pin(utility::run(&cx, self.block, self.cursors, portal, plan)).await;
         };
         if is_first
             && self.block.is_clustered
-            && let Some(table) = large_load::table_to_spread(plan, &**txn, &*self.block.shared().cluster)
+            && let Some(table) = large_load::table_to_spread(&plan, &**txn, &*self.block.shared().cluster)
         {
             self.block.shared().cluster.splitter().spread_before_load(table).await;
         }
         if plan.locks_rows {
             Box::pin(plan.lock_tables_of_locking_clauses(&**txn)).await?;
         }
-        if let Some(lookup) = caching::lookup(self.block, &**txn, portal, plan)? {
+        if let Some(lookup) = caching::lookup(self.block, &**txn, portal, &plan)? {
             return Box::pin(self.run_cached(txn, portal, plan, lookup)).await;
         }
         self.run_plan(txn, portal, plan).await
@@ -282,11 +283,11 @@ impl Runner<'_> {
         &mut self,
         txn: &Arc<dyn Transaction>,
         portal: Portal<'_>,
-        plan: &Arc<RowPlan>,
+        plan: AuthorizedPlan<'_>,
         lookup: CacheLookup,
     ) -> Result<Execution> {
         plan.declare_reads(&**txn, false);
-        if let Some(cached) = self.block.shared().result_cache.find(&lookup, &**txn, &plan.columns).await? {
+        if let Some(cached) = self.block.shared().result_cache.find(&lookup, &**txn, plan).await? {
             return Ok(cached);
         }
         let execution = self.run_plan(txn, portal, plan).await?;
@@ -297,9 +298,9 @@ impl Runner<'_> {
         &mut self,
         txn: &Arc<dyn Transaction>,
         portal: Portal<'_>,
-        plan: &Arc<RowPlan>,
+        plan: AuthorizedPlan<'_>,
     ) -> Result<Execution> {
-        let parameters = self.parameters(portal, plan)?;
+        let parameters = self.parameters(portal, &plan)?;
         if plan.is_point() && !(plan.writes() && self.block.state.nesting.records_writes()) {
             let point = PointContext {
                 txn: &**txn,
@@ -316,15 +317,11 @@ impl Runner<'_> {
     }
 
     /// Checks that the session's role may run a statement's plan. Other privileges are checked by each command.
-    fn authorize(&mut self, bound: &Bound, catalog: Arc<Catalog>) -> Result<()> {
-        let Some(plan) = &bound.plan else { return Ok(()) };
-        let auth = self.block.authorization(catalog).with_isolation(self.block.options().isolation);
-        self.block.check_roles(auth.current())?;
+    fn authorize<'p>(&mut self, plan: &'p Arc<RowPlan>, catalog: Arc<Catalog>) -> Result<AuthorizedPlan<'p>> {
+        let context = &self.block.authorization(catalog).with_isolation(self.block.options().isolation);
+        self.block.check_roles(context.current())?;
         let role = &self.block.identity().current_user;
-        if self.superuser_cache.skips_checks(&auth, role) {
-            return Ok(());
-        }
-        bound.privilege_check.check(&auth, role, || privileges::check_plan(plan, &auth, role))
+        row::authorize(plan, Principal::Client { role, context, superuser_cache: self.superuser_cache })
     }
 
     fn parameters(&self, portal: Portal<'_>, plan: &RowPlan) -> Result<Vec<Datum>> {

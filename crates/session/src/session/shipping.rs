@@ -17,7 +17,7 @@ use atoll_ports::calls::{CallAnswer, CallCommit, CallNotice, CallOutcome, CallOu
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
 use atoll_ports::site::Isolation;
-use atoll_query::row::{self, RowPlan};
+use atoll_query::row::{self, AuthorizedPlan, RowPlan};
 use atoll_sql::syntax::tree::Statement;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -178,10 +178,10 @@ pub(super) async fn run(
     block: &TransactionBlock,
     txn: &dyn Transaction,
     portal: Portal<'_>,
+    plan: Option<AuthorizedPlan<'_>>,
     Destination { group, forecast, commit, is_relayed }: Destination,
 ) -> Result<Option<Execution>> {
     let state = &block.state;
-    let plan = portal.bound.plan.as_ref();
     let statement = CallStatement {
         sql: portal.prepared.sql.to_string(),
         declared_types: plan.map(|plan| plan.declared_types.clone()).unwrap_or_default(),

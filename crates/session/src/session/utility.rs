@@ -1,6 +1,6 @@
 //! Runs the statements, other than queries and changes, that need a transaction.
 //!
-//! Invariant: the caller has checked the privileges of the statement's plan. Each command checks any others.
+//! Invariant: each command checks the privileges that it needs beyond those of the statement's plan.
 
 use super::block::TransactionBlock;
 use super::bound::Portal;
@@ -10,6 +10,7 @@ use crate::commands;
 use crate::statement::StatementContext;
 use atoll_model::Result;
 use atoll_ports::session::Execution;
+use atoll_query::row::AuthorizedPlan;
 use atoll_sql::syntax::tree::Statement;
 
 pub(super) async fn run(
@@ -17,9 +18,9 @@ pub(super) async fn run(
     block: &TransactionBlock,
     cursors: &mut Cursors,
     portal: Portal<'_>,
+    plan: Option<AuthorizedPlan<'_>>,
 ) -> Result<Execution> {
     let syntax = &portal.bound.syntax;
-    let plan = portal.bound.plan.as_ref();
     let parameters = plan.map(|plan| plan.parameters(portal.values, portal.types, cx.view.transaction_start));
     let parameters = parameters.transpose()?.unwrap_or_default();
     let done = |tag| Ok(Execution::Done { tag, rows: None });
@@ -33,7 +34,7 @@ pub(super) async fn run(
             cursors.declare(cx, declare, &portal.prepared.sql, plan, parameters, reads_all).await?;
             done("DECLARE CURSOR")
         }
-        (Statement::Copy(copy), _) => commands::copy::run(cx, copy, plan.cloned().zip(Some(parameters))).await,
+        (Statement::Copy(copy), _) => commands::copy::run(cx, copy, plan.zip(Some(parameters))).await,
         (Statement::Subscription(name, action), _) => {
             let is_in_block = block.is_open();
             Box::pin(commands::subscription::run(cx, name, action, is_in_block)).await

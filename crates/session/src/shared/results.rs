@@ -9,9 +9,10 @@ use arrow_array::RecordBatch;
 use atoll_model::{CatalogVersion, Result, Roles, Row, Value, clock};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::services::CacheServer;
-use atoll_ports::session::{Execution, ResultColumn};
+use atoll_ports::session::Execution;
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
+use atoll_query::row::AuthorizedPlan;
 use atoll_query::rows::number;
 use atoll_sql::syntax::redact;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -104,7 +105,7 @@ impl ResultCache {
         &self,
         lookup: &CacheLookup,
         txn: &dyn Transaction,
-        columns: &Arc<[ResultColumn]>,
+        plan: AuthorizedPlan<'_>,
     ) -> Result<Option<Execution>> {
         txn.start_recording_reads();
         let candidate = match &lookup.server {
@@ -124,7 +125,7 @@ impl ResultCache {
         {
             self.hits.fetch_add(1, Ordering::Relaxed);
             counter!("atoll_cache_hits_total").increment(1);
-            let columns = columns.clone();
+            let columns = plan.columns.clone();
             return Ok(Some(match &result.rows {
                 CachedRows::Batches(schema, batches) => {
                     let schema = schema.clone();

@@ -7,7 +7,6 @@ use super::locate::locate;
 use super::view::SessionView;
 use super::{StatementContext, current_row};
 use crate::ddl::{self, Binder};
-use crate::privileges::AuthorizationContext;
 use crate::settings::modes::READ_ONLY;
 use crate::{batch_plan, privileges, settings};
 use atoll_model::{
@@ -25,6 +24,7 @@ use atoll_query::access::{
     AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
     ShortAddresses, SlotAccess, StatementTotals, Totals, TriggerCall,
 };
+use atoll_query::authorization::{self, AuthorizationContext};
 use atoll_query::interrupt::Interrupt;
 use atoll_query::names::SearchPath;
 use atoll_query::system::auxiliaries;
@@ -303,7 +303,7 @@ impl SessionAccess for SessionView {
                 .filter(|table| self.sees_database_of(&self.authorization_context(), table.id))
                 .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
             // The result reveals whether the row exists, so SELECT is required.
-            privileges::check_relation(&self.authorization_context(), self.role(), &table.name, Privileges::SELECT)?;
+            authorization::check_relation(&self.authorization_context(), self.role(), &table.name, Privileges::SELECT)?;
             if !self.may_select(table.id) {
                 return Err(Error::unsupported("atoll.locate is not supported with row-level security"));
             }
@@ -515,6 +515,6 @@ impl SessionView {
     }
 
     fn check_sequence_privilege(&self, sequence: &Sequence, any_of: Privileges) -> Result<()> {
-        privileges::check_sequence_access(&self.authorization_context(), self.role(), sequence, any_of)
+        authorization::check_sequence_access(&self.authorization_context(), self.role(), sequence, any_of)
     }
 }

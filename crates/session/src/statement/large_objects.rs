@@ -1,7 +1,8 @@
 //! Reads and writes the [tables of large objects](atoll_model::large_object_tables) in the session's transaction.
 //!
 //! Invariants:
-//! - The statements are not authorized, so they use no user-defined code. Callers check the object's privileges.
+//! - The statements run on behalf of the server, so they use no user-defined code. Callers check the object's
+//!   privileges.
 //! - A writer locks the object's row first, and gives the changed contents a new version.
 //! - No page has bytes beyond the object's size. Missing bytes within the size are zero.
 
@@ -12,7 +13,7 @@ use atoll_model::{
 };
 use atoll_ports::session::ParameterType;
 use atoll_ports::site::{BranchOptions, Isolation};
-use atoll_query::row::{self, BindOptions, NestedOptions, RowPlan, RunContext};
+use atoll_query::row::{self, BindOptions, NestedOptions, Principal, RowPlan, RunContext};
 use atoll_sql::syntax::{self, tree::Statement};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
@@ -126,7 +127,7 @@ impl<'a> LargeObjectStore<'a> {
     pub(super) async fn query(self, sql: &'static str, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
         let Some(plan) = self.plan(sql, parameters)? else { return Ok(Vec::new()) };
         self.cx.txn.set_reads_announced(false);
-        self.cx.rows(&plan, parameters).await
+        self.cx.rows(row::authorize(&plan, Principal::Server)?, parameters).await
     }
 
     /// Runs a statement as a volatile function does. Without the tables, it does nothing.
@@ -136,7 +137,8 @@ impl<'a> LargeObjectStore<'a> {
         let mut retries = if self.cx.txn.options().isolation == Isolation::ReadCommitted { MAX_ATTEMPTS } else { 0 };
         loop {
             let Some(plan) = self.plan(sql, parameters)? else { return Ok(Vec::new()) };
-            match row::run_nested(&plan, &run, parameters, options).await {
+            let plan = row::authorize(&plan, Principal::Server)?;
+            match row::run_nested(plan, &run, parameters, options).await {
                 Err(error) if error.is_before_any_effect() && retries > 0 => retries -= 1,
                 result => return result.map(|outcome| outcome.rows),
             }
@@ -186,7 +188,8 @@ impl<'a> LargeObjectStore<'a> {
         let Some(plan) = store.plan("SELECT access FROM @objects WHERE id = $1", &parameters)? else { return Ok(None) };
         // The running statements belong to the other transaction.
         let run = RunContext { nesting: Arc::default(), ..cx.run_context() };
-        let rows = row::query_rows(&plan, &run, &parameters).await?;
+        let plan = row::authorize(&plan, Principal::Server)?;
+        let rows = row::query_rows(plan, &run, &parameters).await?;
         rows.first().map(|row| decode_access(&row[0])).transpose()
     }
 

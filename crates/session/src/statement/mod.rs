@@ -32,14 +32,14 @@ pub(crate) use state::SessionState;
 pub(crate) use view::{RoutineRunner, SessionView};
 
 use crate::ddl::Binder;
-use crate::privileges::{self, AuthorizationContext};
 use crate::settings::Settings;
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId, Result};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{BatchStream, Execution, Notice};
 use atoll_query::access::Identity;
-use atoll_query::row::{self, BindOptions, RowPlan, RunContext};
+use atoll_query::authorization::AuthorizationContext;
+use atoll_query::row::{self, AuthorizedPlan, BindOptions, CurrentRole, Principal, RowPlan, RunContext};
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::Dml;
 use atoll_sql::types::Datum;
@@ -142,27 +142,27 @@ impl StatementContext {
         }
     }
 
-    /// Binds a query or a change. Privileges are not checked.
+    /// Binds a query or a change.
     pub(crate) fn bind(&self, statement: &Dml, options: BindOptions<'_>) -> Result<Arc<RowPlan>> {
         RowPlan::bind(statement, &self.definitions(), self.identity(), options).map(Arc::new)
     }
 
     /// Checks that the names of the session's roles have not passed to other roles since the statement began.
     pub(crate) fn check_roles(&self) -> Result<()> {
-        self.view.session.roles.check(self.authorization().current().roles(), self.settings())
+        self.check_names(self.authorization().current())
     }
 
     /// Checks that the current role may run a plan.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
-    pub(crate) fn authorize(&self, plan: &RowPlan) -> Result<()> {
-        self.check_roles()?;
-        privileges::check_plan(plan, &self.authorization(), &self.identity().current_user)
+    #[inline]
+    pub(crate) fn authorize<'p>(&self, plan: &'p Arc<RowPlan>) -> Result<AuthorizedPlan<'p>> {
+        row::authorize(plan, Principal::Role(self))
     }
 
     /// Runs a plan. A result that is returned as a stream is [cancellable](Self::cancellable).
-    pub(crate) async fn execute(&self, plan: &Arc<RowPlan>, parameters: Vec<Datum>) -> Result<Execution> {
+    pub(crate) async fn execute(&self, plan: AuthorizedPlan<'_>, parameters: Vec<Datum>) -> Result<Execution> {
         Ok(match row::run(plan, self.run_context(), parameters).await? {
             Execution::Batches { columns, schema, stream, tag } => {
                 Execution::Batches { columns, schema, stream: self.cancellable(stream), tag }
@@ -172,7 +172,7 @@ impl StatementContext {
     }
 
     /// Runs a read-only query and collects its rows.
-    pub(crate) async fn rows(&self, plan: &Arc<RowPlan>, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
+    pub(crate) async fn rows(&self, plan: AuthorizedPlan<'_>, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
         row::query_rows(plan, &self.run_context(), parameters).await
     }
 
@@ -187,5 +187,19 @@ impl StatementContext {
         let current = values.by_sequence.get(&old).copied();
         values.by_sequence.extend(current.map(|value| (new, value)));
         values.last = values.last.map(|last| if last == old { new } else { last });
+    }
+}
+
+impl CurrentRole for StatementContext {
+    fn role(&self) -> &Arc<str> {
+        &self.identity().current_user
+    }
+
+    fn authorization(&self) -> AuthorizationContext {
+        self.view.authorization_context()
+    }
+
+    fn check_names(&self, latest: &Catalog) -> Result<()> {
+        self.view.session.roles.check(latest.roles(), self.settings())
     }
 }

@@ -3,7 +3,6 @@
 //! Invariant: the cache holds the routines of one catalog. A plan is checked again before each use, because a routine
 //! can change the catalog, the role or the search path while it runs.
 
-use crate::privileges::PrivilegeCheckCache;
 use atoll_model::{Catalog, DatabaseId, RelationId};
 use atoll_query::routines::{self, Code};
 use atoll_query::row::RowPlan;
@@ -21,13 +20,12 @@ pub(crate) struct CachedPlan {
     pub(crate) plan: Arc<RowPlan>,
     /// The result columns, if the statement returns rows.
     pub(crate) columns: Option<Arc<RowType>>,
-    pub(crate) privilege_check: PrivilegeCheckCache,
 }
 
 impl CachedPlan {
     pub(crate) fn new(plan: RowPlan) -> Self {
         let columns = routines::result_row(&plan.algebra);
-        CachedPlan { plan: Arc::new(plan), columns, privilege_check: PrivilegeCheckCache::default() }
+        CachedPlan { plan: Arc::new(plan), columns }
     }
 }
 

@@ -2,13 +2,13 @@
 
 use super::SessionState;
 use super::pending::PendingSettings;
-use crate::privileges::AuthorizationContext;
 use crate::settings::Settings;
 use crate::settings::modes::READ_ONLY;
 use crate::shared::EngineShared;
 use atoll_model::{Result, Row};
 use atoll_ports::cluster::Transaction;
 use atoll_query::access::{InlineFunction, TriggerCall};
+use atoll_query::authorization::AuthorizationContext;
 use atoll_sql::algebra::Routine;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;

@@ -7,6 +7,7 @@
 mod operators;
 mod scans;
 
+use super::authorized::AuthorizedPlan;
 use super::batch::{self, Parts};
 use super::choices::Choices;
 use super::context::RunContext;
@@ -40,12 +41,13 @@ pub type ExplainedCommand<'a> = Box<dyn FnOnce(RunContext) -> BoxFuture<'a, Resu
 
 /// Returns the rows of an EXPLAIN.
 pub(super) async fn explain(
-    plan: &Arc<RowPlan>,
+    authorized: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
     command: Option<ExplainedCommand<'_>>,
 ) -> Result<Vec<String>> {
+    let plan = authorized.as_arc();
     let started_at = Instant::now();
     if plan.choices == Choices::Several {
         // Other statements leave this to the background. With it, the plan is the one that will last.
@@ -59,7 +61,8 @@ pub(super) async fn explain(
     let cx = past.unwrap_or(cx);
 
     let (mut record, outcome) = if options.analyze {
-        let outcome = work::within(chain.as_ref(), run(plan, cx.clone(), parameters.to_vec(), command).boxed()).await?;
+        let outcome =
+            work::within(chain.as_ref(), run(authorized, cx.clone(), parameters.to_vec(), command).boxed()).await?;
         (observer.take_record(), Some(outcome))
     } else {
         (predict(plan, &cx, parameters).boxed().await?, None)
@@ -91,7 +94,7 @@ fn count_sources(plan: &RowPlan) -> usize {
 
 /// Runs a statement to its end, and returns how long that took and the number of changed or returned rows.
 async fn run(
-    plan: &Arc<RowPlan>,
+    plan: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: Vec<Datum>,
     command: Option<ExplainedCommand<'_>>,
@@ -103,7 +106,7 @@ async fn run(
     }
     // A point plan has no operators to measure. The evaluator makes the same lookup, but a change in more requests.
     let execution = if plan.is_point() && !plan.writes() {
-        super::run_query(plan, cx, parameters).boxed().await?
+        super::run_query(plan.as_arc(), cx, parameters).boxed().await?
     } else {
         super::run(plan, cx, parameters).await?
     };

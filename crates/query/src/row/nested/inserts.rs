@@ -9,6 +9,7 @@
 //! - An error of the write has the context of its INSERT, and replaces the error of any later step. No exception
 //!   handler lies between an INSERT and the end of its scope, so the same handler catches it.
 
+use crate::row::authorized::AuthorizedPlan;
 use crate::row::backend::TransactionBackend;
 use crate::row::changes::{TableChanges, row_bytes};
 use crate::row::context::RunContext;
@@ -119,7 +120,7 @@ impl RowPlan {
     }
 }
 
-/// Runs an authorized statement of a volatile routine, if it inserts one row whose write can wait. Returns false if the
+/// Runs a statement of a volatile routine, if it inserts one row whose write can wait. Returns false if the
 /// caller must run it instead. `context` returns the lines for an error's CONTEXT.
 ///
 /// The routine must have an [`InsertScope`], and must not be in a block with exception handlers.
@@ -127,11 +128,12 @@ impl RowPlan {
 /// # Errors
 /// Those of writing earlier rows.
 pub fn postpone_insert<'a>(
-    plan: &'a Arc<RowPlan>,
+    plan: AuthorizedPlan<'a>,
     cx: &'a RunContext,
     parameters: &'a [Datum],
     context: &'a (dyn Fn() -> Vec<String> + Sync),
 ) -> BoxFuture<'a, Result<bool>> {
+    let plan = plan.as_arc();
     Box::pin(async move {
         let nesting = &*cx.nesting;
         let Some((modify, values)) = single_row(plan) else { return Ok(false) };

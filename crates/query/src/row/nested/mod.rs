@@ -16,6 +16,7 @@ pub use inserts::{InsertScope, postpone_insert};
 pub(super) use locks::LockedRows;
 
 use super::attempts::{self, Outcome};
+use super::authorized::AuthorizedPlan;
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
@@ -108,12 +109,13 @@ impl RowPlan {
 /// Those of the statement. After an error that is marked as before any effect, a volatile routine can bind the
 /// statement again and retry it.
 pub fn run_nested<'a>(
-    plan: &'a RowPlan,
+    authorized: AuthorizedPlan<'a>,
     cx: &'a RunContext,
     parameters: &'a [Datum],
     options: NestedOptions,
 ) -> BoxFuture<'a, Result<NestedResult>> {
     Box::pin(async move {
+        let plan: &RowPlan = authorized.as_arc();
         let nesting = &*cx.nesting;
         let waited_with = plan.lock_for_reading(&*cx.txn).await?.then(|| cx.txn.catalog().version());
         nesting.begin(plan, cx, options.is_volatile).await?;
@@ -122,7 +124,7 @@ pub fn run_nested<'a>(
             return Err(Error::new(ErrorKind::SerializationFailure, message).before_any_effect());
         }
         let mark = cx.mark_cursors(plan);
-        let result = run(plan, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
+        let result = run(authorized, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
         if plan.writes() || plan.has_effects {
             nesting.count_write();
         }
@@ -135,9 +137,15 @@ pub fn run_nested<'a>(
     })
 }
 
-async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Option<usize>) -> Result<Outcome> {
+async fn run(
+    authorized: AuthorizedPlan<'_>,
+    cx: &RunContext,
+    parameters: &[Datum],
+    max_rows: Option<usize>,
+) -> Result<Outcome> {
+    let plan: &RowPlan = authorized.as_arc();
     if plan.is_point() && plan.writes() && !cx.nesting.records_writes() {
-        let count = match run_point(plan, PointContext::of(cx), parameters).await? {
+        let count = match run_point(authorized, PointContext::of(cx), parameters).await? {
             Execution::Done { rows: Some(count), .. } => count,
             _ => 0,
         };

@@ -2,6 +2,7 @@
 //!
 //! Invariant: they run only as BEFORE ROW triggers, and read no table.
 
+use crate::row::authorized::{Principal, authorize};
 use crate::row::context::RunContext;
 use crate::row::nested::{NestedOptions, run_nested};
 use crate::row::plan::RowPlan;
@@ -12,6 +13,7 @@ use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::RowEvent;
 use atoll_sql::syntax::build;
 use atoll_sql::types::Datum;
+use std::sync::Arc;
 
 const SUPPRESS_REDUNDANT_UPDATES: &str = "suppress_redundant_updates_trigger";
 const TSVECTOR_UPDATE_BY_COLUMN: &str = "tsvector_update_trigger_column";
@@ -58,14 +60,15 @@ pub(super) async fn call(
     let document = sources.into_iter().filter_map(text).collect::<Vec<_>>().join(" ");
     let values = [Value::Text(configuration), Value::Text(document)];
     let parameters = plan.parameters(&values, &[SqlType::Text, SqlType::Text], cx.started_at)?;
+    let plan = authorize(plan, Principal::Server)?;
     let result = run_nested(plan, cx, &parameters, NestedOptions { is_volatile: false, max_rows: None }).await?;
     new[target] = result.rows.into_iter().flatten().next().unwrap_or_default();
     Ok(Some(new))
 }
 
-fn to_tsvector(rules: &TableRules) -> Result<RowPlan> {
+fn to_tsvector(rules: &TableRules) -> Result<Arc<RowPlan>> {
     let call = [build::call("to_tsvector", [build::parameter(1), build::parameter(2)])];
-    rules.bind(&|context| context.arguments(&call, &[TypeId::TSVECTOR.into()], &[]))
+    rules.bind(&|context| context.arguments(&call, &[TypeId::TSVECTOR.into()], &[])).map(Arc::new)
 }
 
 /// Resolves an argument that names a column of one of the given types.

@@ -6,6 +6,7 @@
 use crate::access::TransitionTable;
 use crate::object_names::{self, ObjectNames};
 use crate::row::attempts;
+use crate::row::authorized::{AuthorizedPlan, Principal, authorize};
 use crate::row::context::RunContext;
 use crate::row::plan::{BindOptions, RowPlan};
 use crate::row::usage::Usage;
@@ -27,7 +28,7 @@ const INPUT: &str = "copied";
 /// Inserts the rows of COPY FROM through the row executor.
 pub struct TriggeredCopy {
     cx: RunContext,
-    plan: RowPlan,
+    plan: Arc<RowPlan>,
     table: Arc<Table>,
     input: Arc<algebra::Table>,
     /// The stored form of each column of `input`, apart from the default markers at its end.
@@ -54,22 +55,24 @@ impl TriggeredCopy {
         })
     }
 
-    /// Locks the target of an authorized INSERT, for rows that have the columns at `positions`, and then a default
+    /// Locks the target of an INSERT, for rows that have the columns at `positions`, and then a default
     /// marker for each of their indexes in `defaulted`.
     ///
     /// # Errors
-    /// Those of locking the table, and of binding `filter`.
+    /// Those of locking the table, and of binding `filter`, and checking it for `principal`.
     pub async fn new(
         cx: RunContext,
-        insert: &RowPlan,
-        table: &Arc<Table>,
+        insert: AuthorizedPlan<'_>,
+        principal: Principal<'_>,
         positions: &[usize],
         filter: Option<&tree::Expr>,
         defaulted: &[usize],
     ) -> Result<Self> {
+        let missing = || Error::internal("COPY FROM has no target");
+        let table = insert.targets.first().ok_or_else(missing)?;
         cx.txn.lock_table(table, TableLock::Write).await?;
         // The statement may name a single fragment of the table.
-        let target = &insert.accesses().first().ok_or_else(|| Error::internal("COPY FROM has no target"))?.table;
+        let target = &insert.accesses().first().ok_or_else(missing)?.table;
         let columns: Vec<Column> = positions.iter().map(|position| table.columns[*position].clone()).collect();
         let names = || columns.iter().map(|column| column.name.as_str());
         let typed = names().filter_map(|name| target.column_index(name)).map(|index| target.columns[index].clone());
@@ -94,7 +97,10 @@ impl TriggeredCopy {
         let plan = RowPlan::new(definitions, identity, options, &|context, _| {
             context.copy_from(&statement, filter, defaulted)
         })
+        .map(Arc::new)
         .map_err(Error::without_position)?;
+        // Unlike `insert`, this statement may read columns.
+        authorize(&plan, principal)?;
 
         let mut triggers = insert.summary.rules.triggers(table.id).filter(|t| t.events.contains(&TriggerEvent::Insert));
         let is_one_statement = triggers.any(|trigger| !trigger.for_each_row || trigger.timing == TriggerTiming::After);
@@ -105,11 +111,6 @@ impl TriggeredCopy {
         let table = table.clone();
         let excluded = filter.map(|_| 0);
         Ok(TriggeredCopy { cx, plan, table, input, columns, is_one_statement, rows, usage, count, excluded })
-    }
-
-    /// Returns the statement that inserts the rows. The caller must authorize it, because it may read columns.
-    pub fn plan(&self) -> &RowPlan {
-        &self.plan
     }
 
     async fn insert(&mut self) -> Result<()> {

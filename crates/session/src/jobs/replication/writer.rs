@@ -16,7 +16,7 @@ use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::progress::{Command, Progress};
 use atoll_ports::publisher::{Field, Tuple};
 use atoll_ports::session::{Execution, ResultColumn, RowSink, Session as _};
-use atoll_query::row::{BindOptions, BulkInsert, RowPlan, TriggeredCopy};
+use atoll_query::row::{self, BindOptions, BulkInsert, Principal, RowPlan, TriggeredCopy};
 use atoll_query::{object_names, rows};
 use atoll_sql::syntax::tree::{Dml, Name, Statement};
 use atoll_sql::syntax::{self, build};
@@ -131,7 +131,8 @@ impl Writer {
         for position in &positions {
             columns.push(object_names::input_column(&plan.definitions, cx.identity(), &stored.columns[*position])?);
         }
-        let sink = TriggeredCopy::new(cx.run_context(), &plan, stored, &positions, None, &[]).await?;
+        let insert = row::authorize(&plan, Principal::Server)?;
+        let sink = TriggeredCopy::new(cx.run_context(), insert, Principal::Server, &positions, None, &[]).await?;
         let oid = plan.accesses().first().map_or(table.0, |access| access.table.oid);
         let progress = cx.view.session.commands.start(Command::Copy { is_from: true, is_file: false }, oid);
         Ok(RowCopy { columns, sink: Box::new(sink), progress })
@@ -141,7 +142,8 @@ impl Writer {
         let cx = self.begin_change(table, sql).await?;
         let plan = self.plan(&cx, table, sql)?;
         let parameters = plan.parameters(values, &plan.parameter_types, cx.view.transaction_start)?;
-        match cx.execute(&plan, parameters).await? {
+        let plan = row::authorize(&plan, Principal::Server)?;
+        match cx.execute(plan, parameters).await? {
             Execution::Done { rows, .. } => Ok(rows.unwrap_or_default()),
             _ => Err(Error::internal("replicated change has an unexpected result")),
         }

@@ -3,38 +3,29 @@
 //! Invariant: a fragment has the privileges of its table, and the events that a consumer receives have those of their
 //! topic. Only the computed system tables need no privilege, because they hide what the role may not see.
 
+use super::context::AuthorizationContext;
 use super::stale::{RelationUse, check_not_dropped, check_still_reachable};
-use super::{AuthorizationContext, insufficient_privilege, permission_denied};
-use atoll_model::{Catalog, Privileges, RelationId, RelationName, Result, Routine, Securable, Sequence};
-use atoll_query::row::RowPlan;
-use atoll_query::schema::{Definitions, Source};
+use crate::schema::{Definitions, Source};
+use atoll_model::{
+    Catalog, Error, ErrorKind, NamedObject, Privileges, RelationId, RelationName, Result, Routine, Securable, Sequence,
+};
 use atoll_sql::algebra::{self, TableAccess};
 use atoll_sql::syntax::tree::TableLockMode;
 use std::sync::Arc;
 
-/// Checks that a role may read and change everything that a plan accesses, and call the functions that it has inlined.
-///
-/// # Errors
-/// `InsufficientPrivilege`, or `SerializationFailure` if the plan has outdated rules.
-pub(crate) fn check_plan(plan: &RowPlan, context: &AuthorizationContext, role: &str) -> Result<()> {
-    for routine in plan.inlined_functions.iter().filter_map(|id| plan.definitions.catalog().routines().get(id)) {
-        check_execute(context, role, routine)?;
-    }
-    check_accesses(plan.accesses(), &plan.definitions, context, role)
-}
-
 /// Checks that a role may call a routine.
 ///
 /// # Errors
-/// As for [`check_plan`].
-pub(crate) fn check_execute(context: &AuthorizationContext, role: &str, routine: &Routine) -> Result<()> {
+/// `InsufficientPrivilege`, or `SerializationFailure` if the routine is out of reach in the latest catalog.
+pub fn check_execute(context: &AuthorizationContext, role: &str, routine: &Routine) -> Result<()> {
     if context.privileges_of(role, routine.id).contains(Privileges::EXECUTE) {
         return check_still_reachable(context, role, routine.id);
     }
     Err(insufficient_privilege(format!("permission denied for {} {}", routine.kind.noun(), routine.name)))
 }
 
-fn check_accesses(
+/// Checks that a role may use tables and views as a plan does.
+pub(crate) fn check_accesses(
     accesses: &[TableAccess],
     definitions: &Definitions,
     context: &AuthorizationContext,
@@ -103,7 +94,7 @@ fn secured_relation(table: &algebra::Table, definitions: &Definitions) -> Result
     })
 }
 
-pub(super) fn required_privileges(access: &TableAccess) -> Privileges {
+pub(crate) fn required_privileges(access: &TableAccess) -> Privileges {
     let uses = [
         (access.select.is_some(), Privileges::SELECT),
         (access.insert.is_some(), Privileges::INSERT),
@@ -118,7 +109,7 @@ pub(super) fn required_privileges(access: &TableAccess) -> Privileges {
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn check_relation(
+pub fn check_relation(
     context: &AuthorizationContext,
     role: &str,
     name: &RelationName,
@@ -137,12 +128,7 @@ pub(crate) fn check_relation(
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn check_lock(
-    context: &AuthorizationContext,
-    role: &str,
-    name: &RelationName,
-    mode: TableLockMode,
-) -> Result<()> {
+pub fn check_lock(context: &AuthorizationContext, role: &str, name: &RelationName, mode: TableLockMode) -> Result<()> {
     let changes = Privileges::UPDATE.union(Privileges::DELETE).union(Privileges::TRUNCATE);
     let any_of = match mode {
         TableLockMode::AccessShare => changes.union(Privileges::INSERT).union(Privileges::SELECT),
@@ -156,7 +142,7 @@ pub(crate) fn check_lock(
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn check_sequence_access(
+pub fn check_sequence_access(
     context: &AuthorizationContext,
     role: &str,
     sequence: &Sequence,
@@ -166,4 +152,27 @@ pub(crate) fn check_sequence_access(
         return Err(permission_denied(context.catalog_for(sequence.id), &sequence.name));
     }
     check_still_reachable(context, role, sequence.id)
+}
+
+/// Returns PostgreSQL's name for the kind of a relation, for use in messages.
+pub fn relation_kind(catalog: &Catalog, relation: &RelationName) -> &'static str {
+    match catalog.names().get(relation) {
+        Some(NamedObject::View(_)) => "view",
+        Some(NamedObject::Sequence(_)) => "sequence",
+        Some(NamedObject::Index(_)) => "index",
+        Some(NamedObject::Endpoint(_)) => "endpoint",
+        _ if catalog.materialized_view(relation).is_some() => "materialized view",
+        _ => "table",
+    }
+}
+
+/// Builds an error such as `permission denied for table t`.
+pub fn permission_denied(catalog: &Catalog, relation: &RelationName) -> Error {
+    insufficient_privilege(format!("permission denied for {} {relation}", relation_kind(catalog, relation)))
+        .table(relation)
+}
+
+/// Builds an error with SQLSTATE 42501.
+pub fn insufficient_privilege(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InsufficientPrivilege, message.into())
 }

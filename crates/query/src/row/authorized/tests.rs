@@ -1,10 +1,13 @@
 //! Tests of the privileges that statements require.
 
 use super::*;
-use atoll_model::{BOOTSTRAP_ROLE, CatalogCommand, Grant, NewColumn, NewTable, RoleChange, SqlType};
-use atoll_query::access::Identity;
-use atoll_query::row::{BindOptions, RowPlan};
-use atoll_query::schema::Definitions;
+use crate::access::Identity;
+use crate::authorization::{self, check_lock};
+use crate::row::plan::BindOptions;
+use crate::schema::Definitions;
+use atoll_model::{
+    BOOTSTRAP_ROLE, CatalogCommand, ErrorKind, Grant, NewColumn, NewTable, Privileges, RoleChange, SqlType,
+};
 use atoll_sql::syntax::parse;
 use atoll_sql::syntax::tree::{Statement, TableLockMode};
 
@@ -36,7 +39,7 @@ fn required_privileges(sql: &str) -> Vec<String> {
     let plan = bind(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
     let accesses = plan.accesses().iter();
     accesses
-        .map(|access| format!("{} {}", access.table.name, letters(relations::required_privileges(access))))
+        .map(|access| format!("{} {}", access.table.name, letters(authorization::required_privileges(access))))
         .collect()
 }
 
@@ -120,6 +123,52 @@ fn lock_modes_require_a_matching_privilege() -> Result<()> {
             }
         }
         assert_eq!(letters(sufficient), expected, "{mode:?}");
+    }
+    Ok(())
+}
+
+struct Running {
+    role: Arc<str>,
+    context: AuthorizationContext,
+}
+
+impl CurrentRole for Running {
+    fn role(&self) -> &Arc<str> {
+        &self.role
+    }
+
+    fn authorization(&self) -> AuthorizationContext {
+        self.context.clone()
+    }
+
+    fn check_names(&self, _: &Catalog) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn passed_check_holds_only_for_its_role_and_catalogs() -> Result<()> {
+    let plan = Arc::new(bind("SELECT * FROM a")?);
+    let denying = plan.definitions.catalog();
+    let grant = Grant {
+        object: atoll_model::GrantObject::Named("a".into()),
+        privileges: Privileges::SELECT,
+        grantees: vec![Some("ann".into())],
+        grantor: BOOTSTRAP_ROLE.into(),
+        grantable: false,
+    };
+    let allowing = &Arc::new(denying.apply(&CatalogCommand::Grant(grant))?);
+    let denied = Some(ErrorKind::InsufficientPrivilege);
+    for (role, catalog, expected) in
+        [(BOOTSTRAP_ROLE, denying, None), ("ann", denying, denied), ("ann", allowing, None), ("ann", denying, denied)]
+    {
+        let context = AuthorizationContext::new(catalog.clone(), catalog.clone());
+        let running = Running { role: role.into(), context };
+        let superuser_cache = &mut SuperuserCache::default();
+        let client = Principal::Client { role: &running.role, context: &running.context, superuser_cache };
+        for principal in [Principal::Role(&running), client] {
+            assert_eq!(authorize(&plan, principal).err().map(|error| error.kind()), expected, "{role}");
+        }
     }
     Ok(())
 }

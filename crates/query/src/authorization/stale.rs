@@ -5,10 +5,10 @@
 //! Invariant: a statement runs only if one version allows it with the rules that it was bound with. That is the latest
 //! version or, at READ COMMITTED, the one with which the statement began.
 
-use super::AuthorizationContext;
+use super::context::AuthorizationContext;
+use crate::schema::{Definitions, applicable_policies};
+use crate::system::Relations as _;
 use atoll_model::{Catalog, Error, ErrorKind, ObjectId, Privileges, RelationId, Result, Securable};
-use atoll_query::schema::{Definitions, applicable_policies};
-use atoll_query::system::Relations as _;
 use std::sync::Arc;
 
 /// A plan's use of a relation. The two roles differ if the view that reads the relation has a new owner.
@@ -92,7 +92,7 @@ pub(super) fn check_still_reachable(context: &AuthorizationContext, role: &str, 
 ///
 /// # Errors
 /// `SerializationFailure`.
-pub(crate) fn check_definer_current(context: &AuthorizationContext, role: &str, id: RelationId) -> Result<()> {
+pub fn check_definer_current(context: &AuthorizationContext, role: &str, id: RelationId) -> Result<()> {
     if Arc::ptr_eq(&context.snapshot, &context.current) {
         return Ok(());
     }
