@@ -58,4 +58,8 @@ impl ObjectStore for MemoryStore {
             .map(|(name, bytes)| Ok(ObjectEntry { name: name.clone(), bytes: bytes.len() as u64, written_at: 0 }));
         stream::iter(entries.collect::<Vec<_>>()).boxed()
     }
+
+    async fn check(&self) -> Result<()> {
+        Ok(())
+    }
 }

@@ -16,9 +16,7 @@ pub trait ObjectStore: Send + Sync {
     ///
     /// # Errors
     /// `SiteUnavailable`, `InvalidPassword`.
-    async fn check(&self) -> Result<()> {
-        Ok(())
-    }
+    async fn check(&self) -> Result<()>;
 
     /// Writes an object under an unused name. On success the object is complete and durable. If the call fails or is
     /// cancelled, no object exists under that name. A bucket also accepts a used name, and replaces the object

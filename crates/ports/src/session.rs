@@ -18,7 +18,7 @@ pub use crate::scan::BatchStream;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Catalog, Error, RelationId, Result, Site, SqlType, Value, Zone};
+use atoll_model::{Blob, Catalog, RelationId, Result, Site, SqlType, Value, Zone};
 use std::any::Any;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,47 +49,33 @@ pub trait Database: Send + Sync {
     /// declined, and the values that it has drawn from sequences.
     async fn run_call(
         &self,
-        _txn: Arc<dyn Transaction>,
-        _statement: &CallStatement,
-    ) -> (Option<CallAnswer>, SequenceDraws) {
-        (None, SequenceDraws::new())
-    }
+        txn: Arc<dyn Transaction>,
+        statement: &CallStatement,
+    ) -> (Option<CallAnswer>, SequenceDraws);
 
     /// Returns true if [`Database::run_call`] is unlikely to delay the other tasks of its thread.
-    fn is_short_call(&self, _statement: &CallStatement) -> bool {
-        false
-    }
+    fn is_short_call(&self, statement: &CallStatement) -> bool;
 
     /// Returns the object store for a site or an existing blob.
     ///
     /// # Errors
     /// As [`Services::objects`](crate::services::Services::objects).
-    fn objects(&self, _store: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
-        Err(Error::unsupported("blobs are not supported"))
-    }
+    fn objects(&self, store: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>>;
 
     /// Records a completed endpoint request, for `atoll.endpoints`.
-    fn record_endpoint_request(&self, endpoint: RelationId, elapsed: Duration, failed: bool) {
-        let _ = (endpoint, elapsed, failed);
-    }
+    fn record_endpoint_request(&self, endpoint: RelationId, elapsed: Duration, failed: bool);
 
     /// Records a client that was refused while the database was unavailable, for `atoll.history`.
-    fn record_refusal(&self) {}
+    fn record_refusal(&self);
 
     /// Returns the metrics of the changefeeds that run on this node.
-    fn changefeed_metrics(&self) -> Vec<crate::changefeed::FeedMetrics> {
-        vec![]
-    }
+    fn changefeed_metrics(&self) -> Vec<crate::changefeed::FeedMetrics>;
 
     /// Returns the state of each backup repository, or nothing if this node cannot read it promptly.
-    async fn repositories(&self) -> Vec<crate::backup::RepositoryStatus> {
-        vec![]
-    }
+    async fn repositories(&self) -> Vec<crate::backup::RepositoryStatus>;
 
     /// Returns the metrics of the consumers that run on this node.
-    fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
-        vec![]
-    }
+    fn consumer_metrics(&self) -> Vec<ConsumerMetrics>;
 }
 
 /// The progress of one consumer.
@@ -176,21 +162,15 @@ pub trait Session: Send {
 
     /// Returns the cached result of [`Session::prepare`], if there is one and calling that method would only return the
     /// same result, with nothing else to report to the client.
-    fn cached_prepared(&self, _statement: &Parsed, _param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
-        None
-    }
+    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>>;
 
     /// Returns true if [`Session::prepare`] needs neither planning nor waiting. Otherwise the caller should run it
     /// where it does not block other connections.
-    fn can_prepare_inline(&self, _statement: &Parsed) -> bool {
-        false
-    }
+    fn can_prepare_inline(&self, statement: &Parsed) -> bool;
 
     /// Like [`Session::can_prepare_inline`], for [`Session::execute`]. Returns true if execution may wait but uses only
     /// microseconds of CPU time and spawns no longer-running tasks.
-    fn can_execute_inline(&self, _prepared: &Prepared) -> bool {
-        false
-    }
+    fn can_execute_inline(&self, prepared: &Prepared) -> bool;
 
     /// Binds names and types. `param_types[i]` is the type that the client declared for `$(i+1)`, if any.
     ///
@@ -200,28 +180,24 @@ pub trait Session: Send {
 
     /// Gives a statement of the client protocol an unused name, which SQL statements can refer to. `None` stands for an
     /// empty query string.
-    fn name_statement(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
+    fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>);
 
     /// Removes the statement with this name, if there is one. It may have been created by PREPARE.
-    fn close_statement(&mut self, _name: &str) {}
+    fn close_statement(&mut self, name: &str);
 
     /// Returns a statement that PREPARE has created.
-    fn sql_statement(&self, _name: &str) -> Option<Arc<Prepared>> {
-        None
-    }
+    fn sql_statement(&self, name: &str) -> Option<Arc<Prepared>>;
 
     /// Returns the name that the last DEALLOCATE has removed, once.
-    fn take_deallocated(&mut self) -> Option<String> {
-        None
-    }
+    fn take_deallocated(&mut self) -> Option<String>;
 
     /// Declares that [`Session::sync`] will follow the next [`Session::execute`], and that the caller will not fail the
     /// statement once it has a result. A statement that is alone in its transaction may then commit at once.
-    fn expect_sync(&mut self) {}
+    fn expect_sync(&mut self);
 
     /// Declares that the caller takes the columns of the next [`Session::execute`] from its result. They can differ
     /// from [`Prepared::columns`] if DDL has committed meanwhile, which otherwise fails the statement.
-    fn accept_any_columns(&mut self) {}
+    fn accept_any_columns(&mut self);
 
     /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
     ///
@@ -234,17 +210,13 @@ pub trait Session: Send {
     ///
     /// # Errors
     /// As [`Session::execute`].
-    async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
-        Err(Error::unsupported("restarting COPY is not supported"))
-    }
+    async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>>;
 
     /// Runs a simple query of a replication connection. Returns `None` if it is SQL, and has run nothing then.
     ///
     /// # Errors
     /// `Syntax`, and those of the command.
-    async fn replicate(&mut self, _text: &str) -> Result<Option<ReplicationReply>> {
-        Err(Error::unsupported("replication connections are not supported"))
-    }
+    async fn replicate(&mut self, text: &str) -> Result<Option<ReplicationReply>>;
 
     /// Ends an implicit transaction by committing it, or by rolling it back if `failed`.
     ///
@@ -257,43 +229,33 @@ pub trait Session: Send {
     ///
     /// # Errors
     /// `Syntax`, or `NotSupported` if its writes would not commit atomically with the stored response.
-    fn needs_stored_response(&self, _sql: &str) -> Result<bool> {
-        Ok(true)
-    }
+    fn needs_stored_response(&self, sql: &str) -> Result<bool>;
 
     /// Looks up the stored response for `key` in the open transaction. Concurrent lookups of the same key wait until
     /// that transaction ends. Returns `None` for a new request.
     ///
     /// # Errors
     /// Any locking error.
-    async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>> {
-        Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
-    }
+    async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>>;
 
     /// Stores a response as part of the open transaction. This must be the transaction's last operation.
     ///
     /// # Errors
     /// Any write error.
-    async fn store_response(&mut self, key: &RequestKey, _response: StoredResponse) -> Result<()> {
-        Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
-    }
+    async fn store_response(&mut self, key: &RequestKey, response: StoredResponse) -> Result<()>;
 
     /// Inserts a blob's row as part of the open transaction. `site` is the object store's definition at the time that
     /// the content was written.
     ///
     /// If a blob with the same content exists, returns it and writes nothing. The exception is if the caller passes
     /// that blob as `lost`, because its object is missing. Its row is then updated to refer to the new object.
-    async fn add_blob(&mut self, blob: &Blob, _site: Option<&Site>, _lost: Option<&Blob>) -> Result<Option<Blob>> {
-        Err(Error::unsupported(format!("cannot store blob {} because blobs are not supported", blob.id)))
-    }
+    async fn add_blob(&mut self, blob: &Blob, site: Option<&Site>, lost: Option<&Blob>) -> Result<Option<Blob>>;
 
     /// Looks up a blob by ID.
     ///
     /// # Errors
     /// Any read error.
-    async fn find_blob(&mut self, _id: &str) -> Result<Option<Blob>> {
-        Ok(None)
-    }
+    async fn find_blob(&mut self, id: &str) -> Result<Option<Blob>>;
 
     /// Reports that a result stream or COPY has failed or was abandoned by the client, which aborts an explicit
     /// transaction.
@@ -303,27 +265,19 @@ pub trait Session: Send {
     fn status(&self) -> TransactionStatus;
 
     /// Returns how long the client may be idle in the current [status](Session::status), if that is limited.
-    fn idle_timeout(&self) -> Option<Duration> {
-        None
-    }
+    fn idle_timeout(&self) -> Option<Duration>;
 
     /// Returns the session's time zone.
-    fn zone(&self) -> Zone {
-        Zone::UTC
-    }
+    fn zone(&self) -> Zone;
 
     /// Returns a setting's value as `SHOW` would, or `None` if the setting does not exist.
-    fn setting(&self, _name: &str) -> Option<String> {
-        None
-    }
+    fn setting(&self, name: &str) -> Option<String>;
 
     /// Changes a setting as `SET` would, without parsing and caching a statement for each value.
     ///
     /// # Errors
     /// `UndefinedObject`, `InvalidParameterValue`.
-    fn set_setting(&mut self, name: &str, _value: &str) -> Result<()> {
-        Err(Error::unsupported(format!("setting \"{name}\" is not supported")))
-    }
+    fn set_setting(&mut self, name: &str, value: &str) -> Result<()>;
 
     /// Returns all settings that must be reported to the client after connecting, such as `server_version`,
     /// `client_encoding`, `TimeZone`, `DateStyle`, `standard_conforming_strings`, `application_name` and
@@ -338,22 +292,16 @@ pub trait Session: Send {
 
     /// Returns and clears the replica usage of the last statement. For a query, it is available once the result stream
     /// has been dropped.
-    fn take_usage(&mut self) -> Usage {
-        Usage::default()
-    }
+    fn take_usage(&mut self) -> Usage;
 
     /// Returns the columns of a cursor opened by DECLARE. Clients treat it as a portal and describe it before fetching.
-    fn cursor_columns(&self, _name: &str) -> Option<Vec<ResultColumn>> {
-        None
-    }
+    fn cursor_columns(&self, name: &str) -> Option<Vec<ResultColumn>>;
 
     /// Returns a handle with which another connection can cancel the running statement.
     fn canceller(&self) -> Arc<Canceller>;
 
     /// Returns the session's asynchronous messages.
-    fn mailbox(&self) -> Arc<Mailbox> {
-        Arc::default()
-    }
+    fn mailbox(&self) -> Arc<Mailbox>;
 }
 
 /// The replicas that a statement has accessed.

@@ -205,15 +205,11 @@ pub trait Transport: Send + Sync + fmt::Debug {
 
     /// Immediately fails all pending calls and streams to `address` with [`RpcError::NoResponse`]. Used when the node
     /// is known not to respond anymore.
-    fn fail_pending(&self, address: &str) {
-        let _ = address;
-    }
+    fn fail_pending(&self, address: &str);
 
     /// Returns a number that changes whenever a route through a relay is given up. Streams keep their route, so callers
     /// should then replace the long-lived ones.
-    fn route_generation(&self) -> u64 {
-        0
-    }
+    fn route_generation(&self) -> u64;
 }
 
 /// The handler of one [`Service`] on a node.

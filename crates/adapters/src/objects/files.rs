@@ -153,6 +153,10 @@ impl ObjectStore for Files {
         });
         pages.try_flatten().boxed()
     }
+
+    async fn check(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// A walk over the files of a store.

@@ -230,6 +230,10 @@ impl Transport for Detours {
     fn route_generation(&self) -> u64 {
         self.0.ended_detours.load(Ordering::Acquire)
     }
+
+    fn fail_pending(&self, address: &str) {
+        self.0.direct.fail_pending(address);
+    }
 }
 
 impl Router {

@@ -160,4 +160,10 @@ impl Transport for MemoryTransport {
         }
         Ok(caller_stream)
     }
+
+    fn fail_pending(&self, _address: &str) {}
+
+    fn route_generation(&self) -> u64 {
+        0
+    }
 }

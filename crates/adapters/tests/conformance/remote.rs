@@ -302,6 +302,14 @@ impl Transport for FaultyTransport {
         });
         Ok(caller_stream)
     }
+
+    fn fail_pending(&self, address: &str) {
+        self.inner.fail_pending(address);
+    }
+
+    fn route_generation(&self) -> u64 {
+        self.inner.route_generation()
+    }
 }
 
 async fn wait_until(message: &str, condition: impl Fn() -> bool) -> TestResult {

@@ -70,6 +70,12 @@ impl Transport for OutdatedPeers {
     async fn open_stream(&self, address: &str, _: Service, _: Bytes) -> Result<RpcStream, RpcError> {
         Err(RpcError::outdated(address))
     }
+
+    fn fail_pending(&self, _: &str) {}
+
+    fn route_generation(&self) -> u64 {
+        0
+    }
 }
 
 async fn open_marks(

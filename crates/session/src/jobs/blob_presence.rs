@@ -85,6 +85,10 @@ mod tests {
             let entries = self.0.lock().clone();
             stream::iter(entries.into_iter().map(Ok)).boxed()
         }
+
+        async fn check(&self) -> Result<()> {
+            Ok(())
+        }
     }
 
     #[tokio::test]

@@ -90,6 +90,10 @@ impl ObjectStore for BlobFile {
     fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectEntry>> {
         self.files.list(prefix)
     }
+
+    async fn check(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Divides `content` into chunks of `CHUNK_BYTES`. The last may be shorter.

@@ -130,6 +130,10 @@ impl Transport for TcpTransport {
         }
         tasks.into_iter().flatten().for_each(|task| task.abort());
     }
+
+    fn route_generation(&self) -> u64 {
+        0
+    }
 }
 
 impl ConnectionCache {

@@ -5,17 +5,25 @@
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{Schema, SchemaRef};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Value};
+use atoll_model::{Blob, Catalog, Error, ErrorKind, RelationId, Result, Site, SqlType, Value, Zone};
+use atoll_ports::backup::RepositoryStatus;
+use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
+use atoll_ports::changefeed::FeedMetrics;
+use atoll_ports::cluster::Transaction;
+use atoll_ports::mailbox::Mailbox;
+use atoll_ports::objects::ObjectStore;
 use atoll_ports::progress::ProgressState;
 use atoll_ports::scram;
 use atoll_ports::session::{
-    Canceller, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice, ParameterType, Parsed,
-    Prepared, ResultColumn, RowSink, Session, Startup, TransactionStatus,
+    Canceller, ConsumerMetrics, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice,
+    ObjectStoreRef, ParameterType, Parsed, Prepared, ReplicationReply, RequestKey, ResultColumn, RowSink, Session,
+    Startup, StoredResponse, TransactionStatus, Usage,
 };
 use futures::StreamExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// The shared state of the fake database.
 pub struct Fake {
@@ -91,6 +99,38 @@ impl Database for FakeDatabase {
 
     fn has_password(&self) -> bool {
         !self.0.alice.lock().is_empty()
+    }
+
+    async fn run_call(
+        &self,
+        _txn: Arc<dyn Transaction>,
+        _statement: &CallStatement,
+    ) -> (Option<CallAnswer>, SequenceDraws) {
+        (None, SequenceDraws::new())
+    }
+
+    fn is_short_call(&self, _statement: &CallStatement) -> bool {
+        false
+    }
+
+    fn objects(&self, _store: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
+        Err(Error::unsupported("blobs are not supported"))
+    }
+
+    fn record_endpoint_request(&self, _endpoint: RelationId, _elapsed: Duration, _failed: bool) {}
+
+    fn record_refusal(&self) {}
+
+    fn changefeed_metrics(&self) -> Vec<FeedMetrics> {
+        vec![]
+    }
+
+    async fn repositories(&self) -> Vec<RepositoryStatus> {
+        vec![]
+    }
+
+    fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
+        vec![]
     }
 }
 
@@ -417,5 +457,85 @@ impl Session for FakeSession {
 
     fn canceller(&self) -> Arc<Canceller> {
         self.canceller.clone()
+    }
+
+    fn cached_prepared(&self, _statement: &Parsed, _param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
+        None
+    }
+
+    fn can_prepare_inline(&self, _statement: &Parsed) -> bool {
+        false
+    }
+
+    fn can_execute_inline(&self, _prepared: &Prepared) -> bool {
+        false
+    }
+
+    fn name_statement(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
+
+    fn close_statement(&mut self, _name: &str) {}
+
+    fn sql_statement(&self, _name: &str) -> Option<Arc<Prepared>> {
+        None
+    }
+
+    fn expect_sync(&mut self) {}
+
+    fn accept_any_columns(&mut self) {}
+
+    async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
+        Err(Error::unsupported("restarting COPY is not supported"))
+    }
+
+    async fn replicate(&mut self, _text: &str) -> Result<Option<ReplicationReply>> {
+        Err(Error::unsupported("replication connections are not supported"))
+    }
+
+    fn needs_stored_response(&self, _sql: &str) -> Result<bool> {
+        Ok(true)
+    }
+
+    async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>> {
+        Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
+    }
+
+    async fn store_response(&mut self, key: &RequestKey, _response: StoredResponse) -> Result<()> {
+        Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
+    }
+
+    async fn add_blob(&mut self, blob: &Blob, _site: Option<&Site>, _lost: Option<&Blob>) -> Result<Option<Blob>> {
+        Err(Error::unsupported(format!("cannot store blob {} because blobs are not supported", blob.id)))
+    }
+
+    async fn find_blob(&mut self, _id: &str) -> Result<Option<Blob>> {
+        Ok(None)
+    }
+
+    fn idle_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    fn zone(&self) -> Zone {
+        Zone::UTC
+    }
+
+    fn setting(&self, _name: &str) -> Option<String> {
+        None
+    }
+
+    fn set_setting(&mut self, name: &str, _value: &str) -> Result<()> {
+        Err(Error::unsupported(format!("setting \"{name}\" is not supported")))
+    }
+
+    fn take_usage(&mut self) -> Usage {
+        Usage::default()
+    }
+
+    fn cursor_columns(&self, _name: &str) -> Option<Vec<ResultColumn>> {
+        None
+    }
+
+    fn mailbox(&self) -> Arc<Mailbox> {
+        Arc::default()
     }
 }
