@@ -11,7 +11,7 @@ mod defects;
 mod fixture;
 
 use atoll_model::{NewFragmentation, Result, Row, Value};
-use atoll_ports::cluster::Cluster;
+use atoll_ports::cluster::{Cluster, WriteMode};
 use atoll_ports::site::RowChange;
 use fixture::*;
 use std::time::{Duration, Instant};
@@ -37,7 +37,7 @@ async fn load(fixture: &TestNode, name: &str, count: i32, row: impl Fn(i32) -> R
     for from in (0..count).step_by(BATCH_ROWS as usize) {
         let rows = (from..(from + BATCH_ROWS).min(count)).map(|i| RowChange::Insert(row(i))).collect();
         let start = Instant::now();
-        txn.write(&table, rows).await?;
+        txn.write(&table, rows, WriteMode::Plain).await?;
         write_time += start.elapsed();
     }
     let start = Instant::now();

@@ -15,7 +15,7 @@ pub use transaction::{
     CatalogAccess, CommitControl, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef, FragmentVersion,
     LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking, RowLocks, RowReads, RowWrites,
     Savepoints, SchemaChanges, SharedLock, SnapshotControl, StatementShipping, TableLock, TableLocks, Transaction,
-    TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup,
+    TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup, WriteMode,
 };
 
 use crate::branch_options::Isolation;

@@ -3,7 +3,7 @@
 //! Invariant: a record is locked before it is changed.
 
 use atoll_model::{ColumnMask, Error, ErrorKind, RelationId, Result, Row, Value};
-use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction, WriteMode};
 use atoll_ports::site::{BranchOptions, LockMode, LockWait, RowChange};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -54,7 +54,7 @@ pub async fn write<R: Record>(txn: &dyn Transaction, id: RelationId, record: &R)
         Some(old) => RowChange::Update { old, new },
         None => RowChange::Insert(new),
     };
-    txn.write(&fragment.table, vec![change]).await
+    txn.write(&fragment.table, vec![change], WriteMode::Plain).await
 }
 
 async fn lock_row(txn: &dyn Transaction, fragment: &FragmentRef, key: i32) -> Result<Option<Row>> {

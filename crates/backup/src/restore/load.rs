@@ -11,7 +11,8 @@ use super::target::RestoreTarget;
 use crate::job::task_error;
 use crate::{Chunk, blobs, blocking};
 use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value, probes};
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
+use atoll_ports::cluster::{TableLock, Transaction, WriteMode};
+use atoll_ports::site::RowChange;
 use atoll_ports::task::{TaskScope, TaskSet};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -208,7 +209,8 @@ impl OpenTransaction {
             placed.entry(position).or_default().push(row);
         }
         for (position, rows) in placed {
-            self.txn.load(&FragmentRef { table: self.table.clone(), position }, rows).await?;
+            let changes = rows.into_iter().map(RowChange::Insert).collect();
+            self.txn.write(&self.table, changes, WriteMode::Load(position)).await?;
         }
         Ok(())
     }

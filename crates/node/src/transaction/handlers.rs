@@ -10,6 +10,7 @@ use super::catalog::CatalogView;
 use super::commit::Committer;
 use super::constraints::ConstraintChecker;
 use super::constraints::deferred::DeferredChecks;
+use super::entrance::Entrance;
 use super::leaderless::LeaderlessAccess;
 use super::locks::Locker;
 use super::placement::Placement;
@@ -27,6 +28,7 @@ use super::usage::Usage;
 use super::write::Writer;
 use super::write::backfill::BackfillWriter;
 use super::write::repartition::TargetWriter;
+use atoll_ports::cluster::WriteMode;
 
 impl Txn {
     pub(super) fn catalog_view(&self) -> CatalogView<'_> {
@@ -149,27 +151,37 @@ impl Txn {
         }
     }
 
-    pub(super) fn writer(&self) -> Writer<'_> {
+    pub(super) fn entrance(&self) -> Entrance<'_> {
+        let has_request_id = self.leaderless_state.lock().has_request_id();
+        Entrance {
+            is_read_only: self.is_read_only(),
+            has_request_id,
+            capture_state: &self.capture_state,
+            locks: self.locker(),
+        }
+    }
+
+    pub(super) fn writer<'a>(&'a self, mode: WriteMode<'a>) -> Writer<'a> {
+        let postpones_violations = mode.rules().is_some_and(|rules| rules.is_partial());
+        let deferred = || DeferredChecks { postpones_violations, ..self.deferred() };
         Writer {
             node: &self.node,
-            is_read_only: self.is_read_only(),
+            mode,
             parent_cache: &self.parent_cache,
             outgoing: &self.outgoing,
             has_events: &self.has_events,
             row_version: &self.row_version,
             counters: &self.counters,
-            rules: None,
-            builds_index: false,
-            capture: self.capture(),
+            entrance: self.entrance(),
+            capture: Capture { is_hidden: matches!(mode, WriteMode::IndexValues), ..self.capture() },
             catalog: self.catalog_view(),
-            locks: self.locker(),
             branches: self.branches(),
             usage: self.usage(),
             leaderless: self.leaderless(),
             row_locks: self.row_locks(),
             placement: self.placement(),
-            deferred: self.deferred(),
-            constraints: self.constraints(),
+            deferred: deferred(),
+            constraints: ConstraintChecker { deferred: deferred(), ..self.constraints() },
             backfill: self.backfill(),
             targets: self.target_writer(),
         }
@@ -201,6 +213,7 @@ impl Txn {
             catalog_state: &self.catalog_state,
             parent_cache: &self.parent_cache,
             locks: self.locker(),
+            entrance: self.entrance(),
             storage: self.storage(),
             capture: self.capture(),
             adoption: self.adoption(),

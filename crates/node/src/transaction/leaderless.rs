@@ -5,6 +5,7 @@
 //! quorum had when the statement first accessed it.
 
 use super::branches::Branches;
+use super::entrance::WritableTable;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
@@ -55,6 +56,10 @@ impl LeaderlessState {
     pub(super) fn begin_statement(&mut self) {
         self.has_read = false;
         self.used_replicas.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
+    }
+
+    pub(super) fn has_request_id(&self) -> bool {
+        self.request_id.is_some()
     }
 
     pub(super) fn has_used_replicas(&self) -> bool {
@@ -202,22 +207,10 @@ impl LeaderlessAccess<'_> {
         }
     }
 
-    /// Rejects a write with a request ID to a table that does not record request IDs, because a retry would be applied
-    /// twice.
-    pub(super) fn check_supports_request_id(&self, table: &Table) -> Result<()> {
-        if table.leaderless().is_some() || self.leaderless_state.lock().request_id.is_none() {
-            return Ok(());
-        }
-        Err(Error::unsupported(format!("table \"{}\" is not leaderless and does not support request IDs", table.name))
-            .detail("If the write were retried, it would be applied twice.")
-            .hint("Run RESET atoll.request_id first.")
-            .table(&table.name))
-    }
-
     /// Applies changes to the replica that the transaction uses.
     pub(super) async fn apply_leaderless(
         &self,
-        table: &Arc<Table>,
+        table: &WritableTable<'_>,
         fragment_index: usize,
         changes: Vec<RowChange>,
     ) -> Result<()> {
@@ -344,20 +337,4 @@ fn unconfirmed_commit_error(cause: &Error) -> Error {
     )
     .detail(cause.message().to_owned())
     .indeterminate()
-}
-
-/// Rejects updates of the key. Such an update amounts to a DELETE and an INSERT, whose conflicts would be resolved
-/// independently.
-pub(super) fn check_keys_unchanged(table: &Table, changes: &[RowChange]) -> Result<()> {
-    let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
-    let changes_key = |change: &RowChange| match change {
-        RowChange::Update { old, new } => key.iter().any(|position| !old[*position].matches(&new[*position])),
-        RowChange::Insert(_) | RowChange::Delete(_) => false,
-    };
-    if !changes.iter().any(changes_key) {
-        return Ok(());
-    }
-    Err(Error::unsupported(format!("UPDATE of the key of leaderless table \"{}\" is not supported", table.name))
-        .detail("Replicas identify rows by their key.")
-        .hint("Delete the row and insert a new one."))
 }

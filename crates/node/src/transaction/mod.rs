@@ -8,7 +8,8 @@
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `calls`, `usage` |
 //! | reads that lock | `single_row_lock` |
-//! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
+//! | writes | `entrance`, `write`, `placement`, `entry_lookups`, `phase`, `constraints`, `leaderless` |
+//! | backfills | `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit | `commit`, `call_commit`, `early_floor`, `commit_metrics`, `prepared` |
 //! | transaction IDs | `outcomes`, `id_order` |
@@ -32,6 +33,7 @@ mod conflicts;
 mod constraints;
 mod ddl_locks;
 mod early_floor;
+mod entrance;
 mod entry_lookups;
 mod foreign_keys;
 mod formats;

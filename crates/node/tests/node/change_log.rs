@@ -5,7 +5,7 @@ use crate::rig::{Engine, Rig, TestResult, long_lock_timeout, transfer};
 use atoll_model::{CatalogCommand, ErrorKind, OptionChange, RelationName, RepositoryChange, Row, Value};
 use atoll_node::Node;
 use atoll_ports::change_log::{LogEvent, LoggedAction, LoggedChange, SpanKind};
-use atoll_ports::cluster::Cluster as _;
+use atoll_ports::cluster::{Cluster as _, WriteMode};
 use atoll_ports::site::RowChange;
 use futures::TryStreamExt as _;
 use std::collections::BTreeMap;
@@ -82,7 +82,8 @@ async fn captures_replicated_rows_once_and_obeys_savepoints() -> TestResult {
         txn.rollback_to(savepoint);
     }
     let shift = [1, 2].map(|id| RowChange::Update { old: row(id), new: row(id + 1) });
-    txn.write(txn.catalog().table(RelationName::public("t")).expect("the table"), shift.into()).await?;
+    txn.write(txn.catalog().table(RelationName::public("t")).expect("the table"), shift.into(), WriteMode::Plain)
+        .await?;
     fixture::insert(&*txn, "t", vec![row(40)]).await?;
     txn.commit().await?;
     replay.catch_up(&test.node).await?;

@@ -8,7 +8,7 @@ use crate::fixture::{
 use crate::rig::*;
 use atoll_model::{CatalogCommand, ColumnMask, Error, ErrorKind, OnReplicaDown, Outcome, TableChange, Value};
 use atoll_node::Node;
-use atoll_ports::cluster::{Cluster, FragmentRef, MoveRequest};
+use atoll_ports::cluster::{Cluster, FragmentRef, MoveRequest, WriteMode};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ impl Writer {
             let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
             assert_eq!(locked.iter().filter(|l| l.row.is_some()).count(), keys.len(), "a row is lost: {keys:?}");
         }
-        txn.write(&t, changes).await?;
+        txn.write(&t, changes, WriteMode::Plain).await?;
         txn.commit().await?;
         Ok(rows)
     }
@@ -401,7 +401,7 @@ async fn move_can_be_cancelled_and_restarted() -> atoll_model::Result<()> {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(
-        error_kind(writer.write(&t, vec![RowChange::Insert(row(9000, 1, 9000))]).await),
+        error_kind(writer.write(&t, vec![RowChange::Insert(row(9000, 1, 9000))], WriteMode::Plain).await),
         Some(ErrorKind::SerializationFailure)
     );
     writer.rollback();

@@ -6,7 +6,7 @@ use atoll_model::{
     SessionKey, Table,
 };
 use atoll_node::Node;
-use atoll_ports::cluster::{Cluster, PrivateObjects, Transaction};
+use atoll_ports::cluster::{Cluster, PrivateObjects, Transaction, WriteMode};
 use atoll_ports::site::RowChange;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ async fn create_table(node: &Node, objects: &Arc<PrivateObjects>) -> Result<Arc<
     let new = NewTable { name: name.clone(), sites: vec!["main".into()], ..table("t", "id int key") };
     txn.apply(CatalogCommand::CreateTable(Box::new(new))).await?;
     let created = txn.catalog().table(&name).cloned().expect("the table exists");
-    txn.write(&created, vec![RowChange::Insert(vec![int(1)])]).await?;
+    txn.write(&created, vec![RowChange::Insert(vec![int(1)])], WriteMode::Plain).await?;
     txn.commit().await.map(|_| created)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::fixture::{TestNode, fully_replicated, insert, int, repeatable_read_options, short_timeout_options, table};
 use atoll_model::{ColumnMask, Error, Result};
-use atoll_ports::cluster::{Cluster, FragmentRef, TableLock};
+use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, WriteMode};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait};
 
 async fn node_with_row() -> Result<(TestNode, FragmentRef)> {
@@ -47,7 +47,7 @@ async fn futures_stay_within_their_budgets() -> Result<()> {
         ("lock_table", size_of_val(&*txn.lock_table(&fragment.table, TableLock::Write))),
         ("lock", size_of_val(&*txn.lock(&fragment, &[], LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL))),
         ("update_row", size_of_val(&*txn.update_row(&fragment, &[], &[]))),
-        ("write", size_of_val(&*txn.write(&fragment.table, Vec::new()))),
+        ("write", size_of_val(&*txn.write(&fragment.table, Vec::new(), WriteMode::Plain))),
         ("commit", size_of_val(&*txn.commit())),
     ];
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/instructions/futures.txt");

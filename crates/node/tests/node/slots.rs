@@ -4,7 +4,7 @@ use crate::fixture::{self, TestNode, int, repeatable_read_options, short_timeout
 use crate::rig::TestResult;
 use atoll_model::{CatalogCommand, DatabaseId, ErrorKind, NewColumn, Result, SqlType, TableChange, Value};
 use atoll_node::Node;
-use atoll_ports::cluster::Cluster as _;
+use atoll_ports::cluster::{Cluster as _, WriteMode};
 use atoll_ports::site::RowChange;
 use atoll_ports::slots::{LogicalMessage, Lsn, Slot, SlotDefinition, SlotEvent};
 use futures::TryStreamExt as _;
@@ -72,7 +72,7 @@ async fn delivers_whole_transactions_with_the_definitions_of_their_rows() -> Tes
     let txn = test.node.begin(short_timeout_options());
     fixture::insert(&*txn, "t", [3, 1, 2].map(|id| vec![int(id)]).into()).await?;
     let shift = [1, 2, 3].map(|id| RowChange::Update { old: vec![int(id)], new: vec![int(id + 1)] });
-    txn.write(&test.table("t"), shift.into()).await?;
+    txn.write(&test.table("t"), shift.into(), WriteMode::Plain).await?;
     let change = TableChange::AddColumn(NewColumn::new("body", SqlType::Text));
     txn.apply(CatalogCommand::AlterTable { table: "t".into(), change }).await?;
     let savepoint = txn.savepoint();

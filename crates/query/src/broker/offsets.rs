@@ -6,7 +6,7 @@
 
 use super::queue::{concurrent_worker_error, events_table, scan_rows};
 use atoll_model::{ColumnMask, Consumer, Error, Result, Row, Value};
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, WriteMode};
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,5 +80,5 @@ pub async fn replace(txn: &Arc<dyn Transaction>, consumer: &Consumer, old: &Posi
             None => RowChange::Insert(new),
         });
     }
-    txn.write(&table, changes).await
+    txn.write(&table, changes, WriteMode::Plain).await
 }

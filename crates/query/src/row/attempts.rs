@@ -60,10 +60,7 @@ async fn run_with_triggers(
         cx.session.transaction_id().await?;
     }
     for table in &plan.targets {
-        if cx.txn.options().read_only {
-            // This raises the error before any row is locked.
-            cx.txn.write(table, Vec::new()).await?;
-        }
+        cx.txn.check_writable(table)?;
         cx.txn.lock_table(table, TableLock::Write).await?;
     }
     plan.summary.rules.check_current(&plan.targets, &*cx.txn)?;

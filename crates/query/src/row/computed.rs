@@ -12,7 +12,7 @@ use crate::partition_keys::PartitionKeys;
 use crate::schema::{DEFINITION_SETTINGS, has_other_sort_keys};
 use atoll_model::datetime::XmlInput;
 use atoll_model::{Error, ErrorKind, HiddenValue, Index, KeySource, Result, Row, Table, Value, packed, text};
-use atoll_ports::cluster::RowRules;
+use atoll_ports::cluster::{RowRules, WriteMode};
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::{self, ColumnId, ComputedIndex};
 use atoll_sql::eval::Evaluator;
@@ -31,15 +31,16 @@ pub(super) async fn write(
     rules: Option<&dyn RowRules>,
 ) -> Result<()> {
     fill_keys(plan, cx, table, changes.iter_mut().filter_map(versions).map(|(_, row)| row))?;
+    let mode = rules.map_or(WriteMode::Plain, WriteMode::WithRules);
     if table.indexes.iter().all(|index| index.hidden.is_empty()) {
-        return cx.txn.write_with(table, changes, rules).await;
+        return cx.txn.write(table, changes, mode).await;
     }
     let computer = Computer::new(plan, cx, table)?;
     let mut rows: Vec<_> = changes.iter_mut().filter_map(versions).collect();
     computer.run(Task::Indexes(&table.indexes, &mut rows)).await?;
     let may_conflict = table.indexes.iter().any(|index| index.unique && !index.hidden.is_empty());
     let rows: Vec<Row> = rows.into_iter().filter(|_| may_conflict).map(|(_, row)| row.clone()).collect();
-    match cx.txn.write_with(table, changes, rules).await {
+    match cx.txn.write(table, changes, mode).await {
         Err(error) => Err(computer.with_declared_key(error, &rows).await),
         written => written,
     }

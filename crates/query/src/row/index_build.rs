@@ -9,7 +9,7 @@ use super::plan::RowPlan;
 use crate::rows;
 use crate::schema::is_embedded;
 use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value, probes};
-use atoll_ports::cluster::{FragmentRef, TableLock};
+use atoll_ports::cluster::{FragmentRef, TableLock, WriteMode};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
@@ -193,7 +193,7 @@ impl<'a> IndexBuild<'a> {
 
     async fn write(&self, old: Vec<Row>, new: Vec<Row>) -> Result<()> {
         let changes = old.into_iter().zip(new.clone()).map(|(old, new)| RowChange::Update { old, new }).collect();
-        let Err(error) = self.cx.txn.write_index_values(self.table, changes).await else { return Ok(()) };
+        let Err(error) = self.cx.txn.write(self.table, changes, WriteMode::IndexValues).await else { return Ok(()) };
         let error = Computer::new(&self.plan, &self.cx, self.table)?.with_declared_key(error, &new).await;
         Err(error.while_building_index(&self.index.name, self.table.name.as_str()))
     }

@@ -18,7 +18,7 @@ use super::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
 use atoll_model::{Cause, ColumnId, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
-use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction, WriteMode};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, RowChunk, ScanRequest};
@@ -372,7 +372,7 @@ impl Run<'_> {
         constraints.check(&mut evaluator, stored, &rows, self.cx.interrupt).await?;
         changes::assign_hidden_keys(table, &mut rows, self.cx.cluster, self.cx.txn);
         let changes = rows.into_iter().map(RowChange::Insert).collect();
-        self.cx.txn.write(table, changes).await.map(|()| values.len() as u64)
+        self.cx.txn.write(table, changes, WriteMode::Plain).await.map(|()| values.len() as u64)
     }
 
     async fn update(&self, update: &Update) -> Result<bool> {
@@ -402,13 +402,13 @@ impl Run<'_> {
         }
         changes::normalize(table, &mut new);
         update.constraints.check(&mut evaluator, stored, std::slice::from_ref(&new), self.cx.interrupt).await?;
-        self.cx.txn.write(table, vec![RowChange::Update { old, new }]).await.map(|()| true)
+        self.cx.txn.write(table, vec![RowChange::Update { old, new }], WriteMode::Plain).await.map(|()| true)
     }
 
     async fn delete(&self) -> Result<bool> {
         let (key, fragments) = self.locate(&self.point.table)?;
         let Some(old) = self.lock(key, fragments, LockMode::Exclusive).await? else { return Ok(false) };
-        self.cx.txn.write(&self.point.table.table, vec![RowChange::Delete(old)]).await.map(|()| true)
+        self.cx.txn.write(&self.point.table.table, vec![RowChange::Delete(old)], WriteMode::Plain).await.map(|()| true)
     }
 
     /// Locks the table and the row with a key, and returns the latest version of that row.
@@ -417,10 +417,7 @@ impl Run<'_> {
         let txn = self.cx.txn;
         let keys = [key];
         let needed = self.plan.large_values.locked;
-        if txn.options().read_only {
-            // This raises the error even if no row matches.
-            txn.write(&stored.table, Vec::new()).await?;
-        }
+        txn.check_writable(&stored.table)?;
         txn.lock_table(&stored.table, TableLock::Write).await?;
         let mut restarts = Restarts::default();
         loop {

@@ -13,8 +13,8 @@ use crate::rows;
 use atoll_model::{
     Column, ColumnMask, CopiedIds, Error, HiddenValue, Index, Result, Row, RowPlacement, SqlType, Table,
 };
-use atoll_ports::cluster::FragmentRef;
-use atoll_ports::site::{KeyRange, RowChunk, ScanRequest};
+use atoll_ports::cluster::{FragmentRef, WriteMode};
+use atoll_ports::site::{KeyRange, RowChange, RowChunk, ScanRequest};
 use atoll_sql::algebra::{ComputedIndex, Expr, ExprKind};
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
@@ -68,7 +68,8 @@ impl TableCopier {
                 let placed = if may_move { self.place(target, rows).await? } else { [(position, rows)].into() };
                 for (position, rows) in placed {
                     if !rows.is_empty() {
-                        self.cx.txn.load(&FragmentRef { table: target.clone(), position }, rows).await?;
+                        let changes = rows.into_iter().map(RowChange::Insert).collect();
+                        self.cx.txn.write(target, changes, WriteMode::Load(position)).await?;
                     }
                 }
                 // Embedded sites seldom wait, and the thread also serves other sessions.

@@ -10,7 +10,7 @@ use super::program::Program;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, Consumer, Error, ErrorKind, Result, Row, Table, Value, clock};
-use atoll_ports::cluster::{TableLock, Transaction};
+use atoll_ports::cluster::{TableLock, Transaction, WriteMode};
 use atoll_ports::site::RowChange;
 use atoll_ports::supervisor::JobHandle;
 use std::sync::Arc;
@@ -151,5 +151,5 @@ pub(super) async fn write_dead_letter(txn: &dyn Transaction, table: &Arc<Table>,
         Some((_, old)) => RowChange::Update { old, new },
         None => RowChange::Insert(new),
     };
-    txn.write(table, vec![change]).await
+    txn.write(table, vec![change], WriteMode::Plain).await
 }

@@ -3,7 +3,7 @@
 //! Invariant: an event is locked before it is dequeued, so only one transaction can process it.
 
 use atoll_model::{ColumnMask, Consumer, Result, Row, Table, Value};
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, WriteMode};
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange};
 use atoll_query::broker::queue::{concurrent_worker_error, events_table, scan_rows};
 use std::collections::{BTreeMap, HashSet};
@@ -68,7 +68,7 @@ pub(super) async fn take_events(txn: &Arc<dyn Transaction>, consumer: &Consumer,
         if deletes.len() != ids.len() {
             return Err(concurrent_worker_error());
         }
-        txn.write(&queue_table, deletes).await?;
+        txn.write(&queue_table, deletes, WriteMode::Plain).await?;
         // The IDs are close together, so scan their range and skip the events that belong to other batches.
         let (Some(first), Some(last)) = (ids.first(), ids.last()) else { continue };
         let range = KeyRange { lower: Bound::Included(vec![id(first)]), upper: Bound::Included(vec![id(last)]) };

@@ -5,7 +5,7 @@
 
 use crate::shared::EngineShared;
 use atoll_model::{BLOBS_TABLE, Blob, CatalogCommand, ColumnMask, Error, ErrorKind, Result, Row, Site, Value, clock};
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, WriteMode};
 use atoll_ports::session::ObjectStoreRef;
 use atoll_ports::site::{BranchOptions, KeyRange, RowChange};
 use atoll_ports::verify::{Finding, FindingKind};
@@ -50,18 +50,18 @@ pub(crate) async fn write(
             .hint("Retry the upload."));
     }
     let Some((_, old)) = txn.find_unique(table, None, &[Value::Text(blob.id.clone())]).await? else {
-        txn.write(table, vec![RowChange::Insert(to_row(blob))]).await?;
+        txn.write(table, vec![RowChange::Insert(to_row(blob))], WriteMode::Plain).await?;
         return Ok(None);
     };
     let existing = from_row(old.clone())?;
     if lost_blob.is_some_and(|lost_blob| lost_blob.object == existing.object) {
-        txn.write(table, vec![RowChange::Update { old, new: to_row(blob) }]).await?;
+        txn.write(table, vec![RowChange::Update { old, new: to_row(blob) }], WriteMode::Plain).await?;
         return Ok(None);
     }
     if !old[UNUSED_SINCE].is_null() {
         let mut new = old.clone();
         new[UNUSED_SINCE] = Value::Null;
-        txn.write(table, vec![RowChange::Update { old, new }]).await?;
+        txn.write(table, vec![RowChange::Update { old, new }], WriteMode::Plain).await?;
     }
     Ok(Some(existing))
 }

@@ -10,7 +10,7 @@ use super::changes_rows;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, RoutineVolatility, Table, Value, clock,
 };
-use atoll_ports::cluster::{TableLock, Transaction};
+use atoll_ports::cluster::{TableLock, Transaction, WriteMode};
 use atoll_ports::session::{RequestKey, StoredResponse};
 use atoll_ports::site::RowChange;
 use atoll_query::broker::{ExternalServices, OutgoingEvents};
@@ -173,10 +173,10 @@ pub(crate) async fn store(
         .concat()
     };
     let Some(outgoing) = OutgoingEvents::take_from(&*txn).transpose()? else {
-        return txn.write(&table, vec![RowChange::Insert(row(response.response))]).await;
+        return txn.write(&table, vec![RowChange::Insert(row(response.response))], WriteMode::Plain).await;
     };
     let old = row(String::new());
-    txn.write(&table, vec![RowChange::Insert(old.clone())]).await?;
+    txn.write(&table, vec![RowChange::Insert(old.clone())], WriteMode::Plain).await?;
     session.commit_current().await?;
     drop(txn);
     let send_result = external.send(outgoing).await;
@@ -196,7 +196,7 @@ async fn update_stored_response(session: &mut impl Transactions, key: &[Value], 
     let (txn, table) = open_response_table(session).await?;
     txn.lock_table(&table, TableLock::Write).await?;
     if txn.find_unique(&table, None, key).await?.is_some() {
-        txn.write(&table, vec![change]).await?;
+        txn.write(&table, vec![change], WriteMode::Plain).await?;
     }
     session.commit_current().await
 }

@@ -15,7 +15,7 @@ use atoll_model::{
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, FragmentRef, ReadPlacement as _, RowLocks as _, RowReads as _,
-    RowWrites as _, SnapshotControl as _,
+    RowWrites as _, SnapshotControl as _, WriteMode,
 };
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use futures::TryStreamExt as _;
@@ -205,7 +205,7 @@ impl Access {
     }
 
     async fn commit(self, changes: Vec<RowChange>) -> Result<()> {
-        self.txn.write(&self.fragment.table, changes).await?;
+        self.txn.write(&self.fragment.table, changes, WriteMode::Plain).await?;
         self.txn.commit().await.map(drop)
     }
 }

@@ -204,11 +204,6 @@ impl Capture<'_> {
         is_needed.then_some(log)
     }
 
-    /// Returns true if DDL makes the table's current changes, so that no subscriber gets them.
-    pub(super) fn is_copy_target(&self, table: &Table) -> bool {
-        self.state.lock().copy_targets.contains(&table.id)
-    }
-
     /// Returns true if the transaction must capture the changes that it is about to make to a table.
     pub(super) fn covers(&self, table: &Table) -> bool {
         !self.audience(table).is_empty()

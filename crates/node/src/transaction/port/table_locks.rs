@@ -17,7 +17,7 @@ impl TableLocks for Txn {
             self.catalog_view().check_parents(table).map_err(Error::before_any_effect)?;
         }
         if lock == TableLock::Write && !table.global_indexes.is_empty() {
-            Box::pin(self.writer().lock_entry_tables(table)).await?;
+            Box::pin(self.entrance().lock_entry_tables(table)).await?;
         }
         if lock == TableLock::Write && !self.public_id.initialized() && self.may_write_versions(table) {
             Box::pin(outcomes::ensure_id(self)).await?;

@@ -1,9 +1,11 @@
 //! Implements [`RowWrites`]: changes of rows.
 
-use crate::transaction::{Txn, id_order, outcomes, write};
+use crate::transaction::entrance::Changes;
+use crate::transaction::write::at_site::can_update_at_site;
+use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
 use atoll_model::{EntryTable, Result, Row, Table, Value};
-use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules, RowWrites};
+use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules, RowWrites, WriteMode};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::RowChange;
 use std::pin::pin;
@@ -15,41 +17,19 @@ impl RowWrites for Txn {
         self.placement().place_in_snapshot(table, row).await
     }
 
-    async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
-        if let Some(position) = table.row_version_position() {
+    fn check_writable(&self, table: &Table) -> Result<()> {
+        self.entrance().check_rules(table, Changes::Expected)
+    }
+
+    async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>, mode: WriteMode<'_>) -> Result<()> {
+        if let Some(position) = table.row_version_position()
+            && !matches!(mode, WriteMode::IndexValues)
+        {
             self.prepare_write(id_order::highest_version(inserted_rows(&changes), position)).await?;
         }
-        let writer = self.writer();
-        let call = pin!(writer.write_rows(table, changes));
+        let writer = self.writer(mode);
+        let call = pin!(writer.write(table, changes));
         self.node.deadlocks().with_deadlock_detection(self.id, call).await
-    }
-
-    async fn write_with(
-        &self,
-        table: &Arc<Table>,
-        changes: Vec<RowChange>,
-        rules: Option<&dyn RowRules>,
-    ) -> Result<()> {
-        if let Some(position) = table.row_version_position() {
-            self.prepare_write(id_order::highest_version(inserted_rows(&changes), position)).await?;
-        }
-        let writer = self.writer().with_rules(rules);
-        let call = pin!(writer.write_rows(table, changes));
-        self.node.deadlocks().with_deadlock_detection(self.id, call).await
-    }
-
-    async fn write_index_values(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
-        let mut writer = self.writer();
-        writer.capture.is_hidden = true;
-        writer.builds_index = true;
-        self.node.deadlocks().with_deadlock_detection(self.id, writer.write_images(table, changes)).await
-    }
-
-    async fn load(&self, fragment: &FragmentRef, rows: Vec<Row>) -> Result<()> {
-        if let Some(position) = fragment.table.row_version_position() {
-            self.prepare_write(id_order::highest_version(rows.iter(), position)).await?;
-        }
-        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().load_rows(fragment, rows)).await
     }
 
     async fn update_row(
@@ -58,12 +38,12 @@ impl RowWrites for Txn {
         key: &[Value],
         set: &[(usize, SiteExpr)],
     ) -> Result<Option<bool>> {
-        if !write::can_update_at_site(&self.node, fragment, set)? {
+        if !can_update_at_site(&self.node, fragment, set)? {
             return Ok(None);
         }
         // Updates of local rows have returned above, and need no room for this future.
         Box::pin(async {
-            let writer = self.writer();
+            let writer = self.writer(WriteMode::Plain);
             let update = pin!(writer.update_at_site(fragment, key, set));
             self.node.deadlocks().with_deadlock_detection(self.id, update).await
         })
@@ -79,7 +59,7 @@ impl RowWrites for Txn {
     }
 
     async fn complete_writes(&self, postponed: Vec<ParentChanges>, rules: &dyn RowRules) -> Result<()> {
-        let writer = self.writer().with_rules(Some(rules));
+        let writer = self.writer(WriteMode::WithRules(rules));
         self.node.deadlocks().with_deadlock_detection(self.id, writer.complete_writes(postponed)).await
     }
 }
@@ -87,7 +67,9 @@ impl RowWrites for Txn {
 impl Txn {
     /// Inserts entries of a global index, and deletes locked ones. The caller must have locked the indexed table.
     pub(crate) async fn apply_entries(&self, entries: &EntryTable, changes: Vec<RowChange>) -> Result<()> {
-        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().apply_entries(entries, changes)).await
+        let writer = self.writer(WriteMode::Plain);
+        let table = writer.entrance.enter_entries(entries).await?;
+        self.node.deadlocks().with_deadlock_detection(self.id, writer.apply_entries(entries, &table, changes)).await
     }
 
     /// Precedes a write to a table with versions. `restored` is the highest version that the rows already have, or 0.

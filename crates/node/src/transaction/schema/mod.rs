@@ -14,6 +14,7 @@ pub(super) mod visibility;
 
 use super::capture::Capture;
 use super::catalog::CatalogState;
+use super::entrance::Entrance;
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
 use super::placement::LockedParents;
@@ -45,6 +46,7 @@ pub(super) struct SchemaChange<'a> {
     pub(super) catalog_state: &'a Mutex<CatalogState>,
     pub(super) parent_cache: &'a RareMutex<LockedParents>,
     pub(super) locks: Locker<'a>,
+    pub(super) entrance: Entrance<'a>,
     pub(super) storage: StorageChange<'a>,
     pub(super) capture: Capture<'a>,
     pub(super) adoption: Adoption<'a>,
@@ -160,6 +162,7 @@ impl SchemaChange<'_> {
         }
         self.groups.create_missing_groups(&command).await?;
         let PlannedChange { mut ddl, command, next, is_private } = Box::pin(self.plan(&command, owner)).await?;
+        self.entrance.check_command(&ddl.current, &command)?;
         for id in changed_tables(&ddl.current, &next, &command) {
             self.locks.acquire_table_lock(id, TableLock::Exclusive).await?;
             if let Some(table) = next.tables().get(&id) {

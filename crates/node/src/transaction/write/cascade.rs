@@ -134,7 +134,7 @@ impl<'a> Cascades<'a> {
         let deletes = action == ReferentialAction::Cascade && !is_update;
         let mode = if deletes { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
         // Triggers and constraints can read any value.
-        let needs_values = self.writer.rules.is_some()
+        let needs_values = self.writer.mode.rules().is_some()
             || (!deletes && reference.moves_children())
             || self.writer.catalog.definitions().logging().copies_whole_rows(reference.child);
         let query = reference.query(if needs_values { ColumnMask::ALL } else { ColumnMask::NONE });
@@ -198,9 +198,15 @@ impl<'a> Cascades<'a> {
     }
 
     /// Writes the changes of an action, and queues the actions that follow from them.
-    async fn write(&mut self, child: &Arc<Table>, placed: Vec<PlacedChange>, depth: usize) -> Result<()> {
+    async fn write(
+        &mut self,
+        child: &Arc<Table>,
+        placed: Vec<PlacedChange>,
+        is_physical: bool,
+        depth: usize,
+    ) -> Result<()> {
         if !placed.is_empty() {
-            self.pending.extend(self.writer.write_cascaded(child, placed, depth + 1).await?);
+            self.pending.extend(self.writer.write_cascaded(child, placed, is_physical, depth + 1).await?);
         }
         Ok(())
     }
@@ -237,7 +243,7 @@ impl<'a> Cascades<'a> {
                 moved.push(PlacedChange { change, from: Some(from), to: Some(to) });
             }
         }
-        self.write(child, moved, depth).await
+        self.write(child, moved, true, depth).await
     }
 
     /// Deletes or updates the locked children of parent rows.
@@ -271,7 +277,7 @@ impl<'a> Cascades<'a> {
             for number in &numbers {
                 let positions = child.position(key.columns[*number]).zip(table.position(key.parent_columns[*number]));
                 let Some((position, parent_position)) = positions else { continue };
-                new[position] = match (action, &parent_change.new, self.writer.rules) {
+                new[position] = match (action, &parent_change.new, self.writer.mode.rules()) {
                     (ReferentialAction::Cascade, Some(parent), _) => {
                         let value = references::convert(&parent[parent_position], &child.columns[position].ty);
                         value.ok_or_else(|| unrepresentable_key_error(child, position, key))?.into_owned()
@@ -283,7 +289,7 @@ impl<'a> Cascades<'a> {
             changes.push(RowChange::Update { old, new });
         }
         let columns: Vec<ColumnId> = numbers.into_iter().map(|number| key.columns[number]).collect();
-        let changes = match self.writer.rules {
+        let changes = match self.writer.mode.rules() {
             Some(rules) => rules.complete(child, &columns, changes).await?,
             None => changes.into_iter().map(Some).collect(),
         };
@@ -316,7 +322,7 @@ impl<'a> Cascades<'a> {
             placed.push(PlacedChange { change, from: Some(from), to });
         }
         self.writer.row_version.stamp(child, placed.iter_mut().map(|own| &mut own.change));
-        self.write(child, placed, depth).await
+        self.write(child, placed, false, depth).await
     }
 
     /// Returns true if another parent row now has the removed values, for example because two rows swapped their keys.

@@ -9,11 +9,11 @@
 use super::Writer;
 use super::repartition::target_writes;
 use crate::rows;
+use crate::transaction::entrance::WritableTable;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{
     Catalog, ColumnMask, EntryTable, Error, ErrorKind, Result, Row, RowPlacement, Table, costly_invariant, probes,
 };
-use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{LockMode, RowChange};
 use atoll_ports::task::delay_point;
 use std::collections::BTreeMap;
@@ -49,21 +49,6 @@ impl EntryChanges {
 }
 
 impl Writer<'_> {
-    /// Locks the entry tables of a table at the start of a statement, which can still start again if one has moved.
-    /// A guest has only the locks that were predicted, and needs these only if it changes an entry.
-    pub(in crate::transaction) async fn lock_entry_tables(&self, table: &Table) -> Result<()> {
-        if self.branches.branch_set.guest().is_some() {
-            return Ok(());
-        }
-        let definitions = self.catalog.definitions();
-        for global in &table.global_indexes {
-            let Some(stored) = definitions.tables().get(&global.entries) else { continue };
-            self.locks.acquire_table_lock(stored.id, TableLock::Write).await?;
-            self.catalog.check_current(stored).map_err(Error::before_any_effect)?;
-        }
-        Ok(())
-    }
-
     /// Returns the changes to the entry tables of `table`, for those that have any.
     pub(super) fn entry_changes(
         &self,
@@ -87,14 +72,13 @@ impl Writer<'_> {
     /// Writes the result of [`Writer::entry_changes`].
     pub(super) async fn write_entries(&self, all: Vec<EntryChanges>) -> Result<()> {
         for EntryChanges { entries, removed, added } in all {
-            self.locks.acquire_table_lock(entries.stored.id, TableLock::Write).await?;
-            self.catalog.check_current(&entries.stored)?;
+            let table = self.entrance.enter_entries(&entries).await?;
             let replaced = if entries.state.is_complete { &[][..] } else { added.as_slice() };
             delay_point("global index: between a row and its entries").await;
-            let stored = self.lock_entries(&entries.stored, &removed, replaced).await?;
+            let stored = self.lock_entries(&table, &removed, replaced).await?;
             let had_all_entries = stored.len() == removed.len();
             let changes = stored.into_iter().map(RowChange::Delete).chain(added.into_iter().map(RowChange::Insert));
-            self.apply_entries(&entries, changes.collect()).await?;
+            self.apply_entries(&entries, &table, changes.collect()).await?;
             self.check_entries_valid(&entries)?;
             if entries.state.is_complete {
                 costly_invariant!(had_all_entries, "complete index {} has the entry of each row", entries.name());
@@ -114,21 +98,23 @@ impl Writer<'_> {
     }
 
     /// Locks the entry tables and returns their changes, if all are plain insertions. Returns none otherwise.
-    pub(super) async fn entry_insertions(&self, all: &[EntryChanges]) -> Result<Vec<(Arc<Table>, Vec<PlacedChange>)>> {
+    pub(super) async fn entry_insertions<'e>(
+        &self,
+        all: &'e [EntryChanges],
+    ) -> Result<Vec<(WritableTable<'e>, Vec<PlacedChange>)>> {
         let mut insertions = Vec::with_capacity(all.len());
         for EntryChanges { entries, removed, added } in all {
             let stored = &entries.stored;
             if !removed.is_empty() || !entries.state.is_complete || !stored.target_fragments().is_empty() {
                 return Ok(vec![]);
             }
-            self.locks.acquire_table_lock(stored.id, TableLock::Write).await?;
-            self.catalog.check_current(stored)?;
+            let table = self.entrance.enter_entries(entries).await?;
             let mut placed = Vec::with_capacity(added.len());
             for entry in added {
                 let to = Some(fragment_of(stored, entry)?);
                 placed.push(PlacedChange { change: RowChange::Insert(entry.clone()), from: None, to });
             }
-            insertions.push((stored.clone(), placed));
+            insertions.push((table, placed));
         }
         Ok(insertions)
     }
@@ -152,13 +138,14 @@ impl Writer<'_> {
     pub(in crate::transaction) async fn apply_entries(
         &self,
         entries: &EntryTable,
+        table: &WritableTable<'_>,
         changes: Vec<RowChange>,
     ) -> Result<()> {
         let mut placed = Vec::with_capacity(changes.len());
         for change in changes {
             let (from, to) = match &change {
-                RowChange::Insert(entry) => (None, Some(fragment_of(&entries.stored, entry)?)),
-                RowChange::Delete(entry) => (Some(fragment_of(&entries.stored, entry)?), None),
+                RowChange::Insert(entry) => (None, Some(fragment_of(table, entry)?)),
+                RowChange::Delete(entry) => (Some(fragment_of(table, entry)?), None),
                 RowChange::Update { .. } => return Err(Error::internal("an index entry is never updated")),
             };
             placed.push(PlacedChange { change, from, to });
@@ -168,10 +155,10 @@ impl Writer<'_> {
             "an entry of index {} is stored where lookups search for it",
             entries.name()
         );
-        let target_changes = target_writes(&entries.stored, &placed)?;
-        self.apply_placed(&entries.stored, placed).await.map_err(|error| as_violation_of(entries, error))?;
+        let target_changes = target_writes(table, &placed)?;
+        self.apply_placed(table, placed).await.map_err(|error| as_violation_of(entries, error))?;
         match target_changes {
-            Some(changes) => Box::pin(self.targets.write_targets(&entries.stored, changes)).await,
+            Some(changes) => Box::pin(self.targets.write_targets(table, changes)).await,
             None => Ok(()),
         }
     }

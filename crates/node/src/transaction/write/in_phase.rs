@@ -6,11 +6,11 @@ use super::batches::{by_fragment, non_empty_batches, takes_new_locks};
 use super::entries::EntryChanges;
 use super::{Writer, parallel_write_rows};
 use crate::transaction::constraints::PendingChecks;
+use crate::transaction::entrance::WritableTable;
 use crate::transaction::phase::Phase;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{Result, Table};
 use atoll_ports::site::{Step, StepAction};
-use std::sync::Arc;
 
 impl Writer<'_> {
     /// Returns true if [`Writer::write_in_phase`] may save round trips.
@@ -26,7 +26,7 @@ impl Writer<'_> {
     /// nothing.
     pub(super) async fn write_in_phase(
         &self,
-        table: &Arc<Table>,
+        table: &WritableTable<'_>,
         placed: &[PlacedChange],
         entries: &mut Vec<EntryChanges>,
         checks: Option<&mut PendingChecks<'_>>,
@@ -35,8 +35,11 @@ impl Writer<'_> {
         // Waiting for a row and its entries at the same time could deadlock.
         let insertions = if phase.can_be_tried() { self.entry_insertions(entries).await? } else { vec![] };
         let has_entries = !insertions.is_empty();
-        for (table, placed) in [(table.clone(), placed.to_vec())].into_iter().chain(insertions) {
-            if !add_changes(&mut phase, &table, placed)? {
+        if !add_changes(&mut phase, table, placed.to_vec())? {
+            return Ok(false);
+        }
+        for (stored, placed) in insertions {
+            if !add_changes(&mut phase, &stored, placed)? {
                 return Ok(false);
             }
         }
@@ -81,7 +84,7 @@ impl Writer<'_> {
 }
 
 /// Adds the steps that apply changes. Returns false if the phase does not accept them.
-fn add_changes(phase: &mut Phase<'_>, table: &Arc<Table>, placed: Vec<PlacedChange>) -> Result<bool> {
+fn add_changes(phase: &mut Phase<'_>, table: &WritableTable<'_>, placed: Vec<PlacedChange>) -> Result<bool> {
     let (removed, added) = by_fragment(table, placed)?;
     for (position, changes) in non_empty_batches(removed).chain(non_empty_batches(added)) {
         if !phase.try_add(table, position, StepAction::Apply(changes))? {

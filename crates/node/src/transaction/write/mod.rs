@@ -1,8 +1,11 @@
-//! The write path: applies row changes to every replica of their fragment.
+//! The write path: applies row changes to every replica of their fragment, and captures them for the change log.
 //!
-//! Invariant: old rows are deleted first, then new rows are written. Uniqueness across fragments, foreign keys and
-//! cascades are then checked against the result.
+//! Invariants:
+//! - Rows are written only to a [`WritableTable`], so each change has passed the [entrance](super::entrance).
+//! - Old rows are deleted first, then new rows are written. Uniqueness across fragments, foreign keys and cascades are
+//!   then checked against the result.
 
+pub(super) mod at_site;
 pub(super) mod backfill;
 mod batches;
 mod cascade;
@@ -12,17 +15,16 @@ mod entries;
 pub(super) mod event_buffer;
 mod in_phase;
 pub(super) mod repartition;
-mod replica_identity;
 pub(super) mod row_version;
 mod unread_values;
 
 use super::branches::Branches;
-use super::capture::Capture;
+use super::capture::{Audience, Capture};
 use super::catalog::CatalogView;
 use super::constraints::deferred::DeferredChecks;
 use super::constraints::{ConstraintChecker, PendingChecks};
-use super::leaderless::{LeaderlessAccess, check_keys_unchanged};
-use super::locks::Locker;
+use super::entrance::{Changes, Entrance, WritableTable};
+use super::leaderless::LeaderlessAccess;
 use super::placement::{LockedParents, PlacedChange, Placement};
 use super::row_locks::RowLocker;
 use super::usage::Usage;
@@ -30,10 +32,9 @@ use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
-use atoll_model::{ColumnMask, Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value, probes};
-use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
+use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value, probes};
+use atoll_ports::cluster::{ParentChange, ParentChanges, WriteMode};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
-use atoll_ports::query::SiteExpr;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{Buffering, RowChange};
 use atoll_ports::work::join_all;
@@ -75,18 +76,15 @@ fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> [(Even
 /// Inserts, updates and deletes rows.
 pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
-    pub(super) is_read_only: bool,
+    pub(super) mode: WriteMode<'a>,
     pub(super) parent_cache: &'a RareMutex<LockedParents>,
     pub(super) outgoing: &'a RareMutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,
     pub(super) row_version: &'a RowVersion,
     pub(super) counters: &'a TransactionCounters,
-    pub(super) rules: Option<&'a dyn RowRules>,
-    /// True if the writes only fill the hidden columns of an index, so all rows keep their references.
-    pub(super) builds_index: bool,
+    pub(super) entrance: Entrance<'a>,
     pub(super) capture: Capture<'a>,
     pub(super) catalog: CatalogView<'a>,
-    pub(super) locks: Locker<'a>,
     pub(super) branches: Branches<'a>,
     pub(super) usage: Usage<'a>,
     pub(super) leaderless: LeaderlessAccess<'a>,
@@ -98,42 +96,46 @@ pub(super) struct Writer<'a> {
     pub(super) targets: TargetWriter<'a>,
 }
 
-impl<'w> Writer<'w> {
-    pub(super) fn with_rules(mut self, rules: Option<&'w dyn RowRules>) -> Self {
-        let is_partial = rules.is_some_and(RowRules::is_partial);
-        self.deferred.postpones_violations = is_partial;
-        self.constraints.deferred.postpones_violations = is_partial;
-        Writer { rules, ..self }
-    }
-
+impl Writer<'_> {
     /// Returns true if a change to the table `changed` ignores the foreign keys of `child`.
     fn skips_foreign_keys(&self, changed: &Table, child: &Table) -> bool {
-        (self.builds_index || self.rules.is_some_and(|rules| rules.skips_foreign_keys(changed)))
-            && !matches!(child.fragmentation, Fragmentation::Derived { .. })
+        let skips = match self.mode {
+            WriteMode::WithRules(rules) => rules.skips_foreign_keys(changed),
+            // All rows keep their references.
+            WriteMode::IndexValues => true,
+            WriteMode::Plain | WriteMode::Load(_) => false,
+        };
+        skips && !matches!(child.fragmentation, Fragmentation::Derived { .. })
     }
 
     /// Writes rows. The caller must have validated them and locked those that exist.
-    pub(super) async fn write_rows(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
-        if !self.capture.is_copy_target(table) {
-            self.check_identity::<RowChange>(table, &changes, |change| change).await?;
+    pub(super) async fn write(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
+        let is_visible = !matches!(self.mode, WriteMode::IndexValues);
+        let entering = if is_visible { Changes::Rows(&changes) } else { Changes::Physical };
+        let table = &self.entrance.enter(table, entering).await?;
+        if is_visible {
+            self.row_version.stamp(table, &mut changes);
         }
-        self.row_version.stamp(table, &mut changes);
+        if let WriteMode::Load(position) = self.mode {
+            return Box::pin(self.load(table, position, changes)).await;
+        }
         let counts = count_changes(&changes);
-        self.write_images(table, changes).await.map(|()| self.counters.add(Subject::Table(table.id), &counts))
+        if self.catalog.with_definitions(|own| own.topics().broker_topic(table.id).is_some()) {
+            self.outgoing.lock().add(table, changes)?;
+        } else {
+            let placed = self.place(table, changes).await?;
+            if let Some(changed) = self.write_placed(table, placed, 0).await? {
+                Cascades::run(self, changed).await?;
+            }
+        }
+        if is_visible {
+            self.counters.add(Subject::Table(table.id), &counts);
+        }
+        Ok(())
     }
 
-    /// Like [`Writer::write_rows`], without giving the rows a new version.
-    pub(super) async fn write_images(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
-        self.check_writes(table)?;
-        if changes.iter().any(|change| matches!(change, RowChange::Update { .. })) {
-            self.check_updates(table)?;
-            check_keys_unchanged(table, &changes)?;
-        }
-        self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
-        self.catalog.check_current(table)?;
-        if self.catalog.with_definitions(|own| own.topics().broker_topic(table.id).is_some()) {
-            return self.outgoing.lock().add(table, changes);
-        }
+    /// Determines the fragments of the old and the new rows.
+    async fn place(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<Vec<PlacedChange>> {
         let placement_positions = table.placement_positions();
         let mut placed = Vec::with_capacity(changes.len());
         for change in changes {
@@ -143,43 +145,24 @@ impl<'w> Writer<'w> {
                 RowChange::Update { old, new } => {
                     let from = self.placement.place_in_snapshot(table, old).await?;
                     let keeps_fragment = placement_positions.iter().all(|p| old[*p].matches(&new[*p]));
-                    (
-                        Some(from),
-                        Some(if keeps_fragment { from } else { self.placement.place_for_write(table, new).await? }),
-                    )
+                    let to = if keeps_fragment { from } else { self.placement.place_for_write(table, new).await? };
+                    (Some(from), Some(to))
                 }
             };
             placed.push(PlacedChange { change, from, to });
         }
-        match self.write_placed(table, placed, 0).await? {
-            Some(changed) => Cascades::run(self, changed).await,
-            None => Ok(()),
-        }
+        Ok(placed)
     }
 
-    /// Inserts rows that are already placed. Foreign keys and the keys in other fragments are not checked.
-    pub(super) async fn load_rows(&self, fragment: &FragmentRef, rows: Vec<Vec<Value>>) -> Result<()> {
-        let FragmentRef { table, position } = fragment;
-        self.check_writes(table)?;
-        self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
-        self.catalog.check_current(table)?;
-        let mut changes: Vec<RowChange> = rows.into_iter().map(RowChange::Insert).collect();
-        self.row_version.stamp(table, &mut changes);
-        let placed = changes.into_iter().map(|change| PlacedChange { change, from: None, to: Some(*position) });
-        let placed: Vec<PlacedChange> = placed.collect();
-        let target_changes = target_writes(table, &placed)?;
-        let captured = self.capture.encode(table, self.capture.audience(table), &placed)?;
-        let entry_changes = self.entry_changes(table, &self.catalog.definitions(), &placed)?;
-        let changes: Vec<RowChange> = placed.into_iter().map(|own| own.change).collect();
-        self.apply_to_fragment(table, *position, changes).await?;
-        if !captured.is_empty() {
-            Box::pin(self.capture.record(table, captured)).await?;
+    /// Implements [`WriteMode::Load`].
+    async fn load(&self, table: &WritableTable<'_>, position: usize, changes: Vec<RowChange>) -> Result<()> {
+        if !changes.iter().all(|change| matches!(change, RowChange::Insert(_))) {
+            return Err(Error::internal("a load can only insert rows"));
         }
-        Box::pin(self.write_entries(entry_changes)).await?;
-        match target_changes {
-            Some(changes) => Box::pin(self.targets.write_targets(table, changes)).await,
-            None => Ok(()),
-        }
+        let place = |change| PlacedChange { change, from: None, to: Some(position) };
+        let placed: Vec<PlacedChange> = changes.into_iter().map(place).collect();
+        let definitions = self.catalog.definitions();
+        self.store(table, &definitions, self.capture.audience(table), placed, None).await
     }
 
     /// Runs the foreign key actions and checks that the earlier writes of a statement have postponed.
@@ -191,103 +174,20 @@ impl<'w> Writer<'w> {
         self.deferred.check_postponed().await
     }
 
-    /// Updates a row with a single request to its site, if [`can_update_at_site`] has accepted that. Returns `None` if
-    /// the caller must lock and write the row instead.
-    pub(super) async fn update_at_site(
-        &self,
-        fragment: &FragmentRef,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<bool>> {
-        let table = &fragment.table;
-        let fragment_index = fragment.position;
-        let mut replica = route::first_replica(table, fragment_index)?;
-        // The update of a row that is already locked can be buffered instead.
-        let open_branch = self.branches.existing_branch(self.node.sites.participant(replica.site)?)?;
-        if open_branch.is_some_and(|branch| branch.has_cached_lock(&replica, key)) {
-            return Ok(None);
-        }
-        self.check_writes(table)?;
-        self.check_updates(table)?;
-        self.check_identity_at(table, fragment_index).await?;
-        self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
-        self.catalog.check_current(table).map_err(Error::before_any_effect)?;
-        self.usage.record_write(&table.fragments[fragment_index]);
-        self.node.meters.count_key(table, fragment_index, key);
-        let snapshots = &self.row_locks.snapshots;
-        let branch = snapshots.branch_for_locking(replica.site, &[replica.site]).await?;
-        // A replica group may have moved to this node since the check above.
-        let has_become_local = |error: &Error| error.kind() == ErrorKind::NotSupported;
-        let audience = self.capture.audience(table);
-        // Arithmetic uses no large value.
-        if set.iter().all(|(_, expr)| matches!(expr, SiteExpr::Arithmetic(..) | SiteExpr::Value(..)))
-            && !self.capture.needs_whole_rows(table, audience)
-        {
-            replica.needed = ColumnMask::NONE;
-        }
-        let outcome = if !audience.is_empty() {
-            let change = match branch.update_returning(&replica, key, set).await {
-                Err(error) if has_become_local(&error) => return Ok(None),
-                change => self.branches.detect_site_failure(replica.site, change)?,
-            };
-            let placed =
-                change.map(|change| PlacedChange { change, from: Some(fragment_index), to: Some(fragment_index) });
-            Box::pin(self.capture.record(table, self.capture.encode(table, audience, placed.as_slice())?)).await?;
-            Ok(placed.is_some())
-        } else {
-            branch.update_row(&replica, key, set).await
-        };
-        if outcome.as_ref().is_err_and(has_become_local) {
-            return Ok(None);
-        }
-        let exists = self.branches.detect_site_failure(replica.site, outcome)?;
-        if exists {
-            self.node.sites.write_metrics(replica.site)?.count_update();
-            self.counters.add(Subject::Table(table.id), &[(Event::Update, 1)]);
-        } else {
-            snapshots.confirm_absence(&[replica.site]).await?;
-        }
-        Ok(Some(exists))
-    }
-
-    fn check_writes(&self, table: &Table) -> Result<()> {
-        if table.is_entry_table() {
-            return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change table \"{}\"", table.name))
-                .detail("It stores the entries of a global index."));
-        }
-        if !self.is_read_only || self.catalog.definitions().schemas().is_temporary(table.name.schema()) {
-            return self.leaderless.check_supports_request_id(table);
-        }
-        Err(Error::new(
-            ErrorKind::ReadOnlyTransaction,
-            format!("cannot write to \"{}\" in a read-only transaction", table.name),
-        ))
-    }
-
-    /// Rejects updates of a topic's events, which consumers may already have processed.
-    fn check_updates(&self, table: &Table) -> Result<()> {
-        if !self.catalog.with_definitions(|own| own.topics().contains_key(&table.id)) {
-            return Ok(());
-        }
-        Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change events of topic \"{}\"", table.name))
-            .hint("Insert new events instead. Use DELETE to remove events.")
-            .table(&table.name))
-    }
-
-    /// Like [`Writer::write_placed`], for recursive calls from a cascade.
+    /// Like [`Writer::write_placed`], for recursive calls from a cascade. It `is_physical` if the rows only move.
     fn write_cascaded<'a>(
         &'a self,
         table: &'a Arc<Table>,
         placed: Vec<PlacedChange>,
+        is_physical: bool,
         depth: usize,
     ) -> BoxFuture<'a, Result<Option<ChangedParents>>> {
         Box::pin(async move {
             if depth > MAX_CASCADE_DEPTH {
                 return Err(Error::new(ErrorKind::ProgramLimit, "foreign key cascade is nested too deeply"));
             }
-            self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
-            self.catalog.check_current(table)?;
-            self.check_identity::<PlacedChange>(table, &placed, |own| &own.change).await?;
+            let entering = if is_physical { Changes::Physical } else { Changes::Cascade(&placed) };
+            let table = &self.entrance.enter(table, entering).await?;
             self.counters.add(Subject::Table(table.id), &count_changes(placed.iter().map(|own| &own.change)));
             self.write_placed(table, placed, depth).await
         })
@@ -296,7 +196,7 @@ impl<'w> Writer<'w> {
     /// Writes and checks rows. Returns the changes whose referential actions the caller must run.
     async fn write_placed(
         &self,
-        table: &Arc<Table>,
+        table: &WritableTable<'_>,
         mut placed: Vec<PlacedChange>,
         depth: usize,
     ) -> Result<Option<ChangedParents>> {
@@ -330,26 +230,7 @@ impl<'w> Writer<'w> {
         let replaces_rows = placed.iter().any(|p| p.from.is_some());
         let queues = definitions.topics().get(&table.id).map_or(&[][..], |topic| &topic.queue_tables);
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
-        let target_changes = target_writes(table, &placed)?;
-        let captured = self.capture.encode(table, audience, &placed)?;
-        let mut entry_changes = self.entry_changes(table, &definitions, &placed)?;
-        let is_written = self.prefers_phase(table, &placed, checks.has_lookups() || !entry_changes.is_empty())
-            && Box::pin(self.write_in_phase(table, &placed, &mut entry_changes, Some(&mut checks))).await?;
-        if !is_written {
-            self.apply_by_fragment(table, placed).await?;
-        }
-        if !captured.is_empty() {
-            Box::pin(self.capture.record(table, captured)).await?;
-        }
-        self.constraints.check_unique(&checks).await?;
-        if !entry_changes.is_empty() {
-            Box::pin(self.write_entries(entry_changes)).await?;
-        }
-        // Write to the target fragments of a split or merge only after the uniqueness check, because the target of a
-        // merge cannot hold two rows with the same unique value from its two sources.
-        if let Some(changes) = target_changes {
-            Box::pin(self.targets.write_targets(table, changes)).await?;
-        }
+        self.store(table, &definitions, audience, placed, Some(&mut checks)).await?;
         if !self.skips_foreign_keys(table, table) {
             self.constraints.check_foreign_keys(&checks).await?;
         }
@@ -357,11 +238,11 @@ impl<'w> Writer<'w> {
         if let Some(children) = children
             && !parent_changes.is_empty()
         {
-            let changed = ChangedParents { table: table.clone(), changes: parent_changes, depth };
+            let changed = ChangedParents { table: Arc::clone(table), changes: parent_changes, depth };
             if !children.derived.is_empty() {
                 // Co-located rows must follow their parent at once.
                 Cascades::run(self, changed).await?;
-            } else if let Some(rules) = self.rules.filter(|rules| rules.is_partial()) {
+            } else if let Some(rules) = self.mode.rules().filter(|rules| rules.is_partial()) {
                 rules.postpone((changed.table, changed.changes));
             } else {
                 pending = Some(changed);
@@ -374,6 +255,42 @@ impl<'w> Writer<'w> {
             self.catalog.check_children(table, &definitions)?;
         }
         Ok(pending)
+    }
+
+    /// Writes changes to all that holds the table's rows: its replicas, the change log, its global indexes and the
+    /// targets of a repartition. With `checks`, it also checks uniqueness across fragments.
+    async fn store(
+        &self,
+        table: &WritableTable<'_>,
+        definitions: &IndexedCatalog,
+        audience: Audience,
+        placed: Vec<PlacedChange>,
+        mut checks: Option<&mut PendingChecks<'_>>,
+    ) -> Result<()> {
+        let target_changes = target_writes(table, &placed)?;
+        let captured = self.capture.encode(table, audience, &placed)?;
+        let mut entry_changes = self.entry_changes(table, definitions, &placed)?;
+        let has_other_steps = checks.as_ref().is_some_and(|checks| checks.has_lookups()) || !entry_changes.is_empty();
+        let is_written = self.prefers_phase(table, &placed, has_other_steps)
+            && Box::pin(self.write_in_phase(table, &placed, &mut entry_changes, checks.as_deref_mut())).await?;
+        if !is_written {
+            self.apply_by_fragment(table, placed).await?;
+        }
+        if !captured.is_empty() {
+            Box::pin(self.capture.record(table, captured)).await?;
+        }
+        if let Some(checks) = checks {
+            self.constraints.check_unique(checks).await?;
+        }
+        if !entry_changes.is_empty() {
+            Box::pin(self.write_entries(entry_changes)).await?;
+        }
+        // Write to the target fragments of a split or merge only after the uniqueness check, because the target of a
+        // merge cannot hold two rows with the same unique value from its two sources.
+        match target_changes {
+            Some(changes) => Box::pin(self.targets.write_targets(table, changes)).await,
+            None => Ok(()),
+        }
     }
 
     /// Adds new events to the queue tables of their topic's consumers, which are co-located with the events.
@@ -397,20 +314,20 @@ impl<'w> Writer<'w> {
                 from: None,
                 to: Some(*fragment_index),
             };
-            self.write_cascaded(queue_table, events.iter().map(row).collect(), depth + 1).await?;
+            self.write_cascaded(queue_table, events.iter().map(row).collect(), false, depth + 1).await?;
         }
         Ok(())
     }
 
     /// Applies changes that need no checks.
-    async fn apply_placed(&self, table: &Arc<Table>, placed: Vec<PlacedChange>) -> Result<()> {
+    async fn apply_placed(&self, table: &WritableTable<'_>, placed: Vec<PlacedChange>) -> Result<()> {
         let is_written = self.prefers_phase(table, &placed, false)
             && Box::pin(self.write_in_phase(table, &placed, &mut Vec::new(), None)).await?;
         if is_written { Ok(()) } else { self.apply_by_fragment(table, placed).await }
     }
 
     /// Applies changes to the replicas by fragment: first all deletions, then the other changes.
-    async fn apply_by_fragment(&self, table: &Arc<Table>, mut placed: Vec<PlacedChange>) -> Result<()> {
+    async fn apply_by_fragment(&self, table: &WritableTable<'_>, mut placed: Vec<PlacedChange>) -> Result<()> {
         if let [PlacedChange { from, to, .. }] = placed.as_slice()
             && (from.is_none() || to.is_none() || from == to)
         {
@@ -432,7 +349,7 @@ impl<'w> Writer<'w> {
 
     /// Applies one batch to each fragment. In fragment order, two transactions with the same values conflict on the
     /// first fragment instead of deadlocking.
-    async fn apply_batches(&self, table: &Arc<Table>, batches: Batches, is_concurrent: bool) -> Result<()> {
+    async fn apply_batches(&self, table: &WritableTable<'_>, batches: Batches, is_concurrent: bool) -> Result<()> {
         if is_concurrent {
             let writes = non_empty_batches(batches)
                 .map(|(fragment_index, changes)| self.apply_to_fragment(table, fragment_index, changes));
@@ -448,7 +365,7 @@ impl<'w> Writer<'w> {
     /// Applies changes to every replica of a fragment.
     async fn apply_to_fragment(
         &self,
-        table: &Arc<Table>,
+        table: &WritableTable<'_>,
         fragment_index: usize,
         changes: Vec<RowChange>,
     ) -> Result<()> {
@@ -494,34 +411,6 @@ impl<'w> Writer<'w> {
         }
         Ok(())
     }
-}
-
-/// Returns true if a fragment has one replica, its site can update a row in one request, and the update needs no further
-/// checks.
-pub(super) fn can_update_at_site(
-    node: &NodeContext,
-    fragment: &FragmentRef,
-    set: &[(usize, SiteExpr)],
-) -> Result<bool> {
-    let FragmentRef { table, position } = fragment;
-    let site = route::first_replica(table, *position)?.site;
-    Ok(route::of_fragment(table, *position)?.single_write_site().is_some()
-        && table.repartition_of(*position).is_none()
-        && table.leaderless().is_none()
-        && table.row_version_position().is_none()
-        && node.sites.site(site)?.supports_update_row()
-        && !set.iter().any(|(column, _)| needs_constraint_checks(table, *column)))
-}
-
-/// Returns true if updating a column needs further work, because it determines placement, is in a global index, or is
-/// subject to a unique, foreign key, NOT NULL or CHECK constraint.
-fn needs_constraint_checks(table: &Table, position: usize) -> bool {
-    let column = &table.columns[position];
-    let mut checked = table.indexes.iter().filter(|index| index.unique || table.global_index(Some(index.id)).is_some());
-    let is_indexed = checked.any(|index| index.columns.contains(&column.id));
-    let is_foreign_key = table.foreign_keys.iter().any(|key| key.columns.contains(&column.id));
-    let affects_placement = table.fragmentation_positions().contains(&position) || table.key.contains(&column.id);
-    is_indexed || is_foreign_key || affects_placement || column.not_null || !table.checks.is_empty()
 }
 
 /// Returns the fragment and the single-column key of each inserted row.

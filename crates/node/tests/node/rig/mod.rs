@@ -16,7 +16,7 @@ use atoll_adapters::site::mysql::MysqlSite;
 use atoll_adapters::site::postgres::PostgresSite;
 use atoll_model::{CatalogCommand, ColumnMask, ErrorKind, NewTable, Site as Definition, SiteEngine, Value};
 use atoll_node::{Environment, Node, TransactionOptions};
-use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, Transaction, WriteMode};
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, ParticipantId, RowChange, ScanRequest, Site};
 use atoll_protocol::Backoff;
 use atoll_storage::{Store, StoreOptions};
@@ -350,7 +350,7 @@ pub async fn transfer(txn: &dyn Transaction, moves: &[(i32, i32)]) -> atoll_mode
         let old = locked.into_iter().find_map(|l| l.row).expect("accounts are never deleted");
         let Value::Int4(n) = old[2] else { unreachable!("n is an int") };
         let new = account(id, n + difference);
-        txn.write(&table, vec![RowChange::Update { old, new }]).await?;
+        txn.write(&table, vec![RowChange::Update { old, new }], WriteMode::Plain).await?;
     }
     Ok(())
 }

@@ -5,8 +5,29 @@ use crate::cluster::{ParentChanges, RowRules};
 use crate::query::SiteExpr;
 use crate::site::RowChange;
 use atoll_macros::dyn_async;
-use atoll_model::{Result, Row, Table, Value};
+use atoll_model::{Result, Table, Value};
 use std::sync::Arc;
+
+/// How [`RowWrites::write`] treats its changes.
+#[derive(Clone, Copy)]
+pub enum WriteMode<'a> {
+    /// No row that a foreign key action changes needs a trigger or an expression.
+    Plain,
+    /// The rules complete the rows that foreign key actions change.
+    WithRules(&'a dyn RowRules),
+    /// The changes update only the hidden columns of an index. The rows keep their `xmin`.
+    IndexValues,
+    /// The changes insert stored rows into the fragment at this position, for RESTORE and the copy of a database. No
+    /// foreign key is checked, and no key in another fragment.
+    Load(usize),
+}
+
+impl<'a> WriteMode<'a> {
+    /// Returns the rules for foreign key actions, if there are any.
+    pub fn rules(self) -> Option<&'a dyn RowRules> {
+        if let WriteMode::WithRules(rules) = self { Some(rules) } else { None }
+    }
+}
 
 /// Writes rows to all replicas, and enforces unique and foreign keys across fragments.
 #[dyn_async]
@@ -17,6 +38,13 @@ pub trait RowWrites: Send + Sync {
     /// `CheckViolation` if no fragment accepts the row, and `ForeignKeyViolation` if the parent row does not exist.
     async fn place(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize>;
 
+    /// Applies the rules of [`Self::write`] that need no rows. A statement thus fails before it locks a row or fires a
+    /// trigger, and even if no row matches.
+    ///
+    /// # Errors
+    /// `ReadOnlyTransaction`, and those of the other rules.
+    fn check_writable(&self, table: &Table) -> Result<()>;
+
     /// Writes each row to all replicas of its fragment, checks table-wide uniqueness and foreign keys, and applies
     /// cascades. The caller handles NOT NULL, CHECK, defaults and types, and must have locked the rows to update or
     /// delete. `NoKeyExclusive` is sufficient, because the write upgrades the lock if necessary.
@@ -25,27 +53,7 @@ pub trait RowWrites: Send + Sync {
     ///
     /// # Errors
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.
-    async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
-
-    /// Like [`Self::write`], with rules for the rows that foreign key actions change.
-    ///
-    /// # Errors
-    /// As `write`, and those of the rules.
-    async fn write_with(&self, table: &Arc<Table>, changes: Vec<RowChange>, rules: Option<&dyn RowRules>)
-    -> Result<()>;
-
-    /// Like [`Self::write`], for updates of only the hidden columns of an index. The rows keep their `xmin`.
-    ///
-    /// # Errors
-    /// As `write`.
-    async fn write_index_values(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
-
-    /// Inserts stored rows into all replicas of a fragment, for RESTORE and the copy of a database. It maintains global
-    /// indexes and the change log, but checks no foreign key, and no key in another fragment.
-    ///
-    /// # Errors
-    /// As `write`.
-    async fn load(&self, fragment: &FragmentRef, rows: Vec<Row>) -> Result<()>;
+    async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>, mode: WriteMode<'_>) -> Result<()>;
 
     /// Updates the row with `key` in a single request to its site. `set` pairs column positions with expressions over
     /// the current row.
@@ -74,6 +82,6 @@ pub trait RowWrites: Send + Sync {
     /// Runs the foreign key actions and checks that [partial](RowRules::is_partial) writes have postponed.
     ///
     /// # Errors
-    /// As `write_with`.
+    /// As `write`, and those of the rules.
     async fn complete_writes(&self, postponed: Vec<ParentChanges>, rules: &dyn RowRules) -> Result<()>;
 }

@@ -2,47 +2,35 @@
 //!
 //! The latest publications decide, because the transaction will be decoded under these or later ones.
 
-use super::Writer;
+use super::{Changes, Entrance};
 use crate::transaction::publication_gates;
 use atoll_model::{Catalog, PublishedAction, Result, Table};
 use atoll_ports::site::RowChange;
-use std::sync::Arc;
 
 /// A leaf of a table, and what is done to its rows.
 type LeafAction = (Option<usize>, PublishedAction);
 
-impl Writer<'_> {
-    /// Checks the changes of a statement or a cascade.
-    pub(super) async fn check_identity<T: Sync>(
-        &self,
-        table: &Table,
-        changes: &[T],
-        change_of: fn(&T) -> &RowChange,
-    ) -> Result<()> {
-        let Some(catalog) = self.catalog_if_relevant(table) else { return Ok(()) };
-        let actions = leaf_actions(&catalog, table, changes.iter().map(change_of));
-        self.check_actions(&catalog, table, &actions).await
-    }
-
-    /// Checks an update of a row of the fragment at `position`.
-    pub(super) async fn check_identity_at(&self, table: &Table, position: usize) -> Result<()> {
-        let Some(catalog) = self.catalog_if_relevant(table) else { return Ok(()) };
-        let actions = [(catalog.publishing().leaf_of(table, position), PublishedAction::Update)];
-        self.check_actions(&catalog, table, &actions).await
-    }
-
-    /// Returns the latest catalog if a table's changes must be checked against it.
-    fn catalog_if_relevant(&self, table: &Table) -> Option<Arc<Catalog>> {
-        self.catalog.with_latest(|latest, _| is_relevant(latest, table).then(|| latest.catalog.clone()))
-    }
-
-    async fn check_actions(&self, catalog: &Catalog, table: &Table, actions: &[LeafAction]) -> Result<()> {
-        check(catalog, table, actions)?;
-        if have_identities(catalog, table, actions) {
+impl Entrance<'_> {
+    /// Checks changes to a locked table. Unlike the other rules, this one may wait for a new publication.
+    pub(super) async fn check_replica_identity(&self, table: &Table, changes: Changes<'_>) -> Result<()> {
+        let has_old_rows = matches!(changes, Changes::UpdateAtSite(_))
+            || changes.rows().any(|change| !matches!(change, RowChange::Insert(_)));
+        if !has_old_rows {
             return Ok(());
         }
-        Box::pin(self.locks.pass_publication_gates(catalog, table)).await?;
-        check(&self.catalog.latest(), table, actions)
+        let latest = self.catalog().with_latest(|latest, _| is_relevant(latest, table).then(|| latest.catalog.clone()));
+        let Some(catalog) = latest else { return Ok(()) };
+        // No subscriber gets the changes that DDL makes.
+        if self.capture_state.lock().copy_targets.contains(&table.id) {
+            return Ok(());
+        }
+        let actions = leaf_actions(&catalog, table, changes);
+        check(&catalog, table, &actions)?;
+        if have_identities(&catalog, table, &actions) {
+            return Ok(());
+        }
+        Box::pin(self.locks.pass_publication_gates(&catalog, table)).await?;
+        check(&self.catalog().latest(), table, &actions)
     }
 }
 
@@ -53,9 +41,12 @@ fn is_relevant(catalog: &Catalog, table: &Table) -> bool {
     catalog.publishing().is_published(table) || (has_slots && publication_gates::are_needed(catalog, table))
 }
 
-fn leaf_actions<'c>(catalog: &Catalog, table: &Table, changes: impl Iterator<Item = &'c RowChange>) -> Vec<LeafAction> {
+fn leaf_actions(catalog: &Catalog, table: &Table, changes: Changes<'_>) -> Vec<LeafAction> {
+    if let Changes::UpdateAtSite(position) = changes {
+        return vec![(catalog.publishing().leaf_of(table, position), PublishedAction::Update)];
+    }
     let mut actions = vec![];
-    for change in changes {
+    for change in changes.rows() {
         let (old, action) = match change {
             RowChange::Insert(_) => continue,
             RowChange::Update { old, .. } => (old, PublishedAction::Update),
