@@ -8,16 +8,14 @@ mod printed;
 pub(crate) use printed::from_stored_as;
 pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable, result_column};
 
+use arrow::array::{Array as _, ArrayRef, AsArray};
+use arrow::datatypes::{Date32Type, Float64Type, Int16Type, Int32Type, Int64Type, TimestampMicrosecondType};
 use atoll_model::datetime::XmlInput;
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, TypeRef, UNCONSTRAINED_SCALE, Value, text};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{
     Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, result_text,
     unpadded,
-};
-use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{
-    Date32Type, Float64Type, Int16Type, Int32Type, Int64Type, TimestampMicrosecondType,
 };
 use std::sync::LazyLock;
 

@@ -3,7 +3,7 @@
 //! Invariant: a plan is neither moved nor changed while such a map is in use.
 
 use atoll_sql::algebra::{Expr, Join, Relation, Scan, Subquery, Table};
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion_physical_plan::ExecutionPlan;
 
 /// A node itself. A box or a reference is not one, because it has an address of its own.
 pub(crate) trait PlanNode {}

@@ -2,18 +2,16 @@
 //!
 //! Invariant: converting rows to a batch and back returns the same rows, if each value has its column's type.
 
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value, jsonb};
-use datafusion::arrow::array::{
+use arrow::array::{
     Array, ArrayRef, AsArray, BinaryBuilder, BooleanBuilder, Date32Builder, Decimal128Builder, Float32Builder,
     Float64Builder, Int16Builder, Int32Builder, Int64Builder, IntervalMonthDayNanoBuilder, ListArray, RecordBatch,
     RecordBatchOptions, StringBuilder, Time64MicrosecondBuilder, TimestampMicrosecondBuilder,
 };
-use datafusion::arrow::buffer::{NullBuffer, OffsetBuffer};
-use datafusion::arrow::compute::{CastOptions, cast_with_options};
-use datafusion::arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Field, Int32Type, Int64Type, Schema, SchemaRef,
-};
-use datafusion::common::ScalarValue;
+use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Date32Type, Decimal128Type, Field, Int32Type, Int64Type, Schema, SchemaRef};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value, jsonb};
+use datafusion_common::ScalarValue;
 use std::sync::Arc;
 
 /// Converts a batch to rows, reading each column as the corresponding type in `types`. Columns of another Arrow type

@@ -6,18 +6,18 @@
 use super::registry::AGGREGATES;
 use super::values;
 use crate::read::function_error;
+use arrow::array::ArrayRef;
+use arrow::datatypes::{FieldRef, Schema};
 use atoll_model::{Error, Result, check_value_size};
 use atoll_sql::algebra::Expr;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::functions::{Accumulator, Call, Implementation};
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::{FieldRef, Schema};
-use datafusion::common::{DataFusionError, ScalarValue};
-use datafusion::logical_expr::function::AccumulatorArgs;
-use datafusion::logical_expr::{self, AggregateUDF};
-use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{Column, Literal};
+use datafusion_common::{DataFusionError, ScalarValue};
+use datafusion_expr::AggregateUDF;
+use datafusion_expr::function::AccumulatorArgs;
+use datafusion_physical_expr::PhysicalExpr;
+use datafusion_physical_expr::expressions::{Column, Literal};
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ struct State {
     /// The buffered values of each argument.
     columns: Vec<Vec<Datum>>,
     bytes: usize,
-    accumulator: Option<Box<dyn logical_expr::Accumulator>>,
+    accumulator: Option<Box<dyn datafusion_expr::Accumulator>>,
 }
 
 impl Accumulator for Group {
@@ -109,7 +109,7 @@ fn new_accumulator(
     udf: &AggregateUDF,
     arrays: &[ArrayRef],
     fields: &[FieldRef],
-) -> Result<Box<dyn logical_expr::Accumulator>, DataFusionError> {
+) -> Result<Box<dyn datafusion_expr::Accumulator>, DataFusionError> {
     let mut exprs: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
     for (index, (array, field)) in arrays.iter().zip(fields).enumerate() {
         if index < row_arguments(udf.name()) {

@@ -10,13 +10,13 @@ mod scalar;
 mod sizes;
 mod values;
 
+use arrow::datatypes::{DataType, FieldRef};
 use atoll_sql::algebra::Expr;
 use atoll_sql::bind::{ExtensionCall, Extensions};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::functions::Implementation;
 use atoll_sql::types::Datum;
-use datafusion::arrow::datatypes::{DataType, FieldRef};
-use datafusion::logical_expr::type_coercion::functions::{UDFCoercionExt, fields_with_udf};
+use datafusion_expr::type_coercion::functions::{UDFCoercionExt, fields_with_udf};
 use registry::{AGGREGATES, SCALARS};
 
 /// Offers DataFusion's functions to the binder.

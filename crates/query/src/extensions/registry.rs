@@ -3,8 +3,10 @@
 //! Invariant: each name has an object ID of its own, because the binder compares functions by their IDs.
 
 use atoll_sql::catalog::{self, Function, FunctionKind, TypeId, Volatility};
-use datafusion::execution::SessionStateDefaults;
-use datafusion::logical_expr::{self, AggregateUDF, ScalarUDF};
+use datafusion_expr::{AggregateUDF, ScalarUDF};
+use datafusion_functions::all_default_functions;
+use datafusion_functions_aggregate::all_default_aggregate_functions;
+use datafusion_functions_nested::all_default_nested_functions;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
@@ -39,13 +41,14 @@ const PLANNER_ONLY: [&str; 15] = [
 type ByName<T> = HashMap<&'static str, (Function, &'static Arc<T>)>;
 
 pub(super) static SCALARS: LazyLock<ByName<ScalarUDF>> = LazyLock::new(|| {
-    static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(SessionStateDefaults::default_scalar_functions);
+    static ALL: LazyLock<Vec<Arc<ScalarUDF>>> =
+        LazyLock::new(|| [all_default_functions(), all_default_nested_functions()].concat());
     let named = ALL.iter().flat_map(|udf| names(udf.name(), udf.aliases()).map(move |name| (name, udf)));
     let entries = named.zip(FIRST_SCALAR_OID..).map(|((name, udf), oid)| {
         let volatility = match udf.signature().volatility {
-            logical_expr::Volatility::Immutable => Volatility::Immutable,
-            logical_expr::Volatility::Stable => Volatility::Stable,
-            logical_expr::Volatility::Volatile => Volatility::Volatile,
+            datafusion_expr::Volatility::Immutable => Volatility::Immutable,
+            datafusion_expr::Volatility::Stable => Volatility::Stable,
+            datafusion_expr::Volatility::Volatile => Volatility::Volatile,
         };
         (name, (Function { volatility, ..declare(oid, name) }, udf))
     });
@@ -53,7 +56,7 @@ pub(super) static SCALARS: LazyLock<ByName<ScalarUDF>> = LazyLock::new(|| {
 });
 
 pub(super) static AGGREGATES: LazyLock<ByName<AggregateUDF>> = LazyLock::new(|| {
-    static ALL: LazyLock<Vec<Arc<AggregateUDF>>> = LazyLock::new(SessionStateDefaults::default_aggregate_functions);
+    static ALL: LazyLock<Vec<Arc<AggregateUDF>>> = LazyLock::new(all_default_aggregate_functions);
     let named = ALL.iter().flat_map(|udf| names(udf.name(), &[]).map(move |name| (name, udf)));
     let aggregate = |oid, name| Function { kind: FunctionKind::Aggregate, ..declare(oid, name) };
     named.zip(FIRST_AGGREGATE_OID..).map(|((name, udf), oid)| (name, (aggregate(oid, name), udf))).collect()

@@ -2,10 +2,10 @@
 //!
 //! Invariant: a limit is checked from the arguments alone, before the function allocates anything.
 
+use arrow::array::{Array, ArrayRef, AsArray};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::{Array, ArrayRef, AsArray};
-use datafusion::common::ScalarValue;
+use datafusion_common::ScalarValue;
 
 /// The least size of an array element in bytes.
 const ELEMENT_BYTES: usize = size_of::<Datum>();

@@ -5,15 +5,15 @@
 use crate::datums::{self, MAX_PRECISION};
 use crate::read::function_error;
 use crate::rows;
+use arrow::array::{Array, ArrayRef};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
 use atoll_sql::algebra::Expr;
 use atoll_sql::catalog::{Category, TypeId};
 use atoll_sql::types::{Datum, Type};
-use datafusion::arrow::array::{Array, ArrayRef};
-use datafusion::arrow::compute::{CastOptions, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::ScalarValue;
-use datafusion::logical_expr::type_coercion::functions::{UDFCoercionExt, fields_with_udf};
+use datafusion_common::ScalarValue;
+use datafusion_expr::type_coercion::functions::{UDFCoercionExt, fields_with_udf};
 use std::sync::Arc;
 
 /// Returns the type in which values of `ty` are passed. All strings are passed as `text`.

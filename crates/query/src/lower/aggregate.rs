@@ -16,10 +16,10 @@ use atoll_ports::query;
 use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, FunctionCall, Relation};
 use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::types::Datum;
-use datafusion::functions_aggregate::bool_and_or::{bool_and, bool_or};
-use datafusion::functions_aggregate::count::{count, count_distinct};
-use datafusion::functions_aggregate::first_last::first_value;
-use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, lit};
+use datafusion_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, lit};
+use datafusion_functions_aggregate::bool_and_or::{bool_and, bool_or};
+use datafusion_functions_aggregate::count::{count, count_distinct};
+use datafusion_functions_aggregate::first_last::first_value;
 
 /// Maximum number of grouping sets, each of which reads the input again.
 const MAX_GROUPING_SETS: usize = 16;

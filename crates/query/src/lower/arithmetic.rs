@@ -12,18 +12,18 @@ use super::shortcut::Shortcut;
 use super::value::position_or_push;
 use crate::read::numbers::Numbers;
 use crate::read::numeric;
+use arrow::array::{ArrayRef, AsArray, BooleanArray, PrimitiveArray};
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute::filter;
+use arrow::datatypes::{
+    ArrowPrimitiveType, Decimal128Type, Float64Type, Int32Type, Int64Type, TimestampMicrosecondType,
+};
 use atoll_model::SqlType;
 use atoll_sql::algebra::{ColumnId, Conversion, Expr, ExprKind, FunctionCall};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::numeric::{Rounding, SmallNumeric};
 use atoll_sql::types::{Datum, Numeric};
-use datafusion::arrow::array::{ArrayRef, AsArray, BooleanArray, PrimitiveArray};
-use datafusion::arrow::buffer::{BooleanBuffer, NullBuffer};
-use datafusion::arrow::compute::filter;
-use datafusion::arrow::datatypes::{
-    ArrowPrimitiveType, Decimal128Type, Float64Type, Int32Type, Int64Type, TimestampMicrosecondType,
-};
-use datafusion::physical_expr_common::utils::scatter;
+use datafusion_physical_expr_common::utils::scatter;
 use std::sync::Arc;
 
 /// The depth below which operands are left to the evaluator.

@@ -6,14 +6,14 @@
 use super::codec::{self, Codec, Output};
 use super::shortcut::Shortcut;
 use crate::read::{DistinctRows, map_error, words};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+use arrow::compute::{take, take_arrays};
+use arrow::datatypes::TimestampMicrosecondType;
 use atoll_model::Result;
 use atoll_sql::algebra::{ColumnId, Expr, ExprKind, FunctionCall};
 use atoll_sql::eval;
 use atoll_sql::functions::{Call, Environment, Resolution};
 use atoll_sql::types::{Datum, Type};
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, Int64Array};
-use datafusion::arrow::compute::{take, take_arrays};
-use datafusion::arrow::datatypes::TimestampMicrosecondType;
 use std::sync::Arc;
 
 /// The maximum size of a result that is copied to other rows. Only the evaluator limits the memory of larger ones.

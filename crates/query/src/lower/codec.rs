@@ -4,13 +4,13 @@
 
 use crate::read::{numbers, numeric};
 use crate::{datums, rows};
+use arrow::array::{
+    ArrayRef, AsArray, BinaryBuilder, BooleanArray, Decimal128Array, Float64Array, Int32Array, Int64Array, StringArray,
+};
+use arrow::datatypes::{DataType, Decimal128Type, Int32Type};
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, text};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, FromDatum, Numeric, Settings, Type};
-use datafusion::arrow::array::{
-    ArrayRef, AsArray, BinaryBuilder, BooleanArray, Decimal128Array, Float64Array, Int32Array, Int64Array, StringArray,
-};
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -7,13 +7,13 @@
 
 use super::row_aggregate::{Definition, states_of_rows, take_rows};
 use crate::read::{RowOrder, external};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, LargeListArray, new_empty_array};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::concat;
+use arrow::datatypes::{DataType, Field, FieldRef};
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, LargeListArray, new_empty_array};
-use datafusion::arrow::buffer::OffsetBuffer;
-use datafusion::arrow::compute::concat;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::Result;
-use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use datafusion_common::Result;
+use datafusion_expr::{EmitTo, GroupsAccumulator};
 use std::sync::Arc;
 
 /// The number of rows that are converted to the evaluator's values at once.

@@ -14,7 +14,7 @@ use atoll_sql::algebra::{self, ExprKind, FunctionCall};
 use atoll_sql::catalog::{self, CastMethod, TypeId};
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
-use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
+use datafusion_expr::{Expr, Operator, binary_expr, lit};
 
 /// Returns expressions that Arrow compares as the call compares its arguments.
 pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, Expr)> {

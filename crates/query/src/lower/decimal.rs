@@ -10,7 +10,7 @@ use crate::datums::MAX_PRECISION;
 use atoll_sql::algebra::{self, ExprKind};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::Datum;
-use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
+use datafusion_expr::{Expr, Operator, binary_expr, lit};
 
 /// The number of integer digits that a result must have room for, unless it cannot need as many.
 const MIN_INTEGER_DIGITS: i32 = 18;

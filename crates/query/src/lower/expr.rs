@@ -13,9 +13,9 @@ use crate::read::checked_arithmetic;
 use atoll_model::SqlType;
 use atoll_sql::algebra::{self, ColumnId, Conversion, ExprKind, FunctionCall, Test};
 use atoll_sql::catalog::TypeId;
-use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::{Expr, Operator, binary_expr, lit, not};
+use datafusion_common::ScalarValue;
+use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion_expr::{Expr, Operator, binary_expr, lit, not};
 use std::collections::HashMap;
 
 /// Maximum depth and size of a DataFusion expression. Some operations repeat their operands, and the optimizer's time

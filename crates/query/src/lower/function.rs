@@ -8,14 +8,14 @@ use super::codec::{Codec, Form, Output};
 use super::value::Value;
 use crate::explain::{Printer, abbreviated};
 use crate::read::{external, numeric};
+use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
 use atoll_model::SqlType;
 use atoll_sql::algebra::{self, ColumnId, ExprKind};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::functions::Environment;
-use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
-use datafusion::logical_expr::{
+use datafusion_common::Result;
+use datafusion_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility, lit,
 };
 use std::cell::RefCell;

@@ -8,7 +8,7 @@ use super::relation;
 use crate::read::placement;
 use atoll_sql::algebra::{ColumnId, Expr, JoinKind};
 use atoll_sql::planner::{JoinGraph, JoinTree, PartEstimate, TreeJoin};
-use datafusion::common::JoinType;
+use datafusion_common::JoinType;
 
 pub(super) fn lower(cx: &mut Context<'_>, graph: &JoinGraph<'_>) -> Option<Node> {
     let joins = graph.inputs().len() - 1;

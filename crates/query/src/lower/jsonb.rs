@@ -4,6 +4,8 @@
 //! kernels return the binary form, so a chain of kernels parses nothing.
 
 use super::codec::{Codec, Form, Output};
+use arrow::array::{Array as _, ArrayRef, AsArray, BooleanArray, Int32Array, NullBufferBuilder, StringArray};
+use arrow::buffer::{BooleanBuffer, Buffer, OffsetBuffer};
 use atoll_model::jsonb::Encoder;
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType};
 use atoll_sql::algebra::{Expr, FunctionCall};
@@ -11,10 +13,6 @@ use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{JsonbKernel, JsonbResult};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::Type;
-use datafusion::arrow::array::{
-    Array as _, ArrayRef, AsArray, BooleanArray, Int32Array, NullBufferBuilder, StringArray,
-};
-use datafusion::arrow::buffer::{BooleanBuffer, Buffer, OffsetBuffer};
 use std::sync::Arc;
 
 const ROWS_PER_INTERRUPT_CHECK: usize = 256;

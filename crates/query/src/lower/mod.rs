@@ -46,7 +46,7 @@ use crate::read::Estimates;
 use atoll_sql::algebra::{self, ColumnId, Executor, Relation, Subplan};
 use atoll_sql::planner::PartPlanner;
 use context::Context;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion_expr::LogicalPlan;
 
 /// A subtree of a query as a plan that has not been optimized yet.
 pub(crate) struct Part<'a> {

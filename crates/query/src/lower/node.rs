@@ -9,8 +9,8 @@ use super::value::Value;
 use crate::read::{RecordId, placement};
 use atoll_sql::algebra::{self, ColumnId, JoinKind};
 use atoll_sql::planner::{HashJoin, Pairing, PartEstimate};
-use datafusion::common::{Column, JoinConstraint, JoinType, NullEquality};
-use datafusion::logical_expr::{Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr};
+use datafusion_common::{Column, JoinConstraint, JoinType, NullEquality};
+use datafusion_expr::{Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -213,6 +213,6 @@ pub(super) fn column(name: String) -> Expr {
 }
 
 /// Leaves an operator that DataFusion rejects to the row evaluator.
-pub(super) fn built<T>(result: datafusion::common::Result<T>) -> Option<T> {
+pub(super) fn built<T>(result: datafusion_common::Result<T>) -> Option<T> {
     result.inspect_err(|error| tracing::debug!(%error, "could not lower an operator")).ok()
 }

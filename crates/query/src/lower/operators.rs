@@ -1,7 +1,7 @@
 //! Recognizes the calls that have a native counterpart.
 
 use atoll_sql::algebra::FunctionCall;
-use datafusion::logical_expr::Operator;
+use datafusion_expr::Operator;
 
 pub(super) const INTEGER_CASTS: [&str; 3] = ["int2_numeric", "int4_numeric", "int8_numeric"];
 

@@ -4,14 +4,12 @@
 
 use crate::read::external;
 use crate::{datums, row_id, rows};
+use arrow::array::{ArrayRef, AsArray, BinaryArray};
+use arrow::datatypes::{DataType, Decimal128Type, Int32Type, Int64Type};
 use atoll_model::SqlType;
 use atoll_sql::algebra::Subquery;
-use datafusion::arrow::array::{ArrayRef, AsArray, BinaryArray};
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type, Int64Type};
-use datafusion::common::Result;
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
-};
+use datafusion_common::Result;
+use datafusion_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
 

@@ -14,8 +14,8 @@ use atoll_sql::algebra::{self, ColumnId, CommonTableId, JoinKind, Relation, SetO
 use atoll_sql::catalog::TypeId;
 use atoll_sql::planner::{HashJoin, JoinGraph, PartEstimate};
 use atoll_sql::types::Datum;
-use datafusion::common::JoinType;
-use datafusion::logical_expr::{Limit, LogicalPlan, SortExpr, Union, lit};
+use datafusion_common::JoinType;
+use datafusion_expr::{Limit, LogicalPlan, SortExpr, Union, lit};
 use std::sync::Arc;
 
 pub(super) fn lower(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {

@@ -14,18 +14,18 @@ use super::node::{self, Node, built};
 use super::relation;
 use super::value::{self, Value};
 use crate::read::external;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, LargeBinaryBuilder, UInt64Array};
+use arrow::compute::{SortOptions, take_arrays};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::{self, AggregateCall, ArgumentOrder, ExprKind, Order, Relation};
 use atoll_sql::catalog::{FunctionKind, TypeId};
 use atoll_sql::functions::{Accumulator, Call, Implementation};
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, LargeBinaryBuilder, UInt64Array};
-use datafusion::arrow::compute::{SortOptions, take_arrays};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, ScalarValue, internal_err};
-use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion::logical_expr::{
-    self, AggregateUDF, AggregateUDFImpl, EmitTo, Expr, ExprSchemable, GroupsAccumulator, Signature, Volatility,
+use datafusion_common::{Result, ScalarValue, internal_err};
+use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion_expr::{
+    AggregateUDF, AggregateUDFImpl, EmitTo, Expr, ExprSchemable, GroupsAccumulator, Signature, Volatility,
 };
 use parking_lot::Mutex;
 use std::fmt;
@@ -263,7 +263,7 @@ impl AggregateUDFImpl for RowAggregate {
         Ok(fields.map(|(index, ty)| Arc::new(Field::new(format!("{}[{index}]", args.name), ty, true))).collect())
     }
 
-    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn logical_expr::Accumulator>> {
+    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn datafusion_expr::Accumulator>> {
         Ok(Box::new(OnlyGroup(Mutex::new(self.groups(1)))))
     }
 
@@ -358,7 +358,7 @@ impl GroupsAccumulator for Running {
 /// The state of an aggregate without grouping keys, which returns one result. The mutex only makes it `Sync`.
 struct OnlyGroup(Mutex<Box<dyn GroupsAccumulator>>);
 
-impl logical_expr::Accumulator for OnlyGroup {
+impl datafusion_expr::Accumulator for OnlyGroup {
     fn update_batch(&mut self, arrays: &[ArrayRef]) -> Result<()> {
         let groups = vec![0; arrays[0].len()];
         self.0.get_mut().update_batch(arrays, &groups, None, 1)

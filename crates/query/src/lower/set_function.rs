@@ -14,6 +14,10 @@ use super::value::Value;
 use super::{jsonb, relation, row_aggregate};
 use crate::node_address::address;
 use crate::read::{DistinctRows, external, words};
+use arrow::array::{ArrayRef, LargeListArray};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::{take, take_arrays};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::{self, ExprKind, FunctionCall, JoinKind, Relation, TableFunction};
 use atoll_sql::catalog::TypeId;
@@ -21,12 +25,8 @@ use atoll_sql::eval::JsonbKernel;
 use atoll_sql::functions::{Call, Implementation, Rows};
 use atoll_sql::planner::PartEstimate;
 use atoll_sql::types::{Datum, Type};
-use datafusion::arrow::array::{ArrayRef, LargeListArray};
-use datafusion::arrow::buffer::OffsetBuffer;
-use datafusion::arrow::compute::{take, take_arrays};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, UnnestOptions};
-use datafusion::logical_expr::{
+use datafusion_common::{Result, UnnestOptions};
+use datafusion_expr::{
     ColumnarValue, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Unnest, Volatility,
 };
 use std::fmt;

@@ -3,11 +3,11 @@
 //! Invariant: a shortcut returns the evaluator's results, or leaves the batch to the evaluator.
 
 use super::codec::{Codec, Form};
+use arrow::array::{Array, ArrayRef, AsArray, Int32Array, StringArray};
+use arrow::compute::{CastOptions, DatePart, cast_with_options, date_part};
+use arrow::datatypes::{DataType, Decimal128Type, Int32Type};
 use atoll_model::SqlType;
 use atoll_sql::algebra::{self, Conversion, ExprKind};
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, Int32Array, StringArray};
-use datafusion::arrow::compute::{CastOptions, DatePart, cast_with_options, date_part};
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
 use std::sync::Arc;
 
 pub(super) enum Shortcut {

@@ -8,25 +8,22 @@ use super::function::SharedEnvironment;
 use super::node::{Node, built};
 use super::primitive::Primitive;
 use super::value::Value;
-use crate::read::{AtollTable, external, map_error};
+use crate::read::{AtollTable, ComputedRows, external, map_error};
 use crate::row_id;
 use crate::schema::Source;
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use atoll_model::{IndexId, Result, SqlType};
 use atoll_sql::algebra::{self, ColumnId, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
 use atoll_sql::planner::PartEstimate;
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::catalog::streaming::StreamingTable;
-use datafusion::catalog::{MemTable, TableProvider};
-use datafusion::common::{Column, TableReference};
-use datafusion::datasource::provider_as_source;
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{Expr, LogicalPlanBuilder};
-use datafusion::physical_plan::stream::RecordBatchReceiverStreamBuilder;
-use datafusion::physical_plan::streaming::PartitionStream;
+use datafusion_common::{Column, TableReference};
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_expr::{Expr, LogicalPlanBuilder, TableSource};
+use datafusion_physical_plan::stream::RecordBatchReceiverStreamBuilder;
+use datafusion_physical_plan::streaming::PartitionStream;
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::sync::Arc;
@@ -63,21 +60,21 @@ pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
         values.push((scan.row_id, Value::new(id, TypeId::BYTEA, Form::Stored(SqlType::Bytea))));
     }
     let index = scan.part_index.map(|position| IndexId(scan.table.indexes[position].id));
-    let provider = Arc::new(AtollTable::new(table.clone(), fragment, index));
+    let unbound = Arc::new(AtollTable::new(table.clone(), fragment, index));
     let estimate = cx.planner.scan(scan);
-    let mut node = leaf(cx, name, provider, Some(read.into_iter().collect()), estimate)?;
+    let mut node = leaf(cx, name, unbound, Some(read.into_iter().collect()), estimate)?;
     node.define(cx, values).map(|()| node)
 }
 
 fn leaf(
     cx: &mut Context<'_>,
     name: TableReference,
-    provider: Arc<dyn TableProvider>,
+    source: Arc<dyn TableSource>,
     projection: Option<Vec<usize>>,
     estimate: PartEstimate,
 ) -> Option<Node> {
     let record = Some(cx.estimates.add_scan(name.clone(), estimate));
-    let scan = LogicalPlanBuilder::scan(name, provider_as_source(provider), projection);
+    let scan = LogicalPlanBuilder::scan(name, source, projection);
     Some(Node { record, ..Node::new(built(scan.and_then(LogicalPlanBuilder::build))?, [], estimate) })
 }
 
@@ -140,11 +137,11 @@ pub(super) fn evaluated(cx: &mut Context<'_>, relation: &Relation) -> Option<Nod
     let batch = rows.only_batch();
     let expected_rows = || cx.planner.estimator.rows(relation).max(MAX_BATCH_ROWS as f64);
     let count = batch.as_ref().map_or_else(expected_rows, |batch| batch.num_rows() as f64);
-    let provider: Arc<dyn TableProvider> = match batch {
-        Some(batch) => Arc::new(built(MemTable::try_new(schema, vec![vec![batch]]))?),
-        None => Arc::new(built(StreamingTable::try_new(schema, vec![Arc::new(rows)]))?),
+    let source = match batch {
+        Some(batch) => built(ComputedRows::ready(schema, vec![batch]))?,
+        None => ComputedRows::streamed(Arc::new(rows)),
     };
-    leaf_with_columns(cx, "rows", provider, count, &ids, codecs)
+    leaf_with_columns(cx, "rows", source, count, &ids, codecs)
 }
 
 /// Lowers a scan of one of the [`ComputedTables`](super::ComputedTables).
@@ -154,9 +151,9 @@ pub(super) fn computed(cx: &mut Context<'_>, table: &algebra::CommonTable, ids: 
     let arrays = columns.map(|(codec, values)| codec.encode(values).ok()).collect::<Option<Vec<_>>>()?;
     let batch = RecordBatch::try_new(schema.clone(), arrays).ok()?;
     let slice = |start: usize| batch.slice(start, MAX_BATCH_ROWS.min(batch.num_rows() - start));
-    let provider =
-        built(MemTable::try_new(schema, vec![(0..batch.num_rows()).step_by(MAX_BATCH_ROWS).map(slice).collect()]))?;
-    leaf_with_columns(cx, table.name.as_str(), Arc::new(provider), batch.num_rows() as f64, ids, codecs)
+    let batches = (0..batch.num_rows()).step_by(MAX_BATCH_ROWS).map(slice).collect();
+    let source = built(ComputedRows::ready(schema, batches))?;
+    leaf_with_columns(cx, table.name.as_str(), source, batch.num_rows() as f64, ids, codecs)
 }
 
 /// Chooses the arrays for columns that the evaluator computes. Any `names` follow the generated ones, for EXPLAIN.
@@ -177,13 +174,13 @@ fn layout(
 fn leaf_with_columns(
     cx: &mut Context<'_>,
     name: &str,
-    provider: Arc<dyn TableProvider>,
+    source: ComputedRows,
     rows: f64,
     ids: &[ColumnId],
     codecs: Vec<Codec>,
 ) -> Option<Node> {
     let name = TableReference::bare(cx.table_name(name));
-    let node = leaf(cx, name, provider, None, PartEstimate::computed(rows, 0.0))?;
+    let node = leaf(cx, name, Arc::new(source), None, PartEstimate::computed(rows, 0.0))?;
     let columns = node.plan.schema().columns().into_iter().map(Expr::Column);
     let values = columns.zip(codecs).map(|(column, codec)| Value::new(column, codec.ty, codec.form));
     Some(Node { columns: ids.iter().copied().zip(values).collect(), ..node })

@@ -15,8 +15,8 @@ use super::{aggregate, relation};
 use atoll_sql::algebra::{
     self, AggregateCall, ColumnId, Executor, ExprKind, JoinKind, Relation, Subplan, Subquery, SubqueryKind, Test,
 };
-use datafusion::common::JoinType;
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, Operator, lit};
+use datafusion_common::JoinType;
+use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, Operator, lit};
 use std::sync::Arc;
 
 pub(super) fn occurs_in(expr: &algebra::Expr) -> bool {

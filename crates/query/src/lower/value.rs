@@ -6,8 +6,8 @@ use super::codec::{Codec, Digits, DisplayScale, Form};
 use atoll_model::SqlType;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Type};
-use datafusion::common::ScalarValue;
-use datafusion::logical_expr::{Case, Expr, cast, lit};
+use datafusion_common::ScalarValue;
+use datafusion_expr::{Case, Expr, cast, lit};
 
 #[derive(Clone, Debug)]
 pub(super) struct Value {

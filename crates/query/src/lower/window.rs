@@ -10,17 +10,17 @@ use super::{aggregate, relation, subquery};
 use crate::read::{guards, numeric};
 use atoll_sql::algebra::{self, FrameBound, FrameExclusion, FrameUnit, WindowCall};
 use atoll_sql::catalog::TypeId;
-use datafusion::common::ScalarValue;
-use datafusion::functions_window::cume_dist::cume_dist_udwf;
-use datafusion::functions_window::lead_lag::{lag_udwf, lead_udwf};
-use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
-use datafusion::functions_window::ntile::ntile_udwf;
-use datafusion::functions_window::rank::{dense_rank_udwf, percent_rank_udwf, rank_udwf};
-use datafusion::functions_window::row_number::row_number_udwf;
-use datafusion::logical_expr::expr::WindowFunction;
-use datafusion::logical_expr::{
+use datafusion_common::ScalarValue;
+use datafusion_expr::expr::WindowFunction;
+use datafusion_expr::{
     Expr, ExprSchemable, LogicalPlan, SortExpr, Window, WindowFrame, WindowFrameBound, WindowFrameUnits, cast, lit,
 };
+use datafusion_functions_window::cume_dist::cume_dist_udwf;
+use datafusion_functions_window::lead_lag::{lag_udwf, lead_udwf};
+use datafusion_functions_window::nth_value::{first_value_udwf, last_value_udwf};
+use datafusion_functions_window::ntile::ntile_udwf;
+use datafusion_functions_window::rank::{dense_rank_udwf, percent_rank_udwf, rank_udwf};
+use datafusion_functions_window::row_number::row_number_udwf;
 use std::sync::Arc;
 
 /// The calls over one partitioning and order.

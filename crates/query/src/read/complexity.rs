@@ -7,9 +7,9 @@
 
 use super::error::external;
 use atoll_model::{Error, ErrorKind};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::common::{DataFusionError, Result};
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion_common::{DataFusionError, Result};
+use datafusion_expr::{Expr, LogicalPlan};
 
 /// Maximum number of nodes in a plan, including its subqueries.
 const MAX_NODES: usize = 50_000;

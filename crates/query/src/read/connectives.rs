@@ -8,10 +8,10 @@
 //! does not change what is pushed down to sites.
 
 use super::rewriting;
-use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, ScalarUDF, Volatility};
+use datafusion_common::Result;
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator, ScalarUDF, Volatility};
 use std::sync::LazyLock;
 
 /// Returns its argument.

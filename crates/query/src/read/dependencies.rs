@@ -6,11 +6,11 @@
 //! Invariant: no rule of the optimizer sees a dependency. Tables therefore declare no keys.
 
 use super::rewriting;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{FunctionalDependencies, Result};
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::optimizer::optimizer::ApplyOrder;
-use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::{FunctionalDependencies, Result};
+use datafusion_expr::LogicalPlan;
+use datafusion_optimizer::optimizer::ApplyOrder;
+use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
 
 /// Removes all dependencies from a plan.

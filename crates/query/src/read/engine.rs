@@ -18,9 +18,9 @@ use atoll_ports::counters::Subject;
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval::{MemoryPool, SpillFile};
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::optimizer::Optimizer;
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion_expr::LogicalPlan;
+use datafusion_optimizer::Optimizer;
+use datafusion_physical_plan::ExecutionPlan;
 use futures::{FutureExt, StreamExt, stream};
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ impl Engine {
     /// Optimizes a part of a query that `lower` has translated.
     pub(crate) fn optimize(&self, plan: LogicalPlan, interrupt: &Interrupt) -> Result<LogicalPlan> {
         let optimizer = Optimizer::with_rules(interrupt::interruptible_rules(rules::for_parts(), interrupt));
-        optimizer.optimize(plan, &*self.workspace.state, |_, _| {}).map_err(map_error)
+        optimizer.optimize(plan, &*self.workspace.optimizer_context, |_, _| {}).map_err(map_error)
     }
 
     /// Returns true if a join can run on the nodes of embedded tables.
@@ -89,14 +89,14 @@ impl Engine {
     }
 
     /// Plans the operators of a localized plan on this node.
-    pub(crate) async fn plan(&self, localized: LocalizedPlan, interrupt: &Interrupt) -> Result<PhysicalPlan> {
+    pub(crate) fn plan(&self, localized: LocalizedPlan, interrupt: &Interrupt) -> Result<PhysicalPlan> {
         let localized = Arc::new(localized);
-        let operators = match (self.workspace.plan_operators(&localized.plan).await, &localized.fallback) {
+        let operators = match (self.workspace.plan_operators(&localized.plan), &localized.fallback) {
             // Fall back to the plan without pushdown. DataFusion mishandles some orderings over a union: it drops one
             // of two sort keys that are equal in every branch, and then rejects its own plan as unsorted.
             (Err(error), Some(fallback)) => {
                 tracing::debug!(%error, "could not plan query with pushdown to sites, planning without it");
-                self.workspace.create_physical_plan(fallback).await?
+                self.workspace.create_physical_plan(fallback)?
             }
             (planned, _) => planned.map_err(map_error)?,
         };
@@ -128,7 +128,7 @@ impl Engine {
                 });
             }
         }
-        self.plan(localized, interrupt).await
+        self.plan(localized, interrupt)
     }
 
     pub(crate) fn start(&self, plan: &PhysicalPlan) -> BatchStream {

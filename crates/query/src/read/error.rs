@@ -3,9 +3,9 @@
 //! Invariant: an [`Error`] that enters DataFusion (from a site, function or rule) comes out unchanged. Plans are
 //! already bound and typed, so DataFusion's own errors concern only arithmetic, resources and its limitations.
 
+use arrow::error::ArrowError;
 use atoll_model::{Error, ErrorKind};
-use datafusion::arrow::error::ArrowError;
-use datafusion::common::DataFusionError;
+use datafusion_common::DataFusionError;
 
 /// The phrases with which Arrow's casts and kernels report a number that does not fit its type.
 const OVERFLOW_PHRASES: [&str; 4] = ["overflow", "can't cast value", "to store in a decimal", "out of range"];
@@ -54,8 +54,8 @@ fn classify(error: &DataFusionError, otherwise: ErrorKind) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use datafusion::arrow::array::Int32Array;
-    use datafusion::arrow::compute::kernels::numeric;
+    use arrow::array::Int32Array;
+    use arrow::compute::kernels::numeric;
     use std::sync::Arc;
 
     #[test]

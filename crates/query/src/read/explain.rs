@@ -11,7 +11,7 @@ use super::sites::SiteQueryExec;
 use crate::explain::{ExplainOptions, Reads, SiteReads, work_fields};
 use atoll_model::{Catalog, Error, Result, SiteId};
 use atoll_ports::work::WorkCounts;
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion_physical_plan::ExecutionPlan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

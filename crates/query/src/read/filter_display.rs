@@ -1,6 +1,6 @@
 //! Prints the runtime filters of a scan for EXPLAIN.
 
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion_physical_expr::PhysicalExpr;
 use std::sync::Arc;
 
 /// Maximum number of characters of a filter that EXPLAIN shows.

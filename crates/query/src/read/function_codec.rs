@@ -4,7 +4,7 @@
 
 use crate::interrupt::Interrupt;
 use atoll_model::Result;
-use datafusion::logical_expr::ScalarUDF;
+use datafusion_expr::ScalarUDF;
 
 /// Encodes the scalar functions that are defined outside this module.
 pub trait FunctionCodec: Send + Sync {

@@ -7,14 +7,14 @@
 //! [kernels](super::kernels) evaluate each of them only for the rows that the earlier conditions have kept.
 
 use super::{numeric, rewriting};
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
-use datafusion::logical_expr::utils::{conjunction, split_conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{
+use arrow::datatypes::DataType;
+use datafusion_common::Result;
+use datafusion_common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion_expr::utils::{conjunction, split_conjunction, split_conjunction_owned};
+use datafusion_expr::{
     BinaryExpr, ColumnarValue, Expr, Filter, LogicalPlan, Operator, ScalarUDF, Volatility, create_udf, lit,
 };
-use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::{Arc, LazyLock};
 
 /// No rule moves a filter with a volatile call below a join, an aggregate or a window.

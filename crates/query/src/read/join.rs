@@ -9,9 +9,9 @@
 
 use super::table::{AtollTable, table_of};
 use atoll_model::{ColumnId, FragmentBounds, Fragmentation, Table};
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Column, NullEquality, TableReference};
-use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{Column, NullEquality, TableReference};
+use datafusion_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
 use std::collections::{HashMap, HashSet};
 
 /// Information about a scan that is derived from the enclosing plan.

@@ -1,7 +1,7 @@
 //! The option that tells the physical optimizer that a plan reads many rows.
 
-use datafusion::common::Result;
-use datafusion::common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
+use datafusion_common::Result;
+use datafusion_common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
 
 /// Marks plans that read many rows. Projection pushdown runs only for these, because for small plans it costs more than
 /// it saves.
@@ -19,7 +19,7 @@ impl ExtensionOptions for LargeReadMarker {
         Box::new(self.clone())
     }
     fn set(&mut self, key: &str, _: &str) -> Result<()> {
-        datafusion::common::config_err!("{key} is not an option")
+        datafusion_common::config_err!("{key} is not an option")
     }
     fn entries(&self) -> Vec<ConfigEntry> {
         vec![]

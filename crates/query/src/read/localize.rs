@@ -12,10 +12,9 @@ use crate::explain::TableFragments;
 use atoll_model::Table;
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::counters::Subject;
-use datafusion::common::Result;
-use datafusion::common::tree_node::Transformed;
-use datafusion::datasource::provider_as_source;
-use datafusion::logical_expr::{EmptyRelation, LogicalPlan, TableScan};
+use datafusion_common::Result;
+use datafusion_common::tree_node::Transformed;
+use datafusion_expr::{EmptyRelation, LogicalPlan, TableScan};
 use std::sync::Arc;
 
 /// The result of reduction for one scan, as shown by EXPLAIN.
@@ -114,7 +113,7 @@ pub(crate) fn localize(
             txn.site_for_read(&FragmentRef { table: table.table.clone(), position });
         }
         let bound = table.bind(Binding { txn: txn.clone(), cluster: cluster.clone(), fragments: kept, site: None });
-        scan.source = provider_as_source(Arc::new(bound));
+        scan.source = Arc::new(bound);
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })?;
     let (plan, fallback) = match push_down(&plan.data, cluster, txn)? {

@@ -10,14 +10,14 @@
 use super::access::AccessPath;
 use super::error::external;
 use super::predicate::{self, Domains};
+use arrow::array::RecordBatch;
+use arrow::compute::{SortColumn, concat_batches, lexsort_to_indices, take_record_batch};
 use atoll_model::{Domain, Result, Table};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::KeyRange;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::compute::{SortColumn, concat_batches, lexsort_to_indices, take_record_batch};
-use datafusion::common::DataFusionError;
-use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr, InListExpr, Literal};
-use datafusion::physical_expr::{LexOrdering, PhysicalExpr, split_conjunction};
+use datafusion_common::DataFusionError;
+use datafusion_physical_expr::expressions::{Column, DynamicFilterPhysicalExpr, InListExpr, Literal};
+use datafusion_physical_expr::{LexOrdering, PhysicalExpr, split_conjunction};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ pub(super) async fn fetch(
     scan: impl Fn(KeyRange, usize) -> Result<BatchStream>,
     scan_cost: u64,
     order: Option<&LexOrdering>,
-) -> datafusion::common::Result<Option<Vec<RecordBatch>>> {
+) -> datafusion_common::Result<Option<Vec<RecordBatch>>> {
     let max_rows = break_even_rows(scan_cost).min(MAX_ROWS);
     // The trial may find twice its share of the rows.
     let max_trial_rows = (2 * max_rows * TRIAL_LOOKUPS).div_ceil(ranges.len().max(2 * TRIAL_LOOKUPS));

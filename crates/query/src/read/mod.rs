@@ -8,6 +8,7 @@
 
 mod access;
 mod complexity;
+mod computed_rows;
 mod connectives;
 mod dependencies;
 mod describe;
@@ -30,6 +31,7 @@ mod operators;
 mod partials;
 mod partition_wise;
 mod per_fragment_aggregate;
+mod physical;
 pub(crate) mod placement;
 mod plan_work;
 mod planned_part;
@@ -52,6 +54,7 @@ mod zeros;
 
 pub use crate::explain::ExplainOptions;
 pub(crate) use complexity::check as check_complexity;
+pub(crate) use computed_rows::ComputedRows;
 pub use engine::Engine;
 pub(crate) use engine::PhysicalPlan;
 pub(crate) use error::{external, function_error, map_error};

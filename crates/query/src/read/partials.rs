@@ -8,11 +8,11 @@ use super::{Engine, Estimates, map_error};
 use crate::access::Identity;
 use crate::cache::Cache;
 use crate::interrupt::Interrupt;
+use arrow::array::RecordBatch;
 use atoll_model::{Result, SiteId, Table};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion, Transaction};
 use atoll_ports::site::Isolation;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion_expr::LogicalPlan;
 use futures::TryStreamExt as _;
 use metrics::counter;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl PartialAggregateCache {
             }
             let plan = aggregate.partial_for_fragment(fragment_index).map_err(map_error)?;
             let localized = cx.engine.localize(plan, Estimates::default(), cx.txn)?;
-            let mut stream = cx.engine.start(&cx.engine.plan(localized, cx.interrupt).await?);
+            let mut stream = cx.engine.start(&cx.engine.plan(localized, cx.interrupt)?);
             let mut batches = vec![];
             let mut bytes = ENTRY_OVERHEAD_BYTES;
             while let Some(batch) = stream.try_next().await? {

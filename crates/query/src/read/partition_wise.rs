@@ -10,10 +10,9 @@
 use super::join::{key_column, matching_fragment_pairs, origin};
 use super::rewriting;
 use super::table::{AtollTable, table_of};
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{NullEquality, Result};
-use datafusion::datasource::provider_as_source;
-use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Union};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{NullEquality, Result};
+use datafusion_expr::{Join, JoinType, LogicalPlan, Union};
 use std::sync::Arc;
 
 /// Maximum number of fragment pairs in one join. Each pair costs planning time and memory.
@@ -89,7 +88,7 @@ fn restrict_to_fragment(plan: LogicalPlan, fragment_index: usize) -> Result<Logi
         let Some((table, mut binding)) = table else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
         binding.fragments = vec![fragment_index];
         let bound = table.bind(binding);
-        scan.source = provider_as_source(Arc::new(bound));
+        scan.source = Arc::new(bound);
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })?;
     Ok(plan.data)

@@ -5,14 +5,14 @@
 //! on its fragment.
 
 use super::AtollTable;
+use super::computed_rows::ComputedRows;
 use super::rewriting;
 use super::sites::{final_phase, has_volatile_call, partial_phase};
 use super::table::table_of;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
-use datafusion::datasource::{MemTable, provider_as_source};
-use datafusion::logical_expr::{Aggregate, LogicalPlan, LogicalPlanBuilder};
+use arrow::array::RecordBatch;
+use datafusion_common::Result;
+use datafusion_common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion_expr::{Aggregate, LogicalPlan, LogicalPlanBuilder};
 use std::sync::Arc;
 
 /// An aggregate that can be computed separately for each fragment.
@@ -45,9 +45,8 @@ impl PerFragmentAggregate {
             {
                 // Rename the columns, because grouping columns from different relations may have the same name.
                 let columns = partial.schema().columns().into_iter().enumerate();
-                let columns = columns.map(|(column_index, column)| {
-                    datafusion::logical_expr::col(column).alias(format!("c{column_index}"))
-                });
+                let columns = columns
+                    .map(|(column_index, column)| datafusion_expr::col(column).alias(format!("c{column_index}")));
                 let partial = LogicalPlanBuilder::from(partial).project(columns)?.build()?;
                 aggregates.push(PerFragmentAggregate { aggregate: aggregate.clone(), partial, table: table.clone() });
             }
@@ -60,7 +59,7 @@ impl PerFragmentAggregate {
     pub(crate) fn partial_for_fragment(&self, fragment_index: usize) -> Result<LogicalPlan> {
         let mut table = self.table.clone();
         table.fragments = Some(vec![fragment_index]);
-        let source = provider_as_source(Arc::new(table));
+        let source = Arc::new(table);
         let narrowed = rewriting::plan_up(self.partial.clone(), &mut |mut node| {
             if let LogicalPlan::TableScan(scan) = &mut node {
                 scan.source = source.clone();
@@ -73,7 +72,7 @@ impl PerFragmentAggregate {
     /// Replaces the aggregate in `plan` with one that combines the partial results of all fragments.
     pub(crate) fn replace(&self, plan: LogicalPlan, partials: Vec<RecordBatch>) -> Result<LogicalPlan> {
         let schema = partials.first().map_or_else(|| self.partial.schema().inner().clone(), RecordBatch::schema);
-        let rows = provider_as_source(Arc::new(MemTable::try_new(schema, vec![partials])?));
+        let rows = Arc::new(ComputedRows::ready(schema, partials)?);
         let final_aggregate = final_phase(&self.aggregate, LogicalPlanBuilder::scan("partials", rows, None)?.build()?)?;
         rewriting::plan_down(plan, &mut |node| match (&node, &final_aggregate) {
             (LogicalPlan::Aggregate(aggregate), Some(final_aggregate)) if *aggregate == self.aggregate => {

@@ -6,8 +6,8 @@ use super::join::{key_column, matching_fragment_pairs, origin};
 use super::table::table_of;
 use atoll_ports::cluster::Cluster;
 use atoll_sql::planner::Place;
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{Expr, LogicalPlan, TableScan};
 
 /// Returns the place of the rows of a lowered plan, if it only filters and projects one table.
 pub(crate) fn place(mut plan: &LogicalPlan, cluster: &dyn Cluster) -> Option<Place> {

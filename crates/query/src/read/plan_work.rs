@@ -8,11 +8,11 @@
 use crate::node_address::address;
 use atoll_ports::session::BatchStream;
 use atoll_ports::work::{Chain, Position, WorkCounts};
-use datafusion::common::Result;
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
+use datafusion_common::Result;
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion_physical_plan::union::{InterleaveExec, UnionExec};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -8,10 +8,10 @@
 
 use super::numeric;
 use crate::rows;
+use arrow::datatypes::DataType;
 use atoll_model::{ColumnId, Domain, FragmentBounds, Fragmentation, SqlType, Table, Value};
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::ScalarValue;
-use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+use datafusion_common::ScalarValue;
+use datafusion_expr::{BinaryExpr, Expr, Operator};
 use std::cmp::Ordering;
 use std::ops::Bound;
 

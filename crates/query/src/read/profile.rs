@@ -8,7 +8,7 @@ use super::properties::InputExec;
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;
 use super::transport::input::ExchangeExec;
-use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
+use datafusion_physical_plan::{DisplayFormatType, ExecutionPlan};
 use std::fmt;
 use std::sync::Arc;
 

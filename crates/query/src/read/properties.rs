@@ -8,23 +8,23 @@
 //! Invariant: after join selection, the inputs of joins and grouping sets report only properties that also hold for the
 //! node's output.
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
-use datafusion::common::{JoinType, Result, Statistics};
-use datafusion::config::ConfigOptions;
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::aggregates::AggregateExec;
-use datafusion::physical_plan::execution_plan::CardinalityEffect;
-use datafusion::physical_plan::filter_pushdown::{
+use datafusion_common::config::ConfigOptions;
+use datafusion_common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion_common::{JoinType, Result, Statistics};
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion_physical_optimizer::PhysicalOptimizerRule;
+use datafusion_physical_plan::aggregates::AggregateExec;
+use datafusion_physical_plan::execution_plan::CardinalityEffect;
+use datafusion_physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterDescription, FilterPushdownPhase, FilterPushdownPropagation,
 };
-use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec};
-use datafusion::physical_plan::limit::GlobalLimitExec;
-use datafusion::physical_plan::projection::{ProjectionExec, make_with_child};
-use datafusion::physical_plan::sorts::sort::SortExec;
-use datafusion::physical_plan::statistics::ChildStats;
-use datafusion::physical_plan::{
+use datafusion_physical_plan::joins::{HashJoinExec, NestedLoopJoinExec};
+use datafusion_physical_plan::limit::GlobalLimitExec;
+use datafusion_physical_plan::projection::{ProjectionExec, make_with_child};
+use datafusion_physical_plan::sorts::sort::SortExec;
+use datafusion_physical_plan::statistics::ChildStats;
+use datafusion_physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs, replace_children_if_necessary,
 };
 use std::fmt;
@@ -151,7 +151,7 @@ impl ExecutionPlan for InputExec {
     fn with_new_children(self: Arc<Self>, inputs: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         let inputs =
             inputs.into_iter().map(|input| Arc::new(InputExec::new(input, self.hidden)) as Arc<dyn ExecutionPlan>);
-        inputs.last().ok_or_else(|| datafusion::common::internal_datafusion_err!("InputExec requires an input plan"))
+        inputs.last().ok_or_else(|| datafusion_common::internal_datafusion_err!("InputExec requires an input plan"))
     }
 
     fn apply_expressions(

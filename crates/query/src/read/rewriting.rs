@@ -3,9 +3,9 @@
 //! DataFusion's `transform` and `map` methods are generic over the closure, and each use compiles up to a quarter of a
 //! megabyte. These functions take trait objects, so that it is compiled once.
 
-use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion_common::Result;
+use datafusion_common::tree_node::{Transformed, TreeNode as _};
+use datafusion_expr::{Expr, LogicalPlan};
 
 /// The rewrite of one node.
 type Rewrite<'a, T> = &'a mut dyn FnMut(T) -> Result<Transformed<T>>;

@@ -9,8 +9,8 @@ use atoll_macros::dyn_async;
 use atoll_model::Result;
 use atoll_ports::counters::Subject;
 use atoll_sql::eval;
-use datafusion::execution::disk_manager::DiskManager;
-use datafusion::physical_plan::metrics::Count;
+use datafusion_execution::disk_manager::DiskManager;
+use datafusion_physical_plan::metrics::Count;
 use std::sync::Arc;
 
 pub(super) async fn create(disk: Arc<DiskManager>, database: Subject) -> Result<Arc<dyn eval::SpillFile>> {

@@ -4,14 +4,12 @@
 
 use super::dependencies::Forget;
 use super::guards::{self, GuardsFirst};
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, JoinType, NullEquality, Result, ScalarValue, internal_err};
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{
-    BinaryExpr, EmptyRelation, Expr, Join, LogicalPlan, Operator, SkipType, binary_expr, lit,
-};
-use datafusion::optimizer::push_down_filter::PushDownFilter;
-use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{Column, JoinType, NullEquality, Result, ScalarValue, internal_err};
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{BinaryExpr, EmptyRelation, Expr, Join, LogicalPlan, Operator, SkipType, binary_expr, lit};
+use datafusion_optimizer::push_down_filter::PushDownFilter;
+use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
@@ -25,11 +23,11 @@ pub(super) fn for_parts() -> Vec<Rule> {
 /// Returns the rules for the queries of other nodes. Their tables are in the order that the planner there has chosen,
 /// but one that has no key to those before it must wait for a later one.
 pub(super) fn for_site_queries() -> Vec<Rule> {
-    all(Some(Arc::new(datafusion::optimizer::eliminate_cross_join::EliminateCrossJoin::new())))
+    all(Some(Arc::new(datafusion_optimizer::eliminate_cross_join::EliminateCrossJoin::new())))
 }
 
 fn all(for_joins: Option<Rule>) -> Vec<Rule> {
-    use datafusion::optimizer as rules;
+    use datafusion_optimizer as rules;
     let before: [Rule; 5] = [
         Arc::new(rules::optimize_unions::OptimizeUnions::new()),
         Arc::new(rules::eliminate_filter::EliminateFilter::new()),

@@ -6,7 +6,8 @@
 use super::error::{external, map_error};
 use super::estimates::{Estimates, put_build_sides_first};
 use super::kernels::{MAX, MIN, SUM, checked_arithmetic, numeric};
-use super::sites::ReplicaProvider;
+use super::rules;
+use super::sites::ReplicaTable;
 use super::workspace::Workspace;
 use crate::rows;
 use atoll_model::Error;
@@ -16,15 +17,15 @@ use atoll_ports::query::{
 };
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, Site};
-use datafusion::common::{Column, JoinType, Result, TableReference};
-use datafusion::datasource::provider_as_source;
-use datafusion::functions_aggregate::{bool_and_or, count};
-use datafusion::functions_window::expr_fn::{dense_rank, rank, row_number};
-use datafusion::logical_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction as WindowCall};
-use datafusion::logical_expr::{
+use datafusion_common::{Column, JoinType, Result, TableReference};
+use datafusion_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction as WindowCall};
+use datafusion_expr::{
     AggregateUDF, Case, Expr, ExprFunctionExt, Like, LogicalPlan, LogicalPlanBuilder, Operator, Sort, WindowFrame,
     WindowFunctionDefinition, binary_expr, cast, lit,
 };
+use datafusion_functions_aggregate::{bool_and_or, count};
+use datafusion_functions_window::expr_fn::{dense_rank, rank, row_number};
+use datafusion_optimizer::{Analyzer, Optimizer, OptimizerConfig};
 use std::sync::Arc;
 
 impl Workspace {
@@ -33,16 +34,23 @@ impl Workspace {
     ///
     /// # Errors
     /// Returns planning errors and errors from the replicas' site.
-    pub async fn execute_site_query(
+    pub fn execute_site_query(
         &self,
         branch: &Arc<dyn Branch>,
         query: &SiteQuery,
         site: Option<&dyn Site>,
     ) -> atoll_model::Result<BatchStream> {
-        let plan = plan(branch, query, site).and_then(|plan| self.state.optimize(&plan)).map_err(map_error)?;
+        let plan = plan(branch, query, site).and_then(|plan| self.optimize_site_query(plan)).map_err(map_error)?;
         let plan = put_build_sides_first(plan, &Estimates::default()).map_err(map_error)?;
-        let plan = self.create_physical_plan(&plan).await?;
+        let plan = self.create_physical_plan(&plan)?;
         self.start(plan, Subject::DatabaseOf(query.sources[0].replica.table.name.schema()))
+    }
+
+    fn optimize_site_query(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        let context = &*self.optimizer_context;
+        // Unlike a lowered plan, this one lacks the casts that its operators need.
+        let plan = Analyzer::new().execute_and_check(plan, &context.options(), |_, _| {})?;
+        Optimizer::with_rules(rules::for_site_queries()).optimize(plan, context, |_, _| {})
     }
 }
 
@@ -50,7 +58,7 @@ fn plan(branch: &Arc<dyn Branch>, query: &SiteQuery, site: Option<&dyn Site>) ->
     let mut translator = ExprTranslator { sources: &query.sources, computed: vec![] };
     let mut joined: Option<LogicalPlanBuilder> = None;
     for (index, source) in query.sources.iter().enumerate() {
-        let replicas = provider_as_source(Arc::new(ReplicaProvider::new(branch, source, site)));
+        let replicas = Arc::new(ReplicaTable::new(branch, source, site));
         let scan = LogicalPlanBuilder::scan(source_name(index), replicas, None)?;
         joined = Some(match (joined, &source.join) {
             (None, _) => scan,

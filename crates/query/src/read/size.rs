@@ -5,8 +5,8 @@
 use super::sites::site_query_rows;
 use super::table::table_of;
 use super::transport::input::StageInput;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::{LogicalPlan, TableScan};
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_expr::{LogicalPlan, TableScan};
 
 /// Row count up to which one task is as fast as several, given the cost of starting tasks and exchanging data.
 const MAX_SINGLE_TASK_ROWS: u64 = 1 << 16;

@@ -6,16 +6,16 @@ use super::operators::batches;
 use super::operators::spill::{self, Page, SpillFile};
 use super::{guards, map_error};
 use crate::interrupt::Interrupt;
+use arrow::array::RecordBatch;
+use arrow::datatypes::DataType;
 use atoll_model::Result;
 use atoll_model::memory::Reservation;
 use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::TreeNode;
-use datafusion::execution::disk_manager::DiskManager;
-use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
-use datafusion::physical_plan::metrics::Count;
+use datafusion_common::tree_node::TreeNode;
+use datafusion_execution::disk_manager::DiskManager;
+use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use datafusion_physical_plan::metrics::Count;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ impl SpilledRows {
         batch: RecordBatch,
         disk: &Arc<DiskManager>,
         database: Subject,
-    ) -> datafusion::common::Result<()> {
+    ) -> datafusion_common::Result<()> {
         let file = self.file.take().map_or_else(|| SpillFile::create(disk, database, Count::new()), Ok)?;
         self.pages.extend(file.write(batch).await?);
         self.file = Some(file);

@@ -1,4 +1,4 @@
-//! The DataFusion table provider for Atoll tables.
+//! Atoll's tables as the leaves of a logical plan.
 //!
 //! Invariant: a plan holds *unbound* tables ([`AtollTable::bound`] is `None`), so it can be cached and reused by other
 //! transactions. Localization replaces them with bound tables, which have a transaction and the fragments that remain
@@ -8,17 +8,14 @@ use super::access::AccessPath;
 use super::error::external;
 use super::predicate;
 use super::scan::{FragmentScanExec, ScanPart, ScanReader};
-use async_trait::async_trait;
+use arrow::datatypes::{Schema, SchemaRef};
 use atoll_model::{Error, IndexId, SiteId, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::Replica;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
-use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::Result;
-use datafusion::datasource::DefaultTableSource;
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::empty::EmptyExec;
+use datafusion_common::Result;
+use datafusion_expr::{Expr, TableProviderFilterPushDown, TableScan, TableSource};
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::empty::EmptyExec;
 use std::fmt;
 use std::sync::Arc;
 
@@ -97,33 +94,13 @@ impl AtollTable {
         }
         kept
     }
-}
 
-#[async_trait]
-impl TableProvider for AtollTable {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Base
-    }
-
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
-    }
-
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
+    /// Returns the operator for a scan of this table.
+    pub(super) fn operator(&self, scan: &TableScan, batch_size: usize) -> Result<Arc<dyn ExecutionPlan>> {
         let Some(Binding { txn, cluster, fragments, .. }) = &self.bound else {
             return Err(external(Error::internal(format!("table \"{}\" was not localized", self.table.name))));
         };
-        let (columns, schema) = match projection {
+        let (columns, schema) = match &scan.projection {
             Some(p) => (p.clone(), Arc::new(self.schema.project(p)?)),
             None => ((0..self.table.columns.len()).collect(), self.schema.clone()),
         };
@@ -131,7 +108,7 @@ impl TableProvider for AtollTable {
             .iter()
             .map(|index| cluster.sites().statistics(&self.table, self.table.fragments[*index].id))
             .collect();
-        let domains = predicate::domains(&self.table, filters);
+        let domains = predicate::domains(&self.table, &scan.filters);
         let access = AccessPath::new(&self.table, self.index, &domains);
         if fragments.is_empty() || access.ranges.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
@@ -146,21 +123,23 @@ impl TableProvider for AtollTable {
                 ScanPart { fragment, site, statistics, advisor: cluster.sites().scan_advisor(&replica) }
             })
             .collect();
-        let batch_size = state.config_options().execution.batch_size.get();
-        let scan = FragmentScanExec::new(
-            ScanReader::Transaction(txn.clone()),
-            parts,
-            columns,
-            schema,
-            access,
-            limit,
-            batch_size,
-        );
-        Ok(Arc::new(scan.with_domains(domains)))
+        let reader = ScanReader::Transaction(txn.clone());
+        let operator = FragmentScanExec::new(reader, parts, columns, schema, access, scan.fetch, batch_size);
+        Ok(Arc::new(operator.with_domains(domains)))
+    }
+}
+
+impl TableSource for AtollTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 }
 
 /// Returns the Atoll table that a scan reads, if any.
 pub(crate) fn table_of(scan: &TableScan) -> Option<&AtollTable> {
-    scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref::<AtollTable>()
+    scan.source.downcast_ref()
 }

@@ -1,4 +1,4 @@
-//! Resources shared by all queries in a process: memory, spill space and planner rules.
+//! Resources shared by all queries in a process: memory, spill space and the configuration of planning.
 //!
 //! Invariant: a single pool bounds the total memory of all queries. When it is exhausted, the operators of
 //! [`super::operators`] and most of the row evaluator's spill to disk, and the others fail with SQLSTATE 53200.
@@ -6,6 +6,7 @@
 use super::error::map_error;
 use super::large_read::LargeReadMarker;
 use super::operators::{self, QueryPool};
+use super::physical;
 use super::plan_work::PlanWork;
 use super::size::reads_few_rows;
 use super::transport::registry::TaskRegistry;
@@ -14,15 +15,16 @@ use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use atoll_ports::work;
 use atoll_sql::eval::MemoryPool;
-use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
-use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
-use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::execution_plan::EmissionType;
-use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::{ExecutionPlan, execute_stream};
-use datafusion::prelude::SessionConfig;
+use datafusion_execution::TaskContext;
+use datafusion_execution::config::SessionConfig;
+use datafusion_execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
+use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion_execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
+use datafusion_expr::LogicalPlan;
+use datafusion_optimizer::OptimizerContext;
+use datafusion_physical_plan::execution_plan::EmissionType;
+use datafusion_physical_plan::projection::ProjectionExec;
+use datafusion_physical_plan::{ExecutionPlan, execute_stream};
 use futures::{StreamExt, TryStreamExt};
 use std::collections::HashMap;
 use std::fmt;
@@ -70,10 +72,12 @@ pub struct Workspace {
     pub(super) runtime: Arc<RuntimeEnv>,
     pub(super) memory_limit: usize,
     pub(super) spill_dir: PathBuf,
-    /// The rules and the configuration for a plan that runs as one task.
-    pub(super) state: Arc<SessionState>,
-    /// The rules and the configuration for a plan that reads many rows.
-    pub(super) parallel_state: Arc<SessionState>,
+    /// What the rules for logical plans need. It generates the names of common subexpressions, which must not repeat.
+    pub(super) optimizer_context: Arc<OptimizerContext>,
+    /// The configuration for a plan that runs as one task.
+    config: Arc<SessionConfig>,
+    /// The configuration for a plan that reads many rows.
+    parallel_config: Arc<SessionConfig>,
     /// The tasks of distributed queries, or `None` on a standalone server.
     pub(super) tasks: Option<Arc<TaskRegistry>>,
 }
@@ -104,40 +108,29 @@ impl Workspace {
             .map_err(map_error)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let parallelism = if options.parallelism == 0 { cores } else { options.parallelism };
-        let mut config = SessionConfig::new()
-            .with_create_default_catalog_and_schema(false)
-            .with_information_schema(false)
-            .with_batch_size(options.batch_size)
-            .with_target_partitions(1);
+        let mut config = SessionConfig::new().with_batch_size(options.batch_size).with_target_partitions(1);
         let settings = config.options_mut();
         // Do not give up repartitioning to preserve a scan's order. The order is still used for `ORDER BY key LIMIT n`.
         settings.optimizer.prefer_existing_sort = false;
         // If one of several aggregates has seen only NULLs, DataFusion 55 builds the dynamic filter from the other
         // aggregates alone, and wrongly discards rows.
         settings.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
-        // DataFusion 55 considers `x IS TRUE` nullable in only one of the two schemas that this check compares.
-        settings.execution.skip_physical_aggregate_schema_check = true;
         // Atoll's join shares one build side among all partitions, and pushes down its own filters.
         settings.optimizer.repartition_joins = false;
         settings.optimizer.enable_join_dynamic_filter_pushdown = false;
         // The planner has chosen the build sides.
         settings.optimizer.join_reordering = false;
-        let state = SessionStateBuilder::new()
-            .with_config(config)
-            .with_runtime_env(runtime.clone())
-            .with_optimizer_rules(super::rules::for_site_queries())
-            .with_physical_optimizer_rules(super::pushdown::rules())
-            .build();
-        let mut parallel_state = state.clone();
-        let settings = parallel_state.config_mut().options_mut();
+        let mut parallel_config = config.clone();
+        let settings = parallel_config.options_mut();
         settings.execution.target_partitions = parallelism;
         settings.extensions.insert(LargeReadMarker);
         Ok(Workspace {
             runtime,
             memory_limit: options.memory_limit,
             spill_dir,
-            state: Arc::new(if options.always_parallel { parallel_state.clone() } else { state }),
-            parallel_state: Arc::new(parallel_state),
+            optimizer_context: Arc::new(OptimizerContext::new_with_config_options(config.options().clone())),
+            config: Arc::new(if options.always_parallel { parallel_config.clone() } else { config }),
+            parallel_config: Arc::new(parallel_config),
             tasks: None,
         })
     }
@@ -151,30 +144,26 @@ impl Workspace {
     ///
     /// # Errors
     /// `NotSupported` if DataFusion cannot execute the plan.
-    pub(super) async fn create_physical_plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
-        self.plan_operators(plan).await.map_err(map_error)
+    pub(super) fn create_physical_plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+        self.plan_operators(plan).map_err(map_error)
     }
 
     /// Like [`Workspace::create_physical_plan`], for a caller that has another plan. A failure is then no defect.
-    pub(super) async fn plan_operators(
-        &self,
-        plan: &LogicalPlan,
-    ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
+    pub(super) fn plan_operators(&self, plan: &LogicalPlan) -> datafusion_common::Result<Arc<dyn ExecutionPlan>> {
         // A routine that needs this executor is not short. The work of the plan's own tasks would not count for it.
         effort::add_steps(effort::MILLISECOND);
-        let state = if reads_few_rows(plan) { &*self.state } else { &*self.parallel_state };
+        let config = if reads_few_rows(plan) { &self.config } else { &self.parallel_config };
         let rewritten = super::connectives::hide_boolean_ordering(plan)?;
         let plan = &super::zeros::normalize_sort_keys(rewritten.unwrap_or_else(|| plan.clone()))?;
-        let planner = state.query_planner();
-        let planned = match planner.create_physical_plan(plan, state).await {
+        let planned = match physical::plan(plan, config.options()) {
             Err(error) => {
                 // DataFusion 55 treats its own sorted streams as unsorted, and fails to merge them, if a sort key
                 // compares a function result (`ORDER BY length(s) < 3, id`). Retry with an unpartitioned sort, which
                 // needs no merge.
                 tracing::debug!(%error, "could not create physical plan, retrying without partitioned sorts");
-                let mut state = state.clone();
-                state.config_mut().options_mut().optimizer.repartition_sorts = false;
-                planner.create_physical_plan(plan, &state).await.map_err(|_| error)
+                let mut options = config.options().as_ref().clone();
+                options.optimizer.repartition_sorts = false;
+                physical::plan(plan, &options).map_err(|_| error)
             }
             planned => planned,
         };
@@ -202,7 +191,7 @@ impl Workspace {
 
     /// Returns the configuration with which a plan runs. Its spill files count for `database`.
     pub(super) fn config(&self, plan: &Arc<dyn ExecutionPlan>, database: Subject) -> SessionConfig {
-        let mut config = self.state.config().clone().with_extension(Arc::new(database));
+        let mut config = SessionConfig::clone(&self.config).with_extension(Arc::new(database));
         let stops_early = plan.properties().emission_type != EmissionType::Final;
         if stops_early && plan_limit(plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);
@@ -217,7 +206,7 @@ impl Workspace {
         // Functions are already resolved, so the context needs no function registry.
         Arc::new(TaskContext::new(
             None,
-            self.state.session_id().to_owned(),
+            String::new(),
             config,
             HashMap::new(),
             HashMap::new(),

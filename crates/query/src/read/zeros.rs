@@ -3,10 +3,10 @@
 //! Invariant: this rewrite runs after localization, so sites are still asked to sort by plain columns.
 
 use super::rewriting;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr, lit};
+use datafusion_common::tree_node::{Transformed, TransformedResult};
+use datafusion_common::{DFSchema, Result, ScalarValue};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr, lit};
 
 /// Returns the plan with 0 added to its floating-point sort keys, which turns -0 into 0.
 pub(super) fn normalize_sort_keys(plan: LogicalPlan) -> Result<LogicalPlan> {

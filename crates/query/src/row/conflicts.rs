@@ -18,7 +18,7 @@ use atoll_sql::algebra::{self, UniqueKey};
 use atoll_sql::eval::{RowId, StoredRow};
 use atoll_sql::syntax::tree::Name;
 use atoll_sql::types::Datum;
-use datafusion::common::{HashMap, HashSet};
+use datafusion_common::{HashMap, HashSet};
 use std::sync::Arc;
 
 type BufferedRow = (RowId, Arc<Row>);

@@ -119,6 +119,7 @@ pub use tracking::{RowTracker, RowTrackers};
 pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
 pub use violations::{redact_violation, with_table_schema};
 
+use arrow::datatypes::Schema;
 use atoll_model::{Error, ErrorKind, Result, Row};
 use atoll_ports::session::{BatchStream, Execution};
 use atoll_ports::task::TaskScope;
@@ -127,7 +128,6 @@ use atoll_sql::algebra::Command;
 use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 use batch::Parts;
-use datafusion::arrow::datatypes::Schema;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;

@@ -5,12 +5,12 @@
 use super::plan::RowPlan;
 use crate::object_names::ObjectNames;
 use crate::{datums, rows};
+use arrow::array::{Array as _, ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::DataType;
 use atoll_model::datetime::{DateFormat, XmlInput};
 use atoll_model::{Error, Result, SqlType};
 use atoll_sql::catalog::{Category, TypeId};
 use atoll_sql::types::{Array, Datum, Settings, Type};
-use datafusion::arrow::array::{Array as _, ArrayRef, AsArray, RecordBatch};
-use datafusion::arrow::datatypes::DataType;
 
 impl RowPlan {
     /// Returns the first row in a batch of this plan's result. The batch must have one.

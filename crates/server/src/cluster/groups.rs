@@ -94,6 +94,6 @@ impl SiteHost for GroupHost {
         if pushdown.is_some_and(|pushdown| pushdown.statement(&query).is_ok()) {
             return branch.query(query);
         }
-        self.workspace.execute_site_query(branch, &query, group.as_deref()).await
+        self.workspace.execute_site_query(branch, &query, group.as_deref())
     }
 }

@@ -39,6 +39,6 @@ impl SiteHost for EmbeddedSiteHost {
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
         let site = query.sources.first().and_then(|source| self.engine.site(source.replica.site).ok());
-        self.workspace.execute_site_query(branch, &query, site.as_deref()).await
+        self.workspace.execute_site_query(branch, &query, site.as_deref())
     }
 }

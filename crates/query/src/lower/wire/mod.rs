@@ -18,7 +18,7 @@ use crate::interrupt::Interrupt;
 use crate::read::FunctionCodec;
 use atoll_model::{Error, ErrorKind, Result, SqlType};
 use atoll_sql::types::Type;
-use datafusion::logical_expr::ScalarUDF;
+use datafusion_expr::ScalarUDF;
 use environment::WireEnvironment;
 use expr::WireExpr;
 use serde::{Deserialize, Serialize};

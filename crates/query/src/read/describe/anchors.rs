@@ -7,9 +7,9 @@ use crate::explain::{Kind, Property, Tree, UNKNOWN_SELECTIVITY};
 use crate::node_address::address;
 use crate::read::estimates::{Estimates, Sizes};
 use crate::read::sites;
-use datafusion::logical_expr::{LogicalPlan, TableScan};
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
+use datafusion_expr::{LogicalPlan, TableScan};
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode};
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -6,19 +6,19 @@ use crate::explain::{abbreviated, column_name, conjunction, literal, sort_key};
 use crate::read::transport::input::StageInput;
 use crate::read::{FunctionCodec, kernels, numeric, sites};
 use crate::rows;
+use arrow::datatypes::Schema;
 use atoll_model::{SqlType, text};
 use atoll_sql::algebra::Order;
 use atoll_sql::stack;
-use datafusion::arrow::datatypes::Schema;
-use datafusion::common::{Column as LogicalColumn, DFSchema, ScalarValue};
-use datafusion::logical_expr::execution_props::ExecutionProps;
-use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, TableScan};
-use datafusion::physical_expr::expressions::{
+use datafusion_common::{Column as LogicalColumn, DFSchema, ScalarValue};
+use datafusion_expr::execution_props::ExecutionProps;
+use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion_expr::{Expr, LogicalPlan, Operator, TableScan};
+use datafusion_physical_expr::expressions::{
     BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LikeExpr, Literal, NegativeExpr,
     NotExpr,
 };
-use datafusion::physical_expr::{
+use datafusion_physical_expr::{
     PhysicalExprRef, PhysicalSortExpr, ScalarFunctionExpr, create_physical_expr, split_conjunction,
 };
 use serde::{Deserialize, Serialize};

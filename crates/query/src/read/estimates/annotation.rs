@@ -7,10 +7,10 @@ use super::records::Estimates;
 use super::sizes::Sizes;
 use crate::node_address::address;
 use crate::read::placement::below_row_operators;
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
-use datafusion::physical_plan::filter::FilterExec;
+use datafusion_expr::LogicalPlan;
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode};
+use datafusion_physical_plan::filter::FilterExec;
 use std::collections::HashMap;
 use std::sync::Arc;
 

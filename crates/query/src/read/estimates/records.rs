@@ -4,9 +4,9 @@
 //! conditions, and an aggregate by those of its keys. These names are unique within a part.
 
 use atoll_sql::planner::{HashJoin, PartEstimate};
-use datafusion::common::{Column, TableReference};
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Aggregate, Expr, Join, TableScan};
+use datafusion_common::{Column, TableReference};
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{Aggregate, Expr, Join, TableScan};
 use std::collections::{BTreeSet, HashMap};
 
 type Columns = BTreeSet<Column>;

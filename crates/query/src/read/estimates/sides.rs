@@ -6,9 +6,9 @@
 use super::records::Estimates;
 use super::sizes::Sizes;
 use crate::read::rewriting;
-use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::logical_expr::{Expr, Join, LogicalPlan, Projection};
+use datafusion_common::Result;
+use datafusion_common::tree_node::{Transformed, TransformedResult};
+use datafusion_expr::{Expr, Join, LogicalPlan, Projection};
 use std::sync::Arc;
 
 /// Swaps the inputs of the joins that build their second one.

@@ -11,9 +11,9 @@ use crate::read::placement::below_row_operators;
 use crate::read::sites::{self, MAX_SEMIJOIN_VALUES};
 use crate::read::table::table_of;
 use crate::read::transport::input::StageInput;
-use datafusion::common::{JoinType, NullEquality};
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Aggregate, Expr, FetchType, Filter, Join, LogicalPlan, Operator, TableScan};
+use datafusion_common::{JoinType, NullEquality};
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{Aggregate, Expr, FetchType, Filter, Join, LogicalPlan, Operator, TableScan};
 use std::collections::HashMap;
 
 /// The assumed size of a table about which nothing is known.

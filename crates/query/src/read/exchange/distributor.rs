@@ -16,8 +16,8 @@ use atoll_model::{Error, RelationId, Result};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::exchange::SharedViews;
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion_expr::LogicalPlan;
+use datafusion_physical_plan::ExecutionPlan;
 use std::sync::Arc;
 
 /// Number of rows below which shipping them to the session is cheaper than starting tasks.
@@ -93,7 +93,7 @@ impl Distributor<'_> {
         views: Arc<dyn SharedViews>,
     ) -> Result<DistributedPlan> {
         let (root, stages) = stages::cut(placed, locations, self.cluster, self.txn, self.policy.functions)?;
-        let operators = self.workspace.create_physical_plan(&root).await?;
+        let operators = self.workspace.create_physical_plan(&root)?;
         let database = Subject::Database(self.txn.counters().database());
         let execution = Execution::prepare(self.workspace, database, stages, self.interrupt).await?;
         Ok(DistributedPlan { root, operators, execution, views })

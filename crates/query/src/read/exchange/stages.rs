@@ -16,8 +16,8 @@ use crate::read::transport::input::StageInput;
 use atoll_model::{NodeId, RelationId, Result, SiteId};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::exchange::ViewLocation;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::logical_expr::{EmptyRelation, LogicalPlan};
+use datafusion_common::tree_node::{Transformed, TransformedResult};
+use datafusion_expr::{EmptyRelation, LogicalPlan};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

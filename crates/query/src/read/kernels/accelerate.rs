@@ -5,14 +5,14 @@
 use super::connective::Connective;
 use super::like::Pattern;
 use super::{decimal, numeric};
-use datafusion::arrow::array::{Array, BooleanArray, RecordBatch};
-use datafusion::arrow::datatypes::{DataType, Schema};
-use datafusion::common::cast::{as_boolean_array, as_string_array};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
-use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{ColumnarValue, Operator};
-use datafusion::physical_expr::expressions::{BinaryExpr, LikeExpr, Literal};
-use datafusion::physical_expr::{PhysicalExpr, PhysicalExprRef};
+use arrow::array::{Array, BooleanArray, RecordBatch};
+use arrow::datatypes::{DataType, Schema};
+use datafusion_common::cast::{as_boolean_array, as_string_array};
+use datafusion_common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::{ColumnarValue, Operator};
+use datafusion_physical_expr::expressions::{BinaryExpr, LikeExpr, Literal};
+use datafusion_physical_expr::{PhysicalExpr, PhysicalExprRef};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -158,8 +158,8 @@ impl Hash for KernelExpr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use datafusion::arrow::array::{ArrayRef, Decimal128Array, StringArray};
-    use datafusion::physical_expr::expressions::{col, lit};
+    use arrow::array::{ArrayRef, Decimal128Array, StringArray};
+    use datafusion_physical_expr::expressions::{col, lit};
 
     fn check(planned: PhysicalExprRef, batch: &RecordBatch) -> Result<()> {
         let faster = accelerate(planned.clone(), &batch.schema())?;

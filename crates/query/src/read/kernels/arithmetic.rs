@@ -3,13 +3,13 @@
 //! Invariant: both operands have the same type.
 
 use crate::read::external;
+use arrow::array::{ArrayRef, AsArray, Datum, Float64Array};
+use arrow::compute::kernels::numeric;
+use arrow::datatypes::{DataType, Float64Type};
+use arrow::error::ArrowError;
 use atoll_model::{Error, ErrorKind};
-use datafusion::arrow::array::{ArrayRef, AsArray, Datum, Float64Array};
-use datafusion::arrow::compute::kernels::numeric;
-use datafusion::arrow::datatypes::{DataType, Float64Type};
-use datafusion::arrow::error::ArrowError;
-use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::{
     ColumnarValue, Expr, Operator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use std::sync::{Arc, LazyLock};
@@ -87,7 +87,7 @@ impl ScalarUDFImpl for Checked {
 
 /// Numbers of a float array or constant, `None` for NULL.
 fn floats(value: &ColumnarValue, rows: usize) -> Result<Vec<Option<f64>>> {
-    let array = datafusion::arrow::compute::cast(&value.to_array(rows)?, &DataType::Float64)?;
+    let array = arrow::compute::cast(&value.to_array(rows)?, &DataType::Float64)?;
     Ok(array.as_primitive::<Float64Type>().iter().collect())
 }
 
@@ -109,7 +109,7 @@ impl Checked {
         if made.iter().flatten().any(|z| z.is_nan()) {
             // Arrow orders a NaN by its sign, which depends on the processor.
             let values: Float64Array = made.iter().map(|z| z.map(|z| if z.is_nan() { f64::NAN } else { z })).collect();
-            result = datafusion::arrow::compute::cast(&values, result.data_type())?;
+            result = arrow::compute::cast(&values, result.data_type())?;
         }
         if made.iter().flatten().any(|z| !z.is_finite() || (scales && *z == 0.0)) {
             for ((x, y), z) in floats(a, rows)?.into_iter().zip(floats(b, rows)?).zip(made) {
@@ -132,7 +132,7 @@ impl Checked {
         })
     }
 
-    fn overflow(&self, error: ArrowError, ty: &DataType) -> datafusion::common::DataFusionError {
+    fn overflow(&self, error: ArrowError, ty: &DataType) -> datafusion_common::DataFusionError {
         let name = match ty {
             DataType::Int16 => "smallint",
             DataType::Int32 => "integer",

@@ -4,14 +4,14 @@
 //! Invariant: the right operand cannot fail on a row for which the row evaluator would not evaluate it.
 
 use super::numeric;
-use datafusion::arrow::array::{Array, BooleanArray, RecordBatch};
-use datafusion::arrow::compute::{and_kleene, or_kleene};
-use datafusion::common::Result;
-use datafusion::common::cast::as_boolean_array;
-use datafusion::common::tree_node::TreeNode;
-use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::BinaryExpr;
-use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
+use arrow::array::{Array, BooleanArray, RecordBatch};
+use arrow::compute::{and_kleene, or_kleene};
+use datafusion_common::Result;
+use datafusion_common::cast::as_boolean_array;
+use datafusion_common::tree_node::TreeNode;
+use datafusion_expr::Operator;
+use datafusion_physical_expr::expressions::BinaryExpr;
+use datafusion_physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Connective {

@@ -2,13 +2,13 @@
 //!
 //! Invariant: their results cannot overflow 128 bits. A batch with a larger value goes to Arrow's checked kernel.
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, Datum, Decimal128Array, new_empty_array};
-use datafusion::arrow::buffer::NullBuffer;
-use datafusion::arrow::compute::kernels::numeric;
-use datafusion::arrow::datatypes::{DataType, Decimal128Type};
-use datafusion::arrow::error::ArrowError;
-use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{ColumnarValue, Operator};
+use arrow::array::{Array, ArrayRef, AsArray, Datum, Decimal128Array, new_empty_array};
+use arrow::buffer::NullBuffer;
+use arrow::compute::kernels::numeric;
+use arrow::datatypes::{DataType, Decimal128Type};
+use arrow::error::ArrowError;
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::{ColumnarValue, Operator};
 use std::sync::Arc;
 
 type CheckedKernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;

@@ -3,13 +3,13 @@
 //! Invariant: a sum starts at -0, the only number whose addition changes no other.
 
 use crate::read::external;
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
+use arrow::compute;
+use arrow::datatypes::Float64Type;
 use atoll_model::{Error, ErrorKind};
-use datafusion::arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
-use datafusion::arrow::compute;
-use datafusion::arrow::datatypes::Float64Type;
-use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
-use datafusion::physical_expr::NullState;
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::{Accumulator, EmitTo, GroupsAccumulator};
+use datafusion_physical_expr::NullState;
 use std::sync::Arc;
 
 /// Adds a value to a sum, and sets `has_overflowed` if two finite numbers give an infinite one.

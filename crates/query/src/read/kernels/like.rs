@@ -4,8 +4,8 @@
 //!
 //! Invariant: the pattern has no `_` and no escape character, so matching bytes is the same as matching characters.
 
-use datafusion::arrow::array::{Array, BooleanBufferBuilder, StringArray};
-use datafusion::arrow::buffer::BooleanBuffer;
+use arrow::array::{Array, BooleanBufferBuilder, StringArray};
+use arrow::buffer::BooleanBuffer;
 use memchr::memmem::Finder;
 
 #[derive(Debug)]

@@ -4,14 +4,12 @@
 //! single-group accumulator but not in its grouped one, so floats use one accumulator per group. Everything else is
 //! delegated to DataFusion.
 
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
-use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
-use datafusion::logical_expr::function::AccumulatorArgs;
-use datafusion::logical_expr::utils::AggregateOrderSensitivity;
-use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, ReversedUDAF, Signature,
-};
+use arrow::datatypes::DataType;
+use datafusion_common::Result;
+use datafusion_expr::function::AccumulatorArgs;
+use datafusion_expr::utils::AggregateOrderSensitivity;
+use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, ReversedUDAF, Signature};
+use datafusion_functions_aggregate::min_max::{max_udaf, min_udaf};
 use std::sync::{Arc, LazyLock};
 
 pub(crate) static MIN: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(MinMaxAggregate(min_udaf()).into()));

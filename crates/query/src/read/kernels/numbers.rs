@@ -6,12 +6,12 @@
 //! Invariant: the length of a packed value is odd, and that of the binary format is even.
 
 use super::words;
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
+use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer};
+use arrow::datatypes::{DataType, Decimal128Type, Int16Type, Int32Type, Int64Type};
 use atoll_model::Result;
 use atoll_sql::types::Numeric;
 use atoll_sql::types::numeric::SmallNumeric;
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
-use datafusion::arrow::buffer::{Buffer, NullBuffer, OffsetBuffer};
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int16Type, Int32Type, Int64Type};
 use std::sync::Arc;
 
 const PACKED_BYTES: usize = 19;

@@ -5,21 +5,21 @@
 
 use super::numbers::{self, Numbers};
 use crate::read::external;
+use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringBuilder};
+use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
+use arrow::datatypes::DataType;
 use atoll_model::{Error, ErrorKind, ExactType, SqlType};
 use atoll_ports::query::Aggregate;
 use atoll_sql::types::Numeric;
-use datafusion::arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringBuilder};
-use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::metadata::FieldMetadata;
-use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::function::AccumulatorArgs;
-use datafusion::logical_expr::{
+use datafusion_common::metadata::FieldMetadata;
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::function::AccumulatorArgs;
+use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, EmitTo, Expr, GroupsAccumulator, Operator, ScalarUDF,
     Signature, Volatility, create_udf,
 };
-use datafusion::physical_expr::expressions::{Column, Literal};
-use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
+use datafusion_physical_expr::expressions::{Column, Literal};
+use datafusion_physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 

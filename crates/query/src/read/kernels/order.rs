@@ -3,10 +3,10 @@
 //! Invariant: the order is Arrow's, and rows with equal keys are in the order of their numbers.
 
 use super::words::{self, MAX_WORDS};
-use datafusion::arrow::array::{Array, ArrayRef};
-use datafusion::arrow::compute::SortOptions;
-use datafusion::arrow::row::{RowConverter, Rows, SortField};
-use datafusion::common::Result;
+use arrow::array::{Array, ArrayRef};
+use arrow::compute::SortOptions;
+use arrow::row::{RowConverter, Rows, SortField};
+use datafusion_common::Result;
 
 /// No further words are packed once the keys have this many parts.
 const MAX_PARTS: usize = 4;
@@ -109,7 +109,7 @@ impl RowOrder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use datafusion::arrow::array::{Decimal128Array, Float32Array, Float64Array, Int64Array, StringArray};
+    use arrow::array::{Decimal128Array, Float32Array, Float64Array, Int64Array, StringArray};
     use std::sync::Arc;
 
     const ROWS: usize = 90;

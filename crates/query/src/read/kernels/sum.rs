@@ -5,19 +5,19 @@
 
 use super::float_sum::{FloatSum, FloatSums};
 use crate::read::external;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Decimal128Type, FieldRef};
 use atoll_model::{Error, ErrorKind};
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, FieldRef};
-use datafusion::common::{Result, ScalarValue, internal_err};
-use datafusion::functions_aggregate::sum::sum_udaf;
-use datafusion::logical_expr::expr::{AggregateFunctionParams, WindowFunctionParams};
-use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion::logical_expr::utils::AggregateOrderSensitivity;
-use datafusion::logical_expr::{
+use datafusion_common::{Result, ScalarValue, internal_err};
+use datafusion_expr::expr::{AggregateFunctionParams, WindowFunctionParams};
+use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion_expr::utils::AggregateOrderSensitivity;
+use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, SetMonotonicity, Signature,
     StatisticsArgs, Volatility,
 };
+use datafusion_functions_aggregate::sum::sum_udaf;
 use std::sync::{Arc, LazyLock};
 
 pub(crate) static SUM: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {

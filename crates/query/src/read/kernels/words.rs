@@ -2,8 +2,8 @@
 //!
 //! Invariant: the sequences of words of two values compare as Arrow compares the values. Those of NULL are arbitrary.
 
-use datafusion::arrow::array::{Array, AsArray};
-use datafusion::arrow::datatypes::{ArrowNativeType, DataType};
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::{ArrowNativeType, DataType};
 
 const SIGN: u64 = 1 << 63;
 /// The bytes of a string in each word. The word's last byte counts them.

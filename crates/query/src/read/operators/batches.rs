@@ -2,14 +2,14 @@
 //!
 //! Invariant: each of them keeps the row count of a batch without columns.
 
-use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
-use datafusion::arrow::compute::take_arrays;
-use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::common::Result;
-use datafusion::common::hash_utils::{RandomState, create_hashes};
-use datafusion::common::utils::normalize_float_zero;
-use datafusion::physical_expr::PhysicalExprRef;
-use datafusion::physical_expr::expressions::Column;
+use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::compute::take_arrays;
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion_common::Result;
+use datafusion_common::hash_utils::{RandomState, create_hashes};
+use datafusion_common::utils::normalize_float_zero;
+use datafusion_physical_expr::PhysicalExprRef;
+use datafusion_physical_expr::expressions::Column;
 use futures::stream::BoxStream;
 use std::ops::Range;
 use std::sync::Arc;

@@ -3,10 +3,10 @@
 //! Invariant: each new group has a row in the batch that creates it. The state is that of DataFusion's aggregate.
 
 use super::groups::first_rows;
-use datafusion::arrow::array::{Array, ArrayRef, BooleanArray};
-use datafusion::arrow::compute::{concat, take};
-use datafusion::common::{Result, internal_err};
-use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use arrow::array::{Array, ArrayRef, BooleanArray};
+use arrow::compute::{concat, take};
+use datafusion_common::{Result, internal_err};
+use datafusion_expr::{EmitTo, GroupsAccumulator};
 use std::sync::Arc;
 
 #[derive(Default)]

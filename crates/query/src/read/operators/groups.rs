@@ -7,13 +7,13 @@
 
 use super::batches;
 use crate::read::kernels::words::{self, MAX_WORDS};
-use datafusion::arrow::array::{Array, ArrayRef, UInt32Array};
-use datafusion::arrow::compute::take_arrays;
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::common::Result;
-use datafusion::logical_expr::EmitTo;
-use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::compute::take_arrays;
+use arrow::datatypes::SchemaRef;
+use datafusion_common::Result;
+use datafusion_expr::EmitTo;
+use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
+use datafusion_physical_plan::aggregates::order::GroupOrdering;
 use std::ops::Range;
 
 const CACHE_BITS: u32 = 12;
@@ -164,7 +164,7 @@ impl DistinctRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use datafusion::arrow::array::StringArray;
+    use arrow::array::StringArray;
     use std::sync::Arc;
 
     #[test]

@@ -8,14 +8,14 @@
 use super::batches;
 use super::exec::{Operator, Output, Plan, Task};
 use crate::read::kernels::{accelerate, accelerate_condition};
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::{DataType, Schema};
 use atoll_macros::dyn_async;
-use datafusion::arrow::compute::filter_record_batch;
-use datafusion::arrow::datatypes::{DataType, Schema};
-use datafusion::common::Result;
-use datafusion::common::cast::as_boolean_array;
-use datafusion::physical_expr::PhysicalExprRef;
-use datafusion::physical_plan::filter::FilterExec;
-use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion_common::Result;
+use datafusion_common::cast::as_boolean_array;
+use datafusion_physical_expr::PhysicalExprRef;
+use datafusion_physical_plan::filter::FilterExec;
+use datafusion_physical_plan::projection::ProjectionExec;
 use futures::TryStreamExt;
 use std::sync::Arc;
 
@@ -79,11 +79,11 @@ impl Operator for Map {
 mod tests {
     use super::*;
     use crate::read::operators::install;
-    use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
-    use datafusion::datasource::memory::MemorySourceConfig;
-    use datafusion::execution::TaskContext;
-    use datafusion::physical_expr::expressions::col;
-    use datafusion::physical_plan::collect;
+    use arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
+    use datafusion_datasource::memory::MemorySourceConfig;
+    use datafusion_execution::TaskContext;
+    use datafusion_physical_expr::expressions::col;
+    use datafusion_physical_plan::collect;
 
     #[tokio::test]
     async fn filter_does_not_combine_batches_of_text() -> Result<()> {

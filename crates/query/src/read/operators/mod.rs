@@ -22,11 +22,11 @@ pub(crate) use groups::DistinctRows;
 pub(super) use pool::{QueryPool, spill_threshold};
 
 use aggregate::Aggregate;
-use datafusion::common::Result;
-use datafusion::physical_plan::aggregates::AggregateExec;
-use datafusion::physical_plan::filter::FilterExec;
-use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::{InputOrderMode, replace_children_if_necessary};
+use datafusion_common::Result;
+use datafusion_physical_plan::aggregates::AggregateExec;
+use datafusion_physical_plan::filter::FilterExec;
+use datafusion_physical_plan::projection::ProjectionExec;
+use datafusion_physical_plan::{InputOrderMode, replace_children_if_necessary};
 use exec::{Operator, OperatorExec, Plan};
 use join::Join;
 use map::Map;

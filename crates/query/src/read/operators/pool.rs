@@ -9,8 +9,8 @@
 //! one reserve that all streaming operators share.
 
 use atoll_model::memory::BUDGET;
-use datafusion::common::{DataFusionError, Result, human_readable_size};
-use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use datafusion_common::{DataFusionError, Result, human_readable_size};
+use datafusion_execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use metrics::Gauge;
 use std::fmt;
 use std::sync::Arc;

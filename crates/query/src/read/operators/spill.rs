@@ -5,17 +5,17 @@
 
 use super::batches;
 use crate::read::external;
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::writer::StreamWriter;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::counters::{self, Event, Subject};
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::compute::concat_batches;
-use datafusion::arrow::ipc::reader::StreamReader;
-use datafusion::arrow::ipc::writer::StreamWriter;
-use datafusion::common::{DataFusionError, Result, internal_datafusion_err};
-use datafusion::execution::disk_manager::DiskManager;
-use datafusion::execution::spill_file;
-use datafusion::physical_expr::PhysicalExprRef;
-use datafusion::physical_plan::metrics::Count;
+use datafusion_common::{DataFusionError, Result, internal_datafusion_err};
+use datafusion_execution::disk_manager::DiskManager;
+use datafusion_execution::spill_file;
+use datafusion_physical_expr::PhysicalExprRef;
+use datafusion_physical_plan::metrics::Count;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::fs::{self, File};

@@ -8,24 +8,24 @@ use super::{FragmentScanExec, Partition, ScanReader};
 use crate::read::error::{external, map_error};
 use crate::read::lookup;
 use crate::read::plan_work::count_partition;
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::compute::concat_batches;
+use arrow::datatypes::SchemaRef;
 use atoll_model::{IndexId, SchemaId};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanFilter, ScanRequest};
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::compute::concat_batches;
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, Statistics};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_plan::filter_pushdown::{
+use datafusion_common::config::ConfigOptions;
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{Result, Statistics};
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_physical_expr::PhysicalExpr;
+use datafusion_physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation, PushedDown,
 };
-use datafusion::physical_plan::metrics::{Count, MetricBuilder, MetricsSet, Time};
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{ExecutionPlan, PlanProperties, StatisticsArgs};
+use datafusion_physical_plan::metrics::{Count, MetricBuilder, MetricsSet, Time};
+use datafusion_physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion_physical_plan::{ExecutionPlan, PlanProperties, StatisticsArgs};
 use futures::future::{poll_fn, ready};
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -243,7 +243,7 @@ impl ExecutionPlan for FragmentScanExec {
         &self,
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        datafusion::physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
+        datafusion_physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

@@ -8,10 +8,10 @@ use crate::read::table::table_of;
 use atoll_model::{SiteId, SqlType};
 use atoll_ports::query::{Comparison, Output, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction};
 use atoll_ports::site::Replica;
-use datafusion::common::{DFSchema, NullEquality};
-use datafusion::logical_expr::expr::Sort as SortExpr;
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Aggregate, Distinct, Expr, Filter, Join, JoinType, LogicalPlan, TableScan, Window};
+use datafusion_common::{DFSchema, NullEquality};
+use datafusion_expr::expr::Sort as SortExpr;
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{Aggregate, Distinct, Expr, Filter, Join, JoinType, LogicalPlan, TableScan, Window};
 
 /// A site query under construction.
 #[derive(Clone)]

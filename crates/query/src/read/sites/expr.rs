@@ -6,12 +6,12 @@
 
 use crate::read::numeric;
 use crate::rows;
+use arrow::datatypes::DataType;
 use atoll_model::{SqlType, Value};
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, SiteExpr, SortKey, WindowFunction};
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::expr::{AggregateFunction, InList, Like, Sort};
-use datafusion::logical_expr::{
+use datafusion_common::{DFSchema, ScalarValue};
+use datafusion_expr::expr::{AggregateFunction, InList, Like, Sort};
+use datafusion_expr::{
     BinaryExpr, Case, Cast, Expr, ExprSchemable, Operator, WindowFrame, WindowFrameBound, WindowFrameUnits,
 };
 
@@ -343,11 +343,11 @@ pub(super) fn unaliased(expr: &Expr) -> &Expr {
 }
 
 fn binary(left: &Expr, op: Operator, right: &Expr) -> Expr {
-    datafusion::logical_expr::binary_expr(left.clone(), op, right.clone())
+    datafusion_expr::binary_expr(left.clone(), op, right.clone())
 }
 
-fn value_field(value: &ScalarValue) -> datafusion::arrow::datatypes::Field {
-    datafusion::arrow::datatypes::Field::new("", value.data_type(), true)
+fn value_field(value: &ScalarValue) -> arrow::datatypes::Field {
+    arrow::datatypes::Field::new("", value.data_type(), true)
 }
 
 /// Translates a constant. `ty` is its SQL type, if known.

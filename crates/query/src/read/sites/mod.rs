@@ -17,8 +17,9 @@ mod semijoin;
 mod union_pushdown;
 
 pub(super) use expr::aggregate_by_name;
-pub(super) use replica::ReplicaProvider;
+pub(super) use replica::ReplicaTable;
 pub(crate) use scan::SiteQueryExec;
+pub(super) use scan::SiteTable;
 pub(super) use semijoin::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
 pub(super) use union_pushdown::{combine_partials, final_phase, has_volatile_call, limit_row_count, partial_phase};
 
@@ -27,13 +28,11 @@ use super::table::{AtollTable, table_of};
 use atoll_model::{Site, SiteEngine, SiteId};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use block::QueryBlock;
-use datafusion::common::Result;
-use datafusion::common::tree_node::Transformed;
-use datafusion::datasource::{DefaultTableSource, provider_as_source};
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, Union};
+use datafusion_common::Result;
+use datafusion_common::tree_node::Transformed;
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, Union};
 use expr::Reason;
-use scan::SiteTable;
 use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -44,21 +43,18 @@ const MAX_LOOKUP_FRAGMENT_ROWS: u64 = 1 << 16;
 /// Returns the estimated row count of a scan that belongs to a site query, whether this node sends or receives it.
 /// Returns `None` for other scans.
 pub(super) fn site_query_rows(scan: &TableScan) -> Option<u64> {
-    let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
-    let outgoing_rows = provider.downcast_ref::<SiteTable>().map(SiteTable::rows);
-    outgoing_rows.or_else(|| provider.downcast_ref::<ReplicaProvider>().map(|replicas| replicas.rows(scan)))
+    let outgoing_rows = scan.source.downcast_ref::<SiteTable>().map(SiteTable::rows);
+    outgoing_rows.or_else(|| scan.source.downcast_ref::<ReplicaTable>().map(|replicas| replicas.rows(scan)))
 }
 
 /// Returns the plan that a scan of an outgoing site query replaces, and the limit on its rows.
 pub(super) fn pushed_down_plan(scan: &TableScan) -> Option<(&LogicalPlan, Option<usize>)> {
-    let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
-    provider.downcast_ref::<SiteTable>().map(SiteTable::replaced_plan)
+    scan.source.downcast_ref::<SiteTable>().map(SiteTable::replaced_plan)
 }
 
 /// Returns the number of rows in the replicas that a scan of an incoming site query reads.
 pub(super) fn received_rows(scan: &TableScan) -> Option<u64> {
-    let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
-    provider.downcast_ref::<ReplicaProvider>().map(ReplicaProvider::stored_rows)
+    scan.source.downcast_ref::<ReplicaTable>().map(ReplicaTable::stored_rows)
 }
 
 /// Pushes down the parts of a plan that sites can compute. Returns `None` if the plan reads no site that accepts
@@ -237,7 +233,7 @@ impl SitePushdown<'_> {
         // subqueries once.
         let scans = self.scan_count.replace(self.scan_count.get() + 1);
         let name = if scans == 0 { "site".to_owned() } else { format!("site_{scans}") };
-        let scan = LogicalPlanBuilder::scan(name, provider_as_source(Arc::new(table)), None)?.build()?;
+        let scan = LogicalPlanBuilder::scan(name, Arc::new(table), None)?.build()?;
         let exprs = scan.schema().columns().into_iter().zip(replaced.schema().iter());
         let exprs = exprs
             .map(|(column, (qualifier, field))| Expr::Column(column).alias_qualified(qualifier.cloned(), field.name()));
@@ -258,7 +254,7 @@ pub(super) fn scan_of_fragments(
 ) -> LogicalPlan {
     let mut scan = scan.clone();
     if let Some(binding) = table.bound.clone() {
-        scan.source = provider_as_source(Arc::new(table.bind(super::table::Binding { fragments, site, ..binding })));
+        scan.source = Arc::new(table.bind(super::table::Binding { fragments, site, ..binding }));
     }
     LogicalPlan::TableScan(scan)
 }

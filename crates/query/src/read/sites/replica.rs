@@ -1,25 +1,22 @@
-//! The table provider with which a plan from another node scans this node's replicas.
+//! The leaf through which a plan from another node scans this node's replicas.
 
 use crate::read::access::AccessPath;
 use crate::read::predicate::{self, Domains};
 use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
-use async_trait::async_trait;
+use arrow::datatypes::{Schema, SchemaRef};
 use atoll_model::{IndexId, Table};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::exchange::ReplicaView;
 use atoll_ports::query::Source;
 use atoll_ports::site::{Branch, Replica, Site};
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
-use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::Result;
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::empty::EmptyExec;
-use std::fmt;
+use datafusion_common::Result;
+use datafusion_expr::{Expr, TableProviderFilterPushDown, TableScan, TableSource};
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::empty::EmptyExec;
 use std::sync::Arc;
 
-/// A DataFusion table provider over replicas of one table.
-pub(in crate::read) struct ReplicaProvider {
+/// Replicas of one table, as a table.
+pub(in crate::read) struct ReplicaTable {
     reader: ScanReader,
     parts: Arc<[ScanPart]>,
     schema: SchemaRef,
@@ -35,7 +32,7 @@ enum IndexChoice {
     Open,
 }
 
-impl ReplicaProvider {
+impl ReplicaTable {
     pub(in crate::read) fn new(branch: &Arc<dyn Branch>, source: &Source, site: Option<&dyn Site>) -> Self {
         let part = |replica: &Replica| ScanPart {
             fragment: FragmentRef { table: replica.table.clone(), position: 0 },
@@ -63,7 +60,7 @@ impl ReplicaProvider {
     fn of_parts(reader: ScanReader, parts: Arc<[ScanPart]>, choice: IndexChoice) -> Self {
         let fields = parts[0].fragment.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        ReplicaProvider { reader, parts, schema, choice }
+        ReplicaTable { reader, parts, schema, choice }
     }
 
     pub(super) fn stored_rows(&self) -> u64 {
@@ -91,46 +88,30 @@ impl ReplicaProvider {
             }
         }
     }
-}
 
-impl fmt::Debug for ReplicaProvider {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplicaProvider").field("table", &self.table().name).finish_non_exhaustive()
-    }
-}
-
-#[async_trait]
-impl TableProvider for ReplicaProvider {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Base
-    }
-
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
-    }
-
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
+    /// Returns the operator for a scan of these replicas.
+    pub(in crate::read) fn operator(&self, scan: &TableScan, batch_size: usize) -> Result<Arc<dyn ExecutionPlan>> {
         let table = self.table();
-        let columns = projection.cloned().unwrap_or_else(|| (0..table.columns.len()).collect());
+        let columns = scan.projection.clone().unwrap_or_else(|| (0..table.columns.len()).collect());
         let schema = Arc::new(self.schema.project(&columns)?);
-        let domains = predicate::domains(table, filters);
+        let domains = predicate::domains(table, &scan.filters);
         let access = self.access(&domains);
         if access.ranges.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
         let reader = self.reader.clone();
-        let batch_size = state.config_options().execution.batch_size.get();
-        let scan = FragmentScanExec::new(reader, self.parts.clone(), columns, schema, access, limit, batch_size);
-        Ok(Arc::new(scan.with_domains(domains)))
+        let parts = self.parts.clone();
+        let operator = FragmentScanExec::new(reader, parts, columns, schema, access, scan.fetch, batch_size);
+        Ok(Arc::new(operator.with_domains(domains)))
+    }
+}
+
+impl TableSource for ReplicaTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 }

@@ -1,4 +1,4 @@
-//! The result of a site query, as a table provider and as a physical operator.
+//! The result of a site query, as a table and as a physical operator.
 //!
 //! Invariant: the columns are the query's outputs, with the types that the plan expects.
 
@@ -9,31 +9,29 @@ use crate::read::error::external;
 use crate::read::filter_display::format_filters;
 use crate::read::plan_work::count_partition;
 use crate::read::scan::with_canonical_nan;
-use async_trait::async_trait;
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::compute::{CastOptions, SortOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use atoll_model::SiteId;
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::query::{SiteQuery, Source, SourceJoin};
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::compute::{CastOptions, SortOptions, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::stats::Precision;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{ColumnStatistics, DataFusionError, Result, Statistics};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{Expr, LogicalPlan, TableType};
-use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::projection::ProjectionExprs;
-use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr, PhysicalSortExpr};
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
-use datafusion::physical_plan::filter_pushdown::{
+use datafusion_common::config::ConfigOptions;
+use datafusion_common::stats::Precision;
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{ColumnStatistics, DataFusionError, Result, Statistics};
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_expr::{LogicalPlan, TableScan, TableSource};
+use datafusion_physical_expr::expressions::Column;
+use datafusion_physical_expr::projection::ProjectionExprs;
+use datafusion_physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr, PhysicalSortExpr};
+use datafusion_physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion_physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation, PushedDown,
 };
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
-use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
+use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion_physical_plan::projection::ProjectionExec;
+use datafusion_physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion_physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, StatisticsArgs,
 };
 use futures::{StreamExt, TryStreamExt, stream};
@@ -44,9 +42,9 @@ use std::time::Instant;
 /// The factor by which a filter, join or grouping is assumed to reduce the row count.
 const ASSUMED_REDUCTION_FACTOR: u64 = 5;
 
-/// A DataFusion table provider for a site query.
+/// The result of a site query, as a table.
 #[derive(Clone)]
-pub(super) struct SiteTable {
+pub(in crate::read) struct SiteTable {
     request: Arc<SiteRequest>,
     txn: Arc<dyn Transaction>,
     schema: SchemaRef,
@@ -73,12 +71,6 @@ impl SiteRequest {
         let restricted = with_semijoin_conditions(&self.query, filters);
         let accepted = restricted.filter(|query| self.cluster.sites().statement(self.site, query).is_ok());
         accepted.unwrap_or_else(|| self.query.clone())
-    }
-}
-
-impl fmt::Debug for SiteTable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SiteTable").field("site", &self.request.name).finish_non_exhaustive()
     }
 }
 
@@ -125,6 +117,18 @@ impl SiteTable {
     pub(super) fn rows(&self) -> u64 {
         self.rows as u64
     }
+
+    /// Returns the operator for a scan of the result.
+    pub(in crate::read) fn operator(&self, scan: &TableScan, batch_size: usize) -> Result<Arc<dyn ExecutionPlan>> {
+        let plan: Arc<dyn ExecutionPlan> = Arc::new(SiteQueryExec::new(self, batch_size));
+        match &scan.projection {
+            None => Ok(plan),
+            Some(columns) => {
+                let columns = ProjectionExprs::from_indices(columns, &self.schema);
+                Ok(Arc::new(ProjectionExec::try_new(columns.iter().cloned(), plan)?))
+            }
+        }
+    }
 }
 
 /// Estimates the number of result rows of a block.
@@ -145,32 +149,9 @@ fn estimate(block: &QueryBlock, cluster: &Arc<dyn Cluster>) -> usize {
     usize::try_from(estimated_rows.max(1).min(limit.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
 }
 
-#[async_trait]
-impl TableProvider for SiteTable {
+impl TableSource for SiteTable {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        _: &[Expr],
-        _: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let plan: Arc<dyn ExecutionPlan> =
-            Arc::new(SiteQueryExec::new(self, state.config_options().execution.batch_size.get()));
-        match projection {
-            None => Ok(plan),
-            Some(columns) => {
-                let columns = ProjectionExprs::from_indices(columns, &self.schema);
-                Ok(Arc::new(ProjectionExec::try_new(columns.iter().cloned(), plan)?))
-            }
-        }
     }
 }
 
@@ -292,7 +273,7 @@ impl ExecutionPlan for SiteQueryExec {
         &self,
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        datafusion::physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
+        datafusion_physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

@@ -7,9 +7,9 @@
 
 use super::expr::{build_in_list, compare, constant, is_text};
 use atoll_ports::query::{Comparison, Output, SiteExpr, SiteQuery};
-use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, Column, DynamicFilterPhysicalExpr, InListExpr, Literal};
-use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use datafusion_expr::Operator;
+use datafusion_physical_expr::expressions::{BinaryExpr, Column, DynamicFilterPhysicalExpr, InListExpr, Literal};
+use datafusion_physical_expr::{PhysicalExpr, split_conjunction};
 use std::sync::Arc;
 
 /// Limits on the number and total size of the build-side values that are passed to the probe side. Beyond these limits,
@@ -89,10 +89,10 @@ fn constant_for_column(column: &SiteExpr, expr: &Arc<dyn PhysicalExpr>) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use arrow::datatypes::{DataType, Field, Schema};
     use atoll_model::{SqlType, Value};
     use atoll_ports::query::WindowFunction;
-    use datafusion::arrow::datatypes::{DataType, Field, Schema};
-    use datafusion::physical_expr::expressions::{binary, col, in_list, lit};
+    use datafusion_physical_expr::expressions::{binary, col, in_list, lit};
 
     fn query() -> SiteQuery {
         let output = |position: usize, ty: SqlType| Output {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn dynamic_filter_values_become_conditions() -> datafusion::common::Result<()> {
+    fn dynamic_filter_values_become_conditions() -> datafusion_common::Result<()> {
         let schema = Schema::new(vec![Field::new("c0", DataType::Utf8, true), Field::new("c1", DataType::Int32, true)]);
         let column = |name: &str| col(name, &schema);
         let texts = in_list(column("c0")?, vec![lit("a"), lit("it's")], &false, &schema)?;

@@ -6,14 +6,14 @@
 
 use super::expr::{aggregate_by_name, unaliased};
 use crate::read::rewriting;
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result};
-use datafusion::functions_aggregate::expr_fn::sum;
-use datafusion::logical_expr::expr::AggregateFunction;
-use datafusion::logical_expr::{
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{DFSchema, Result};
+use datafusion_expr::expr::AggregateFunction;
+use datafusion_expr::{
     Aggregate, AggregateUDF, Case, Expr, ExprSchemable, Filter, Limit, LogicalPlan, Projection, Sort, SubqueryAlias,
     Union, cast, lit,
 };
+use datafusion_functions_aggregate::expr_fn::sum;
 use std::sync::Arc;
 
 /// Pushes a plan's nodes into the unions below them.
@@ -107,7 +107,7 @@ fn push_node_into_union(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 
 /// Returns the sum of OFFSET and LIMIT, if both are constant.
 pub(crate) fn limit_row_count(limit: &Limit) -> Option<i64> {
-    use datafusion::logical_expr::{FetchType, SkipType};
+    use datafusion_expr::{FetchType, SkipType};
     match (limit.get_skip_type().ok()?, limit.get_fetch_type().ok()?) {
         (SkipType::Literal(skip), FetchType::Literal(Some(fetch))) => i64::try_from(skip.checked_add(fetch)?).ok(),
         _ => None,

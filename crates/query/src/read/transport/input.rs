@@ -7,24 +7,21 @@ use super::wire::{Route, TaskId};
 use crate::read::external;
 use crate::read::operators::batches;
 use crate::read::plan_work::count_partition;
-use async_trait::async_trait;
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 use atoll_ports::session::BatchStream;
 use atoll_ports::work::Position;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::stats::Precision;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{DFSchemaRef, Result, Statistics, TableReference, internal_datafusion_err};
-use datafusion::datasource::{DefaultTableSource, provider_as_source};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableType};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExprRef};
-use datafusion::physical_plan::coop::cooperative;
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, SchedulingType};
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
+use datafusion_common::stats::Precision;
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{DFSchemaRef, Result, Statistics, TableReference, internal_datafusion_err};
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+use datafusion_expr::{LogicalPlan, TableScan, TableSource};
+use datafusion_physical_expr::{EquivalenceProperties, PhysicalExprRef};
+use datafusion_physical_plan::coop::cooperative;
+use datafusion_physical_plan::execution_plan::{Boundedness, EmissionType, SchedulingType};
+use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion_physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion_physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, StatisticsArgs,
 };
 use futures::future::join_all;
@@ -50,7 +47,7 @@ impl StageInput {
     pub fn plan(stage: usize, schema: DFSchemaRef, rows: u64) -> Result<LogicalPlan> {
         Ok(LogicalPlan::TableScan(TableScan {
             table_name: TableReference::bare(format!("stage {}", stage + 1)),
-            source: provider_as_source(Arc::new(StageInput { stage, schema: schema.inner().clone(), rows })),
+            source: Arc::new(StageInput { stage, schema: schema.inner().clone(), rows }),
             projection: None,
             projected_schema: schema,
             filters: Vec::new(),
@@ -60,28 +57,12 @@ impl StageInput {
     }
 
     pub fn of(scan: &TableScan) -> Option<&StageInput> {
-        scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref::<StageInput>()
-    }
-}
-
-#[async_trait]
-impl TableProvider for StageInput {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
+        scan.source.downcast_ref()
     }
 
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        _: &[Expr],
-        _: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let columns: Vec<usize> = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+    /// Returns the operator for a scan of the stage.
+    pub fn operator(&self, scan: &TableScan) -> Result<Arc<dyn ExecutionPlan>> {
+        let columns: Vec<usize> = scan.projection.clone().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         let properties = PlanProperties::new(
             EquivalenceProperties::new(Arc::new(self.schema.project(&columns)?)),
             Partitioning::UnknownPartitioning(1),
@@ -90,6 +71,12 @@ impl TableProvider for StageInput {
         );
         let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
         Ok(Arc::new(ExchangeExec { input: self.clone(), columns, properties, metrics: ExecutionPlanMetricsSet::new() }))
+    }
+}
+
+impl TableSource for StageInput {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
     }
 }
 

@@ -3,13 +3,13 @@
 use super::outbox::Outbox;
 use super::wire;
 use crate::read::operators::{QueryPool, batches};
+use arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch};
+use arrow::datatypes::Float64Type;
 use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_ports::counters::Subject;
 use atoll_ports::transport::RpcStream;
 use atoll_ports::work::Position;
-use datafusion::arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch};
-use datafusion::arrow::datatypes::Float64Type;
-use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
+use datafusion_execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use futures::{FutureExt, TryStreamExt};
 use std::sync::Arc;
 

@@ -8,15 +8,15 @@
 use crate::explain::Tree;
 use crate::read::map_error;
 use crate::read::operator_profile::OperatorProfile;
+use arrow::array::RecordBatch;
+use arrow::buffer::MutableBuffer;
+use arrow::ipc::reader::StreamDecoder;
+use arrow::ipc::writer::StreamWriter;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::counters::Subject;
 use atoll_ports::transport::{Incoming, Outgoing};
 use atoll_ports::work::{Position, WorkCounts};
 use bytes::Bytes;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::buffer::MutableBuffer;
-use datafusion::arrow::ipc::reader::StreamDecoder;
-use datafusion::arrow::ipc::writer::StreamWriter;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +103,7 @@ pub(in crate::read) async fn send_end(outgoing: &Outgoing) -> Result<()> {
     outgoing.send(Bytes::from_static(&[0; LENGTH_BYTES])).await
 }
 
-fn encode_batch(batch: RecordBatch) -> datafusion::common::Result<Bytes> {
+fn encode_batch(batch: RecordBatch) -> datafusion_common::Result<Bytes> {
     let mut writer = StreamWriter::try_new(vec![0_u8; LENGTH_BYTES], batch.schema_ref())?;
     writer.write(&batch)?;
     let mut bytes = writer.into_inner()?;

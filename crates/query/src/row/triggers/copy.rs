@@ -11,6 +11,7 @@ use crate::row::context::RunContext;
 use crate::row::plan::{BindOptions, RowPlan};
 use crate::row::usage::Usage;
 use crate::{rows, schema};
+use arrow::array::RecordBatch;
 use atoll_macros::dyn_async;
 use atoll_model::{Column, Error, Result, SqlType, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::TableLock;
@@ -20,7 +21,6 @@ use atoll_sql::algebra;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::{build, tree};
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::RecordBatch;
 use std::sync::Arc;
 
 const INPUT: &str = "copied";

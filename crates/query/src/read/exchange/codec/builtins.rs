@@ -5,10 +5,10 @@
 
 use crate::read::kernels::{MAX, MIN, SUM, arithmetic_functions, numeric};
 use atoll_ports::query::Aggregate;
-use datafusion::common::JoinType;
-use datafusion::functions_aggregate::{bool_and_or, count, first_last, sum};
-use datafusion::functions_window::all_default_window_functions;
-use datafusion::logical_expr::{AggregateUDF, Operator, ScalarUDF, WindowFrameUnits, WindowFunctionDefinition};
+use datafusion_common::JoinType;
+use datafusion_expr::{AggregateUDF, Operator, ScalarUDF, WindowFrameUnits, WindowFunctionDefinition};
+use datafusion_functions_aggregate::{bool_and_or, count, first_last, sum};
+use datafusion_functions_window::all_default_window_functions;
 use std::sync::{Arc, LazyLock};
 
 pub(super) const OPERATORS: &[Operator] = &[

@@ -7,15 +7,14 @@ use super::constants::Constants;
 use super::message::{Bound, Directions, FieldIndex, MAX_DEPTH, MAX_OPERATORS, Message, Operator, Qualifier, Term};
 use crate::interrupt::Interrupt;
 use crate::read::FunctionCodec;
-use crate::read::sites::ReplicaProvider;
+use crate::read::sites::ReplicaTable;
 use crate::read::transport::input::StageInput;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::exchange::{ReplicaView, ViewRegistry};
-use datafusion::common::metadata::FieldMetadata;
-use datafusion::common::{Column, DFSchema, DFSchemaRef, JoinConstraint, NullEquality, TableReference};
-use datafusion::datasource::provider_as_source;
-use datafusion::logical_expr::expr::{AggregateFunction, Alias, WindowFunction};
-use datafusion::logical_expr::{
+use datafusion_common::metadata::FieldMetadata;
+use datafusion_common::{Column, DFSchema, DFSchemaRef, JoinConstraint, NullEquality, TableReference};
+use datafusion_expr::expr::{AggregateFunction, Alias, WindowFunction};
+use datafusion_expr::{
     Aggregate, Case, Cast, EmptyRelation, Expr, Filter, Join, Like, Limit, LogicalPlan, Projection, Sort, SortExpr,
     TableScan, Union, Window, WindowFrame, WindowFrameBound, binary_expr,
 };
@@ -80,7 +79,7 @@ impl Decoder<'_> {
             Operator::Scan { name, index, columns, filters, fetch, .. } => {
                 let scan = TableScan {
                     table_name: table(&name)?,
-                    source: provider_as_source(Arc::new(ReplicaProvider::of_views(views, index)?)),
+                    source: Arc::new(ReplicaTable::of_views(views, index)?),
                     projection: columns,
                     projected_schema: schema,
                     filters: self.list(filters)?,

@@ -13,12 +13,10 @@ use crate::read::{FunctionCodec, map_error};
 use atoll_model::{Error, Result};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::exchange::ViewToken;
-use datafusion::common::metadata::FieldMetadata;
-use datafusion::common::{NullEquality, TableReference};
-use datafusion::logical_expr::expr::{
-    AggregateFunction, AggregateFunctionParams, WindowFunction, WindowFunctionParams,
-};
-use datafusion::logical_expr::{Expr, Like, LogicalPlan, SortExpr, TableScan, WindowFrameBound};
+use datafusion_common::metadata::FieldMetadata;
+use datafusion_common::{NullEquality, TableReference};
+use datafusion_expr::expr::{AggregateFunction, AggregateFunctionParams, WindowFunction, WindowFunctionParams};
+use datafusion_expr::{Expr, Like, LogicalPlan, SortExpr, TableScan, WindowFrameBound};
 use std::iter::once;
 
 /// Returns the token of a fragment's view.

@@ -5,14 +5,12 @@ use super::{can_encode, decode, encode};
 use crate::interrupt::Interrupt;
 use crate::read::transport::input::StageInput;
 use crate::read::{FunctionCodec, MIN, SUM, checked_arithmetic, numeric};
+use arrow::datatypes::{DataType, Schema};
 use atoll_model::{Error, Result, SqlType};
 use atoll_ports::exchange::{ReplicaView, ViewRegistry, ViewToken};
-use datafusion::arrow::datatypes::{DataType, Schema};
-use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::functions_aggregate::expr_fn::{count_distinct, first_value, min, sum};
-use datafusion::logical_expr::{
-    Expr, LogicalPlan, LogicalPlanBuilder, Operator, ScalarUDF, Sort, cast, col, lit, when,
-};
+use datafusion_common::{DFSchema, ScalarValue};
+use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator, ScalarUDF, Sort, cast, col, lit, when};
+use datafusion_functions_aggregate::expr_fn::{count_distinct, first_value, min, sum};
 use std::sync::Arc;
 
 type TestResult<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;

@@ -8,8 +8,8 @@ use super::placed::Placed;
 use super::policy::{DistributionMode, Policy};
 use crate::read::estimates::Size;
 use crate::read::sites::{aggregate_by_name, combine_partials};
-use datafusion::common::Result;
-use datafusion::logical_expr::{Aggregate, AggregateUDF, Expr, LogicalPlan, Window};
+use datafusion_common::Result;
+use datafusion_expr::{Aggregate, AggregateUDF, Expr, LogicalPlan, Window};
 
 /// Number of rows up to which grouping them in the session is cheaper than starting another stage.
 const MAX_GATHERED_ROWS: f64 = 8192.0;

@@ -7,8 +7,8 @@ use super::partitioning::{Partitioning, hashable_type};
 use super::placed::{Placed, nodes_of};
 use super::policy::{DistributionMode, Policy};
 use atoll_model::NodeId;
-use datafusion::common::{JoinType, Result};
-use datafusion::logical_expr::{Expr, Join};
+use datafusion_common::{JoinType, Result};
+use datafusion_expr::{Expr, Join};
 
 /// The cost of a shuffled byte, relative to a broadcast one. A shuffle copies rows, and ends their co-location.
 const SHUFFLE_COST: f64 = 1.25;

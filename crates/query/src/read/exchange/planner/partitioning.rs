@@ -4,10 +4,10 @@
 //! includes rows whose keys are NULL.
 
 use crate::read::join::matching_fragment_pairs;
+use arrow::datatypes::DataType;
 use atoll_model::{Fragmentation, NodeId, SqlType, Table};
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{DFSchema, JoinType, NullEquality, Result};
-use datafusion::logical_expr::{Expr, ExprSchemable, Join, LogicalPlan, TableScan};
+use datafusion_common::{DFSchema, JoinType, NullEquality, Result};
+use datafusion_expr::{Expr, ExprSchemable, Join, LogicalPlan, TableScan};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -6,8 +6,8 @@
 use super::partitioning::{self, Partitioning};
 use crate::read::estimates::Size;
 use atoll_model::NodeId;
-use datafusion::common::Result;
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
+use datafusion_common::Result;
+use datafusion_expr::{Expr, LogicalPlan, Projection};
 use std::sync::Arc;
 
 /// The assumed size of a value of variable length.

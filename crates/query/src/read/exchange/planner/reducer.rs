@@ -10,8 +10,8 @@ use super::placed::Placed;
 use super::policy::{DistributionMode, Policy};
 use crate::read::estimates::{KeyReduction, Size};
 use crate::read::sites::{has_volatile_call, partial_phase};
-use datafusion::common::{JoinConstraint, JoinType, NullEquality, Result};
-use datafusion::logical_expr::{Expr, Join, LogicalPlan};
+use datafusion_common::{JoinConstraint, JoinType, NullEquality, Result};
+use datafusion_expr::{Expr, Join, LogicalPlan};
 
 /// The costs of exchanging one row and of starting one stage, in the unit of [`Size::work`].
 const ROW_COST: f64 = 0.02;

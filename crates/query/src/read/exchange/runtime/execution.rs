@@ -14,8 +14,8 @@ use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use atoll_ports::transport::RpcStream;
 use atoll_ports::work::{self, try_join_all};
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion_expr::LogicalPlan;
+use datafusion_physical_plan::ExecutionPlan;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -104,7 +104,7 @@ impl Execution {
         let local = async {
             // Let the requests leave first, so that all nodes plan at the same time.
             tokio::task::yield_now().await;
-            LocalTasks::prepare(workspace, registry, query, database, routes.clone(), own, interrupt).await
+            LocalTasks::prepare(workspace, registry, query, database, routes.clone(), own, interrupt)
         };
         let (remote, local) = futures::future::try_join(try_join_all(requests).boxed(), local.boxed()).await?;
         let root_inputs = Inputs::new(registry.clone(), query, routes.clone());

@@ -17,7 +17,7 @@ use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::session::{BatchStream, Canceller};
 use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
-use atoll_ports::work::{self, Chain};
+use atoll_ports::work::Chain;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use std::sync::Arc;
@@ -40,17 +40,10 @@ impl ExchangeHandler {
         match wire::decode::<Request>(&opening)? {
             Request::Prepare { query, database, routes, plans, counts_work } => {
                 let plans = plans.into_iter().map(|(stage, plan)| (stage, TaskPlan::Encoded(plan))).collect();
-                let preparing = LocalTasks::prepare(
-                    &self.workspace,
-                    &self.registry,
-                    query,
-                    database,
-                    routes.into(),
-                    plans,
-                    &interrupt,
-                );
-                let chain = counts_work.then(Chain::default);
-                let tasks = work::within(chain.as_ref(), preparing).await?;
+                let routes = routes.into();
+                let prepare =
+                    || LocalTasks::prepare(&self.workspace, &self.registry, query, database, routes, plans, &interrupt);
+                let tasks = if counts_work { Chain::default().enter(prepare)? } else { prepare()? };
                 outgoing.send(Bytes::new()).await?;
                 while let Some(Ok(request)) = incoming.next().await {
                     let naming = wire::decode::<Option<Naming>>(&request)?;

@@ -15,10 +15,10 @@ use crate::read::{Workspace, map_error, profile};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::counters::Subject;
 use atoll_ports::task::{TaskError, TaskScope, TaskSet};
-use datafusion::execution::TaskContext;
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
-use futures::{FutureExt, TryStreamExt};
+use datafusion_execution::TaskContext;
+use datafusion_expr::LogicalPlan;
+use datafusion_physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use futures::TryStreamExt;
 use std::sync::Arc;
 
 /// The logical plan of a task.
@@ -38,7 +38,7 @@ pub(super) struct LocalTasks {
 
 impl LocalTasks {
     /// Plans one task for each of the given stages. It starts when a consumer asks for rows.
-    pub async fn prepare(
+    pub fn prepare(
         workspace: &Workspace,
         registry: &Arc<TaskRegistry>,
         query: u128,
@@ -59,7 +59,7 @@ impl LocalTasks {
             if sources.iter().chain([&stage]).any(|stage| *stage >= routes.len()) {
                 return Err(wire::invalid("unknown stage"));
             }
-            let plan = workspace.create_physical_plan(&logical).boxed().await?;
+            let plan = workspace.create_physical_plan(&logical)?;
             let inputs = Inputs::new(registry.clone(), query, routes.clone());
             let context = workspace.context(workspace.config(&plan, database).with_extension(inputs.clone()));
             let Route { consumers, hash_columns, .. } = &routes[stage];

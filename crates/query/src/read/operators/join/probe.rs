@@ -9,15 +9,13 @@ use super::table::{NO_ROW, Table};
 use crate::read::operators::batches;
 use crate::read::operators::exec::{Output, Task};
 use crate::read::operators::sort::Sorter;
-use datafusion::arrow::array::{
-    Array, ArrayRef, BooleanArray, BooleanBufferBuilder, RecordBatch, UInt32Array, new_null_array,
-};
-use datafusion::arrow::buffer::BooleanBuffer;
-use datafusion::arrow::compute::take;
-use datafusion::common::cast::as_boolean_array;
-use datafusion::common::{JoinSide, Result};
-use datafusion::physical_expr::PhysicalSortExpr;
-use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
+use arrow::array::{Array, ArrayRef, BooleanArray, BooleanBufferBuilder, RecordBatch, UInt32Array, new_null_array};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::take;
+use datafusion_common::cast::as_boolean_array;
+use datafusion_common::{JoinSide, Result};
+use datafusion_physical_expr::PhysicalSortExpr;
+use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 use futures::TryStreamExt;
 use std::ops::Range;
 use std::sync::Arc;

@@ -4,11 +4,11 @@
 
 use crate::read::kernels::accelerate_condition;
 use crate::read::operators::exec::Plan;
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::common::{JoinType, NullEquality, Result};
-use datafusion::physical_expr::PhysicalExprRef;
-use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
-use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
+use arrow::datatypes::SchemaRef;
+use datafusion_common::{JoinType, NullEquality, Result};
+use datafusion_physical_expr::PhysicalExprRef;
+use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
+use datafusion_physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
 
 /// The rows of one side that a join returns by themselves, and not as part of a matching pair.
 #[derive(Clone, Copy, PartialEq)]

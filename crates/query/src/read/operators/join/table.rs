@@ -8,11 +8,11 @@
 use super::spec::Spec;
 use crate::read::operators::batches;
 use crate::read::operators::pool::Budget;
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, DynComparator, RecordBatch, make_comparator};
-use datafusion::arrow::buffer::NullBuffer;
-use datafusion::arrow::compute::SortOptions;
-use datafusion::arrow::datatypes::{DataType, Date32Type, Int16Type, Int32Type, Int64Type};
-use datafusion::common::{Result, internal_err};
+use arrow::array::{Array, ArrayRef, AsArray, DynComparator, RecordBatch, make_comparator};
+use arrow::buffer::NullBuffer;
+use arrow::compute::SortOptions;
+use arrow::datatypes::{DataType, Date32Type, Int16Type, Int32Type, Int64Type};
+use datafusion_common::{Result, internal_err};
 
 /// The end of a chain.
 pub(super) const NO_ROW: u32 = u32::MAX;

@@ -2,21 +2,21 @@
 
 use crate::read::operators::exec::Plan;
 use crate::read::operators::{QueryPool, install};
-use datafusion::arrow::array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray};
-use datafusion::arrow::datatypes::{DataType, Field, Schema};
-use datafusion::arrow::util::display::array_value_to_string;
-use datafusion::common::{JoinType, NullEquality, Result};
-use datafusion::datasource::memory::MemorySourceConfig;
-use datafusion::datasource::source::DataSourceExec;
-use datafusion::execution::TaskContext;
-use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::PhysicalSortExpr;
-use datafusion::physical_expr::expressions::{binary, col};
-use datafusion::physical_plan::collect_partitioned;
-use datafusion::physical_plan::joins::utils::JoinFilter;
-use datafusion::physical_plan::joins::{HashJoinExecBuilder, NestedLoopJoinExec, PartitionMode};
-use datafusion::prelude::SessionConfig;
+use arrow::array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray};
+use arrow::datatypes::{DataType, Field, Schema};
+use arrow::util::display::array_value_to_string;
+use datafusion_common::{JoinType, NullEquality, Result};
+use datafusion_datasource::memory::MemorySourceConfig;
+use datafusion_datasource::source::DataSourceExec;
+use datafusion_execution::TaskContext;
+use datafusion_execution::config::SessionConfig;
+use datafusion_execution::runtime_env::RuntimeEnvBuilder;
+use datafusion_expr::Operator;
+use datafusion_physical_expr::PhysicalSortExpr;
+use datafusion_physical_expr::expressions::{binary, col};
+use datafusion_physical_plan::collect_partitioned;
+use datafusion_physical_plan::joins::utils::JoinFilter;
+use datafusion_physical_plan::joins::{HashJoinExecBuilder, NestedLoopJoinExec, PartitionMode};
 use std::sync::Arc;
 
 const KINDS: [JoinType; 10] = {
@@ -77,7 +77,7 @@ async fn run(plan: Plan, memory: usize) -> Result<Vec<Vec<String>>> {
 }
 
 async fn check(plan: Plan) -> Result<()> {
-    let description = datafusion::physical_plan::displayable(&*plan).one_line().to_string();
+    let description = datafusion_physical_plan::displayable(&*plan).one_line().to_string();
     let in_memory = run(install(plan.clone())?, 1 << 30).await?;
     let on_disk = run(install(plan.clone())?, 256).await?;
     let expected = run(plan, 1 << 30).await?;

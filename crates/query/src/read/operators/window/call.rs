@@ -5,19 +5,19 @@
 use super::buffer::{Buffer, Chunk, Level};
 use super::total::Total;
 use crate::read::{SUM, numeric};
+use arrow::array::{Array, ArrayRef, Float64Array, UInt64Array, new_null_array};
+use arrow::compute::interleave;
+use arrow::datatypes::DataType;
 use atoll_ports::query::Aggregate;
-use datafusion::arrow::array::{Array, ArrayRef, Float64Array, UInt64Array, new_null_array};
-use datafusion::arrow::compute::interleave;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{Accumulator, WindowFrameBound, WindowFrameUnits};
-use datafusion::physical_expr::PhysicalExprRef;
-use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
-use datafusion::physical_expr::expressions::{Column, Literal};
-use datafusion::physical_expr::window::{
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::{Accumulator, WindowFrameBound, WindowFrameUnits};
+use datafusion_physical_expr::PhysicalExprRef;
+use datafusion_physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion_physical_expr::expressions::{Column, Literal};
+use datafusion_physical_expr::window::{
     PlainAggregateWindowExpr, SlidingAggregateWindowExpr, StandardWindowExpr, WindowExpr,
 };
-use datafusion::physical_plan::windows::WindowUDFExpr;
+use datafusion_physical_plan::windows::WindowUDFExpr;
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -15,10 +15,10 @@ use super::exec::{Operator, Output, Plan, Task};
 use atoll_macros::dyn_async;
 use buffer::{Buffer, Level};
 use call::{Call, Positions, State};
-use datafusion::common::Result;
-use datafusion::physical_expr::PhysicalExprRef;
-use datafusion::physical_plan::InputOrderMode;
-use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
+use datafusion_common::Result;
+use datafusion_physical_expr::PhysicalExprRef;
+use datafusion_physical_plan::InputOrderMode;
+use datafusion_physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 
 pub(super) struct Window {
     /// The keys of each [`Level`]. Peers have none if no call distinguishes them.

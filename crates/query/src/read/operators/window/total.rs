@@ -4,12 +4,12 @@
 
 use super::buffer::Buffer;
 use crate::read::{external, numbers, numeric};
+use arrow::array::{Array, ArrayRef, Decimal128Array, Int64Array};
+use arrow::buffer::NullBuffer;
+use arrow::datatypes::DataType;
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::types::Numeric;
-use datafusion::arrow::array::{Array, ArrayRef, Decimal128Array, Int64Array};
-use datafusion::arrow::buffer::NullBuffer;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
+use datafusion_common::Result;
 use std::ops::Range;
 use std::sync::Arc;
 

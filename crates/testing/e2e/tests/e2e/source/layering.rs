@@ -81,7 +81,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 
 /// Heavy dependencies, each with the workspace crates that may depend on it directly or transitively.
 const CONFINED: &[(&str, &[&str])] = &[
-    ("datafusion", &["atoll-query", "atoll-session"]),
+    ("datafusion-common", &["atoll-query", "atoll-session"]),
     ("moka", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll-query", "atoll-session"]),
     ("fjall", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
     ("openraft", &["atoll-peers"]),
@@ -379,8 +379,8 @@ fn heavy_dependencies_are_confined() -> TestResult {
 #[test]
 fn only_query_uses_datafusion() -> TestResult {
     let graph = DependencyGraph::read()?;
-    let users: Vec<_> =
-        graph.workspace_crates.keys().filter(|name| graph.direct(name).contains("datafusion")).collect();
+    let uses_datafusion = |name: &str| graph.direct(name).iter().any(|dependency| dependency.starts_with("datafusion"));
+    let users: Vec<_> = graph.workspace_crates.keys().filter(|name| uses_datafusion(name)).collect();
     assert_eq!(users, ["atoll-query"]);
     Ok(())
 }

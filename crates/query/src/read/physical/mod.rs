@@ -1,0 +1,51 @@
+//! Physical planning: turns a localized logical plan into DataFusion's operators, and optimizes them.
+//!
+//! DataFusion's own planner is in its umbrella crate, which is slow to compile. This one knows only the nodes that
+//! lowering, pushdown and other nodes produce.
+//!
+//! Invariant: an operator returns the columns of its logical node, in the same order.
+
+mod exprs;
+mod join;
+mod nodes;
+
+use super::pushdown;
+use arrow::datatypes::Schema;
+use datafusion_common::config::ConfigOptions;
+use datafusion_common::{Result, internal_err};
+use datafusion_expr::LogicalPlan;
+use datafusion_physical_optimizer::PhysicalOptimizerRule;
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::execution_plan::InvariantLevel;
+use std::sync::{Arc, LazyLock};
+
+static RULES: LazyLock<Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>> = LazyLock::new(pushdown::rules);
+
+/// Returns the optimized operators of a plan.
+pub(super) fn plan(logical: &LogicalPlan, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut plan = nodes::translate(logical, options)?;
+    for rule in RULES.iter() {
+        let before = plan.schema();
+        plan = rule.optimize(plan, options).map_err(|error| error.context(rule.name()))?;
+        if rule.schema_check() && !keeps_columns(&before, &plan.schema()) {
+            return internal_err!("rule {} changed the columns of a plan", rule.name());
+        }
+    }
+    check_executable(&plan)?;
+    Ok(plan)
+}
+
+/// Returns true if the schemas are the same, except that a column may have turned out not to be nullable.
+fn keeps_columns(before: &Schema, after: &Schema) -> bool {
+    let mut pairs = before.fields().iter().zip(after.fields());
+    before.contains(after) && pairs.all(|(before, after)| before.metadata() == after.metadata())
+}
+
+fn check_executable(plan: &Arc<dyn ExecutionPlan>) -> Result<()> {
+    let mut pending = vec![plan];
+    while let Some(operator) = pending.pop() {
+        operator.check_invariants(InvariantLevel::Executable)?;
+        pending.extend(operator.children());
+    }
+    Ok(())
+}
