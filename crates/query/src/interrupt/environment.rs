@@ -1,7 +1,7 @@
 //! The environment of expressions that need no session.
 
 use super::Interrupt;
-use atoll_model::{Result, clock};
+use atoll_model::{Result, clock, effort};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
 use std::borrow::Cow;
@@ -50,6 +50,7 @@ impl Environment for DetachedEnvironment<'_> {
     }
 
     fn check_interrupt(&self) -> Result<()> {
+        effort::add_steps(effort::INTERRUPT_CHECK);
         self.interrupt.check()
     }
 }

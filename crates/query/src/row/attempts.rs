@@ -8,6 +8,7 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::history;
 use super::nested::Frame;
+use super::output::Outcome;
 use super::overrun::{self, Watch};
 use super::plan::{RowPlan, WriteTiming};
 use super::program::Program;
@@ -23,14 +24,6 @@ use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
-
-/// The result of a statement that has run to its end.
-pub struct Outcome {
-    /// The number of affected or returned rows.
-    pub count: u64,
-    /// The rows that the statement returns.
-    pub rows: Vec<Vec<Datum>>,
-}
 
 /// Runs a statement with its triggers. A query stops after `max_rows`.
 pub(super) fn run<'a>(

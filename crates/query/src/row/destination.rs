@@ -86,7 +86,7 @@ impl RowPlan {
     /// Returns the only site of the row of a plan that [changes one fragment](RowPlan::changes_one_fragment), in a
     /// transaction that began at `now`.
     pub fn site_of_changed_row(&self, parameters: &[Datum], now: i64, interrupt: &Interrupt) -> Option<SiteId> {
-        let point = self.point.as_ref()?;
+        let point = self.point.as_ref().filter(|_| self.is_point())?;
         let stored = &point.table;
         let environment = DetachedEnvironment::new(self.settings_at(now), now, interrupt);
         let mut key = Vec::with_capacity(stored.key.len());

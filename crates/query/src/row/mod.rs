@@ -146,34 +146,14 @@ pub fn run(plan: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> 
 
 async fn dispatch(authorized: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let plan = authorized.as_arc();
-    if plan.is_point() && !cx.nesting.records_writes() {
-        return run_point(authorized, PointContext::of(&cx), &parameters).await;
-    }
-    if let Some(lookup) = plan.global_lookup.as_deref().filter(|_| !cx.nesting.records_writes()) {
-        let result = Box::pin(point::run_global_lookup(plan, lookup, PointContext::of(&cx), &parameters)).await?;
-        if let Some(execution) = result {
-            // The next run can stay on its connection's thread.
-            plan.history.record_steps(0);
-            return Ok(execution);
-        }
-    }
-    if let Some(lookup) = plan.local_lookup.as_deref().filter(|_| !cx.nesting.records_writes()) {
-        let (result, steps) = history::measure(pin!(point::run_local_lookup(plan, lookup, &cx, &parameters))).await;
-        if let Some(execution) = result? {
-            plan.history.record_steps(steps);
-            return Ok(execution);
-        }
-    }
     // EXPLAIN ANALYZE measures the evaluator, which makes the same lookup and lock.
-    if let Some(lookup) = plan.locking_lookup.as_deref()
-        && cx.observer_of(plan).is_none()
-        && !cx.nesting.records_writes()
+    let needs_operators = plan.locks_rows && cx.observer_of(plan).is_some();
+    if plan.point.is_some()
+        && !needs_operators
+        && !cx.nesting.needs_evaluator(plan)
+        && let Some(execution) = run_point(authorized, PointContext::of(&cx), &parameters).await?
     {
-        let result = Box::pin(point::run_locking_lookup(plan, lookup, PointContext::of(&cx), &parameters)).await?;
-        if let Some(execution) = result {
-            plan.history.record_steps(0);
-            return Ok(execution);
-        }
+        return Ok(execution);
     }
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if !plan.writes_or_locks() {

@@ -19,6 +19,14 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::task::Poll;
 
+/// The result of a statement that has run to its end.
+pub struct Outcome {
+    /// The number of affected or returned rows.
+    pub count: u64,
+    /// The rows that the statement returns.
+    pub rows: Vec<Vec<Datum>>,
+}
+
 const MAX_CHUNK_ROWS: usize = 1024;
 const MAX_CHUNK_BYTES: usize = 1 << 20;
 

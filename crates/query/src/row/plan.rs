@@ -7,9 +7,10 @@ use super::choices::{self, Choices};
 use super::history::History;
 use super::large_values::LargeValues;
 use super::literals::LiteralSettings;
-use super::point_plan::{self, IndexLookup, LockingLookup, Point};
+use super::point_plan::{self, Point};
 use super::program::Programs;
 use super::rounding;
+use super::route_kind::RouteKind;
 use super::rules::RuleCache;
 use super::set_functions;
 use super::sources::Sources;
@@ -122,9 +123,6 @@ pub struct RowPlan {
     pub(super) writes_in_with: bool,
     pub(super) write_timing: WriteTiming,
     pub(super) point: Option<Point>,
-    pub(super) global_lookup: Option<Box<IndexLookup>>,
-    pub(super) local_lookup: Option<Box<IndexLookup>>,
-    pub(super) locking_lookup: Option<Box<LockingLookup>>,
     pub(super) history: History,
     /// See [`RowPlan::take_hash_switches`].
     pub(super) hash_switches: AtomicU64,
@@ -264,10 +262,7 @@ impl RowPlan {
         let is_indirect = |access: &TableAccess| !targets.is_empty() && (access.is_barrier || access.view.is_some());
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);
         let point = Point::of(&algebra.root, &sources).filter(|_| is_plain && algebra.system_times.is_empty());
-        let may_look_up = point.is_none() && is_plain && algebra.system_times.is_empty();
-        let global_lookup = may_look_up.then(|| IndexLookup::global(&algebra.root, &sources)).flatten().map(Box::new);
-        let local_lookup = may_look_up.then(|| IndexLookup::local(&algebra.root, &sources)).flatten().map(Box::new);
-        let locking_lookup = may_look_up.then(|| LockingLookup::of(&algebra.root, &sources)).flatten().map(Box::new);
+        let is_by_key = point.as_ref().is_some_and(|point| point.kind() == RouteKind::Point);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(|column| result_column(column, definitions)).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
@@ -291,7 +286,7 @@ impl RowPlan {
             choices: Choices::Several,
             needs_proofs: false,
             programs: Programs::default(),
-            is_always_short: point.is_some() || (is_plain && point_plan::is_short_insert(&algebra.root)),
+            is_always_short: is_by_key || (is_plain && point_plan::is_short_insert(&algebra.root)),
             large_values: LargeValues::of(&algebra.root, &sources, summary.rules.catalog(), |modify| {
                 summary.triggered_columns(modify)
             }),
@@ -299,9 +294,6 @@ impl RowPlan {
             literals,
             inlined_functions,
             point,
-            global_lookup,
-            local_lookup,
-            locking_lookup,
             algebra: Arc::new(algebra),
             settings,
             sources,
@@ -340,9 +332,9 @@ impl RowPlan {
         self.literals.as_ref().filter(|literals| !literals.are_current(&self.identity.zone))
     }
 
-    /// Returns true if [`run_point`](super::run_point) can run the statement.
+    /// Returns true if the statement has a point plan of the kind [`RouteKind::Point`], which is never declined.
     pub fn is_point(&self) -> bool {
-        self.point.is_some()
+        self.point.as_ref().is_some_and(|point| point.kind() == RouteKind::Point)
     }
 
     /// Returns true if the next run is unlikely to delay the other connections of its thread.

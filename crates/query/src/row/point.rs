@@ -1,6 +1,5 @@
-//! Point plans: statements that read, update or delete one row by its primary key, or insert a few plain rows. They
-//! call the transaction directly, without operators or a session. So do queries for one row by a unique index, and those
-//! that lock a row by its key.
+//! Point plans: statements that read, lock, update or delete one row by its primary key, read one by a unique index, or
+//! insert a few plain rows. They call the transaction directly, without operators or a session.
 //!
 //! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
 //! latest version of the row that it locks, and never has to start again.
@@ -9,15 +8,16 @@ use super::authorized::AuthorizedPlan;
 use super::changes;
 use super::constraints::Constraints;
 use super::context::RunContext;
-use super::environment::StatementEnvironment;
+use super::history;
+use super::output::{self, Outcome};
 use super::plan::RowPlan;
-use super::point_plan::{IndexLookup, LockingLookup, Operation, Point, Update};
+use super::point_plan::{Access, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::route_kind::RouteSet;
 use super::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
-use atoll_model::{Cause, ColumnId, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction, WriteMode};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
@@ -26,9 +26,10 @@ use atoll_ports::task::delay_point;
 use atoll_sql::algebra::{Expr, ExprKind};
 use atoll_sql::eval::{self, Detached, Evaluator};
 use atoll_sql::planner::Switches;
-use atoll_sql::types::{Datum, Settings};
+use atoll_sql::types::Datum;
 use futures::TryStreamExt;
 use std::ops::Range;
+use std::pin::pin;
 
 /// What a point plan runs in.
 #[derive(Clone, Copy)]
@@ -45,6 +46,8 @@ pub struct PointContext<'a> {
     pub statement_start: i64,
     /// The routes that the session has turned off.
     pub disabled_routes: RouteSet,
+    /// The access paths that the session allows.
+    pub switches: Switches,
 }
 
 impl<'a> PointContext<'a> {
@@ -56,204 +59,49 @@ impl<'a> PointContext<'a> {
             transaction_start: cx.session.transaction_start(),
             statement_start: cx.started_at,
             disabled_routes: cx.disabled_routes,
+            switches: cx.switches,
         }
     }
 }
 
-/// Runs a statement for which [`RowPlan::is_point`] is true.
+/// Runs the point plan of a statement. Returns `None`, without any effect, if the evaluator must run it instead.
 ///
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
-pub async fn run_point(plan: AuthorizedPlan<'_>, cx: PointContext<'_>, parameters: &[Datum]) -> Result<Execution> {
+pub async fn run_point(
+    plan: AuthorizedPlan<'_>,
+    cx: PointContext<'_>,
+    parameters: &[Datum],
+) -> Result<Option<Execution>> {
     let plan: &RowPlan = plan.as_arc();
-    let point = plan.point.as_ref().filter(|_| parameters.len() == plan.algebra.parameters.len());
-    let point = point.ok_or_else(|| Error::internal("the statement has no point plan for these parameters"))?;
-    let run = Run { plan, point, cx, parameters };
-    let tag = super::output::tag(plan.algebra.command);
-    // The futures of changes are boxed, so that the future of a read stays small.
-    let count = match &point.operation {
-        Operation::Select(_) if !run.keeps_row()? => {
-            return Ok(Execution::Rows { columns: plan.columns.clone(), rows: Vec::new(), tag });
-        }
-        Operation::Select(positions) => {
-            let rows = run.select(positions).await?;
-            run.count_lookup(!rows.is_empty());
-            return Ok(Execution::Rows { columns: plan.columns.clone(), rows, tag });
-        }
-        Operation::Insert(rows, constraints) => Box::pin(run.insert(rows, constraints)).await,
-        Operation::Update(update) => {
-            Box::pin(run.update(update)).await.inspect(|found| run.count_lookup(*found)).map(u64::from)
-        }
-        Operation::Delete => Box::pin(run.delete()).await.inspect(|found| run.count_lookup(*found)).map(u64::from),
+    let run = Run::new(plan, cx, parameters)?;
+    let tag = output::tag(plan.algebra.command);
+    let Operation::Select(positions) = &run.point.operation else {
+        return Ok(Some(Execution::Done { tag, rows: Some(run.change().await?) }));
     };
-    let count = count.map_err(|error| plan.redact(error, cx.txn))?;
-    Ok(Execution::Done { tag, rows: Some(count) })
+    let rows = match run.point.access {
+        Access::Key if run.keeps_row()? => Some(run.select_by_key(positions).await?),
+        Access::Key => Some(Vec::new()),
+        _ => Box::pin(run.look_up(positions)).await?,
+    };
+    Ok(rows.map(|rows| Execution::Rows { columns: plan.columns.clone(), rows, tag }))
 }
 
-/// Runs the point query of a routine in its snapshot, if the row is on this node. Returns `None` if the evaluator must
-/// run the statement.
-pub(super) async fn run_nested_lookup(
-    plan: &RowPlan,
-    cx: &RunContext,
-    parameters: &[Datum],
-) -> Result<Option<Vec<Vec<Datum>>>> {
-    let Some(point) = &plan.point else { return Ok(None) };
-    let Operation::Select(positions) = &point.operation else { return Ok(None) };
-    let stored = &*point.table;
-    let is_possible = parameters.len() == plan.algebra.parameters.len()
-        && stored.is_placed_by_key()
-        && !plan.reads_remote_site(&*cx.cluster)
-        && stored.earlier_layout(&*cx.txn).is_none();
-    if !is_possible || cx.nesting.hidden_writes(None, &stored.table)?.is_some() {
-        return Ok(None);
-    }
-    let run = Run { plan, point, cx: PointContext::of(cx), parameters };
-    if !run.keeps_row()? {
-        return Ok(None);
-    }
-    // The evaluator raises an error of the key only if the table has rows.
-    let Ok((key, mut fragments)) = run.key_and_fragments(stored) else { return Ok(None) };
-    let mut rows = Vec::new();
-    if let Some(position) = fragments.next() {
-        let fragment = stored.fragment(position);
-        plan.declare_reads(&*cx.txn, false);
-        cx.txn.site_for_read(&fragment);
-        if let Some(row) = run.get(&fragment, &key, positions).await? {
-            rows.push(stored.project(row, positions.iter().map(|position| stored.index_at(*position)))?);
-        }
-    }
-    run.count_lookup(!rows.is_empty());
-    Ok(Some(rows))
-}
-
-/// Runs a query for one row by a global index, without a timestamp. Returns `None` if the evaluator must run it.
-pub(super) async fn run_global_lookup(
-    plan: &RowPlan,
-    lookup: &IndexLookup,
+/// Like [`run_point`], for a statement of a routine. A query reads in the routine's snapshot, and stops after
+/// `max_rows`.
+pub(super) async fn run_nested_point(
+    plan: AuthorizedPlan<'_>,
     cx: PointContext<'_>,
     parameters: &[Datum],
-) -> Result<Option<Execution>> {
-    let IndexLookup { index, point } = lookup;
-    let Operation::Select(positions) = &point.operation else { return Ok(None) };
-    if parameters.len() != plan.algebra.parameters.len() {
-        return Ok(None);
-    }
-    let run = Run { plan, point, cx, parameters };
-    if !run.keeps_row()? {
-        return Ok(None);
-    }
-    let Some(rows) = run.select_by_entry(*index, positions).await? else { return Ok(None) };
-    cx.txn.counters().add_scans(Subject::Index(point.table.table.id, *index), 1, rows.len() as u64);
-    metrics::record_statement(rows.len());
-    let tag = super::output::tag(plan.algebra.command);
-    Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
-}
-
-/// Runs a query for one row by a unique index on this node. Returns `None` if the evaluator must run it.
-pub(super) async fn run_local_lookup(
-    plan: &RowPlan,
-    IndexLookup { index, point }: &IndexLookup,
-    cx: &RunContext,
-    parameters: &[Datum],
-) -> Result<Option<Execution>> {
-    let Operation::Select(positions) = &point.operation else { return Ok(None) };
-    let txn = &*cx.txn;
-    let table = &point.table.table;
-    let is_possible = parameters.len() == plan.algebra.parameters.len()
-        && cx.switches == Switches::default()
-        && !plan.reads_remote_site(&*cx.cluster)
-        && plan.can_use_all_indexes(txn)
-        && Run { plan, point, cx: PointContext::of(cx), parameters }.keeps_row()?;
-    let Some(key) = is_possible.then(|| index_key(plan, point, *index, cx, parameters)).flatten() else {
-        return Ok(None);
+    max_rows: Option<usize>,
+) -> Result<Option<Outcome>> {
+    let run = Run::new(plan.as_arc(), cx, parameters)?;
+    let Operation::Select(positions) = &run.point.operation else {
+        return Ok(Some(Outcome { count: run.change().await?, rows: Vec::new() }));
     };
-    let fragment = point.table.fragment(0);
-    plan.declare_reads(txn, false);
-    txn.site_for_read(&fragment);
-    let columns = positions.clone();
-    let range = KeyRange::prefix(key);
-    // With room for a second row, the first batch also finds the end of the range.
-    let request = ScanRequest { columns, index: *index, range, reverse: false, limit: None, batch_size: 2 };
-    let mut chunks = txn.scan_rows(&fragment, request, ColumnMask::ALL)?;
-    let mut rows = Vec::new();
-    while let Some(chunk) = chunks.try_next().await? {
-        let RowChunk::Decoded { rows: found, .. } = chunk else { return Ok(None) };
-        for values in found {
-            rows.push(result_row(plan, table, positions, values.into_iter(), cx.result_settings(&plan.settings))?);
-        }
-    }
-    txn.counters().add_scans(Subject::Index(table.id, *index), 1, rows.len() as u64);
-    metrics::record_statement(1);
-    let tag = super::output::tag(plan.algebra.command);
-    Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
-}
-
-/// Runs a query that locks one row by its key. Returns `None` if the evaluator must run it.
-pub(super) async fn run_locking_lookup(
-    plan: &RowPlan,
-    lookup: &LockingLookup,
-    cx: PointContext<'_>,
-    parameters: &[Datum],
-) -> Result<Option<Execution>> {
-    let point = &lookup.point;
-    let Operation::Select(positions) = &point.operation else { return Ok(None) };
-    if parameters.len() != plan.algebra.parameters.len() || point.table.earlier_layout(cx.txn).is_some() {
-        return Ok(None);
-    }
-    let run = Run { plan, point, cx, parameters };
-    if !run.keeps_row()? {
-        return Ok(None);
-    }
-    let (key, mut fragments) = run.locate(&point.table)?;
-    let mut rows = Vec::new();
-    if let Some(position) = fragments.next() {
-        let fragment = point.table.fragment(position);
-        let needed = ColumnMask::of(positions.iter().copied());
-        if let Some(row) = cx.txn.lock_single_row(&fragment, &key, lookup.mode, lookup.wait, needed).await? {
-            rows.push(run.result_row(&fragment.table, row, positions)?);
-        }
-    }
-    run.count_lookup(!rows.is_empty());
-    let tag = super::output::tag(plan.algebra.command);
-    Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
-}
-
-/// Returns the stored values that a query searches in an index. Errors and values that no row can have are left to the
-/// evaluator.
-fn index_key(
-    plan: &RowPlan,
-    point: &Point,
-    index: Option<IndexId>,
-    cx: &RunContext,
-    parameters: &[Datum],
-) -> Option<Vec<Value>> {
-    let table = &point.table.table;
-    let environment = StatementEnvironment::new(plan, cx);
-    let stored = |(expr, column): (&Expr, &ColumnId)| {
-        let value = eval::evaluate_constant(expr, parameters, &environment).ok()?;
-        datums::equal_stored(&value, &table.columns[table.position(*column)?].ty)
-    };
-    point.key.iter().zip(&table.index(index?)?.columns).map(stored).collect()
-}
-
-/// Converts the stored values of the columns at `positions` to the statement's result.
-fn result_row(
-    plan: &RowPlan,
-    table: &Table,
-    positions: &[usize],
-    values: impl Iterator<Item = Value>,
-    settings: &Settings,
-) -> Result<Row> {
-    let mut result = Vec::with_capacity(positions.len());
-    let outputs = plan.algebra.output.iter().flatten();
-    for (((at, value), column), output) in positions.iter().zip(values).zip(plan.columns.iter()).zip(outputs) {
-        let own = &table.columns[*at];
-        result.push(match own.declared {
-            None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
-            Some(_) => datums::to_result(&datums::from_column(value, own, &output.ty)?, &column.ty, settings)?,
-        });
-    }
-    Ok(result)
+    let Some(mut rows) = run.select_in_snapshot(positions).await? else { return Ok(None) };
+    rows.truncate(max_rows.unwrap_or(usize::MAX));
+    Ok(Some(Outcome { count: rows.len() as u64, rows }))
 }
 
 /// One execution of a point plan.
@@ -264,9 +112,16 @@ struct Run<'a> {
     parameters: &'a [Datum],
 }
 
-impl Run<'_> {
-    fn count_lookup(&self, is_found: bool) {
-        self.cx.txn.counters().add_scans(Subject::Index(self.point.table.table.id, None), 1, is_found.into());
+impl<'a> Run<'a> {
+    fn new(plan: &'a RowPlan, cx: PointContext<'a>, parameters: &'a [Datum]) -> Result<Self> {
+        let point = plan.point.as_ref().filter(|_| parameters.len() == plan.algebra.parameters.len());
+        let point = point.ok_or_else(|| Error::internal("the statement has no point plan for these parameters"))?;
+        Ok(Run { plan, point, cx, parameters })
+    }
+
+    /// Counts a search in an index, or else in the primary key.
+    fn count_lookup(&self, index: Option<IndexId>, is_found: bool) {
+        self.cx.txn.counters().add_scans(Subject::Index(self.point.table.table.id, index), 1, is_found.into());
     }
 
     /// Returns true if the OFFSET and LIMIT of a query keep its only row.
@@ -285,7 +140,7 @@ impl Run<'_> {
         }
     }
 
-    async fn select(&self, positions: &[usize]) -> Result<Vec<Row>> {
+    async fn select_by_key(&self, positions: &[usize]) -> Result<Vec<Row>> {
         let earlier = self.point.table.earlier_layout(self.cx.txn);
         let stored = earlier.as_ref().unwrap_or(&self.point.table);
         let (key, fragments) = self.locate(stored)?;
@@ -297,10 +152,106 @@ impl Run<'_> {
                 _ => self.get(&fragment, &key, positions).await?,
             };
             if let Some(row) = found {
-                return Ok(vec![self.result_row(&fragment.table, row, positions)?]);
+                return self.result(None, Some(row), positions);
             }
         }
-        Ok(Vec::new())
+        self.result(None, None, positions)
+    }
+
+    /// Reads a row on this node by its key, in the transaction's snapshot. Returns `None` if that is not possible.
+    async fn select_in_snapshot(&self, positions: &[usize]) -> Result<Option<Vec<Vec<Datum>>>> {
+        let stored = &*self.point.table;
+        let txn = self.cx.txn;
+        let is_possible = matches!(self.point.access, Access::Key)
+            && stored.is_placed_by_key()
+            && !self.plan.reads_remote_site(self.cx.cluster)
+            && stored.earlier_layout(txn).is_none();
+        if !is_possible || !self.keeps_row()? {
+            return Ok(None);
+        }
+        // The evaluator raises an error of the key only if the table has rows.
+        let Ok((key, mut fragments)) = self.key_and_fragments(stored) else { return Ok(None) };
+        let mut rows = Vec::new();
+        if let Some(position) = fragments.next() {
+            let fragment = stored.fragment(position);
+            self.plan.declare_reads(txn, false);
+            txn.site_for_read(&fragment);
+            if let Some(row) = self.get(&fragment, &key, positions).await? {
+                rows.push(stored.project(row, positions.iter().map(|position| stored.index_at(*position)))?);
+            }
+        }
+        self.count_lookup(None, !rows.is_empty());
+        Ok(Some(rows))
+    }
+
+    /// Runs a query that locks its row or searches an index. Returns `None` if the evaluator must run it.
+    async fn look_up(&self, positions: &[usize]) -> Result<Option<Vec<Row>>> {
+        // The evaluator also locks a row that OFFSET skips.
+        if !self.keeps_row()? {
+            return Ok(None);
+        }
+        let lookup = pin!(async {
+            match self.point.access {
+                Access::Key => self.select_by_key(positions).await.map(Some),
+                Access::LockedKey(mode, wait) => self.select_locked(mode, wait, positions).await,
+                Access::GlobalIndex(index) => self.select_by_entry(index, positions).await,
+                Access::LocalIndex(index) => self.select_by_index(index, positions).await,
+            }
+        });
+        let (rows, steps) = history::measure(lookup).await;
+        if let Ok(Some(_)) = rows {
+            self.plan.history.record_steps(steps);
+        }
+        rows
+    }
+
+    async fn select_locked(&self, mode: LockMode, wait: LockWait, positions: &[usize]) -> Result<Option<Vec<Row>>> {
+        let stored = &self.point.table;
+        if stored.earlier_layout(self.cx.txn).is_some() {
+            return Ok(None);
+        }
+        let (key, mut fragments) = self.locate(stored)?;
+        let needed = ColumnMask::of(positions.iter().copied());
+        let row = match fragments.next() {
+            Some(position) => self.cx.txn.lock_single_row(&stored.fragment(position), &key, mode, wait, needed).await?,
+            None => None,
+        };
+        self.result(None, row, positions).map(Some)
+    }
+
+    /// Reads a row by a unique index on this node.
+    async fn select_by_index(&self, index: IndexId, positions: &[usize]) -> Result<Option<Vec<Row>>> {
+        let txn = self.cx.txn;
+        let is_possible = self.cx.switches == Switches::default()
+            && !self.plan.reads_remote_site(self.cx.cluster)
+            && self.plan.can_use_all_indexes(txn);
+        let Some(key) = is_possible.then(|| self.index_key(index)).flatten() else { return Ok(None) };
+        let fragment = self.point.table.fragment(0);
+        self.plan.declare_reads(txn, false);
+        txn.site_for_read(&fragment);
+        let columns = positions.to_vec();
+        let range = KeyRange::prefix(key);
+        // With room for a second row, the first batch also finds the end of the range.
+        let request = ScanRequest { columns, index: Some(index), range, reverse: false, limit: None, batch_size: 2 };
+        let mut chunks = txn.scan_rows(&fragment, request, ColumnMask::ALL)?;
+        let mut rows = Vec::new();
+        while let Some(chunk) = chunks.try_next().await? {
+            let RowChunk::Decoded { rows: found, .. } = chunk else { return Ok(None) };
+            for values in found {
+                rows.push(self.result_row(positions, values.into_iter())?);
+            }
+        }
+        self.count_lookup(Some(index), !rows.is_empty());
+        metrics::record_statement(1);
+        Ok(Some(rows))
+    }
+
+    /// Returns the stored values to search in an index. Errors and values that no row can have are left to the
+    /// evaluator.
+    fn index_key(&self, index: IndexId) -> Option<Vec<Value>> {
+        let table = &self.point.table.table;
+        let searched = self.point.key.iter().zip(&table.index(index)?.columns);
+        searched.map(|(expr, column)| self.value(expr, &table.columns[table.position(*column)?].ty).ok()?).collect()
     }
 
     /// Reads the columns at `positions` of a row in the transaction's snapshot.
@@ -329,7 +280,8 @@ impl Run<'_> {
         let fragment = FragmentRef { table: entries.stored.clone(), position };
         let entry = txn.get_single_row(&fragment, &values, &all_columns).await?;
         if entry.is_none() && txn.global_index(table, index).is_some() {
-            return Ok(Some(Vec::new()));
+            metrics::record_statement(0);
+            return self.result(index, None, positions).map(Some);
         }
         if let Some((position, key)) = entry.and_then(|entry| entries.locate(entry)) {
             delay_point("global index: between the reads of an entry and its row").await;
@@ -338,8 +290,9 @@ impl Run<'_> {
             columns.dedup();
             let row = txn.get_single_row(&self.point.table.fragment(position), &key, &columns).await?;
             let has_values = |row: &Row| located.iter().zip(&values).all(|(at, value)| row[*at].matches(value));
-            if let Some(row) = row.filter(has_values) {
-                return Ok(Some(vec![self.result_row(table, row, positions)?]));
+            if row.as_ref().is_some_and(has_values) {
+                metrics::record_statement(1);
+                return self.result(index, row, positions).map(Some);
             }
         }
         // The reads may have opened a snapshot without a timestamp.
@@ -347,10 +300,42 @@ impl Run<'_> {
         Ok(None)
     }
 
-    /// Converts the columns at `positions` of a stored row to the statement's result.
-    fn result_row(&self, table: &Table, mut row: Row, positions: &[usize]) -> Result<Row> {
+    /// Counts a search in an index or the primary key, and returns the result for the stored row that it has found.
+    fn result(&self, index: Option<IndexId>, row: Option<Row>, positions: &[usize]) -> Result<Vec<Row>> {
+        self.count_lookup(index, row.is_some());
+        let Some(mut row) = row else { return Ok(Vec::new()) };
         let values = positions.iter().map(|at| std::mem::replace(&mut row[*at], Value::Null));
-        result_row(self.plan, table, positions, values, &self.plan.settings)
+        Ok(vec![self.result_row(positions, values)?])
+    }
+
+    /// Converts the stored values of the columns at `positions` to the statement's result.
+    fn result_row(&self, positions: &[usize], values: impl Iterator<Item = Value>) -> Result<Row> {
+        let RowPlan { algebra, columns, settings, .. } = self.plan;
+        let mut result = Vec::with_capacity(positions.len());
+        let outputs = algebra.output.iter().flatten();
+        for (((at, value), column), output) in positions.iter().zip(values).zip(columns.iter()).zip(outputs) {
+            let own = &self.point.table.table.columns[*at];
+            result.push(match own.declared {
+                None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
+                Some(_) => datums::to_result(&datums::from_column(value, own, &output.ty)?, &column.ty, settings)?,
+            });
+        }
+        Ok(result)
+    }
+
+    /// Runs a change, and returns the number of its rows. The futures are boxed, so that that of a read stays small.
+    async fn change(&self) -> Result<u64> {
+        let count_row = |is_found: bool| {
+            self.count_lookup(None, is_found);
+            u64::from(is_found)
+        };
+        let count = match &self.point.operation {
+            Operation::Select(_) => Err(Error::internal("a query changes no rows")),
+            Operation::Insert(rows, constraints) => Box::pin(self.insert(rows, constraints)).await,
+            Operation::Update(update) => Box::pin(self.update(update)).await.map(count_row),
+            Operation::Delete => Box::pin(self.delete()).await.map(count_row),
+        };
+        count.map_err(|error| self.plan.redact(error, self.cx.txn))
     }
 
     async fn insert(&self, values: &[Vec<Expr>], constraints: &Constraints) -> Result<u64> {

@@ -1,12 +1,13 @@
 //! Derives a point plan from the algebra of a statement.
 //!
-//! Invariant: a point plan has only expressions that finish quickly, because it shares its thread with other
-//! connections.
+//! Invariant: no expression of a point plan needs the session. Except for the key of a local index, all finish quickly,
+//! because the plan shares its thread with other connections.
 
 use super::constraints::{Constraints, ReadColumns};
 use super::index_keys::read_columns;
 use super::lock_options::lock_options;
 use super::point_formula::Formula;
+use super::route_kind::RouteKind;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
 use crate::datums;
@@ -29,11 +30,25 @@ const CHEAP_OPERATORS: [&str; 7] = ["+", "-", "*", "/", "%", "||", "<>"];
 /// A point plan.
 pub(super) struct Point {
     pub(super) table: Arc<StoredTable>,
-    /// The value of each key column. Empty for an insert.
+    pub(super) access: Access,
+    /// The value of each column that `access` searches. Empty for an insert.
     pub(super) key: Vec<Expr>,
     pub(super) operation: Operation,
     /// The OFFSET and LIMIT of a query. They read no column.
     pub(super) limit: Option<Box<Limit>>,
+}
+
+/// How a point plan finds its row. A change always has [`Access::Key`].
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    /// By the primary key.
+    Key,
+    /// By the primary key of a table in which each key has one fragment, with a lock.
+    LockedKey(LockMode, LockWait),
+    /// By the global index of a unique index, or else of the primary key.
+    GlobalIndex(Option<IndexId>),
+    /// By a unique index of a table with one fragment.
+    LocalIndex(IndexId),
 }
 
 pub(super) enum Operation {
@@ -59,78 +74,58 @@ impl Point {
     /// Returns the point plan of a statement, if it has one.
     pub(super) fn of(root: &Relation, sources: &Sources) -> Option<Point> {
         let Relation::Project(input, output) = root else { return None };
-        let point = match &**input {
-            Relation::Modify(input, modify) if output.is_empty() => change(input, modify, sources),
-            _ => select(input, output, sources, None),
-        };
-        // Without its global index, a lookup by key would ask each fragment in turn.
-        let has_global_key = |point: &Point| {
-            let table = &point.table.table;
-            !point.key.is_empty() && table.global_index(None).is_some() && table.is_placed_by_values()
-        };
-        point.filter(|point| !has_global_key(point) && has_cheap_exprs(root))
-    }
-}
-
-/// A query for one row by the values of a unique index.
-pub(super) struct IndexLookup {
-    /// The index, or `None` for the primary key.
-    pub(super) index: Option<IndexId>,
-    /// An [`Operation::Select`] whose key has the value of each column of that index.
-    pub(super) point: Point,
-}
-
-impl IndexLookup {
-    /// Returns the lookup of a query in a global index.
-    pub(super) fn global(root: &Relation, sources: &Sources) -> Option<IndexLookup> {
-        let Relation::Project(input, output) = root else { return None };
-        let (scan, _) = algebra::scans(root).into_iter().next()?;
-        let table = &sources.find_stored(&scan.table)?.table;
-        let lookup = |index| Some(IndexLookup { index, point: select(input, output, sources, index)? });
-        let found = table.global_indexes.iter().find_map(|global| lookup(global.index));
-        found.filter(|_| table.is_placed_by_values() && has_cheap_exprs(root))
-    }
-
-    /// Returns the lookup of a query in a secondary index of a table with one fragment. Its key may take long to compute.
-    pub(super) fn local(root: &Relation, sources: &Sources) -> Option<IndexLookup> {
-        let Relation::Project(input, output) = root else { return None };
-        let (scan, _) = algebra::scans(root).into_iter().next()?;
-        if sources.find_stored(&scan.table)?.table.fragments.len() != 1 || !all_exprs(root, |expr| !expr.may_wait()) {
-            return None;
+        match &**input {
+            Relation::Modify(input, modify) if output.is_empty() => {
+                change(input, modify, sources).filter(|point| point.can_run(root))
+            }
+            _ => query(root, input, output, sources),
         }
-        let is_suitable = |index: &&algebra::Index| {
-            index.kind == IndexKind::Entries && index.is_unique && index.keys.iter().all(|key| key.is_exact)
+    }
+
+    pub(super) fn kind(&self) -> RouteKind {
+        match self.access {
+            Access::Key => RouteKind::Point,
+            Access::LockedKey(..) | Access::GlobalIndex(_) | Access::LocalIndex(_) => RouteKind::Lookup,
+        }
+    }
+
+    /// Returns true if the plan's access suits its table, and it can evaluate the expressions of its statement.
+    fn can_run(&self, root: &Relation) -> bool {
+        let table = &self.table.table;
+        let suits_table = match self.access {
+            // Without its global index, a lookup by key would ask each fragment in turn.
+            Access::Key => self.key.is_empty() || table.global_index(None).is_none() || !table.is_placed_by_values(),
+            Access::LockedKey(..) => self.table.is_placed_by_key(),
+            Access::GlobalIndex(_) => table.is_placed_by_values(),
+            Access::LocalIndex(_) => table.fragments.len() == 1,
         };
-        scan.table.indexes.iter().filter(is_suitable).find_map(|own| {
-            let index = Some(IndexId(own.id));
-            Some(IndexLookup { index, point: select(input, output, sources, index)? })
-        })
+        let may_take_long = matches!(self.access, Access::LocalIndex(_));
+        let allows = |call: &FunctionCall| {
+            is_cheap_call(call) || (may_take_long && call.function.volatility == Volatility::Immutable)
+        };
+        suits_table && all_exprs(root, |expr| !expr.may_wait() && has_only_calls(expr, &allows))
     }
 }
 
-/// A query that locks one row by its primary key.
-pub(super) struct LockingLookup {
-    /// An [`Operation::Select`] of a table in which each key has one fragment.
-    pub(super) point: Point,
-    pub(super) mode: LockMode,
-    pub(super) wait: LockWait,
-}
-
-impl LockingLookup {
-    pub(super) fn of(root: &Relation, sources: &Sources) -> Option<LockingLookup> {
-        let Relation::Project(input, output) = root else { return None };
-        let Unwrapped { input, output, limit } = Unwrapped::of(input, output)?;
-        let Relation::Lock(input, locks) = input else { return None };
+fn query(root: &Relation, input: &Relation, output: &[ColumnId], sources: &Sources) -> Option<Point> {
+    let query = Unwrapped::of(input, output)?;
+    let with_access =
+        |query: &Unwrapped<'_>, access| select(query, sources, access).filter(|point| point.can_run(root));
+    if let Relation::Lock(input, locks) = query.input {
         let [lock] = locks.as_slice() else { return None };
-        let point = select(input, &output, sources, None).filter(|point| point.limit.is_none())?;
-        let point = Point { limit, ..point };
+        let locked = Unwrapped::of(input, &query.output).filter(|locked| locked.limit.is_none())?;
         let (mode, wait) = lock_options(lock.strength, lock.wait);
-        (point.table.is_placed_by_key() && has_cheap_exprs(root)).then_some(LockingLookup { point, mode, wait })
+        return with_access(&Unwrapped { limit: query.limit, ..locked }, Access::LockedKey(mode, wait));
     }
-}
-
-fn has_cheap_exprs(root: &Relation) -> bool {
-    all_exprs(root, |expr| !expr.may_wait() && is_cheap(expr))
+    let (scan, _) = algebra::filtered_scan(query.input)?;
+    let table = &sources.find_stored(&scan.table)?.table;
+    let is_searchable = |index: &&algebra::Index| {
+        index.kind == IndexKind::Entries && index.is_unique && index.keys.iter().all(|key| key.is_exact)
+    };
+    let global = table.global_indexes.iter().map(|global| Access::GlobalIndex(global.index));
+    let local = scan.table.indexes.iter().filter(is_searchable).map(|index| Access::LocalIndex(IndexId(index.id)));
+    let mut accesses = [Access::Key].into_iter().chain(global).chain(local);
+    accesses.find_map(|access| with_access(&query, access))
 }
 
 /// Returns true for an INSERT that would have a point plan if it needed no identity values.
@@ -174,18 +169,22 @@ impl<'a> Unwrapped<'a> {
     }
 }
 
-fn select(input: &Relation, output: &[ColumnId], sources: &Sources, index: Option<IndexId>) -> Option<Point> {
-    let Unwrapped { input, output, limit } = Unwrapped::of(input, output)?;
-    let (scan, table, key) = keyed_scan(input, sources, index)?;
+fn select(query: &Unwrapped<'_>, sources: &Sources, access: Access) -> Option<Point> {
+    let index = match access {
+        Access::Key | Access::LockedKey(..) => None,
+        Access::GlobalIndex(index) => index,
+        Access::LocalIndex(index) => Some(index),
+    };
+    let (scan, table, key) = keyed_scan(query.input, sources, index)?;
     let mut positions = Vec::new();
-    for column in output {
-        let position = table.visible[scan.columns.iter().position(|own| *own == column)?];
+    for column in &query.output {
+        let position = table.visible[scan.columns.iter().position(|own| own == column)?];
         if positions.contains(&position) {
             return None;
         }
         positions.push(position);
     }
-    Some(Point { table, key, operation: Operation::Select(positions), limit })
+    Some(Point { table, access, key, operation: Operation::Select(positions), limit: query.limit.clone() })
 }
 
 fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point> {
@@ -195,7 +194,7 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
     if let Some(rows) = inserted_rows(input, modify) {
         let operation = Operation::Insert(rows.to_vec(), Constraints::of(modify));
         let table = sources.find_stored(&modify.table)?.clone();
-        return Some(Point { table, key: Vec::new(), operation, limit: None });
+        return Some(Point { table, access: Access::Key, key: Vec::new(), operation, limit: None });
     }
     let (scan, table, key) = keyed_scan(input, sources, None)?;
     let operation = match modify.actions.as_slice() {
@@ -205,7 +204,13 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
     };
     // Locking a key in several fragments pays off only for counters, whose updates would often have to start again.
     let is_counter = matches!(&operation, Operation::Update(update) if update.formulas.is_some());
-    (table.is_placed_by_key() || is_counter).then_some(Point { table, key, operation, limit: None })
+    (table.is_placed_by_key() || is_counter).then_some(Point {
+        table,
+        access: Access::Key,
+        key,
+        operation,
+        limit: None,
+    })
 }
 
 /// Returns true if the hidden columns of an index must be computed for the change.
@@ -290,8 +295,13 @@ fn all_exprs(root: &Relation, test: impl Fn(&Expr) -> bool) -> bool {
 }
 
 fn is_cheap(expr: &Expr) -> bool {
+    has_only_calls(expr, &is_cheap_call)
+}
+
+/// Returns true if an expression has no subquery or assignment, and only calls that are allowed.
+fn has_only_calls(expr: &Expr, allows: &dyn Fn(&FunctionCall) -> bool) -> bool {
     !expr.any(&mut |part| match &part.kind {
-        ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) => !is_cheap_call(call),
+        ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) => !allows(call),
         kind => matches!(kind, ExprKind::Subquery(_) | ExprKind::Assign(..)),
     })
 }

@@ -309,8 +309,11 @@ impl Runner<'_> {
                 transaction_start: self.block.transaction_start(),
                 statement_start: self.block.statement_start(),
                 disabled_routes: self.block.settings().disabled_routes(),
+                switches: self.block.settings().switches(),
             };
-            return row::run_point(plan, point, &parameters).await;
+            if let Some(execution) = row::run_point(plan, point, &parameters).await? {
+                return Ok(execution);
+            }
         }
         let cx = self.context(txn);
         cx.execute(plan, parameters).await

@@ -120,11 +120,11 @@ async fn run(
     Ok((started_at.elapsed(), count))
 }
 
-/// Measures a change that has run as a point plan, or a lookup in a global index. Each operator that reads stands for
+/// Measures a change that has run as a point plan, or a lookup in an index. Each operator that reads stands for
 /// its `count` rows.
 fn add_point_run(plan: &RowPlan, program: &Program, record: &mut Record, duration: Duration, count: u64) {
     let is_change = plan.is_point() && plan.writes();
-    let is_lookup = plan.global_lookup.is_some() && record.parts.is_empty();
+    let is_lookup = plan.point.is_some() && !plan.is_point() && record.parts.is_empty();
     if !(is_change || is_lookup) || !record.actuals.is_empty() {
         return;
     }

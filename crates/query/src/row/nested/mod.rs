@@ -15,18 +15,18 @@ pub(super) use frame::{Frame, modified_by_trigger};
 pub use inserts::{InsertScope, postpone_insert};
 pub(super) use locks::LockedRows;
 
-use super::attempts::{self, Outcome};
+use super::attempts;
 use super::authorized::AuthorizedPlan;
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::location;
 use super::nesting::Nesting;
+use super::output::Outcome;
 use super::plan::RowPlan;
-use super::point::{PointContext, run_nested_lookup, run_point};
+use super::point::{PointContext, run_nested_point};
 use super::query;
 use atoll_model::{Error, ErrorKind, Result, Table};
-use atoll_ports::session::Execution;
 use atoll_sql::planner::{Executors, Target};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -144,19 +144,14 @@ async fn run(
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
     let plan: &RowPlan = authorized.as_arc();
-    if plan.is_point() && plan.writes() && !cx.nesting.records_writes() {
-        let count = match run_point(authorized, PointContext::of(cx), parameters).await? {
-            Execution::Done { rows: Some(count), .. } => count,
-            _ => 0,
-        };
-        return Ok(Outcome { count, rows: Vec::new() });
+    if plan.is_point()
+        && !cx.nesting.needs_evaluator(plan)
+        && let Some(outcome) = run_nested_point(authorized, PointContext::of(cx), parameters, max_rows).await?
+    {
+        return Ok(outcome);
     }
     if plan.locks_rows {
         Box::pin(plan.lock_tables_of_locking_clauses(&*cx.txn)).await?;
-    }
-    if let Some(mut rows) = run_nested_lookup(plan, cx, parameters).await? {
-        rows.truncate(max_rows.unwrap_or(usize::MAX));
-        return Ok(Outcome { count: rows.len() as u64, rows });
     }
     let past = cx.at_system_times(plan, parameters).await?;
     let cx = past.as_ref().unwrap_or(cx);
