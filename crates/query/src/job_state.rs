@@ -3,7 +3,7 @@
 //! Invariant: a record is locked before it is changed.
 
 use atoll_model::{ColumnMask, Error, ErrorKind, RelationId, Result, Row, Value};
-use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction, WriteMode};
+use atoll_ports::cluster::{CatalogAccess, Cluster, FragmentRef, TableLock, Transaction, WriteMode};
 use atoll_ports::site::{BranchOptions, LockMode, LockWait, RowChange};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -64,7 +64,7 @@ async fn lock_row(txn: &dyn Transaction, fragment: &FragmentRef, key: i32) -> Re
     Ok(locked.pop().and_then(|locked| locked.row))
 }
 
-fn fragment<R: Record>(txn: &dyn Transaction, id: RelationId) -> Result<FragmentRef> {
+fn fragment<R: Record>(txn: &dyn CatalogAccess, id: RelationId) -> Result<FragmentRef> {
     let dropped = || Error::new(ErrorKind::SerializationFailure, R::MESSAGES.dropped);
     Ok(FragmentRef { table: txn.catalog().tables().get(&id).cloned().ok_or_else(dropped)?, position: 0 })
 }

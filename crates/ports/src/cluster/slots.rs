@@ -8,7 +8,7 @@
 //! - A position that a client has chosen is [aligned](Slot::align) before it is stored or announced. Some clients
 //!   resume one byte after the last announced position, and would otherwise creep past a commit.
 
-use super::Transaction;
+use super::{Publishing, Transaction};
 pub use crate::change_log::LogicalMessage;
 pub use crate::publisher::Lsn;
 use crate::site::RowChange;
@@ -188,7 +188,7 @@ pub trait ReplicationSlots: Send + Sync {
     ///
     /// # Errors
     /// Those of a write.
-    async fn emit(&self, transaction: &dyn Transaction, message: LogicalMessage) -> Result<Lsn>;
+    async fn emit(&self, transaction: &dyn Publishing, message: LogicalMessage) -> Result<Lsn>;
 }
 
 /// A slot that a session holds. Dropping the handle releases the slot in the background.

@@ -22,7 +22,7 @@ use crate::authorization::PrivilegeCheckCache;
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value, effort};
-use atoll_ports::cluster::{Cluster, TableLock, Transaction};
+use atoll_ports::cluster::{CatalogAccess, Cluster, ReadPlacement, TableLock, TableLocks, Transaction};
 use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
 use atoll_ports::site::Isolation;
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
@@ -358,7 +358,7 @@ impl RowPlan {
     }
 
     /// Returns a table whose `xmin` the statement or its triggers read, but which lacks it in a transaction's catalog.
-    pub fn table_without_versions(&self, txn: &dyn Transaction) -> Option<Arc<Table>> {
+    pub fn table_without_versions(&self, txn: &dyn CatalogAccess) -> Option<Arc<Table>> {
         let needed = self.sources.versioned.iter().chain(&self.summary.versioned);
         let mut tables = needed.filter_map(|id| txn.catalog().tables().get(id).cloned());
         tables.find(|table| table.row_version_position().is_none())
@@ -412,7 +412,7 @@ impl RowPlan {
 
     /// Returns false if an index or the layout of a scanned table is newer than the transaction's snapshot. Only the
     /// scans of the row executor on this node can avoid them.
-    pub(super) fn can_use_all_indexes(&self, txn: &dyn Transaction) -> bool {
+    pub(super) fn can_use_all_indexes(&self, txn: &dyn CatalogAccess) -> bool {
         self.scanned_tables().all(|table| {
             txn.earlier_layout(table).is_none()
                 && table.valid_indexes().all(|index| txn.can_use_index(table.id, index.id))
@@ -461,7 +461,7 @@ impl RowPlan {
     ///
     /// # Errors
     /// `LockTimeout` or `Deadlock`.
-    pub async fn lock_for_reading(&self, txn: &dyn Transaction) -> Result<bool> {
+    pub async fn lock_for_reading(&self, txn: &dyn TableLocks) -> Result<bool> {
         let mut has_waited = false;
         for access in self.accesses() {
             let relation = RelationId(access.table.oid);
@@ -528,7 +528,7 @@ impl RowPlan {
 
     /// Tells a transaction whether it will know all sites of the statement by the first read. `announces_scans` is true
     /// if the executor announces every scan before it starts one.
-    pub fn declare_reads(&self, txn: &dyn Transaction, announces_scans: bool) {
+    pub fn declare_reads(&self, txn: &dyn ReadPlacement, announces_scans: bool) {
         let summary = &self.summary;
         let shares_snapshot = summary.calls_routines || summary.has_early_triggers;
         // A system table may read the tables of large objects.

@@ -15,7 +15,7 @@ use super::statistics_stamp::TableState;
 use crate::row_id;
 use atoll_model::memory::Reservation;
 use atoll_model::{ColumnMask, Result, Row};
-use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::cluster::{Cluster, Transaction, TransactionActivity, TransactionSettings};
 use atoll_ports::site::Isolation;
 use atoll_sql::algebra::{self, Command, ExprKind, Relation};
 use atoll_sql::catalog::Volatility;
@@ -111,7 +111,7 @@ impl LatestVersions {
 
 /// Returns true if a statement may make another attempt on its snapshot. A routine could have renewed that, and an
 /// external database need not keep it.
-pub(super) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn Transaction) -> bool {
+pub(super) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn TransactionSettings) -> bool {
     plan.summary.changes_scanned_rows
         && txn.options().isolation == Isolation::ReadCommitted
         && !(plan.has_effects || plan.summary.calls_routines)
@@ -121,7 +121,7 @@ pub(super) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn Transaction) -> bool {
 
 /// Returns true if the row executor, which alone can recheck rows, may take over a change from the batch executor. The
 /// planner chooses that also for small tables, if they are on other nodes or their sizes are not known yet.
-pub(super) fn has_small_tables(plan: &RowPlan, cluster: &dyn Cluster, txn: &dyn Transaction) -> bool {
+pub(super) fn has_small_tables(plan: &RowPlan, cluster: &dyn Cluster, txn: &dyn TransactionActivity) -> bool {
     let sizes = plan.scanned_tables().map(|table| TableState::read(table, None, cluster, txn).0.rows);
     sizes.fold(0, u64::saturating_add) <= MAX_REPEATED_ROWS
 }

@@ -8,7 +8,7 @@ use crate::schema::{CatalogSchema, DEFINITION_SETTINGS, Definitions};
 use atoll_model::{
     Catalog, ColumnId, Error, ErrorKind, RelationId, Result, Table, Trigger, TriggerEvent, TriggerTiming,
 };
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::CatalogAccess;
 use atoll_sql::algebra;
 use atoll_sql::bind::Context;
 use atoll_sql::eval::RowEvent;
@@ -108,7 +108,7 @@ impl RuleCache {
 
     /// Checks that the tables' rules are still those of the plan. A nested statement is bound before it gets its
     /// catalog.
-    pub fn check_current(&self, tables: &[Arc<Table>], txn: &dyn Transaction) -> Result<()> {
+    pub fn check_current(&self, tables: &[Arc<Table>], txn: &dyn CatalogAccess) -> Result<()> {
         let current = txn.catalog();
         let changed = tables.iter().find(|table| !current.has_same_rules(self.catalog(), table.id));
         changed.map_or(Ok(()), |table| Err(definition_changed(table).before_any_effect()))

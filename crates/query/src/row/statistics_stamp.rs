@@ -3,7 +3,7 @@
 //! Invariant: nothing here waits. Asking about a table starts the collection of a sample, if one is due.
 
 use atoll_model::Table;
-use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::cluster::{Cluster, TransactionActivity};
 use atoll_ports::counters::{Event, Subject};
 use atoll_ports::statistics::TableEstimate;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl StatisticsStamp {
     }
 
     /// Returns false if a table has a new sample, or several times more or fewer rows.
-    pub(super) fn is_current(&self, cluster: &dyn Cluster, txn: &dyn Transaction) -> bool {
+    pub(super) fn is_current(&self, cluster: &dyn Cluster, txn: &dyn TransactionActivity) -> bool {
         self.0.iter().all(|planned| {
             let (current, _) = TableState::read(&planned.table, planned.fragment, cluster, txn);
             let smaller = current.rows.min(planned.rows).max(MIN_COMPARED_ROWS);
@@ -49,7 +49,7 @@ impl TableState {
         table: &Arc<Table>,
         fragment: Option<usize>,
         cluster: &dyn Cluster,
-        txn: &dyn Transaction,
+        txn: &dyn TransactionActivity,
     ) -> (TableState, TableEstimate) {
         let sites = cluster.sites();
         let estimate = sites.table_estimate(table);

@@ -11,7 +11,7 @@ use crate::partition_keys::PartitionKeys;
 use atoll_model::{
     Column, ColumnId, ColumnMask, Domain, Fragmentation, Result, Row, RowPlacement, SqlType, Table, Value,
 };
-use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_ports::cluster::{CatalogAccess, FragmentRef};
 use atoll_sql::algebra::{self, CollatedKey};
 use atoll_sql::types::{Datum, Type};
 use std::ops::Range;
@@ -51,7 +51,7 @@ impl StoredTable {
 
     /// Returns the table with its [earlier layout](atoll_ports::cluster::CatalogAccess::earlier_layout), if a
     /// transaction needs that. A named fragment may have no counterpart there. The transaction then rejects the read.
-    pub(super) fn earlier_layout(&self, txn: &dyn Transaction) -> Option<Arc<StoredTable>> {
+    pub(super) fn earlier_layout(&self, txn: &dyn CatalogAccess) -> Option<Arc<StoredTable>> {
         let table = &self.table;
         let earlier = txn.earlier_layout(&self.table)?;
         let has_same_bounds = earlier.fragmentation == table.fragmentation

@@ -8,7 +8,7 @@
 use super::plan::RowPlan;
 use crate::{row_address, row_id};
 use atoll_model::{RelationId, Result, Row, Table, Value};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::Savepoints;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::RowChange;
 use atoll_sql::types::Datum;
@@ -109,7 +109,7 @@ impl RowTrackers {
     }
 
     /// Creates a savepoint of the session's transaction.
-    pub fn savepoint(&self, txn: &dyn Transaction) -> u64 {
+    pub fn savepoint(&self, txn: &dyn Savepoints) -> u64 {
         let savepoint = txn.savepoint();
         for tracker in self.all() {
             let State { savepoints, undo_log, .. } = &mut *tracker.state.lock();
@@ -121,7 +121,7 @@ impl RowTrackers {
     }
 
     /// Rolls the session's transaction back to a savepoint.
-    pub fn rollback_to(&self, txn: &dyn Transaction, savepoint: u64) {
+    pub fn rollback_to(&self, txn: &dyn Savepoints, savepoint: u64) {
         txn.rollback_to(savepoint);
         for tracker in self.all() {
             let mut state = tracker.state.lock();

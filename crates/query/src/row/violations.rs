@@ -7,20 +7,20 @@ use super::plan::RowPlan;
 use crate::access::Identity;
 use crate::names;
 use atoll_model::{Catalog, ColumnId, DetailValues, Error, ErrorKind, Privileges, RelationId, Securable, Table, Tag};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::CatalogAccess;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl RowPlan {
     /// Applies [`redact_violation`] to an error of this statement. The server's own statements act for an owner.
-    pub(super) fn redact(&self, error: Error, txn: &dyn Transaction) -> Error {
+    pub(super) fn redact(&self, error: Error, txn: &dyn CatalogAccess) -> Error {
         if self.is_internal { error } else { redact_violation(error, txn, &self.identity, &self.targets) }
     }
 }
 
 /// Returns `error` with all its fields, but without the values that the role may not read. `targets` are the tables
 /// that the statement changes, and are empty for deferred constraints.
-pub fn redact_violation(error: Error, txn: &dyn Transaction, identity: &Identity, targets: &[Arc<Table>]) -> Error {
+pub fn redact_violation(error: Error, txn: &dyn CatalogAccess, identity: &Identity, targets: &[Arc<Table>]) -> Error {
     let is_violation = error.kind() == ErrorKind::CheckOptionViolation || error.kind().sqlstate().starts_with("23");
     // The error of a statement in a routine has been checked for the role that ran it.
     if !is_violation || error.context_text().is_some() {

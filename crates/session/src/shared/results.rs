@@ -7,7 +7,7 @@
 use super::result_encoding::{CachedResult, CachedRows, decode, encode, hash};
 use arrow_array::RecordBatch;
 use atoll_model::{CatalogVersion, Result, Roles, Row, Value, clock};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{ReadTracking, Transaction};
 use atoll_ports::services::CacheServer;
 use atoll_ports::session::Execution;
 use atoll_query::access::Identity;
@@ -144,7 +144,7 @@ impl ResultCache {
     pub(crate) async fn store(
         &self,
         lookup: CacheLookup,
-        txn: &dyn Transaction,
+        txn: &dyn ReadTracking,
         execution: Execution,
     ) -> Result<Execution> {
         Ok(match execution {
@@ -173,7 +173,7 @@ impl ResultCache {
         })
     }
 
-    async fn insert(&self, lookup: CacheLookup, txn: &dyn Transaction, rows: CachedRows, bytes: u64) {
+    async fn insert(&self, lookup: CacheLookup, txn: &dyn ReadTracking, rows: CachedRows, bytes: u64) {
         let created_at = clock::now();
         let fragments = txn.recorded_reads();
         // The statement has already succeeded, so an error here only skips caching.

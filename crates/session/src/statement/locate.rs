@@ -1,7 +1,7 @@
 //! Finds the fragment that stores a row: `atoll.locate(table, value, …)`.
 
 use atoll_model::{ColumnId, ColumnMask, Domain, Error, Fragmentation, Result, Table, Value, Zone, text};
-use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_ports::cluster::{FragmentRef, RowReads};
 use std::sync::Arc;
 
 /// Returns the position of the fragment that stores the row with this primary key. If there is no such row, treats the
@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// # Errors
 /// Fails if the values match neither key, or if a site fails.
 pub(super) async fn locate(
-    txn: &dyn Transaction,
+    txn: &dyn RowReads,
     table: &Arc<Table>,
     values: &[&str],
     zone: &Zone,

@@ -3,7 +3,7 @@
 //! Invariant: a session holds its temporary slots until it drops them or ends, and any other slot for one command.
 
 use atoll_model::{DatabaseId, Error, ErrorKind, Result};
-use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::cluster::{Cluster, Transaction, TransactionActivity, TransactionIds};
 use atoll_ports::slots::{Lsn, Slot, SlotDefinition, SlotEvent, SlotEvents};
 use atoll_query::decoding::PluginKind;
 use atoll_sql::syntax::MAX_NAME_BYTES;
@@ -75,12 +75,12 @@ impl SessionSlots {
         slot.remove().await
     }
 
-    pub(super) fn record_consumption(&self, txn: &dyn Transaction) {
+    pub(super) fn record_consumption(&self, txn: &dyn TransactionIds) {
         self.consumed_in.store(txn.id(), Ordering::Relaxed);
     }
 
     /// Returns true if a transaction has consumed changes, which another attempt would miss.
-    pub(crate) fn has_consumed(&self, txn: &dyn Transaction) -> bool {
+    pub(crate) fn has_consumed(&self, txn: &dyn TransactionIds) -> bool {
         self.consumed_in.load(Ordering::Relaxed) == txn.id()
     }
 }
@@ -115,7 +115,7 @@ pub(crate) fn position_after(event: &SlotEvent) -> Option<Lsn> {
 }
 
 /// The creation of a slot waits for the open writers, so it would wait for its own transaction.
-pub(crate) fn check_has_not_written(txn: &dyn Transaction) -> Result<()> {
+pub(crate) fn check_has_not_written(txn: &dyn TransactionActivity) -> Result<()> {
     if txn.has_attempted_writes() {
         let message = "cannot create logical replication slot in transaction that has performed writes";
         return Err(Error::new(ErrorKind::ActiveTransaction, message));

@@ -15,7 +15,7 @@ use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId, costly_invariant, probes};
 use atoll_ports::change_log::Stamp;
-use atoll_ports::cluster::{CommitControl as _, Publishing as _, Transaction};
+use atoll_ports::cluster::{CommitControl as _, Publishing, Transaction};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::slots::{
     LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo, SlotTotals,
@@ -158,7 +158,7 @@ impl ReplicationSlots for SlotService {
         self.client.node.catalog.latest().cluster_settings().slot_disk_limit
     }
 
-    async fn emit(&self, transaction: &dyn Transaction, message: LogicalMessage) -> Result<Lsn> {
+    async fn emit(&self, transaction: &dyn Publishing, message: LogicalMessage) -> Result<Lsn> {
         if message.is_transactional {
             transaction.log_message(message).await?;
             return self.end(false).await;
