@@ -10,6 +10,7 @@ pub(crate) mod fragment_versions;
 pub(crate) mod home;
 pub(crate) mod meter;
 pub(crate) mod notifications;
+pub(crate) mod orphans;
 pub(crate) mod prepared_lookup;
 pub(crate) mod private_storage;
 pub(crate) mod publish;

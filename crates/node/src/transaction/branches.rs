@@ -9,14 +9,15 @@ use super::lock_set::LockSet;
 use super::snapshot_state::SnapshotState;
 use crate::concurrency::admission::AdmissionPermit;
 use crate::concurrency::snapshot_registry::Origin;
-use crate::shared::change_log::settle_groups;
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
-use crate::sites::damage;
+use crate::shared::orphans::settle_group;
+use crate::sites::{damage, route};
 use atoll_model::{
-    Catalog, Cause, CommitTime, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId, costly_invariant, invariant,
+    Catalog, Cause, CommitTime, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId, Table, costly_invariant,
+    invariant,
 };
-use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Replica, Site};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::pin::{Pin, pin};
@@ -247,6 +248,19 @@ impl Branches<'_> {
         self.branch_without_waiting(site).await
     }
 
+    /// Returns the replica from which a backfill reads a fragment, and its branch. The commits that failed nodes have
+    /// left there end first, because they may not write to the backfill's target.
+    pub(crate) async fn open_backfill_source(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+    ) -> Result<(Replica, Arc<dyn Branch>)> {
+        let source = route::first_replica(table, position)?;
+        settle_group(self.node, source.site).await?;
+        let branch = self.branch_at(source.site).await?;
+        Ok((source, branch))
+    }
+
     /// Returns the branch for a site without waiting for unapplied commits.
     pub(super) async fn branch_without_waiting(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         let opened = self.open_branch_at(site).await;
@@ -260,7 +274,7 @@ impl Branches<'_> {
             return Ok(branch);
         }
         if self.lock_set.unsettled_groups.if_used(|groups| groups.contains(&site.id())) == Some(true) {
-            Box::pin(async { settle_groups(self.node, &[site.id()]).await }).await?;
+            Box::pin(settle_group(self.node, site.id())).await?;
         }
         if let Some(capacity) = site.capacity()
             && !self.is_single_site_read()

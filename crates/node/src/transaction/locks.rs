@@ -10,8 +10,8 @@ use crate::cluster::term::Resource;
 use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::{TableLockRequest, is_ddl_lock};
 use crate::metadata::prepared_registry::PreparedRecord;
-use crate::shared::change_log::{has_unprepared_orphan, may_have_orphans, settle_groups};
 use crate::shared::context::NodeContext;
+use crate::shared::orphans::{has_unprepared_orphan, may_have_orphans, settle_group};
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, probes};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
@@ -41,17 +41,23 @@ impl Locker<'_> {
     /// Waits until the current holders of a table's cluster-wide lock have ended.
     pub(super) async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
         let detector = self.node.deadlocks();
-        let timeout = self.lock_set.timeout.get();
         let mut writers = detector.writers(&[table]).await;
         let started_at = Instant::now();
         while !writers.is_empty() {
-            if !timeout.is_zero() && started_at.elapsed() >= timeout {
-                return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.pause_within_timeout(started_at).await?;
             let current = detector.writers(&[table]).await;
             writers.retain(|writer| current.contains(writer));
         }
+        Ok(())
+    }
+
+    /// Pauses between two checks of a wait that began at `started_at`, or fails if it has reached the lock timeout.
+    async fn pause_within_timeout(&self, started_at: Instant) -> Result<()> {
+        let timeout = self.lock_set.timeout.get();
+        if !timeout.is_zero() && started_at.elapsed() >= timeout {
+            return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
 
@@ -98,17 +104,13 @@ impl Locker<'_> {
 
     /// Waits for the prepared transactions that have written to a table, or for all. The caller must keep out new ones.
     pub(super) async fn wait_for_prepared(&self, table: Option<RelationId>) -> Result<()> {
-        let timeout = self.lock_set.timeout.get();
         let started_at = Instant::now();
         loop {
             let mut records = self.prepared().await?;
             records.retain(|record| table.is_none_or(|table| record.written.contains(&table)));
             let Some(record) = records.pop() else { return Ok(()) };
-            if !timeout.is_zero() && started_at.elapsed() >= timeout {
-                return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
-                    .detail(format!("Prepared transaction \"{}\" holds a conflicting lock.", record.info.gid)));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let detail = || format!("Prepared transaction \"{}\" holds a conflicting lock.", record.info.gid);
+            self.pause_within_timeout(started_at).await.map_err(|error| error.detail(detail()))?;
         }
     }
 
@@ -118,7 +120,6 @@ impl Locker<'_> {
     /// A table must remain droppable if its group is lost. A group that is not settled here is therefore awaited only
     /// if the transaction uses it.
     async fn wait_for_orphans(&self, table: RelationId) -> Result<()> {
-        let timeout = self.lock_set.timeout.get();
         let started_at = Instant::now();
         let mut sites: BTreeSet<SiteId> = BTreeSet::new();
         if let Some(definition) = self.node.catalog.latest().tables().get(&table) {
@@ -129,18 +130,15 @@ impl Locker<'_> {
         for site in sites {
             while has_unprepared_orphan(self.node, site).await {
                 probes::rare("locks: an exclusive lock waits for the commit of a failed node");
-                if !timeout.is_zero() && started_at.elapsed() >= timeout {
-                    return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
-                        .detail("A commit of a failed node is still in progress."));
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
+                let detail = "A commit of a failed node is still in progress.";
+                self.pause_within_timeout(started_at).await.map_err(|error| error.detail(detail))?;
             }
             if !may_have_orphans(self.node, site) {
                 continue;
             }
             let has_branch = self.branches.existing_branch(self.node.sites.participant(site)?)?.is_some();
             if has_branch {
-                settle_groups(self.node, &[site]).await?;
+                settle_group(self.node, site).await?;
             } else {
                 self.lock_set.unsettled_groups.lock().push(site);
             }

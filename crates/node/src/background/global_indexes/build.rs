@@ -6,10 +6,8 @@
 
 use super::compare;
 use crate::rows::{self, Key};
-use crate::shared::change_log::settle_groups;
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
-use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_model::{
     CatalogCommand, ColumnMask, EntryTable, Error, ErrorKind, FragmentId, GlobalIndexState, RelationId, Result, Row,
@@ -108,7 +106,6 @@ impl Build {
             self.enter(if is_clearing { Phase::Fill } else { Phase::Compare });
             return Ok(());
         };
-        settle_groups(node, &table.fragments[position].replicas).await?;
         // This also locks the entry table.
         txn.lock_table(&entries.indexed, TableLock::Write).await?;
         let chunk = Chunk { txn: &txn, entries: &entries, fragment: FragmentRef { table: table.clone(), position } };
@@ -120,8 +117,7 @@ impl Build {
             return Ok(());
         }
         let after = self.pass.current.as_ref().and_then(|(_, after)| after.clone());
-        let replica = route::first_replica(table, position)?;
-        let branch = txn.branches().branch_at(replica.site).await?;
+        let (replica, branch) = txn.branches().open_backfill_source(table, position).await?;
         let limit = probes::threshold("global index: rows of a chunk", 1, CHUNK_ROWS);
         let run = rows::read_run(&*branch, &replica, after, limit).await?;
         drop(branch);

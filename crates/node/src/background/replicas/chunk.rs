@@ -9,7 +9,6 @@ use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
 use super::compare::{ChunkDiff, changes_only_zero_signs, compare};
 use crate::background::chunking::BatchSizer;
 use crate::rows::{Describe, Key, compare_keys, read_run, row_change};
-use crate::shared::change_log::settle_groups;
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::sites::route;
@@ -80,11 +79,9 @@ async fn process_chunk(
         probes::rare("backfill: the attempt has been restarted");
         return Ok(ChunkOutcome::Cancelled);
     }
-    let source = route::first_replica(&table, fragment_index)?;
+    let (source, source_branch) = txn.branches().open_backfill_source(&table, fragment_index).await?;
     let target_replica = route::replica(&table, fragment_index, target.site)?;
     invariant!(source.site != target.site, "a joining replica does not serve");
-    settle_groups(node, &[source.site]).await?;
-    let source_branch = txn.branches().branch_at(source.site).await?;
     let target_branch = txn.branches().branch_at(target.site).await?;
     let from = checkpoint.last_key.clone();
     let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);

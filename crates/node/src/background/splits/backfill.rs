@@ -15,10 +15,8 @@ use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::{RepartitionId, SplitManager, execute, layout, spread};
 use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
 use crate::rows::{self, Key};
-use crate::shared::change_log::settle_groups;
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
-use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::{
@@ -296,9 +294,7 @@ impl RepartitionTask {
         let table = self.table(&txn, id)?;
         // This lock waits for all writers that started before the targets existed.
         txn.lock_table(&table, TableLock::Write).await?;
-        let source = route::first_replica(&table, fragment_index)?;
-        settle_groups(&manager.node, &[source.site]).await?;
-        let branch = txn.branches().branch_at(source.site).await?;
+        let (source, branch) = txn.branches().open_backfill_source(&table, fragment_index).await?;
         let spread_rows = probes::threshold("spreading: rows of a chunk", 1, MIN_SPREAD_CHUNK_ROWS);
         let min_rows = if self.root.yields_to_clients() { spread_rows } else { 1 };
         let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);

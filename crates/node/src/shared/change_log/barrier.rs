@@ -3,10 +3,10 @@
 //! Invariant: a commit that the snapshots contain began before the pause. Everything that it has read was therefore
 //! visible before the first snapshot. With the log on, the snapshots contain exactly the commits up to one stamp.
 
-use super::orphans::{self, Unsettled};
 use super::records;
 use crate::cluster::term::{NodeRequest, View, term_ended};
 use crate::shared::context::NodeContext;
+use crate::shared::orphans::{self, Unsettled};
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, probes};
 use atoll_ports::change_log::{LogPosition, Stamp};
 use atoll_ports::join::try_join_all;

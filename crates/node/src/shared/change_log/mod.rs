@@ -5,7 +5,6 @@
 //! |---|---|
 //! | `ticket` | a logged commit in progress |
 //! | `barrier` | waits for commits on all nodes, and pauses them for a backup or a new slot |
-//! | `orphans` | waits for the commits that failed nodes have left at the sites |
 //! | `records` | catalog changes and the archiver's state, on the home site |
 //! | `plan` | decides what the next segment covers |
 //! | `merge` | merges the outboxes into one sequence of transactions |
@@ -20,13 +19,11 @@ mod barrier;
 mod catalogs;
 mod keys;
 mod merge;
-mod orphans;
 mod plan;
 pub(crate) mod records;
 mod service;
 mod ticket;
 
 pub(crate) use barrier::{await_writers, drain_local, has_uncaptured_writers, pause_at_stamp, pause_commits};
-pub(crate) use orphans::{has_unprepared_orphan, may_have_orphans, settle_groups};
 pub(crate) use service::{ChangeLog, Consumer, MAX_CATALOG_BYTES, Progress};
 pub(crate) use ticket::CommitTicket;

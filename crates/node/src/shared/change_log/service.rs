@@ -8,7 +8,6 @@
 use super::audit::ReadAudit;
 use super::barrier;
 use super::merge::{Merge, OutboxCursor};
-use super::orphans::Unsettled;
 use super::plan::{self, Coverage};
 use super::records::{self, CatalogRecord};
 use crate::audit;
@@ -16,6 +15,7 @@ use crate::cluster::term::term_ended;
 use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::stream_entry;
 use crate::shared::context::NodeContext;
+use crate::shared::orphans::Unsettled;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId, clock, costly_invariant, probes};
 use atoll_ports::change_log::{

@@ -1,5 +1,5 @@
-//! Waits for *orphans*: the commits that an incarnation of a node had sent to a site before it ended. Their tickets are
-//! gone, so no drain covers them.
+//! Waits for *orphans*: the commits that an incarnation of a node had sent to a site before it ended. Their tickets and
+//! table locks are gone, so the change log, DDL and backfills would otherwise miss them.
 //!
 //! Invariant: a site counts as *settled* only after it has shown that no orphan can take effect there any more. A
 //! timeout leaves it unsettled.
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time after which [`has_unprepared_orphan`] takes a group for unavailable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout of [`settle_groups`].
+/// Timeout of [`settle_group`].
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The sites at which a commit may still take effect, each with the reason.
@@ -93,16 +93,14 @@ pub(crate) async fn has_unprepared_orphan(node: &NodeContext, site: SiteId) -> b
     matches!(timeout(RESPONSE_TIMEOUT, inquiry).await, Ok(Ok(true)))
 }
 
-/// Waits until the replica groups among `sites` have no orphans. This must precede a copy of their rows.
+/// Waits until a site has no orphans, if it is a replica group. This must precede a copy of its rows.
 ///
 /// # Errors
-/// `LockTimeout`, or the error of a group.
-pub(crate) async fn settle_groups(node: &NodeContext, sites: &[SiteId]) -> Result<()> {
+/// `LockTimeout`, or the error of the group.
+pub(crate) async fn settle_group(node: &NodeContext, site: SiteId) -> Result<()> {
     let settling = async {
-        for site in sites {
-            while !ended_origins(node, *site).await?.is_empty() {
-                sleep(POLL_INTERVAL).await;
-            }
+        while !ended_origins(node, site).await?.is_empty() {
+            sleep(POLL_INTERVAL).await;
         }
         Ok::<_, Error>(())
     };
@@ -126,7 +124,7 @@ async fn settle_site(node: &NodeContext, catalog: &Catalog, view: Option<&View>,
         let unfenced = TermRecord::read(&*node.home.branch().await?)?.unfenced;
         unfenced.iter().all(|(_, id)| *id != outbox.site())
     } else if site.engine() == SiteEngine::Quorum {
-        return settle_group(term, view, &*site, outbox).await;
+        return settle_outbox_of_group(term, view, &*site, outbox).await;
     } else {
         // This fences the node's own store, and updates what the request to another node's store says.
         term.links().admit_only(&view.members, view.last_number).await?;
@@ -138,7 +136,7 @@ async fn settle_site(node: &NodeContext, catalog: &Catalog, view: Option<&View>,
     if is_settled { Ok(()) } else { Err(unknown_outcome()) }
 }
 
-async fn settle_group(term: &Term, view: &View, group: &dyn Site, outbox: &Outbox) -> Result<()> {
+async fn settle_outbox_of_group(term: &Term, view: &View, group: &dyn Site, outbox: &Outbox) -> Result<()> {
     while group_origins(term, group, outbox).await?.into_iter().any(|number| view.has_number_ended(number)) {
         probes::rare("capture: a group has a branch of an ended incarnation");
         sleep(POLL_INTERVAL).await;
