@@ -1,5 +1,8 @@
 """Starts local Atoll and PostgreSQL servers and runs clients, for the scripts that measure or profile a binary."""
 
+# The release workflow runs scripts/optimize with the Python 3.9 of Debian 11, which cannot evaluate `str | Path`.
+from __future__ import annotations
+
 import os
 import random
 import shutil
