@@ -14,8 +14,8 @@ pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
     CatalogAccess, CommitControl, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef, FragmentVersion,
     LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking, RowLocks, RowReads, RowWrites,
-    Savepoints, SchemaChanges, SharedLock, SnapshotControl, StatementShipping, TableLock, TableLocks, Transaction,
-    TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup, WriteMode,
+    Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl, StatementShipping, TableLock, TableLocks,
+    Transaction, TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup, WriteMode,
 };
 
 use crate::branch_options::Isolation;

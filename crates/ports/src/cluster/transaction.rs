@@ -40,7 +40,7 @@ pub use shipping::StatementShipping;
 pub use snapshots::SnapshotControl;
 pub use table_locks::{SharedLock, TableLock, TableLocks};
 pub use tracking::{FragmentVersion, ReadTracking};
-pub use writes::{RowWrites, WriteMode};
+pub use writes::{RowWrites, SiteUpdate, WriteMode};
 
 /// A transaction. Several tasks may call it concurrently for the partitions of one query, but statements run one at a
 /// time. Dropping it rolls it back.

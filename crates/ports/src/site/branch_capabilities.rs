@@ -127,7 +127,7 @@ pub trait QueryPushdown: Send + Sync {
     fn query(&self, query: SiteQuery) -> Result<BatchStream>;
 }
 
-/// Updating a row at the site, without reading it first.
+/// Updating a row in an external database, without reading it first.
 #[dyn_async]
 pub trait UpdatePushdown: Send + Sync {
     /// Updates the row with `key` in one request instead of [`Branch::lock`](super::Branch::lock) followed by
@@ -193,9 +193,6 @@ pub trait Shipping: Send + Sync {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Option<LockedRow>>;
-
-    /// Returns true if a branch on another node needs no request to lock this row for an update.
-    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool;
 
     /// Like [`Branch::apply`](super::Branch::apply), for a replica in the embedded engine. A branch on another node
     /// may send the changes with its next request, if `when` allows it.

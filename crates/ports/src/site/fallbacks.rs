@@ -338,11 +338,6 @@ impl dyn Branch + '_ {
         Ok(self.lock(replica, &[key.to_vec()], mode, wait).await?.pop())
     }
 
-    /// Returns true if the branch is on another node, and needs no request to lock this row for an update.
-    pub fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
-        self.shipping().is_some_and(|shipping| shipping.has_cached_lock(replica, key))
-    }
-
     /// Applies changes. Only a branch on another node may buffer them.
     pub async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>, when: Buffering) -> Result<()> {
         match self.shipping() {

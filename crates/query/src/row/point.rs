@@ -11,14 +11,15 @@ use super::context::RunContext;
 use super::history;
 use super::output::{self, Outcome};
 use super::plan::RowPlan;
+use super::point_formula::Formula;
 use super::point_plan::{Access, Operation, Point, Update};
 use super::restarts::Restarts;
-use super::route_kind::RouteSet;
+use super::route_kind::{RouteKind, RouteSet};
 use super::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
-use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Value};
-use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction, WriteMode};
+use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SiteId, SqlType, Value};
+use atoll_ports::cluster::{Cluster, FragmentRef, SiteUpdate, TableLock, Transaction, WriteMode};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, RowChunk, ScanRequest};
@@ -364,17 +365,11 @@ impl<'a> Run<'a> {
         let stored = &*self.point.table;
         let table = &self.point.table.table;
         let (key, fragments) = self.locate(stored)?;
-        if let Some(formulas) = update.formulas.as_ref().filter(|_| fragments.len() == 1) {
-            let mut set = Vec::with_capacity(formulas.len());
-            for (position, formula) in formulas {
-                let ty = &table.columns[*position].ty;
-                set.push((*position, formula.bind(ty, &|value| Ok(self.value(value, ty)?.unwrap_or(Value::Null)))?));
-            }
-            match self.cx.txn.update_row(&stored.fragment(fragments.start), &key, &set).await {
-                Ok(Some(is_found)) => return Ok(is_found),
-                Ok(None) => {}
-                Err(error) => return Box::pin(self.ignore_later_insert(error, &key, fragments)).await.map(|()| false),
-            }
+        if let Some(formulas) = &update.formulas
+            && self.may_update_at_site(&fragments)
+            && let Some(is_found) = Box::pin(self.update_at_site(update, formulas, &key, fragments.start)).await?
+        {
+            return Ok(is_found);
         }
         let Some(old) = self.lock(key, fragments, LockMode::NoKeyExclusive).await? else { return Ok(false) };
         let environment = self.environment();
@@ -388,6 +383,43 @@ impl<'a> Run<'a> {
         changes::normalize(table, &mut new);
         update.constraints.check(&mut evaluator, stored, std::slice::from_ref(&new), self.cx.interrupt).await?;
         self.cx.txn.write(table, vec![RowChange::Update { old, new }], WriteMode::Plain).await.map(|()| true)
+    }
+
+    /// Returns true if an external database has the row. At any other site, a lock and a write take at most one request.
+    fn may_update_at_site(&self, fragments: &Range<usize>) -> bool {
+        let is_external = |site: &SiteId| !self.plan.catalog.sites().is_stored_embedded(*site);
+        fragments.len() == 1
+            && !self.cx.disabled_routes.contains(RouteKind::SiteUpdate)
+            && self.point.table.table.fragments[fragments.start].replicas.iter().any(is_external)
+    }
+
+    /// Lets the site compute the new values. Returns whether the row exists, or `None` if that is not possible.
+    async fn update_at_site(
+        &self,
+        update: &Update,
+        formulas: &[(usize, Formula)],
+        key: &[Value],
+        fragment: usize,
+    ) -> Result<Option<bool>> {
+        let stored = &*self.point.table;
+        let mut set = Vec::with_capacity(formulas.len());
+        for (position, formula) in formulas {
+            let ty = &stored.table.columns[*position].ty;
+            set.push((*position, formula.bind(ty, &|value| Ok(self.value(value, ty)?.unwrap_or(Value::Null)))?));
+        }
+        let outcome = self.cx.txn.update_row(&stored.fragment(fragment), key, &set).await?;
+        match &outcome {
+            SiteUpdate::Declined => return Ok(None),
+            SiteUpdate::NotFound | SiteUpdate::Updated(None) => {}
+            SiteUpdate::Updated(Some(new)) => {
+                let environment = self.environment();
+                let mut backend = Detached;
+                let mut evaluator = Evaluator::new(&self.plan.algebra, self.parameters, &mut backend, &environment);
+                update.constraints.check(&mut evaluator, stored, std::slice::from_ref(new), self.cx.interrupt).await?;
+            }
+        }
+        RouteKind::SiteUpdate.count();
+        Ok(Some(matches!(outcome, SiteUpdate::Updated(_))))
     }
 
     async fn delete(&self) -> Result<bool> {

@@ -1,4 +1,4 @@
-//! The new values of an update that a site can compute itself: sums, differences and products of integers.
+//! The new values of an update that an external database can compute itself: sums, differences and products of integers.
 //!
 //! Invariant: every part of a formula has the type of its target column, so no site needs to convert a value, and an
 //! overflow raises 22003 everywhere.

@@ -20,7 +20,7 @@ pub enum RouteKind {
     Point,
     /// A read by a unique index, or a lock by primary key, runs without operators.
     Lookup,
-    /// A point plan sends the formulas of an UPDATE to the row's site.
+    /// A point plan sends the formulas of an UPDATE to the PostgreSQL site that has the row.
     SiteUpdate,
     /// The row executor reads this node's members of the groups that other nodes lead.
     FollowerRows,

@@ -16,7 +16,7 @@ use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
-use atoll_ports::query::{SiteExpr, SiteQuery};
+use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Buffering, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation,
@@ -430,7 +430,7 @@ impl Branch for RemoteBranch {
     }
 
     fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
-        Some(self)
+        None
     }
 
     fn shipping(&self) -> Option<&dyn Shipping> {
@@ -531,40 +531,6 @@ impl QueryPushdown for RemoteBranch {
 }
 
 #[dyn_async]
-impl UpdatePushdown for RemoteBranch {
-    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        // Every engine stores the result of integer arithmetic as it is.
-        let is_exact = set.iter().all(|(position, expr)| match (expr, replica.table.columns.get(*position)) {
-            (SiteExpr::Arithmetic(.., ty), Some(column)) => *ty == column.ty,
-            _ => false,
-        });
-        if !is_exact {
-            let request = |replica| Request::UpdateRow(replica, Cow::Borrowed(key), Cow::Borrowed(set));
-            return self.call_for_replica(replica, request).await;
-        }
-        // The request itself clears the cache twice. Any further change may have outdated its row.
-        let generation = self.state.lock().locked_rows.generation() + 2;
-        let request = |replica| Request::UpdateAndRead(replica, Cow::Borrowed(key), Cow::Borrowed(set));
-        let updated: Option<Option<Row>> = self.call_for_replica(replica, request).await?;
-        let exists = updated.is_some();
-        if let Some(row) = updated.flatten() {
-            self.state.lock().locked_rows.insert_written(generation, replica, row);
-        }
-        Ok(exists)
-    }
-
-    async fn update_returning(
-        &self,
-        replica: &Replica,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<RowChange>> {
-        let request = |replica| Request::UpdateReturning(replica, Cow::Borrowed(key), Cow::Borrowed(set));
-        self.call_for_replica(replica, request).await
-    }
-}
-
-#[dyn_async]
 impl Shipping for RemoteBranch {
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
         if call.scope.may_write() {
@@ -600,10 +566,6 @@ impl Shipping for RemoteBranch {
         }
         let request = |replica| Request::LockExisting(replica, Cow::Borrowed(key), mode, wait);
         self.call_to_lock(replica, mode, wait, request, Option::<LockedRow>::as_slice).await
-    }
-
-    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
-        self.state.lock().locked_rows.holds(replica, key, LockMode::NoKeyExclusive)
     }
 
     async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>, when: Buffering) -> Result<()> {

@@ -63,16 +63,6 @@ impl LockedRowCache {
         self.entries.push(Entry { replica: replica.clone(), key, mode, result: result.clone(), is_written: false });
     }
 
-    /// Adds the row that an update has returned, if the cache is still in `generation`.
-    pub(super) fn insert_written(&mut self, generation: u64, replica: &Replica, row: Row) {
-        let key = replica.table.key_of(&row);
-        let result = LockedRow { locked: true, row: Some(row), changed: false };
-        self.insert(generation, replica, LockMode::NoKeyExclusive, &result);
-        if let Some(position) = self.position(replica, &key).filter(|_| generation == self.generation) {
-            self.entries[position].is_written = true;
-        }
-    }
-
     /// Returns the result of locking a row, if the branch already holds that lock and has read the needed values.
     pub(super) fn locked(&self, replica: &Replica, key: &[Value], mode: LockMode) -> Option<&LockedRow> {
         let entry = &self.entries[self.position(replica, key)?];

@@ -190,7 +190,8 @@ impl Pushdown for RemoteSite {
     }
 
     fn supports_update_row(&self) -> bool {
-        true
+        // A lock and a buffered write also take one request.
+        false
     }
 }
 

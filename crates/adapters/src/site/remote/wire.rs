@@ -128,7 +128,7 @@ pub(super) enum Request<'a> {
     FindUnique(ReplicaRef, Option<IndexId>, Cow<'a, [Value]>, LockMode),
     /// `()`
     Apply(ReplicaRef, Cow<'a, [RowChange]>),
-    /// `bool`
+    /// Only releases up to 0.5.0 send it. The response is `NotSupported`, after which they lock and write the row.
     UpdateRow(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
     /// `()`
     BuildIndex(ReplicaRef, IndexId),
@@ -154,7 +154,7 @@ pub(super) enum Request<'a> {
     Version(ReplicaRef),
     /// `()`.
     ApplyOnce(ReplicaRef, Cow<'a, [RowChange]>, Cow<'a, str>),
-    /// `Option<RowChange>`.
+    /// Like [`Request::UpdateRow`].
     UpdateReturning(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
     /// `Option<(ParticipantId, Vec<ViewToken>)>`, for the given plan format. The tokens are valid until the request is
     /// cancelled, or until an error follows as a second response.
@@ -169,7 +169,7 @@ pub(super) enum Request<'a> {
     Vote(VoteRequest),
     /// `CallOutcome`.
     Call(Box<Cow<'a, ShippedCall>>),
-    /// `Option<Option<Row>>`: `None` if the row does not exist, and otherwise its new version if that is small.
+    /// Like [`Request::UpdateRow`].
     UpdateAndRead(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
     /// Like [`Request::Scan`], but the response may also have [`ScanFrameKind::Rows`].
     ScanRows(ReplicaRef, ScanRequest),

@@ -15,7 +15,7 @@ use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::VoteRequest;
-use atoll_ports::query::{SiteExpr, SiteQuery};
+use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Buffering, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
@@ -415,7 +415,7 @@ impl Branch for RoutedBranch {
     }
 
     fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
-        Some(self)
+        None
     }
 
     fn shipping(&self) -> Option<&dyn Shipping> {
@@ -502,22 +502,6 @@ impl QueryPushdown for RoutedBranch {
 }
 
 #[dyn_async]
-impl UpdatePushdown for RoutedBranch {
-    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        self.changing().call(|at| async move { at.branch.update_row(replica, key, set).await }).await
-    }
-
-    async fn update_returning(
-        &self,
-        replica: &Replica,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<RowChange>> {
-        self.changing().call(|at| async move { at.branch.update_returning(replica, key, set).await }).await
-    }
-}
-
-#[dyn_async]
 impl Shipping for RoutedBranch {
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
         let _timer = self.0.write_time.start();
@@ -538,10 +522,6 @@ impl Shipping for RoutedBranch {
         wait: LockWait,
     ) -> Result<Option<LockedRow>> {
         self.0.call(|at| async move { at.branch.lock_existing(replica, key, mode, wait).await }).await
-    }
-
-    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
-        self.0.attempt().branch.has_cached_lock(replica, key)
     }
 
     async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>, when: Buffering) -> Result<()> {

@@ -178,7 +178,7 @@ impl Pushdown for RoutedSite {
     }
 
     fn supports_update_row(&self) -> bool {
-        self.router.current().is_some_and(|host| host.site.supports_update_row())
+        false
     }
 }
 

@@ -5,7 +5,7 @@ use crate::transaction::write::at_site::can_update_at_site;
 use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
 use atoll_model::{EntryTable, Result, Row, Table, Value};
-use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules, RowWrites, WriteMode};
+use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules, RowWrites, SiteUpdate, WriteMode};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::RowChange;
 use std::pin::pin;
@@ -32,16 +32,11 @@ impl RowWrites for Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, call).await
     }
 
-    async fn update_row(
-        &self,
-        fragment: &FragmentRef,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<bool>> {
+    async fn update_row(&self, fragment: &FragmentRef, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<SiteUpdate> {
         if !can_update_at_site(&self.node, fragment, set)? {
-            return Ok(None);
+            return Ok(SiteUpdate::Declined);
         }
-        // Updates of local rows have returned above, and need no room for this future.
+        // A declined update needs no room for this future.
         Box::pin(async {
             let writer = self.writer(WriteMode::Plain);
             let update = pin!(writer.update_at_site(fragment, key, set));

@@ -5,7 +5,7 @@ use crate::cluster::{ParentChanges, RowRules};
 use crate::query::SiteExpr;
 use crate::site::RowChange;
 use atoll_macros::dyn_async;
-use atoll_model::{Result, Table, Value};
+use atoll_model::{Result, Row, Table, Value};
 use std::sync::Arc;
 
 /// How [`RowWrites::write`] treats its changes.
@@ -27,6 +27,17 @@ impl<'a> WriteMode<'a> {
     pub fn rules(self) -> Option<&'a dyn RowRules> {
         if let WriteMode::WithRules(rules) = self { Some(rules) } else { None }
     }
+}
+
+/// The result of [`RowWrites::update_row`].
+#[derive(Debug)]
+pub enum SiteUpdate {
+    /// Nothing was done. The caller must lock the row and use [`RowWrites::write`].
+    Declined,
+    /// No row has the key.
+    NotFound,
+    /// The row was updated. Its new values are always present if the table has CHECK constraints.
+    Updated(Option<Row>),
 }
 
 /// Writes rows to all replicas, and enforces unique and foreign keys across fragments.
@@ -58,17 +69,11 @@ pub trait RowWrites: Send + Sync {
     /// Updates the row with `key` in a single request to its site. `set` pairs column positions with expressions over
     /// the current row.
     ///
-    /// Returns whether the row exists. Returns `None` without doing anything if this is not possible, in which case the
-    /// caller must lock the row and use [`Self::write`].
+    /// If the table has CHECK constraints, the caller must validate the returned row, and fail if it violates them.
     ///
     /// # Errors
     /// As `lock` and `write`, or any error from evaluating the expressions.
-    async fn update_row(
-        &self,
-        fragment: &FragmentRef,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<bool>>;
+    async fn update_row(&self, fragment: &FragmentRef, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<SiteUpdate>;
 
     /// Lets new rows of a table refer to its later rows, until [`Self::check_self_references`].
     fn postpone_self_references(&self, table: &Table);

@@ -37,7 +37,7 @@ const RECURSIVE: &str = "WITH RECURSIVE r AS (SELECT 80 i UNION SELECT k + 1 FRO
 const TEMPORARY_TABLE: &str = "BEGIN; CREATE TEMP TABLE $t (id serial PRIMARY KEY); COMMIT; \
                                BEGIN; INSERT INTO $t DEFAULT VALUES; COMMIT; BEGIN; DROP TABLE $t; COMMIT";
 
-// These roll back, so that only their statements are counted. A site cannot compute a division itself.
+// These roll back, so that only their statements are counted.
 const BUFFERED_WRITES: &str =
     "BEGIN; UPDATE $t SET n = n / 2 WHERE id = 1; DELETE FROM $t WHERE id = 2; INSERT INTO log VALUES (1); ROLLBACK";
 const LOCK_AND_UPDATE: &str =

@@ -116,9 +116,6 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
             Request::Get(..)
                 | Request::LockExisting(..)
                 | Request::FindUnique(..)
-                | Request::UpdateRow(..)
-                | Request::UpdateAndRead(..)
-                | Request::UpdateReturning(..)
                 | Request::RunPlan(..)
                 | Request::Vote(_)
         ),

@@ -15,7 +15,6 @@ mod requests;
 mod scan;
 mod session;
 mod state;
-mod update;
 
 use self::commits::CommitOutcomes;
 use self::session::StreamSession;

@@ -1,7 +1,6 @@
 //! Executes requests and builds their responses.
 
 use super::state::SharedState;
-use super::update::{small_new_row, update_row};
 use crate::site::remote::wire::{DECLINED_PLAN, Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
@@ -29,9 +28,7 @@ pub(super) enum ResponseBody {
     Flag(bool),
     DeclinedPlan([u8; 4]),
     Call(atoll_ports::calls::CallOutcome),
-    Change(Option<atoll_ports::site::RowChange>),
     Row(Option<Row>),
-    Updated(Option<Option<Row>>),
     Rows(Vec<Result<Option<Row>>>),
     Locked(Vec<LockedRow>),
     LockedExisting(Option<LockedRow>),
@@ -96,15 +93,9 @@ pub(super) async fn handle_branch_request(
         Request::ApplyOnce(replica_ref, changes, request) => {
             ResponseBody::Done(branch.apply_once(&replica(replica_ref)?, changes.into_owned(), &request).await?)
         }
-        Request::UpdateRow(replica_ref, key, set) => ResponseBody::Flag(
-            update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, |_| ()).await?.is_some(),
-        ),
-        Request::UpdateAndRead(replica_ref, key, set) => ResponseBody::Updated(
-            update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, small_new_row).await?,
-        ),
-        Request::UpdateReturning(replica_ref, key, set) => ResponseBody::Change(
-            update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, Clone::clone).await?,
-        ),
+        Request::UpdateRow(..) | Request::UpdateAndRead(..) | Request::UpdateReturning(..) => {
+            return Err(Error::unsupported("updating a row in a single request is not supported"));
+        }
         Request::BuildIndex(replica_ref, index) => {
             ResponseBody::Done(branch.build_index(&replica(replica_ref)?, index).await?)
         }

@@ -365,3 +365,35 @@ fn read_consistency_is_fixed_per_transaction() {
     run(&mut client, "ROLLBACK");
     assert_eq!(rows(&mut client, "SHOW atoll.read_consistency"), ["site"]);
 }
+
+/// The site computes such updates itself. Results and errors must be those of a lock and a write.
+#[test]
+fn updates_at_a_site_obey_constraints() {
+    const SITE_UPDATES: &str = "atoll_statement_routes_total{route=\"site_update\"}";
+    let (fixture, mut client) = Fixture::start();
+    let client = &mut client;
+    for (table, check, disabled, site_updates) in [
+        ("plain", "", "", 2.0),
+        ("checked", "CHECK (balance >= 0)", "", 2.0),
+        ("locked", "CHECK (balance >= 0)", "site_update", 0.0),
+    ] {
+        let columns = format!("id int PRIMARY KEY, balance bigint NOT NULL {check}, bonus bigint");
+        run(client, &format!("CREATE TABLE {table} ({columns}) WITH (sites = 'hongkong')"));
+        run(client, &format!("INSERT INTO {table} VALUES (1, 100, NULL)"));
+        run(client, &format!("SET atoll.disabled_routes = '{disabled}'"));
+        let update = |value: &str, id: i32| format!("UPDATE {table} SET balance = {value} WHERE id = {id}");
+        let before = fixture.atoll.metric(SITE_UPDATES);
+        run(client, &update("balance - 30", 1));
+        run(client, &update("balance - 30", 2));
+        assert_eq!(fixture.atoll.metric(SITE_UPDATES) - before, site_updates, "{table}");
+
+        let message = format!("null value in column \"balance\" of relation \"{table}\" violates not-null constraint");
+        for value in ["NULL", "balance + bonus"] {
+            assert_eq!(expect_sql_error(client, &update(value, 1)), ("23502".into(), message.clone()));
+        }
+        if !check.is_empty() {
+            assert_eq!(expect_sql_error(client, &update("balance - 71", 1)).0, "23514");
+        }
+        assert_eq!(rows(client, &format!("SELECT balance FROM {table}")), ["70"]);
+    }
+}
