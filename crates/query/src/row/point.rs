@@ -85,7 +85,9 @@ pub async fn run_point(
         Access::Key => Some(Vec::new()),
         _ => Box::pin(run.look_up(positions)).await?,
     };
-    Ok(rows.map(|rows| Execution::Rows { columns: plan.columns.clone(), rows, tag }))
+    let Some(rows) = rows else { return Ok(None) };
+    run.point.kind().count();
+    Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
 }
 
 /// Like [`run_point`], for a statement of a routine. A query reads in the routine's snapshot, and stops after
@@ -101,6 +103,7 @@ pub(super) async fn run_nested_point(
         return Ok(Some(Outcome { count: run.change().await?, rows: Vec::new() }));
     };
     let Some(mut rows) = run.select_in_snapshot(positions).await? else { return Ok(None) };
+    run.point.kind().count();
     rows.truncate(max_rows.unwrap_or(usize::MAX));
     Ok(Some(Outcome { count: rows.len() as u64, rows }))
 }
@@ -326,6 +329,7 @@ impl<'a> Run<'a> {
 
     /// Runs a change, and returns the number of its rows. The futures are boxed, so that that of a read stays small.
     async fn change(&self) -> Result<u64> {
+        RouteKind::Point.count();
         let count_row = |is_found: bool| {
             self.count_lookup(None, is_found);
             u64::from(is_found)
