@@ -1,7 +1,6 @@
 //! Shipped calls: a statement runs whole on the host of the replica group that has its tables. It runs there in a
 //! *guest* transaction, which borrows the caller's branch and table locks. If the statement is the caller's whole
-//! transaction, the host can also [commit](CallCommit) it. The relay forwards the statements of a transaction block in
-//! the same way.
+//! transaction, the host can also [commit](CallCommit) it.
 //!
 //! Invariant: a call that the host declines leaves no write or lock behind, so the caller can run it itself.
 
@@ -156,6 +155,16 @@ pub enum CallOutput {
     Rows(Vec<Row>),
     /// The number of affected rows, if the statement reports one.
     Done(Option<u64>),
+}
+
+impl CallOutput {
+    /// Returns the number of rows that the statement has returned or affected.
+    pub fn row_count(&self) -> u64 {
+        match self {
+            CallOutput::Rows(rows) => rows.len() as u64,
+            CallOutput::Done(count) => count.unwrap_or(0),
+        }
+    }
 }
 
 /// The serialized form of a [`Notice`](crate::session::Notice).

@@ -12,7 +12,7 @@ use crate::shared::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
 use atoll_ports::cluster::{
-    CatalogAccess as _, CommitControl as _, DeferredConstraints as _, Publishing as _, ReadPlacement as _,
+    CatalogAccess as _, CommitControl as _, DeferredConstraints as _, Publishing as _, ReadPlacement as _, Release,
     SnapshotControl as _, TableLock, TransactionActivity as _, TransactionSettings as _,
 };
 use atoll_ports::session::Database;
@@ -34,8 +34,9 @@ pub(super) async fn ship(
     commit: Option<CallCommit>,
 ) -> Result<Option<CallOutcome>> {
     // A guest of release 0.5.0 has its own row version, so it may store one only if the call is the whole transaction.
+    let shares_version = commit.is_some() || txn.node.role.all_nodes_run(Release::V0_6);
     let may_write = |id: &RelationId| {
-        commit.is_some() || txn.catalog().tables().get(id).is_none_or(|table| table.row_version_position().is_none())
+        shares_version || txn.catalog().tables().get(id).is_none_or(|table| table.row_version_position().is_none())
     };
     if !relations.iter().all(may_write) {
         return Ok(None);
@@ -64,16 +65,16 @@ pub(super) async fn ship(
     Ok(outcome)
 }
 
-/// Returns true if a branch at `site` is all that a statement needs to know of the transaction.
-pub(super) fn can_lend(txn: &Txn, site: SiteId) -> bool {
-    let Ok(participant) = txn.node.sites.participant(site) else { return false };
+/// Returns true if one branch is all that a statement at its group needs to know of the transaction. The transaction
+/// may have other branches, because a guest that needs one of them declines.
+pub(super) fn can_lend(txn: &Txn) -> bool {
     let has_ddl = txn.catalog_state.lock().ddl.is_some();
-    let has_modes = txn.deferred_state.lock().has_modes();
+    let has_modes = txn.deferred_state.if_used(|state| state.has_modes()) == Some(true);
     !has_ddl
         && !has_modes
+        && txn.snapshot_state.catalog.get().is_none()
         && txn.snapshot_state.current().is_none_or(|snapshot| !snapshot.is_adopted())
         && txn.options.read_consistency == ReadConsistency::Cluster
-        && txn.branch_set.all().iter().all(|(own, _)| *own == participant)
 }
 
 async fn send(

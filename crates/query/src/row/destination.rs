@@ -2,19 +2,29 @@
 //!
 //! Invariant: a wrong answer costs only time, because that node declines a statement that needs more.
 
+use super::choices::Choices;
+use super::context::RunContext;
+use super::location;
 use super::plan::RowPlan;
 use super::point_plan::{Operation, Update};
 use crate::datums;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::system::functions;
-use atoll_model::{ColumnId, ForeignKey, SiteId, Table};
+use atoll_model::{ColumnId, ForeignKey, RelationId, SiteId, Table};
 use atoll_ports::cluster::Cluster;
-use atoll_sql::algebra::{Command, Expr, ExprKind, Relation};
+use atoll_sql::algebra::{self, Command, Expr, ExprKind, Relation};
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
+use std::collections::BTreeSet;
 
 /// The maximum number of rows in a short INSERT.
 const MAX_SHORT_ROWS: usize = 16;
+
+/// The maximum number of rows in the result of a shipped run that counts as short.
+const MAX_SHORT_RESULT_ROWS: u64 = 256;
+
+/// The highest estimated cost of a small change, in microseconds. The host keeps all its rows in memory.
+const MAX_CHANGE_COST: f64 = 20_000.0;
 
 impl RowPlan {
     /// Returns true if the statement changes a table that has rows on another node, or in an external database.
@@ -44,9 +54,21 @@ impl RowPlan {
         self.any_call(|call| call.code.is_none() && !functions::runs_on_any_node(call.function.name))
     }
 
-    /// Returns true for a query, which is shipped as a plan, and for a change by key that needs at most one request.
-    pub fn is_query_or_simple_change(&self) -> bool {
-        let Some(point) = &self.point else { return !self.writes() };
+    /// Returns true if the statement scans tables, and is not a point plan.
+    pub fn searches_tables(&self) -> bool {
+        self.sources.scans > 0 && !self.is_point()
+    }
+
+    /// Returns the tables of the locking clauses.
+    pub fn locked_tables(&self) -> BTreeSet<RelationId> {
+        self.sources.locked.iter().map(|table| table.id).collect()
+    }
+
+    /// Returns true for a read by a unique key, and for a lock or a change by primary key that needs no further check.
+    pub fn needs_at_most_one_request(&self) -> bool {
+        let Some(point) = &self.point else {
+            return self.choices != Choices::Several && !self.writes_or_locks();
+        };
         let table = &*point.table.table;
         match &point.operation {
             Operation::Select(_) | Operation::Insert(..) => true,
@@ -83,6 +105,38 @@ impl RowPlan {
         }
     }
 
+    /// Returns true for an UPDATE or a DELETE that usually writes only in the fragments that it scans.
+    pub fn changes_only_found_rows(&self) -> bool {
+        let has_no_entries = || self.targets.iter().all(|table| table.global_indexes.is_empty());
+        let command = self.algebra.command;
+        self.searches_tables()
+            && !self.writes_in_with
+            && (command == Command::Update || (command == Command::Delete && has_no_entries()))
+    }
+
+    /// Returns the only site that a run needs, unless the run is better off on the session's node. That can stream a
+    /// large result, and write a large change in pieces. `known` is the site of all tables, if they have one.
+    pub fn site_of_small_run(&self, cx: &RunContext, parameters: &[Datum], known: Option<SiteId>) -> Option<SiteId> {
+        let program = self.hosted_program(cx, parameters, self.executors(cx).into());
+        let is_small = if self.writes() {
+            !program.uses_batches && program.estimate.cost.total <= MAX_CHANGE_COST
+        } else {
+            !program.uses_batches || program.algebra.root.operators().into_iter().any(repeats_lookups)
+        };
+        if !is_small {
+            return None;
+        }
+        known.or_else(|| match location::sites_of_run(self, cx, &program, parameters).as_slice() {
+            [site] => Some(*site),
+            _ => None,
+        })
+    }
+
+    /// Records a run on another node that has returned or changed this many rows. They are the only work of this node.
+    pub fn record_shipped_run(&self, rows: u64) {
+        self.history.record_steps(if rows <= MAX_SHORT_RESULT_ROWS { 0 } else { u64::MAX });
+    }
+
     /// Returns the only site of the row of a plan that [changes one fragment](RowPlan::changes_one_fragment), in a
     /// transaction that began at `now`.
     pub fn site_of_changed_row(&self, parameters: &[Datum], now: i64, interrupt: &Interrupt) -> Option<SiteId> {
@@ -103,6 +157,15 @@ impl RowPlan {
         let fragment = &stored.table.fragments[stored.fragments_of(&key).next()?];
         let [site] = fragment.replicas.as_slice() else { return None };
         (fragment.joining.is_empty() && stored.table.target_fragments().is_empty()).then_some(*site)
+    }
+}
+
+/// Returns true for an operator that reads tables again and again, which no pushdown can reduce to one request.
+fn repeats_lookups(operator: &Relation) -> bool {
+    match operator {
+        Relation::Join(join) => join.lateral && !algebra::scans(&join.right).is_empty(),
+        Relation::Recursion(recursion) => !algebra::scans(&recursion.step).is_empty(),
+        _ => false,
     }
 }
 

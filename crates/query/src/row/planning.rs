@@ -115,7 +115,8 @@ impl RowPlan {
         if has_one_program {
             return self.programs.only.get_or_init(|| self.only_program(cx, parameters)).clone();
         }
-        let is_remote = !is_hosted && self.reads_remote_site(&*cx.cluster);
+        // A shipped call needs only the fragments on its host, even if its tables have others.
+        let is_remote = !is_hosted && !cx.interrupt.is_shipped() && self.reads_remote_site(&*cx.cluster);
         let proofs = if self.needs_proofs { planner::proofs(&self.algebra.root, parameters) } else { 0 };
         let request = Request { target, switches, is_remote, proofs };
         self.cached_program(cx, parameters, request).unwrap_or_else(|| self.add_program(cx, parameters, request))

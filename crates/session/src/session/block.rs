@@ -41,7 +41,7 @@ pub(super) struct TransactionBlock {
     pub(super) expects_sync: bool,
     /// True if the client has not been told the result columns of the current statement.
     pub(super) accepts_any_columns: bool,
-    /// The number of the transaction's changes that were candidates for shipping.
+    /// The number of the transaction's changes that were shipped without a commit.
     pub(super) shipped_changes: AtomicU64,
     /// The time at which the current statement or query string arrived. A transaction that it begins starts then.
     pub(super) received_at: Option<i64>,

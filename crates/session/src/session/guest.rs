@@ -8,7 +8,7 @@ use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::statement::routines::RoutineCache;
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{CompleteError, Error, Result, Value};
+use atoll_model::{CompleteError, Error, Result, Row, SqlType, Value};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutput, CallSettings, CallStatement, SequenceDraws};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
@@ -16,8 +16,10 @@ use atoll_ports::{pacing, task};
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
 use atoll_query::row::{BindOptions, RowPlan};
+use atoll_query::rows;
 use atoll_sql::bind::procedural;
 use atoll_sql::syntax::{self, tree::Statement};
+use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -151,7 +153,7 @@ async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatemen
             if plan.algebra.procedure.is_some() {
                 routines::call(cx, plan, &parameters, None).await.map(Some)
             } else {
-                cx.execute(plan, parameters).await.map(Some)
+                collect(cx.execute(plan, parameters).await?).await
             }
         }
         Runnable::Block(statement) => {
@@ -164,14 +166,36 @@ async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatemen
     }
 }
 
+/// Reads a streamed result to its end. Returns `None` if it is too large for an answer.
+async fn collect(execution: Execution) -> Result<Option<Execution>> {
+    let Execution::Batches { columns, mut stream, tag, .. } = execution else { return Ok(Some(execution)) };
+    let mut all_rows = Vec::new();
+    let mut bytes = 0;
+    while let Some(batch) = stream.try_next().await? {
+        // A batch may hold a column as text, which a cast to the column's type could change.
+        let types = batch.columns().iter().map(|array| SqlType::of_arrow(array.data_type()));
+        let Some(types) = types.collect::<Option<Vec<_>>>() else { return Ok(None) };
+        let Ok(batch_rows) = rows::from_batch(&batch, &types) else { return Ok(None) };
+        bytes += result_bytes(&batch_rows);
+        if bytes > MAX_CALL_BYTES {
+            return Ok(None);
+        }
+        all_rows.extend(batch_rows);
+    }
+    Ok(Some(Execution::Rows { columns, rows: all_rows, tag }))
+}
+
+/// Counts a byte for each row, so that rows without columns also reach the limit.
+fn result_bytes(rows: &[Row]) -> usize {
+    rows.len() + rows.iter().flatten().map(Value::size).sum::<usize>()
+}
+
 /// Returns `None` if the session's node must run the statement again.
 fn answer(state: &SessionState, result: Result<Execution>) -> Option<CallAnswer> {
     let result = match result {
         _ if has_local_state(state) => return None,
         Ok(Execution::Done { rows, .. }) => Ok(CallOutput::Done(rows)),
-        Ok(Execution::Rows { rows, .. }) if rows.iter().flatten().map(Value::size).sum::<usize>() <= MAX_CALL_BYTES => {
-            Ok(CallOutput::Rows(rows))
-        }
+        Ok(Execution::Rows { rows, .. }) if result_bytes(&rows) <= MAX_CALL_BYTES => Ok(CallOutput::Rows(rows)),
         // A position would refer to the statement, and not to the client's query string.
         Err(error) if error.is_caused_by_statement() => Err(CompleteError::from(error.without_position())),
         _ => return None,

@@ -15,7 +15,6 @@ mod forwarding;
 mod guest;
 mod parse;
 mod prepare;
-mod relay;
 mod replay;
 mod replication;
 mod run;

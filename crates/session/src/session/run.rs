@@ -132,8 +132,8 @@ impl Runner<'_> {
                 | Statement::Publication(..)
         );
         let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
-        let mut may_ship = self.cursors.is_empty();
-        let may_use_cursors = !may_ship || plan.is_none_or(|plan| plan.may_call_routines());
+        let mut may_ship = true;
+        let may_use_cursors = !self.cursors.is_empty() || plan.is_none_or(|plan| plan.may_call_routines());
         let mark = may_use_cursors.then(|| self.cursors.lock().mark());
         let may_wait = plan.is_some_and(|plan| plan.writes_or_locks() || plan.has_effects);
         let state = self.block.state.clone();
@@ -212,7 +212,12 @@ impl Runner<'_> {
         }
         if may_ship
             && self.block.is_clustered
-            && let Some(destination) = shipping::choose(self.block, &**txn, portal, is_first)
+            && let Some(destination) = shipping::destination(self.block, txn, portal, is_first)
+            && !matches!(portal.bound.syntax.statement, Statement::Explain { .. })
+            && portal
+                .bound
+                .dml_plan()
+                .is_none_or(|plan| matches!(caching::lookup(self.block, &**txn, portal, plan), Ok(None)))
         {
             return Box::pin(shipping::run(self.block, &**txn, portal, plan, destination)).await;
         }

@@ -1,22 +1,22 @@
-//! Sends a statement to the node that has its tables (see [`atoll_ports::calls`]), if that saves round trips. It does
-//! for routines and triggers, and for a change that is its whole transaction, which that node can also commit. The
-//! [`relay`] chooses among the other statements.
+//! Sends a statement to the host of the replica group that has its tables (see [`atoll_ports::calls`]), if that saves
+//! round trips. It does for routines and triggers, for a change that the host can also commit, and for the queries and
+//! changes that [the relay](is_relayed) chooses.
 //!
 //! Invariant: a statement is shipped only if the call carries all state of the session that could affect it unnoticed.
 
 use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
-use super::{caching, relay};
 use crate::commands::large_load;
-use crate::settings::Forwarding;
+use crate::settings::{Forwarding, Relay};
 use crate::shared::MAX_STATEMENT_BYTES;
 use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
-use atoll_model::{Catalog, CompleteError, RelationId, Result, SiteId, Value};
+use atoll_model::{Catalog, CompleteError, Result, SiteId, Value};
 use atoll_ports::calls::{CallAnswer, CallCommit, CallNotice, CallOutcome, CallOutput, CallStatement};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
 use atoll_ports::site::Isolation;
+use atoll_query::read::DistributionMode;
 use atoll_query::row::{self, AuthorizedPlan, RowPlan};
 use atoll_sql::syntax::tree::Statement;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ const MAX_SEQUENCES: usize = 1024;
 
 const SEVERITIES: [&str; 5] = ["DEBUG", "LOG", "INFO", "NOTICE", "WARNING"];
 
-/// The maximum length of a statement without routines. Binding a longer one twice costs more than its round trips.
-const MAX_PLAIN_TEXT_BYTES: usize = 8 << 10;
+/// The maximum length of a change without routines. Binding a longer one twice costs more than its round trips.
+const MAX_CHANGE_TEXT_BYTES: usize = 8 << 10;
 
 /// The number of a transaction's changes that are shipped without a commit. Each needs a savepoint on the host, which
 /// keeps its rows in memory.
@@ -43,7 +43,7 @@ const MAX_TIME_TO_COMMIT: Duration = Duration::from_millis(250);
 
 /// Where and how a statement is shipped.
 pub(super) struct Destination {
-    group: SiteId,
+    pub(super) group: SiteId,
     forecast: Arc<Forecast>,
     commit: Option<CallCommit>,
     is_relayed: bool,
@@ -51,70 +51,143 @@ pub(super) struct Destination {
 
 /// Returns true if a session has state that cannot move between nodes.
 pub(super) fn has_local_state(state: &SessionState) -> bool {
+    has_state_that_queries_see(state) || has_cursors(state)
+}
+
+fn has_state_that_queries_see(state: &SessionState) -> bool {
     state.temporary.get().is_some()
         || state.random.is_seeded()
-        || !state.cursors.lock().is_empty()
-        || !state.nesting.trackers.is_empty()
         || state.sequences.lock().by_sequence.len() > MAX_SEQUENCES
 }
 
-/// Returns the destination of a statement that should run on another node now.
-pub(super) fn choose(
+fn has_cursors(state: &SessionState) -> bool {
+    state.cursors.is_used_and(|cursors| !cursors.is_empty()) || !state.nesting.trackers.is_empty()
+}
+
+/// Returns the destination of a statement that should run on another node now. For EXPLAIN, it is that of the explained
+/// statement. Nothing is counted until the statement [runs](run).
+pub(super) fn destination(
+    block: &TransactionBlock,
+    txn: &Arc<dyn Transaction>,
+    portal: Portal<'_>,
+    is_first: bool,
+) -> Option<Destination> {
+    let plan = portal.bound.plan.as_deref();
+    let statement = match &portal.bound.syntax.statement {
+        Statement::Explain { statement, .. } => &**statement,
+        statement => statement,
+    };
+    let destination = match statement {
+        Statement::Dml(_) if !plan?.locks_ahead() => without_routines(block, txn, portal, plan?, is_first)?,
+        Statement::Dml(_) | Statement::Call(_) | Statement::Do { .. } => {
+            with_routines(block, &**txn, portal, is_first)?
+        }
+        _ => return None,
+    };
+    let cluster = &*block.shared().cluster;
+    let is_possible = cluster.sites().supports_query_pushdown(destination.group) && txn.can_ship_call();
+    // Only the session's node spreads a table before a large load.
+    (is_possible && plan.is_none_or(|plan| large_load::table_to_spread(plan, &**txn, cluster).is_none()))
+        .then_some(destination)
+}
+
+/// Decides for CALL, DO and a statement with functions or triggers, whose routines would need a request for each step.
+fn with_routines(
     block: &TransactionBlock,
     txn: &dyn Transaction,
     portal: Portal<'_>,
     is_first: bool,
 ) -> Option<Destination> {
-    let shared = block.shared();
-    let bound = portal.bound;
-    let needs_routine_forecast = match &bound.syntax.statement {
-        Statement::Dml(_) => bound.plan.as_ref()?.locks_ahead(),
-        Statement::Call(_) | Statement::Do { .. } => true,
-        _ => return None,
-    };
-    let plain = bound.plan.as_ref().filter(|_| !needs_routine_forecast);
-    let is_relayed = plain.is_some_and(|plan| relay::is_wanted(block, plan));
-    let is_candidate = is_relayed || plain.is_none_or(|plan| plan.changes_remote_table(&*shared.cluster));
-    if !is_candidate || !can_ship(block, txn, portal) {
+    if has_cursors(&block.state) || !can_carry(block, txn, portal) {
         return None;
     }
-    let may_commit = is_first && plain.is_none_or(|plan| plan.writes());
-    let commit = if may_commit { commit_terms(block, txn, bound) } else { None };
-    let forecast = match plain {
-        Some(plan) if commit.is_some() => forecast_plain(block, txn, portal, plan)?,
-        // Such an insert takes its values at the group's host, which is usually the coordinator that has the sequences.
-        Some(plan) if is_relayed || plan.is_short_insert_with_sequence() => {
-            forecast_plain(block, txn, portal, plan).filter(|own| admit_writes(block, &own.relations))?
-        }
-        Some(_) => return None,
-        None => forecast_routines(block, txn, bound)?,
-    };
-    let group = forecast.group.or_else(|| {
-        let now = block.transaction_start();
-        let plan = plain?;
-        plan.site_of_changed_row(&plan.parameters(portal.values, portal.types, now).ok()?, now, &block.state.interrupt)
-    })?;
-    let has_better_path = || {
-        bound.dml_plan().is_some_and(|plan| {
-            !matches!(caching::lookup(block, txn, portal, plan), Ok(None))
-                || large_load::table_to_spread(plan, txn, &*shared.cluster).is_some()
-        })
-    };
-    let is_possible = shared.cluster.sites().supports_query_pushdown(group) && txn.can_ship_call(group);
-    let commit = commit.filter(|_| !forecast.relations.is_empty());
-    let is_chosen = is_possible && !has_better_path() && forecast.begin_run();
-    is_chosen.then_some(Destination { group, forecast, commit, is_relayed })
+    let forecast = forecast_routines(block, txn, portal.bound)?;
+    let may_commit = is_first && !forecast.relations.is_empty();
+    let commit = if may_commit { commit_terms(block, txn, portal.bound) } else { None };
+    Some(Destination { group: forecast.group?, forecast, commit, is_relayed: false })
 }
 
-/// Returns true if a call can carry all that the statement depends on.
-fn can_ship(block: &TransactionBlock, txn: &dyn Transaction, portal: Portal<'_>) -> bool {
+/// Decides for any other query or change.
+fn without_routines(
+    block: &TransactionBlock,
+    txn: &Arc<dyn Transaction>,
+    portal: Portal<'_>,
+    plan: &RowPlan,
+    is_first: bool,
+) -> Option<Destination> {
+    let is_relayed = is_relayed(block, plan);
+    if !is_relayed && !plan.changes_remote_table(&*block.shared().cluster) {
+        return None;
+    }
+    // A cursor must learn of the changes to its rows.
+    if (plan.writes() && has_cursors(&block.state)) || !can_carry(block, &**txn, portal) {
+        return None;
+    }
+    let commit = if is_first && plan.writes() { commit_terms(block, &**txn, portal.bound) } else { None };
+    if commit.is_none() {
+        // Such an insert takes its values at the group's host, which is usually the coordinator that has the sequences.
+        let is_wanted = is_relayed || plan.is_short_insert_with_sequence();
+        let is_over_limit = plan.writes() && block.shipped_changes.load(Ordering::Relaxed) >= MAX_SHIPPED_CHANGES;
+        if !is_wanted || is_over_limit {
+            return None;
+        }
+    }
+    let forecast = forecast_plain(block, &**txn, portal, plan)?;
+    let has_any_size = commit.is_some() || block.settings().relay() == Relay::On;
+    let group = match forecast.group {
+        Some(group) if has_any_size || plan.is_likely_short() => group,
+        known => predict_group(block, txn, portal, plan, known)?,
+    };
+    Some(Destination { group, forecast, commit, is_relayed: is_relayed && commit.is_none() })
+}
+
+/// The relay: returns true if a statement without routines should be shipped even if its host does not commit it.
+fn is_relayed(block: &TransactionBlock, plan: &RowPlan) -> bool {
+    let settings = block.settings();
+    let cluster = &*block.shared().cluster;
+    let is_chosen = match settings.relay() {
+        // Outside a block, a change that searches no table sends its rows with the commit.
+        Relay::Auto if !(plan.searches_tables() || (block.is_open() && plan.is_likely_short())) => false,
+        // A call costs the host more than an access by key, so it must save requests.
+        Relay::Auto => !plan.needs_at_most_one_request(),
+        Relay::On => true,
+        Relay::Off => false,
+    };
+    is_chosen
+        && !matches!(settings.distribution(), DistributionMode::On | DistributionMode::Shuffle)
+        && (plan.reads_remote_site(cluster) || plan.changes_remote_table(cluster))
+}
+
+/// Returns the only group that a run needs with its parameters, unless the run is too large for a call. `known` is the
+/// group of all its tables, if they have one.
+fn predict_group(
+    block: &TransactionBlock,
+    txn: &Arc<dyn Transaction>,
+    portal: Portal<'_>,
+    plan: &RowPlan,
+    known: Option<SiteId>,
+) -> Option<SiteId> {
+    // Planning is not worth it for a statement that would stay on this node anyway.
+    if known.is_some_and(|group| !txn.is_remote(group)) {
+        return None;
+    }
+    let now = block.transaction_start();
+    let parameters = plan.parameters(portal.values, portal.types, now).ok()?;
+    if plan.changes_one_fragment() {
+        return plan.site_of_changed_row(&parameters, now, &block.state.interrupt);
+    }
+    plan.site_of_small_run(&block.context(txn.clone(), Vec::new()).run_context(), &parameters, known)
+}
+
+/// Returns true if a call can carry all that the statement depends on, apart from cursors.
+fn can_carry(block: &TransactionBlock, txn: &dyn Transaction, portal: Portal<'_>) -> bool {
     let bytes = portal.prepared.sql.len() + portal.values.iter().map(Value::size).sum::<usize>();
     // The host reads the literals of the text again.
     let is_portable = |plan: &Arc<RowPlan>| !plan.needs_own_node() && plan.earlier_literals().is_none();
     block.state.process_id >= 0
         && block.settings().small_plans()
         && block.settings().request_id().is_none()
-        && !has_local_state(&block.state)
+        && !has_state_that_queries_see(&block.state)
         && bytes <= MAX_CALL_BYTES
         && portal.bound.plan.as_ref().is_none_or(is_portable)
         && Arc::ptr_eq(&txn.catalog(), &block.shared().cluster.catalog())
@@ -139,11 +212,6 @@ fn needs_stamp(catalog: &Catalog, bound: &Bound) -> bool {
     logging.archive().is_some() || (logging.id().is_some() && bound.plan.as_ref().is_some_and(is_streamed))
 }
 
-/// Returns true if a statement that its host does not commit may write `relations` there, and counts it if it writes.
-fn admit_writes(block: &TransactionBlock, relations: &[RelationId]) -> bool {
-    relations.is_empty() || block.shipped_changes.fetch_add(1, Ordering::Relaxed) < MAX_SHIPPED_CHANGES
-}
-
 /// Returns the forecast for a query or a change without routines.
 fn forecast_plain(
     block: &TransactionBlock,
@@ -152,12 +220,14 @@ fn forecast_plain(
     plan: &RowPlan,
 ) -> Option<Arc<Forecast>> {
     let forecast = portal.bound.forecast.get_or_init(|| {
-        if portal.prepared.sql.len() > MAX_PLAIN_TEXT_BYTES || plan.calls_session_functions() {
+        if plan.calls_session_functions() {
             None
-        } else if plan.writes_or_locks() {
+        } else if !plan.writes() {
+            Forecast::of_query(&txn.catalog(), block.identity(), plan)
+        } else if portal.prepared.sql.len() <= MAX_CHANGE_TEXT_BYTES {
             Forecast::of_change(&txn.catalog(), block.identity(), plan)
         } else {
-            Forecast::of_query(&txn.catalog(), block.identity(), plan)
+            None
         }
     });
     forecast.clone().filter(|own| own.relations.is_empty() || !txn.options().read_only)
@@ -181,6 +251,13 @@ pub(super) async fn run(
     plan: Option<AuthorizedPlan<'_>>,
     Destination { group, forecast, commit, is_relayed }: Destination,
 ) -> Result<Option<Execution>> {
+    if !forecast.begin_run() {
+        return Ok(None);
+    }
+    let plain = portal.bound.dml_plan().filter(|plan| !plan.locks_ahead());
+    if commit.is_none() && plain.is_some_and(|plan| plan.writes()) {
+        block.shipped_changes.fetch_add(1, Ordering::Relaxed);
+    }
     let state = &block.state;
     let statement = CallStatement {
         sql: portal.prepared.sql.to_string(),
@@ -209,7 +286,12 @@ pub(super) async fn run(
         row::record_relayed(is_answered);
     }
     match outcome {
-        CallOutcome::Answered(answer, _) => accept(state, portal, *answer).map(Some),
+        CallOutcome::Answered(answer, _) => {
+            if let (Some(plan), Ok(output)) = (plain, &answer.result) {
+                plan.record_shipped_run(output.row_count());
+            }
+            accept(state, portal, *answer).map(Some)
+        }
         CallOutcome::Declined(draws) => {
             forecast.record_declined();
             *state.draws.lock() = draws;

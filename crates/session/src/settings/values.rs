@@ -37,15 +37,15 @@ impl Forwarding {
     }
 }
 
-/// Which statements a session forwards to the leader of their tables.
+/// Which queries and changes without routines a session ships to the leader of their tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Relay {
-    /// The statements of transaction blocks that are likely to gain from it.
+    /// Those that would otherwise need several requests.
     #[default]
     Auto,
     /// All that the leader can run.
     On,
-    /// None.
+    /// Only those that the leader also commits, and short inserts that use a sequence.
     Off,
 }
 

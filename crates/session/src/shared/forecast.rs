@@ -32,9 +32,9 @@ const SESSION_COMMANDS: [&str; 7] = ["commit", "rollback", "create", "alter", "d
 
 /// Where a statement can run.
 pub(crate) struct Forecast {
-    /// The replica group, or `None` if the key of the changed row decides it.
+    /// The replica group, or `None` if the statement's parameters choose among several.
     pub(crate) group: Option<SiteId>,
-    /// The tables and sequences that the statement may write.
+    /// The tables and sequences that the statement may write, and the tables whose rows it may lock.
     pub(crate) relations: Vec<RelationId>,
     /// The tables and views that the statement may read.
     pub(crate) reads: Vec<RelationId>,
@@ -57,8 +57,7 @@ impl Forecast {
         let command = plan.algebra.command;
         let role = &*identity.current_user;
         let mut search = Search::new(catalog, identity, true);
-        search.is_placed_by_key =
-            plan.targets.iter().any(|table| table.fragments.len() > 1) && plan.changes_one_fragment();
+        search.may_span_groups = plan.changes_one_fragment() || plan.changes_only_found_rows();
         search.runs_actions = !matches!(command, Command::Insert | Command::Update);
         search.uses_sequences = !matches!(command, Command::Update | Command::Delete);
         search.pending.extend(plan.targets.iter().map(|table| (table.id, role)));
@@ -85,17 +84,18 @@ impl Forecast {
         search.finish(relations)
     }
 
-    /// Returns the forecast for a query without routines or locks. The session has already locked all that it reads.
+    /// Returns the forecast for a query without routines. The session has already locked all that it reads.
     pub(crate) fn of_query(catalog: &Catalog, identity: &Identity, plan: &RowPlan) -> Option<Arc<Forecast>> {
         // `nextval` needs a lock.
         if plan.has_effects {
             return None;
         }
         let mut search = Search::new(catalog, identity, false);
+        search.may_span_groups = !plan.is_point();
         for id in plan.objects() {
             search.add_table(catalog.tables().get(&id)?)?;
         }
-        search.finish(Vec::new())
+        search.finish(plan.locked_tables().into_iter().collect())
     }
 
     /// Counts an execution, and returns true if it should be shipped.
@@ -152,12 +152,12 @@ struct Search<'a> {
     /// True if a change may run the actions of foreign keys.
     runs_actions: bool,
     uses_sequences: bool,
-    /// True if all rows are in the fragments of one key, so that the tables may be in several groups.
-    is_placed_by_key: bool,
+    /// True if the parameters show which fragments a run needs, so that the tables may be in several groups.
+    may_span_groups: bool,
     /// The objects to visit, each with the role that uses it.
     pending: Vec<(RelationId, &'a str)>,
     visited: BTreeSet<RelationId>,
-    group: Option<SiteId>,
+    groups: BTreeSet<SiteId>,
 }
 
 impl<'a> Search<'a> {
@@ -168,10 +168,10 @@ impl<'a> Search<'a> {
             may_write,
             runs_actions: true,
             uses_sequences: true,
-            is_placed_by_key: false,
+            may_span_groups: false,
             pending: vec![],
             visited: BTreeSet::new(),
-            group: None,
+            groups: BTreeSet::new(),
         }
     }
 
@@ -202,7 +202,7 @@ impl<'a> Search<'a> {
         let catalog = self.catalog;
         let is_readable = |id: &RelationId| catalog.tables().contains_key(id) || catalog.views().contains_key(id);
         let reads = self.visited.iter().copied().filter(is_readable).collect();
-        let group = if self.is_placed_by_key { None } else { Some(self.group?) };
+        let group = Some(*self.groups.first()?).filter(|_| self.groups.len() == 1);
         Some(Arc::new(Forecast { group, relations, reads, remaining_local_runs: AtomicU32::new(0) }))
     }
 
@@ -247,8 +247,9 @@ impl<'a> Search<'a> {
     fn add_sites(&mut self, table: &Table) -> Option<()> {
         let sites = self.catalog.sites();
         for site in table.fragments.iter().chain(table.target_fragments()).flat_map(|own| own.all_replicas()) {
-            let is_same = *self.group.get_or_insert(site) == site;
-            if !(is_same || self.is_placed_by_key) || !sites.is_group(site) || !sites.is_stored_embedded(site) {
+            self.groups.insert(site);
+            let is_reachable = self.groups.len() == 1 || self.may_span_groups;
+            if !is_reachable || !sites.is_group(site) || !sites.is_stored_embedded(site) {
                 return None;
             }
         }

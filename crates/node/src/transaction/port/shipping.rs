@@ -8,8 +8,8 @@ use atoll_ports::cluster::StatementShipping;
 
 #[dyn_async]
 impl StatementShipping for Txn {
-    fn can_ship_call(&self, site: SiteId) -> bool {
-        calls::can_lend(self, site)
+    fn can_ship_call(&self) -> bool {
+        calls::can_lend(self)
     }
 
     async fn ship_call(

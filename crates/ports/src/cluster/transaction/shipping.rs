@@ -7,8 +7,8 @@ use atoll_model::{RelationId, Result, SiteId};
 /// Runs statements at a replica group, as part of the transaction.
 #[dyn_async]
 pub trait StatementShipping: Send + Sync {
-    /// Returns true if a branch at a replica group is all that a statement needs to know of the transaction.
-    fn can_ship_call(&self, site: SiteId) -> bool;
+    /// Returns true if its branch at a replica group is all that a statement there needs to know of the transaction.
+    fn can_ship_call(&self) -> bool;
 
     /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations`.
     /// [`Self::can_ship_call`] must have allowed that for this statement. Returns `None` if the transaction
