@@ -10,6 +10,7 @@ mod draw;
 mod history;
 mod reduce;
 mod report;
+mod routes;
 mod run;
 mod schedule;
 mod search;

@@ -3,6 +3,7 @@
 use crate::differences::Difference;
 use crate::draw::features::Feature;
 use crate::history::{Event, History, Outcome};
+use crate::routes::{Route, RouteCounts};
 use crate::run::{Run, Stop};
 use crate::schedule::statement::{Condition, Isolation, Statement};
 use crate::schedule::{Protocol, SESSIONS, Schedule};
@@ -13,6 +14,7 @@ use std::fmt;
 const MAX_INLINE_LENGTH: usize = 48;
 
 const RECHECKS: &str = "schedules with a recheck";
+const FORCED_RUNS: &str = "statements on the route that was forced";
 
 /// Returns the statements of a run with their outcomes. Sessions are numbered from 1, like the nodes that they use.
 pub fn script(schedule: &Schedule, run: &Run) -> String {
@@ -59,7 +61,11 @@ pub struct Statistics {
 
 impl Statistics {
     fn count(&mut self, topic: &'static str, name: &str) {
-        *self.counts.entry(topic).or_default().entry(name.to_owned()).or_default() += 1;
+        self.count_many(topic, name, 1);
+    }
+
+    fn count_many(&mut self, topic: &'static str, name: &str, number: u64) {
+        *self.counts.entry(topic).or_default().entry(name.to_owned()).or_default() += number;
     }
 
     fn total(&self, topic: &str) -> u64 {
@@ -77,6 +83,22 @@ impl Statistics {
         let totals =
             ["statements", "waits", "cut short", "failures"].map(|topic| format!("{} {topic}", self.total(topic)));
         format!("{} schedules, {}", self.schedules, totals.join(", "))
+    }
+
+    /// Returns true if a statement has taken a route in a schedule that forced it.
+    pub fn has_forced(&self, route: Route) -> bool {
+        self.counts.get(FORCED_RUNS).is_some_and(|counts| counts.contains_key(route.name()))
+    }
+
+    /// Counts the routes that the statements of a schedule have taken.
+    pub fn add_routes(&mut self, forced: Option<Route>, taken: &RouteCounts) {
+        self.count("schedules that force a route", forced.map_or("none", Route::name));
+        for (route, count) in taken {
+            self.count_many("statements by route", route.name(), *count);
+            if forced == Some(*route) {
+                self.count_many(FORCED_RUNS, route.name(), *count);
+            }
+        }
     }
 
     pub fn add(&mut self, features: &[Feature], run: &Run) {

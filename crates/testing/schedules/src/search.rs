@@ -4,6 +4,7 @@ use crate::draw::{SEEDS_PER_SCHEMA, draw};
 use crate::history::{Event, Layout, Mismatch};
 use crate::reduce::reduce;
 use crate::report::{Statistics, script};
+use crate::routes::Route;
 use crate::run::{Run, Runner};
 use crate::schedule::{Schedule, Step};
 use crate::testbed::Testbed;
@@ -98,22 +99,30 @@ fn variable<T: FromStr>(name: &str) -> Option<T> {
 /// | `ATOLL_SCHEDULE_SET='a = b; c = d'` | Forces settings in all sessions of the subject |
 ///
 /// # Panics
-/// If a script or a schedule fails, or too few schedules test anything.
+/// If a script or a schedule fails, or the fixed seeds miss a route or have too few schedules that test anything.
 pub fn search(layout: Layout, fixed_seeds: Range<u64>) {
     let options = Options::read(fixed_seeds);
     let mut testbed = Testbed::start(layout);
     let failed_scripts = compare_scripts(&mut testbed, layout, &options.scripts);
+    testbed.take_route_counts();
     let started = Instant::now();
     let mut reported_at = started;
     let mut statistics = Statistics::default();
     let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let has_time = |_: &u64| options.duration.is_none_or(|duration| started.elapsed() < duration);
     for seed in options.seeds.clone().take_while(has_time) {
-        let (mut schedule, features) = draw(seed);
+        let route = Route::of_seed(seed, layout);
+        let (mut schedule, features) = draw(seed, route);
         schedule.sessions.iter_mut().for_each(|session| session.settings.extend_from_slice(&options.forced_settings));
         let comparison = |runner: &mut Runner| runner.compare_with_any_plans(&schedule, WAIT_TIMEOUT);
         let run = testbed.compare(&format!("seed {seed}"), comparison, Run::failure);
         statistics.add(&features, &run);
+        let taken = testbed.take_route_counts();
+        statistics.add_routes(route, &taken);
+        let checked_route = route.filter(|_| options.forced_settings.is_empty());
+        for other in taken.keys().filter(|other| checked_route.is_some_and(|route| route.disables(**other))) {
+            failures.entry(format!("the disabled route {} is taken", other.name())).or_default().push(seed);
+        }
         if options.is_replay {
             println!("{}\n", script(&schedule, &run));
         }
@@ -129,11 +138,13 @@ pub fn search(layout: Layout, fixed_seeds: Range<u64>) {
             continue;
         }
         println!("{layout:?} fails for seed {seed}. {}", describe_reduced(&mut testbed.runner, &schedule, &run));
-        println!("Replay: ATOLL_SCHEDULE_SEED={seed} scripts/test --no-install --test schedules {}\n", test(layout));
+        println!("Replay: {}\n", replay_command(layout, seed, &options));
         if options.reductions_per_kind.is_none() {
             break;
         }
         testbed.runner.check_connections();
+        // The runs of the reduction have other settings.
+        testbed.take_route_counts();
     }
     println!("{layout:?}, from seed {}, in {:.1?}", options.seeds.start, started.elapsed());
     println!("{statistics}repeated after a disruption: {}\n", testbed.repetitions);
@@ -142,6 +153,11 @@ pub fn search(layout: Layout, fixed_seeds: Range<u64>) {
     assert!(failed_scripts.is_empty(), "the scripts have failed:\n{}", failed_scripts.join("\n"));
     let has_fixed_seeds = !options.is_replay && options.duration.is_none();
     assert!(!has_fixed_seeds || statistics.useful_percentage() >= MIN_USEFUL_PERCENTAGE, "too few schedules wait");
+    if has_fixed_seeds && layout != Layout::Postgres && options.forced_settings.is_empty() {
+        let mut missed = Route::of_layout(layout);
+        missed.retain(|route| !statistics.has_forced(*route));
+        assert!(missed.is_empty(), "no statement has taken these routes when they were forced: {missed:?}");
+    }
 }
 
 /// Returns the paths of the scripts that fail.
@@ -157,6 +173,12 @@ fn compare_scripts(testbed: &mut Testbed, layout: Layout, scripts: &[PathBuf]) -
         }
     }
     failures
+}
+
+fn replay_command(layout: Layout, seed: u64, options: &Options) -> String {
+    let settings = options.forced_settings.join(";");
+    let settings = if settings.is_empty() { settings } else { format!("ATOLL_SCHEDULE_SET=\"{settings}\" ") };
+    format!("{settings}ATOLL_SCHEDULE_SEED={seed} scripts/test --no-install --test schedules {}", test(layout))
 }
 
 /// Returns the name of a layout's test.

@@ -4,9 +4,11 @@
 //! simulator searches those cases. Here, a comparison that fails during such a *disruption* is repeated.
 
 use crate::history::{Layout, Mismatch};
+use crate::routes::{self, RouteCounts};
 use crate::run::Runner;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// Words with which a node logs a disruption.
@@ -25,27 +27,37 @@ const RECOVERY_TIME: Duration = Duration::from_secs(5);
 const MAX_REPETITIONS: usize = 3;
 
 enum Subject {
-    Server(Box<dyn Server>),
+    Standalone(Box<Atoll>),
+    Postgres(Box<PostgreSql>),
     Cluster(Box<Cluster>),
 }
 
 impl Subject {
     fn start(layout: Layout) -> Subject {
         match layout {
-            Layout::Standalone => Subject::Server(Box::new(Atoll::start())),
+            Layout::Standalone => Subject::Standalone(Box::new(Atoll::start())),
             Layout::DefaultTables => Subject::Cluster(Box::new(Cluster::start(3))),
             Layout::SpreadTables => Subject::Cluster(Box::new(Cluster::start_spread(3))),
             Layout::Postgres => {
                 let settings = ["enable_bitmapscan=off", "random_page_cost=40", "autovacuum=off"];
-                Subject::Server(Box::new(PostgreSql::start_with(&settings)))
+                Subject::Postgres(Box::new(PostgreSql::start_with(&settings)))
             }
         }
     }
 
     fn nodes(&self) -> Vec<&dyn Server> {
         match self {
-            Subject::Server(server) => vec![server.as_ref()],
+            Subject::Standalone(server) => vec![server.as_ref() as &dyn Server],
+            Subject::Postgres(server) => vec![server.as_ref() as &dyn Server],
             Subject::Cluster(cluster) => (1..=cluster.size()).map(|id| cluster.node(id) as &dyn Server).collect(),
+        }
+    }
+
+    fn http_addresses(&self) -> Vec<SocketAddr> {
+        match self {
+            Subject::Standalone(server) => vec![server.http_address()],
+            Subject::Postgres(_) => Vec::new(),
+            Subject::Cluster(cluster) => (1..=cluster.size()).map(|id| cluster.node(id).http_address()).collect(),
         }
     }
 
@@ -66,6 +78,8 @@ pub struct Testbed {
     /// The number of disruptions in the logs, when they were last read.
     disruptions: usize,
     disrupted_at: Option<Instant>,
+    /// The counters of the subject, when they were last read.
+    route_counts: RouteCounts,
 }
 
 impl Testbed {
@@ -75,7 +89,27 @@ impl Testbed {
         let subject = Subject::start(layout);
         let runner = Runner::new(layout, &reference, &subject.nodes());
         let disruptions = subject.count_disruptions();
-        Testbed { runner, repetitions: 0, layout, subject, _reference: reference, disruptions, disrupted_at: None }
+        Testbed {
+            runner,
+            repetitions: 0,
+            layout,
+            subject,
+            _reference: reference,
+            disruptions,
+            disrupted_at: None,
+            route_counts: RouteCounts::new(),
+        }
+    }
+
+    /// Returns the routes that the subject has taken since the last call.
+    pub fn take_route_counts(&mut self) -> RouteCounts {
+        let mut counts = routes::read_counts(&self.subject.http_addresses());
+        let earlier = std::mem::replace(&mut self.route_counts, counts.clone());
+        for (route, count) in &mut counts {
+            *count = count.saturating_sub(earlier.get(route).copied().unwrap_or(0));
+        }
+        counts.retain(|_, count| *count > 0);
+        counts
     }
 
     /// Runs a comparison, and repeats it while a disruption can explain its failure. `name` identifies it in messages.

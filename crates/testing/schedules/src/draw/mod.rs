@@ -2,9 +2,11 @@
 
 mod choice;
 pub mod features;
+mod route_round;
 mod schema;
 mod statements;
 
+use crate::routes::Route;
 use crate::schedule::statement::{Isolation, Statement};
 use crate::schedule::{Protocol, SESSIONS, Schedule, Session, Step};
 use atoll_e2e::rng::Rng;
@@ -16,18 +18,19 @@ use std::collections::VecDeque;
 /// The number of consecutive seeds that share a schema, because creating it costs more than a schedule.
 pub const SEEDS_PER_SCHEMA: u64 = 8;
 
-/// Settings that change how a statement runs. PostgreSQL accepts those of Atoll, without effect.
-const SETTINGS: [&str; 11] = [
+const DISTRIBUTE: &str = "atoll.distribute = on";
+
+/// Settings that change how a statement runs, apart from those of a forced route. PostgreSQL accepts those of
+/// Atoll, without effect.
+const SETTINGS: [&str; 9] = [
     "enable_seqscan = off",
     "enable_indexscan = off",
     "enable_hashjoin = off",
     "enable_nestloop = off",
     "enable_sort = off",
-    "atoll.executor = rows",
-    "atoll.small_plans = off",
     "atoll.relay = on",
     "atoll.local_reads = on",
-    "atoll.distribute = on",
+    DISTRIBUTE,
     "atoll.read_consistency = follower",
 ];
 
@@ -44,35 +47,45 @@ const LEVELS: [&[Isolation]; 8] = [
     &[Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable],
 ];
 
-/// Returns the schedule of a seed, and the features that it may use.
-pub fn draw(seed: u64) -> (Schedule, Vec<Feature>) {
+/// Returns the schedule of a seed, and the features that it may use. Its sessions force `route`, if there is one.
+pub fn draw(seed: u64, route: Option<Route>) -> (Schedule, Vec<Feature>) {
     let schema_rng = &mut Rng::new(!(seed / SEEDS_PER_SCHEMA));
     let mut features = features::draw(features::OF_SCHEMA, schema_rng);
     let schema = schema::draw(&features, schema_rng);
 
     let rng = &mut Rng::new(seed);
+    let levels = rng.choose(&LEVELS);
     features.extend(features::draw(features::OF_STATEMENTS, rng));
     let theme = if rng.chance(70) { rng.choose(features::THEMES) } else { &[] };
     features.retain(|feature| !theme.contains(feature));
     features.extend(theme);
     let rows = schema::draw_rows(&schema, rng);
-    let sessions = std::array::from_fn(|_| draw_session(&features, rng));
-    let steps = draw_steps(&mut Statements::new(&schema, &features, theme, rng));
+    let sessions = std::array::from_fn(|_| draw_session(&features, route, rng));
+    let mut steps = Vec::new();
+    // A round in `READ COMMITTED` would exempt a schedule from the check for a serial order.
+    if let Some(route) = route.filter(|_| *levels != [Isolation::Serializable]) {
+        steps.extend(route_round::draw(route, &schema, rng));
+    }
+    steps.extend(draw_steps(levels, &mut Statements::new(&schema, &features, theme, rng)));
     (Schedule { schema, rows, sessions, steps }, features)
 }
 
-fn draw_session(features: &[Feature], rng: &mut Rng) -> Session {
-    let settings = SETTINGS.iter().filter(|_| features.contains(&Feature::Settings) && rng.chance(25));
+fn draw_session(features: &[Feature], route: Option<Route>, rng: &mut Rng) -> Session {
+    let drawn = SETTINGS.into_iter().filter(|_| features.contains(&Feature::Settings) && rng.chance(25));
+    // A session that distributes its queries relays no statement.
+    let drawn = drawn.filter(|setting| route != Some(Route::Call) || *setting != DISTRIBUTE);
+    let mut settings: Vec<String> = drawn.map(str::to_owned).collect();
+    settings.extend(route.into_iter().flat_map(Route::settings));
+    let needs_key = route.is_some_and(Route::needs_key);
     Session {
-        settings: settings.map(ToString::to_string).collect(),
-        is_restricted: features.contains(&Feature::Policies) && rng.chance(70),
-        uses_views: features.contains(&Feature::Views) && rng.chance(70),
+        settings,
+        is_restricted: features.contains(&Feature::Policies) && !needs_key && rng.chance(70),
+        uses_views: features.contains(&Feature::Views) && !needs_key && rng.chance(70),
         protocol: rng.choose(&Protocol::ALL),
     }
 }
 
-fn draw_steps(statements: &mut Statements<'_>) -> Vec<Step> {
-    let levels = statements.rng.choose(&LEVELS);
+fn draw_steps(levels: &[Isolation], statements: &mut Statements<'_>) -> Vec<Step> {
     let mut sessions: Vec<usize> = (0..SESSIONS).collect();
     for _ in 0..statements.rng.choose(&[0, 1, 1, 2, 2, 2]) {
         sessions.remove(statements.rng.below(sessions.len()));

@@ -11,6 +11,7 @@ pub use lockstep::Stop;
 
 use crate::differences::Difference;
 use crate::history::{FinalRows, History, INTERNAL_ERROR, Layout, Mismatch, Outcome};
+use crate::routes::Route;
 use crate::schedule::columns::fill;
 use crate::schedule::schema::{DROP_TABLES, PRELUDE, Schema};
 use crate::schedule::statement::{Ddl, Statement};
@@ -69,6 +70,9 @@ impl Runner {
         for server in [&mut reference, &mut subject] {
             server.execute(&[PRELUDE.to_owned()]).expect("the role and the extensions should be created");
         }
+        // Then only a schedule's statements are counted for the other routes.
+        let settings: Vec<String> = Route::Rows.settings().iter().map(|setting| format!("SET {setting}")).collect();
+        subject.execute(&settings).expect("the observer should accept its settings");
         Runner { layout, reference, subject, installed: None, is_broken: false }
     }
 

@@ -15,7 +15,13 @@ pub const VIEW_SCHEMA: &str = "views";
 
 /// What every schema needs.
 pub const PRELUDE: &str = "CREATE ROLE member; CREATE SCHEMA views; GRANT USAGE ON SCHEMA views TO member; \
-                           CREATE EXTENSION btree_gin; CREATE EXTENSION btree_gist; CREATE EXTENSION pg_trgm";
+                           CREATE EXTENSION btree_gin; CREATE EXTENSION btree_gist; CREATE EXTENSION pg_trgm; \
+                           CREATE FUNCTION log_copies(total bigint) RETURNS bigint LANGUAGE plpgsql AS $$ BEGIN \
+                           FOR n IN 1..5 LOOP INSERT INTO log VALUES (concat('copy ', n, ' of ', total)); END LOOP; \
+                           RETURN total + 1; END $$";
+
+/// The function of [`PRELUDE`]. It repeats an `INSERT` often enough for Atoll to postpone it.
+pub const LOGGING_FUNCTION: &str = "log_copies";
 
 /// Removes the tables of any schema.
 pub const DROP_TABLES: &str = "DROP TABLE IF EXISTS a, b, c, log CASCADE";
