@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use atoll_query::row::RouteKind;
 use atoll_sim::Rng;
 
 use crate::cluster::simulation::search::draw::{millis_between, one_of, scaled_between, subset};
@@ -19,6 +20,9 @@ const SETTINGS: [(&str, usize); 9] = [
     ("atoll.executor = rows", 250),
     ("lock_timeout = 20", 250),
 ];
+
+/// The thousandths of the runs in which some sessions disable about half of the routes.
+const DISABLES_ROUTES_SHARE: usize = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Isolation {
@@ -55,7 +59,7 @@ pub(super) struct Habits {
     pub prepared_share: usize,
     /// The share of the transaction blocks that end with ROLLBACK.
     pub rollback_share: usize,
-    settings: Vec<&'static str>,
+    settings: Vec<String>,
     /// The share of the sessions with a short `statement_timeout`, which cancels a statement at any of its waits.
     timeout_share: usize,
     /// The shares of the statements in a block before which the client pauses.
@@ -66,12 +70,18 @@ pub(super) struct Habits {
 impl Habits {
     pub fn draw(rng: &mut Rng) -> Habits {
         let levels = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
+        let drawn = SETTINGS.into_iter().filter(|(_, share)| rng.chance(*share));
+        let mut settings: Vec<String> = drawn.map(|(setting, _)| setting.to_owned()).collect();
+        if rng.chance(DISABLES_ROUTES_SHARE) {
+            let routes: Vec<&str> = RouteKind::optional().map(RouteKind::name).collect();
+            settings.push(format!("atoll.disabled_routes = '{}'", subset(rng, &routes).join(", ")));
+        }
         Habits {
             levels: if rng.chance(500) { vec![one_of(rng, &levels)] } else { subset(rng, &levels) },
             snapshot_sources: subset(rng, &[SnapshotSource::Present, SnapshotSource::Past, SnapshotSource::Shared]),
             prepared_share: one_of(rng, &[0, 0, 100, 500]),
             rollback_share: one_of(rng, &[0, 50, 150]),
-            settings: SETTINGS.into_iter().filter(|(_, share)| rng.chance(*share)).map(|(name, _)| name).collect(),
+            settings,
             timeout_share: one_of(rng, &[0, 0, 150]),
             short_pause_share: one_of(rng, &[0, 400, 900]),
             long_pause_share: one_of(rng, &[0, 30, 100]),
