@@ -3,7 +3,8 @@
 use crate::fixture::*;
 use atoll_model::ReferentialAction::{Cascade, NoAction, SetNull};
 use atoll_model::{CatalogCommand, ErrorKind, Result, Value};
-use atoll_ports::cluster::Cluster;
+use atoll_ports::cluster::{Cluster, WriteMode};
+use atoll_ports::site::RowChange;
 
 fn error_kind<T>(result: Result<T>) -> Option<ErrorKind> {
     result.err().map(|e| e.kind())
@@ -191,5 +192,19 @@ async fn rollback_to_savepoint_undoes_writes_and_ddl() -> Result<()> {
     assert!(!txn.has_writes());
     txn.commit().await?;
     assert!(test_node.node.catalog().table("x").is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_mode_of_writing_obeys_the_rules() -> Result<()> {
+    let test_node = news_fixture().await?;
+    let users = test_node.table("users");
+    for mode in [WriteMode::Plain, WriteMode::IndexValues, WriteMode::Load(0)] {
+        // The sites do not learn of this setting, so they would accept the row.
+        let txn = test_node.node.begin(short_timeout_options());
+        txn.set_read_only(true);
+        let changes = vec![RowChange::Insert(vec![text("c"), text("bj")])];
+        assert_eq!(error_kind(txn.write(&users, changes, mode).await), Some(ErrorKind::ReadOnlyTransaction));
+    }
     Ok(())
 }

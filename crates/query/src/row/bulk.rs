@@ -65,6 +65,10 @@ impl BulkInsert {
     pub async fn new(cx: RunContext, insert: AuthorizedPlan<'_>, positions: Vec<usize>) -> Result<BulkInsert> {
         let invalid = || Error::internal("the statement is not an INSERT into a table");
         let table = insert.targets.first().ok_or_else(invalid)?;
+        if !insert.summary.triggered.is_empty() {
+            return Err(Error::internal(format!("a bulk insert into table \"{}\" would skip triggers", table.name)));
+        }
+        cx.txn.check_writable(table)?;
         cx.txn.lock_table(table, TableLock::Write).await?;
         let plan = BulkInsert::server_plan(&insert.definitions, &insert.identity, table)?;
         let Relation::Project(input, _) = &plan.algebra.root else { return Err(invalid()) };

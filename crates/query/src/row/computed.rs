@@ -30,6 +30,10 @@ pub(super) async fn write(
     mut changes: Vec<RowChange>,
     rules: Option<&dyn RowRules>,
 ) -> Result<()> {
+    // Only a frame fires triggers, and it always passes its rules.
+    if rules.is_none() && !plan.summary.triggered.is_empty() {
+        return Err(Error::internal(format!("a write to table \"{}\" would skip triggers", table.name)));
+    }
     fill_keys(plan, cx, table, changes.iter_mut().filter_map(versions).map(|(_, row)| row))?;
     let mode = rules.map_or(WriteMode::Plain, WriteMode::WithRules);
     if table.indexes.iter().all(|index| index.hidden.is_empty()) {

@@ -13,3 +13,4 @@ mod row_versions;
 mod schedules;
 mod snapshots;
 mod transaction_ids;
+mod write_rules;
