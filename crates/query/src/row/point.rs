@@ -18,7 +18,7 @@ use super::route_kind::{RouteKind, RouteSet};
 use super::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
-use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SiteId, SqlType, Value};
+use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SiteId, SqlType, Value, invariant};
 use atoll_ports::cluster::{Cluster, FragmentRef, SiteUpdate, TableLock, Transaction, WriteMode};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
@@ -414,7 +414,10 @@ impl<'a> Run<'a> {
         let outcome = self.cx.txn.update_row(&stored.fragment(fragment), key, &set).await?;
         match &outcome {
             SiteUpdate::Declined => return Ok(None),
-            SiteUpdate::NotFound | SiteUpdate::Updated(None) => {}
+            SiteUpdate::NotFound => {}
+            SiteUpdate::Updated(None) => {
+                invariant!(stored.table.checks.is_empty(), "a site returns the row that CHECK constraints need");
+            }
             SiteUpdate::Updated(Some(new)) => {
                 let environment = self.environment();
                 let mut backend = Detached;

@@ -393,6 +393,9 @@ fn updates_at_a_site_obey_constraints() {
         }
         if !check.is_empty() {
             assert_eq!(expect_sql_error(client, &update("balance - 71", 1)).0, "23514");
+            // The site has already written the row that fails the check.
+            let overdraw = update("balance - 71", 1);
+            run(client, &format!("DO 'BEGIN {overdraw}; EXCEPTION WHEN check_violation THEN NULL; END'"));
         }
         assert_eq!(rows(client, &format!("SELECT balance FROM {table}")), ["70"]);
     }
