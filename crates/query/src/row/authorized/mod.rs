@@ -1,5 +1,6 @@
 //! The check that a plan passes before each run, whichever route it takes. A rule for all statements belongs in
-//! [`authorize`].
+//! [`authorize`]. A rule for changes of rows belongs in `node/transaction/entrance/rules.rs`, which also sees cascades,
+//! TRUNCATE and restores.
 //!
 //! Invariant: the executors accept only an [`AuthorizedPlan`], and only [`authorize`] creates one.
 
@@ -56,7 +57,8 @@ pub trait CurrentRole: Sync {
     /// Returns the catalogs against which privileges are checked.
     fn authorization(&self) -> AuthorizationContext;
 
-    /// Checks that the names of the session's roles have not passed to other roles in `latest`.
+    /// Checks that the names of the session's roles have not passed to other roles in `latest`. It is skipped if the
+    /// plan has already passed for this role and these catalogs.
     ///
     /// # Errors
     /// `UndefinedObject`.
@@ -75,6 +77,7 @@ pub fn authorize<'a>(plan: &'a Arc<RowPlan>, principal: Principal<'_>) -> Result
                 plan.privilege_check.check(context, role, || check_privileges(plan, context, role))?;
             }
         }
+        // Only a function that accesses a table is inlined.
         Principal::Role(_) if plan.accesses().is_empty() => {}
         Principal::Role(current) => check_current_role(plan, current)?,
         Principal::Server if plan.is_written_by_server => {}
