@@ -65,13 +65,15 @@ impl RowPlan {
     }
 
     /// Returns true for a read by a unique key, and for a lock or a change by primary key that needs no further check.
-    pub fn needs_at_most_one_request(&self) -> bool {
+    /// Such a change locks its row, and the write travels with the next request unless a savepoint prevents that.
+    pub fn needs_at_most_one_request(&self, has_savepoint: bool) -> bool {
         let Some(point) = &self.point else {
             return self.choices != Choices::Several && !self.writes_or_locks();
         };
         let table = &*point.table.table;
         match &point.operation {
             Operation::Select(_) | Operation::Insert(..) => true,
+            _ if has_savepoint => false,
             Operation::Update(update) => !assigns_constrained_column(table, update),
             Operation::Delete => {
                 let has_unique_index = table.indexes.iter().any(|index| index.unique);

@@ -149,7 +149,7 @@ fn is_relayed(block: &TransactionBlock, plan: &RowPlan) -> bool {
         // Outside a block, a change that searches no table sends its rows with the commit.
         Relay::Auto if !(plan.searches_tables() || (block.is_open() && plan.is_likely_short())) => false,
         // A call costs the host more than an access by key, so it must save requests.
-        Relay::Auto => !plan.needs_at_most_one_request(),
+        Relay::Auto => !plan.needs_at_most_one_request(block.current.savepoints() > 0),
         Relay::On => true,
         Relay::Off => false,
     };

@@ -48,6 +48,7 @@ const LOCK_AND_COUNT: &str =
     "BEGIN; SELECT n FROM $t WHERE id = 1 FOR UPDATE; UPDATE $t SET n = n + 1 WHERE id = 1; ROLLBACK";
 const UPDATE_AND_READ: &str = "BEGIN; UPDATE $t SET n = n / 2 WHERE id = 1; SELECT n FROM $t WHERE id = 1; ROLLBACK";
 const COUNT_AND_READ: &str = "BEGIN; UPDATE $t SET n = n + 1 WHERE id = 1; SELECT n FROM $t WHERE id = 1; ROLLBACK";
+const AFTER_SAVEPOINT: &str = "BEGIN; SAVEPOINT s; UPDATE $t SET n = n + 1 WHERE id = 1; ROLLBACK";
 const UPDATE_BY_INDEX: &str = "BEGIN; UPDATE $t SET n = 1 WHERE k BETWEEN 1 AND 10; ROLLBACK";
 const DELETE_BY_INDEX: &str = "BEGIN; DELETE FROM $t WHERE k IN (1, 2, 3); ROLLBACK";
 const ROUTINE: &str = "BEGIN; SELECT bump(5); ROLLBACK";
@@ -57,7 +58,7 @@ const UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (name) DO 
 const RELAYED_UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (parent) DO NOTHING; ROLLBACK";
 
 /// The table, the client's node, the transaction and its highest cost. Node 1 leads the table `together`.
-const BUDGETS: [(&str, u16, &str, Cost); 36] = [
+const BUDGETS: [(&str, u16, &str, Cost); 37] = [
     ("together", 1, POINT_READ, Cost { requests: 0, flushes: 0 }),
     ("together", 1, INDEX_LOOKUP, Cost { requests: 0, flushes: 0 }),
     ("together", 2, POINT_READ, Cost { requests: 1, flushes: 0 }),
@@ -74,9 +75,10 @@ const BUDGETS: [(&str, u16, &str, Cost); 36] = [
     ("together", 2, RECURSIVE, Cost { requests: 1, flushes: 0 }),
     ("together", 2, LOCK_AND_UPDATE, Cost { requests: 1, flushes: 0 }),
     ("together", 2, LOCK_AND_COUNT, Cost { requests: 1, flushes: 0 }),
-    ("together", 2, TAKE_FIRST, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, TAKE_FIRST, Cost { requests: 2, flushes: 0 }),
     ("together", 2, UPDATE_AND_READ, Cost { requests: 1, flushes: 0 }),
     ("together", 2, COUNT_AND_READ, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, AFTER_SAVEPOINT, Cost { requests: 1, flushes: 0 }),
     ("together", 2, UPDATE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
     ("together", 2, DELETE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
     ("together", 2, ROUTINE, Cost { requests: 1, flushes: 0 }),
