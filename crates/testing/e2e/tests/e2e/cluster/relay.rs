@@ -65,6 +65,7 @@ const BLOCKS: [&[&str]; 7] = [
         ">EXECUTE first_rows (3)",
         "DECLARE held CURSOR WITH HOLD FOR SELECT id, balance FROM accounts ORDER BY id",
         "FETCH 1 held",
+        ">SELECT min(balance) FROM accounts",
         "UPDATE accounts SET balance = 4 WHERE id < 4",
         "FETCH ALL held",
         "CLOSE held",
@@ -87,8 +88,10 @@ const BLOCKS: [&[&str]; 7] = [
     // The leader declines the insert after it has written the row.
     &["INSERT INTO deferred VALUES (1, 99)", ">SELECT count(*) FROM deferred", "!SET CONSTRAINTS ALL IMMEDIATE"],
     &[
-        "INSERT INTO versioned VALUES (1)",
-        "INSERT INTO versioned VALUES (2)",
+        ">INSERT INTO versioned VALUES (1)",
+        ">INSERT INTO versioned VALUES (2)",
+        "SET LOCAL atoll.relay = off",
+        "INSERT INTO versioned VALUES (3)",
         "SELECT count(DISTINCT xmin::text) FROM versioned",
     ],
 ];
@@ -172,10 +175,11 @@ fn check_modes(node: &Node) -> TestResult {
     let client = &mut connect(node);
     let query = "SELECT sum(balance) FROM accounts WHERE owner = 1";
     let change = "UPDATE accounts SET name = name || 'x' WHERE id = 1";
-    repeat_until_relayed(&[change], || is_relayed(node, client, &format!("BEGIN; {change}; ROLLBACK")))?;
+    for sql in [query, &format!("BEGIN; {query}; ROLLBACK"), &format!("BEGIN; {change}; ROLLBACK")] {
+        repeat_until_relayed(&[sql], || is_relayed(node, client, sql))?;
+    }
     for sql in [
-        query,
-        &format!("BEGIN; {query}; ROLLBACK"),
+        "SELECT id FROM accounts WHERE name = 'a1'",
         "BEGIN; SELECT * FROM entries WHERE id = 1; DELETE FROM entries WHERE id = 1; ROLLBACK",
         &format!("BEGIN; SET LOCAL atoll.relay = off; {query}; {change}; ROLLBACK"),
     ] {

@@ -24,7 +24,7 @@ const SETUP: &str = "
       AS 'BEGIN RETURN (SELECT sum(total) FROM orders WHERE owner = who); END'";
 
 /// Statements that are shipped, each after what precedes it in its transaction.
-const SHIPPED: [(&str, &str); 17] = [
+const SHIPPED: [(&str, &str); 19] = [
     ("", "SELECT u.*, o.* FROM users u LEFT JOIN orders o ON owner = u.id ORDER BY u.id, o.id"),
     ("", "SELECT id, (SELECT avg(total) FROM orders WHERE owner = u.id) FROM users u ORDER BY 1"),
     ("", "SELECT u.id, o.id FROM users u, LATERAL (SELECT * FROM orders WHERE owner = u.id ORDER BY id LIMIT 2) o"),
@@ -41,11 +41,23 @@ const SHIPPED: [(&str, &str); 17] = [
     ("SET LOCAL TimeZone = 'Asia/Tokyo'", "SELECT seen::text, seen::date, seen < now() FROM users WHERE id < 3"),
     ("SET LOCAL ROLE tenant; SET LOCAL app.owner = 2", "SELECT sum(id) FROM orders"),
     ("SET LOCAL ROLE tenant; SET LOCAL app.owner = 3", "SELECT sum(id) FROM orders"),
-    ("ALTER TABLE orders ADD n int DEFAULT 2; DELETE FROM orders WHERE id = 1", "SELECT sum(n) FROM orders"),
+    ("DECLARE c CURSOR FOR TABLE users; FETCH 1 c", "SELECT count(*) FROM users u JOIN orders ON owner = u.id"),
+    // The host collects a result of several chunks, and one of the batch executor.
+    (
+        "",
+        "SELECT total / 7, seen - 'epoch', mood FROM orders o, users u, generate_series(1, 7) g ORDER BY o.id, u.id, g",
+    ),
+    (
+        "SET LOCAL atoll.relay = on",
+        "SELECT owner, sum(total), avg(total), max(seen), max(seen) - 'epoch', max(code), sum(g)
+         FROM orders JOIN users u ON u.id = owner, generate_series(1, 500) g GROUP BY 1 ORDER BY 1",
+    ),
 ];
 
 /// Statements that fail, or that the session's node must run.
-const OTHERS: [(&str, &str); 9] = [
+const OTHERS: [(&str, &str); 11] = [
+    ("ALTER TABLE orders ADD n int DEFAULT 2; DELETE FROM orders WHERE id = 1", "SELECT sum(n) FROM orders"),
+    ("", "SELECT id FROM users WHERE ctid BETWEEN '(0,0)' AND '(1,0)'"),
     ("", "SELECT 1 / (id - 3) FROM users"),
     ("", "SELECT repeat(name, 300000) FROM users ORDER BY id"),
     ("", "SELECT (id, name), 'users'::regclass FROM users ORDER BY id"),
@@ -117,12 +129,10 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     let other = cluster.node(leader % 3 + 1);
     let local = &mut connect(cluster.node(leader));
     let remote = &mut connect(other);
-    // The relay would take over the statements that are repeated.
-    run(remote, "SET atoll.relay = off");
     for case in SHIPPED {
         let before = shipped_count(other)?;
         let expected = outcome(local, case);
-        // The second run sends only the identity of the plan.
+        // The second run finds its plan in the cache of the host.
         for _ in 0..2 {
             assert_eq!(outcome(remote, case), expected, "{case:?}");
         }
@@ -131,12 +141,10 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     for case in OTHERS {
         assert!(outcome(remote, case) == outcome(local, case), "{case:?}");
     }
-    // Only the session's node checks that a range of blocks covers its table.
+    // A session that has called `setseed` ships nothing.
+    let remote = &mut connect(other);
+    // A lock by key needs only one request anyway.
     let before = shipped_count(other)?;
-    let blocks = ("", "SELECT id FROM users WHERE ctid BETWEEN '(0,0)' AND '(1,0)'");
-    assert_eq!(outcome(remote, blocks), outcome(local, blocks));
-    assert_eq!(shipped_count(other)?, before);
-    // A lock by key needs no plan at the leader.
     let by_key = ("", "SELECT seen, mood, name FROM users WHERE id = 2 FOR UPDATE");
     assert_eq!(outcome(remote, by_key), outcome(local, by_key));
     assert_eq!(shipped_count(other)?, before);
@@ -144,9 +152,9 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     check_locks(local, remote);
     check_timeout(remote);
     check_growing_queries(&mut connect(other));
-    check_batched_lookups(remote);
-    // A session that has called `setseed` ships no calls.
-    check_calls(local, &mut connect(other), other)?;
+    check_batched_lookups(&mut connect(other));
+    check_calls(local, remote, other)?;
+    check_sharded_tables(&cluster)?;
     Ok(())
 }
 
@@ -227,6 +235,31 @@ fn check_batched_lookups(client: &mut Client) {
         run(client, &format!("DO 'DECLARE n int; BEGIN SELECT b.k INTO n {from}; END'"));
         assert_eq!(expect_sql_error(client, &format!("SELECT b.k {from}")).0, "22012", "{rest}");
     }
+}
+
+/// A statement for one tenant is shipped, also after its transaction has written in other groups.
+fn check_sharded_tables(cluster: &Cluster) -> TestResult {
+    let node = cluster.node(1);
+    let client = &mut connect(node);
+    let table = "CREATE TABLE notes (tenant int, id int, n int, PRIMARY KEY (tenant, id))";
+    run(client, &format!("{table} PARTITION BY HASH (tenant) WITH (fragments = 12)"));
+    run(client, "INSERT INTO notes SELECT t, g, 0 FROM generate_series(1, 12) t, generate_series(1, 3) g");
+    // Nothing is shipped for the tenants whose group this node leads.
+    cluster.eventually("queries and changes of several tenants are shipped", |_| {
+        let mut shipped_tenants = 0;
+        run(client, "BEGIN; UPDATE notes SET n = 1");
+        for tenant in 1..=12 {
+            let before = node.relayed_statements()?;
+            run(client, &format!("UPDATE notes SET n = n + id WHERE tenant = {tenant} AND id > 1"));
+            assert_eq!(rows(client, &format!("SELECT sum(n) FROM notes WHERE tenant = {tenant}")), ["8"]);
+            shipped_tenants += u32::from(node.relayed_statements()? == before + 2);
+        }
+        assert_eq!(rows(client, "SELECT sum(n) FROM notes"), ["96"]);
+        run(client, "ROLLBACK");
+        Ok(shipped_tenants > 0)
+    })?;
+    assert_eq!(rows(client, "SELECT sum(n) FROM notes"), ["0"]);
+    Ok(())
 }
 
 /// Returns all that a statement has done, and by how much it has raised the node's count of shipped statements.

@@ -356,7 +356,7 @@ fn concurrency_on_embedded_sites() {
     blocked_change_rechecks_only_its_rows(&deployment);
 }
 
-/// The node that leads the tables finds the rows, and the session's node must recheck them.
+/// The node that leads the tables runs the changes, in the branch of the session's transaction.
 #[test]
 fn shipped_change_rechecks_only_its_rows() {
     let cluster = Cluster::start(3);
