@@ -29,6 +29,7 @@ pub mod probes;
 pub mod quote;
 mod rounding;
 mod size;
+pub mod table_options;
 pub mod term_search;
 pub mod text;
 mod types;

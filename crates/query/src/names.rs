@@ -5,6 +5,7 @@
 //! - A schema on which the role lacks USAGE is skipped in the path, and is an error as a qualifier.
 
 use crate::access::Identity;
+use atoll_model::quote::split_identifiers;
 use atoll_model::{Catalog, DatabaseId, Error, Privileges, RelationName, Result, SYSTEM_SCHEMA, SchemaId, Securable};
 use atoll_sql::syntax::tree::Name;
 use std::sync::Arc;
@@ -26,32 +27,6 @@ pub fn qualified<'a>(catalog: &'a Catalog, name: &'a RelationName) -> (&'a str, 
         Some(own) if !catalog.is_misnamed_part(name) => (ATOLL, own),
         _ => (catalog.schemas().name_of(name.schema()), name.as_str()),
     }
-}
-
-/// Splits a comma-separated list of identifiers. Returns `None` if it is malformed.
-pub fn split_identifiers(list: &str) -> Option<Vec<String>> {
-    let mut names = vec![];
-    let mut rest = list.trim();
-    while !rest.is_empty() {
-        if !names.is_empty() {
-            rest = rest.strip_prefix(',')?.trim_start();
-        }
-        let mut parts = vec![];
-        while let Some(quoted) = rest.strip_prefix('"') {
-            let (part, after) = quoted.split_once('"')?;
-            parts.push(part);
-            rest = after;
-        }
-        if parts.is_empty() {
-            let name = rest.split(|c: char| c == ',' || c.is_whitespace()).next().filter(|name| !name.is_empty())?;
-            names.push(name.to_ascii_lowercase());
-            rest = &rest[name.len()..];
-        } else {
-            names.push(parts.join("\""));
-        }
-        rest = rest.trim_start();
-    }
-    Some(names)
 }
 
 /// A search path, resolved against one catalog.
@@ -203,28 +178,5 @@ impl SearchPath {
     pub fn is_visible(&self, catalog: &Catalog, name: &RelationName) -> bool {
         name.system_name().is_none()
             && self.relation(catalog, None, name).is_ok_and(|found| found.as_ref() == Some(name))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::split_identifiers;
-
-    #[test]
-    fn lists_are_folded_and_unquoted() {
-        assert_eq!(split_identifiers(r#" App ,"A,""b", "" "#), Some(["app", "A,\"b", ""].map(String::from).into()));
-        for list in ["a b", "a,", ",a", "\"a", "\"a\"b"] {
-            assert_eq!(split_identifiers(list), None, "{list}");
-        }
-    }
-
-    #[test]
-    fn every_short_list_survives_quoting() {
-        for seed in 0..5_usize.pow(6) {
-            let list: String = (0..6).map(|digit| ['"', ',', ' ', 'A', 'é'][seed / 5_usize.pow(digit) % 5]).collect();
-            let Some(names) = split_identifiers(&list) else { continue };
-            let quoted: Vec<_> = names.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\""))).collect();
-            assert_eq!(split_identifiers(&quoted.join(",")), Some(names), "{list}");
-        }
     }
 }

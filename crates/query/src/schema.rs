@@ -484,7 +484,7 @@ impl Schema for CatalogSchema<'_> {
                 TableOid::Fixed(stored.fragments[position].oid())
             }
             Some(Source::Table(stored) | Source::Fragment(stored, _))
-                if system::definitions::has_declared_fragments(self.catalog(), &stored) =>
+                if self.catalog().placement().has_declared_fragments(&stored) =>
             {
                 TableOid::PartitionKey(PartitionKeys::new(&stored, table).inputs().collect())
             }

@@ -5,9 +5,7 @@ use super::show_create::endpoint_ddl;
 use super::table::{Declaration, b, o, optional_float, optional_text, t, table};
 use crate::rows::number;
 use crate::system::definitions as def;
-use atoll_model::{
-    ClusterSetting, ClusterSettings, Endpoint, ErrorKind, Fragmentation, KeySource, OnReplicaDown, Returns, Value,
-};
+use atoll_model::{ClusterSetting, ClusterSettings, Endpoint, ErrorKind, Fragmentation, KeySource, Returns, Value};
 use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -55,7 +53,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                             t(def::replication(s.catalog, x).name()),
                             Value::Int8(rows),
                             Value::Int8(bytes),
-                            t(if x.on_replica_down == OnReplicaDown::CatchUp { "catch_up" } else { "refuse" }),
+                            t(x.on_replica_down.name()),
                         ]
                     })
                     .collect()

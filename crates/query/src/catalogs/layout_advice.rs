@@ -6,7 +6,6 @@
 use super::table::{Context, Declaration, async_table, t};
 use crate::rows::number;
 use crate::system::counters::total;
-use crate::system::definitions::has_declared_fragments;
 use atoll_model::{Catalog, ColumnId, ForeignKey, Fragmentation, IndexId, Row, Table};
 use atoll_ports::counters::{Counts, Event, Subject};
 use atoll_sql::syntax::{build, quote_identifier};
@@ -114,7 +113,7 @@ fn co_location<'a>(
         && parent.fragmentation == Fragmentation::Hash(key.parent_columns.clone())
         && placement.is_default_table(parent);
     let is_table_free = matches!(&table.fragmentation, Fragmentation::Hash(own) if *own == table.key && *own != [column])
-        && !has_declared_fragments(catalog, table)
+        && !placement.has_declared_fragments(table)
         && placement.is_default_table(table);
     let indexes = table.declared_indexes().filter(|index| index.columns.first() == Some(&column));
     let lookups: u64 = indexes.map(|index| (usage.index)(Some(index.id)).lookups).sum();

@@ -3,8 +3,10 @@
 use super::table::{Context, Declaration, async_table, b, optional_text, t, table, texts, time};
 use crate::rows::number;
 use atoll_model::leaderless::{Clock, ReplicaRole};
+use atoll_model::table_options::topology_text;
 use atoll_model::{Catalog, FragmentId, Row, Table, Value};
 use atoll_ports::leaderless::{LeaderlessReplicaInfo, LostUpdate};
+use atoll_sql::syntax::quote_identifier;
 use futures::FutureExt as _;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -37,7 +39,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 
 fn options(catalog: &Catalog, table: &Table) -> Option<Row> {
     let options = table.leaderless()?;
-    let topology = super::show_create::topology(catalog, &options.topology);
+    let topology = topology_text(&options.topology, catalog, quote_identifier);
     let write = number(options.write_quorum.into());
     let read = number(options.read_quorum.into());
     Some(vec![

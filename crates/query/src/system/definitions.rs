@@ -1,8 +1,8 @@
 //! The fixed OIDs of PostgreSQL's catalogs, the numbers of roles and columns, and the fragmentation of tables as SQL.
 
 use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, ColumnId, Fragment, FragmentBounds, Fragmentation, NamedObject, RangeBound, RelationId,
-    Replication, SqlType, Table, Value, predefined_role_oid, quote,
+    BOOTSTRAP_ROLE, Catalog, ColumnId, Fragment, FragmentBounds, Fragmentation, RangeBound, RelationId, Replication,
+    SqlType, Table, Value, predefined_role_oid, quote,
 };
 use atoll_sql::syntax::quote_identifier;
 
@@ -160,13 +160,4 @@ pub fn bounds(catalog: &Catalog, table: &Table, fragment: &Fragment, hide_values
 /// Returns true if no external database stores rows of the table. Only embedded sites build inverted indexes.
 pub fn is_embedded(catalog: &Catalog, table: &Table) -> bool {
     table.fragments.iter().flat_map(|fragment| &fragment.replicas).all(|site| catalog.sites().is_stored_embedded(*site))
-}
-
-/// Returns true if a table's fragments were declared explicitly.
-pub fn has_declared_fragments(catalog: &Catalog, table: &Table) -> bool {
-    matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
-        || table
-            .fragments
-            .iter()
-            .any(|f| matches!(catalog.names().get(&table.name.sibling(&f.name)), Some(NamedObject::Fragment(_))))
 }

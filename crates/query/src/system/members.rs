@@ -4,7 +4,6 @@
 //!
 //! Invariant: the OID of an index or constraint consists of its relation's ID and its number in the table.
 
-use super::definitions::has_declared_fragments;
 use atoll_model::{
     Catalog, Check, Column, ColumnId, Deferral, ForeignKey, Fragment, GLOBAL_PARAMETER, IndexDefinition, KeySource,
     ObjectId, RelationId, RelationName, Table, TableProperties, Tag, Trigger, choose_name,
@@ -163,7 +162,7 @@ impl<'a> TableEntry<'a> {
     pub fn is_partitioned(self) -> bool {
         match self.partition {
             Some(partition) => partition.bounds.partition_key().is_some(),
-            None => has_declared_fragments(self.catalog, self.table) && !self.is_materialized(),
+            None => self.catalog.placement().has_declared_fragments(self.table) && !self.is_materialized(),
         }
     }
 

@@ -3,7 +3,7 @@
 use super::print::{clause, commas, when};
 use super::reader::type_ref;
 use super::{Reader, texts};
-use crate::names::split_identifiers;
+use atoll_model::quote::split_identifiers;
 use atoll_model::{
     Catalog, ObjectId, ParallelSafety, ParameterMode, RelationId, RelationName, Routine, RoutineBody, RoutineKind,
     RoutineParameter, RoutineVolatility, SchemaId, quote,

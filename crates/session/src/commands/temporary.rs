@@ -7,13 +7,14 @@
 use super::steps;
 use crate::ddl;
 use crate::statement::{SessionState, StatementContext};
+use atoll_model::quote::split_identifiers;
 use atoll_model::{
     BOOTSTRAP_ROLE, CatalogCommand, Error, ErrorKind, Footprint, NamespaceCommand, ObjectId, Privileges, RelationId,
     RelationName, Result, SchemaId, Securable,
 };
 use atoll_ports::session::Notice;
 use atoll_ports::site::BranchOptions;
-use atoll_query::names::{PG_TEMP, SearchPath, split_identifiers};
+use atoll_query::names::{PG_TEMP, SearchPath};
 use atoll_query::row::{self, BindOptions, Principal};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CreateTable, CreateView, ObjectKind, OnCommit, Persistence, QualifiedName, Statement};

@@ -4,10 +4,10 @@
 
 use super::builtin::{BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS};
 use super::units::{normalize, switch};
+use atoll_model::quote::split_identifiers;
 use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::site::Isolation;
-use atoll_query::names::split_identifiers;
 use atoll_query::row::{RouteKind, RouteSet};
 use atoll_sql::catalog::setting_named;
 use atoll_sql::syntax::quote_identifier;

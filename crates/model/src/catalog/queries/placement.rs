@@ -17,8 +17,8 @@ use super::tags;
 use crate::catalog::objects::tables::layout::can_mark_stale;
 use crate::{
     CatalogCommand, ColumnId, DatabaseId, DefaultLayout, DefaultReplication, Error, ErrorKind, ForeignKey, Fragment,
-    FragmentId, Fragmentation, GroupOptions, NewFragmentation, NewTable, NodeId, RelationId, RelationName, Replication,
-    Result, SYSTEM_SCHEMA, Site, SiteEngine, SiteId, Table, Tag, choose_name,
+    FragmentId, Fragmentation, GroupOptions, NamedObject, NewFragmentation, NewTable, NodeId, RelationId, RelationName,
+    Replication, Result, SYSTEM_SCHEMA, Site, SiteEngine, SiteId, Table, Tag, choose_name,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,15 @@ impl<'a> Placement<'a> {
     pub fn is_default_table(self, table: &Table) -> bool {
         let root = self.catalog.tables.get(&table.id).map_or(table.id, |table| self.catalog.tables.root_of(table).id);
         self.catalog.allocations.get(&root).is_some_and(|allocation| allocation.on_default_groups)
+    }
+
+    /// Returns true if a table's fragments were declared explicitly.
+    pub fn has_declared_fragments(self, table: &Table) -> bool {
+        let is_declared = |fragment: &Fragment| {
+            matches!(self.catalog.names.get(&table.name.sibling(&fragment.name)), Some(NamedObject::Fragment(_)))
+        };
+        matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
+            || table.fragments.iter().any(is_declared)
     }
 
     /// Returns true if `new` will be a default table: it has no placement options, or asks for exactly the default.

@@ -16,7 +16,6 @@ mod publications;
 mod relations;
 mod services;
 
-pub(super) use placement::topology;
 pub(super) use relations::{materialized_view_ddl, topic_ddl};
 pub(super) use services::{consumer_ddl, endpoint_ddl};
 

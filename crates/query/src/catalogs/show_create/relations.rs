@@ -2,7 +2,7 @@
 //!
 //! Invariant: whatever can refer to a later relation is left to [`complete`].
 
-use super::placement::{self, clauses, interval_option, option, placement};
+use super::placement::{self, clauses, placement};
 use crate::catalogs::attributes::Attribute;
 use crate::catalogs::class::Class;
 use crate::catalogs::declare::list;
@@ -12,6 +12,7 @@ use crate::catalogs::table::Context;
 use crate::system::members::{ConstraintEntry, ConstraintKind, TableEntry, TriggerEntry};
 use crate::system::print::{self, clause, commas, when};
 use crate::system::reader::type_ref;
+use atoll_model::table_options::TableOptions;
 use atoll_model::{
     EVENT_AT, EVENT_ID, Generated, Index, MaterializedView, RelationId, Sequence, SqlType, Table, Topic,
 };
@@ -255,14 +256,12 @@ pub(in crate::catalogs) fn topic_ddl(cx: &Context<'_>, table: &Table, topic: &To
         }
         _ => constraint(cx, own),
     }));
-    let mut options = list(interval_option("retention", topic.retention));
     let head = format!("CREATE TOPIC {} ({})", quote_identifier(&table.name), items.join(", "));
     let Some(broker) = &topic.broker else {
-        let create = format!("{head}{}", placement(cx.catalog, table, options));
+        let create = format!("{head}{}", placement(cx.catalog, table, vec![]));
         return [vec![create], placement::fragments(cx, table)].concat().join(";\n");
     };
-    options.extend([option("topic", &broker.name), format!("fragments = {}", broker.partitions)]);
-    options.extend(broker.ignores_unknown_fields.then(|| option("unknown_fields", "ignore")));
+    let options = TableOptions::of(cx.catalog, table).print(cx.catalog, quote_identifier);
     let key =
         (!broker.key.is_empty()).then(|| clause("HASH (", broker.key.iter().map(|name| quote_identifier(name)), ")"));
     format!("{head}{} TABLESPACE {}", clauses(key, &options), quote_identifier(&broker.site))
@@ -281,7 +280,7 @@ pub(in crate::catalogs) fn materialized_view_ddl(cx: &Context<'_>, table: &Table
 fn materialized_view_head(cx: &Context<'_>, table: &Table, view: &MaterializedView) -> String {
     let name = cx.reader.relation(&table.name);
     let columns = commas(cx.catalog.objects().columns_of(table.id).into_iter().map(|(_, name)| quote_identifier(name)));
-    let clauses = placement(cx.catalog, table, list(interval_option("refresh", view.refresh)));
+    let clauses = placement(cx.catalog, table, vec![]);
     format!("CREATE MATERIALIZED VIEW {name} ({columns}){clauses} AS {}", view.query)
 }
 

@@ -1,6 +1,6 @@
 //! The options of `pgoutput`.
 
-use crate::names::split_identifiers;
+use atoll_model::quote::split_identifiers;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::replication::PluginOption;
 

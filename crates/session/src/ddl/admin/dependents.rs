@@ -8,7 +8,6 @@ use atoll_model::{
     ObjectId, RelationId, RelationName, SchemaId, Table, Tag, Trigger, TriggerFunction, TypeKind, TypeRef,
 };
 use atoll_query::references;
-use atoll_query::system::definitions::has_declared_fragments;
 use atoll_sql::catalog::extension_of;
 use atoll_sql::syntax::parse_type;
 use atoll_sql::types::UNACCENT;
@@ -227,8 +226,8 @@ fn columns(catalog: &Catalog, tables: &[RelationId], matches: impl Fn(&Table, &C
     let all = tables.flat_map(|table| table.columns.iter().map(move |column| (table, column)));
     all.filter(|(table, column)| matches(table, column))
         .map(|(table, column)| {
-            let is_key =
-                table.partition_key(None).columns().contains(&column.id) && has_declared_fragments(catalog, table);
+            let is_key = table.partition_key(None).columns().contains(&column.id)
+                && catalog.placement().has_declared_fragments(table);
             if is_key || catalog.materialized().contains_key(&table.id) {
                 ObjectId::Relation(table.id)
             } else {

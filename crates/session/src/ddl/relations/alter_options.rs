@@ -2,13 +2,11 @@
 //!
 //! Invariant: an action is accepted without effect only if it cannot change the result of a statement.
 
-use crate::ddl::clauses::{leaderless, options};
+use crate::ddl::clauses::options;
 use crate::ddl::table_parts::{column, index, index_method};
 use crate::ddl::{Binder, BoundDdl};
-use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, GLOBAL_PARAMETER, ObjectId, Result, Table, TableChange, TableProperties,
-};
-use atoll_query::system::definitions::has_declared_fragments;
+use atoll_model::table_options::{Alteration, Scope, TableOption, TableOptions};
+use atoll_model::{Catalog, Error, ErrorKind, GLOBAL_PARAMETER, ObjectId, Result, Table, TableChange, TableProperties};
 use atoll_sql::syntax::tree::{ColumnAction, TableAction, TableToggle};
 
 /// Returns true for an action that has no effect here. Fails if it names something that does not exist.
@@ -42,7 +40,7 @@ pub(super) fn record(
     bound: &mut BoundDdl,
     change: impl FnOnce(&mut TableProperties),
 ) {
-    if !has_declared_fragments(binder.catalog, table) {
+    if !binder.catalog.placement().has_declared_fragments(table) {
         let mut properties = binder.catalog.annotations().properties_of(table.id);
         change(&mut properties);
         bound.alter(table, TableChange::SetProperties(properties));
@@ -76,7 +74,8 @@ pub(super) fn set_options(
         } else if object.parent().is_some() {
             return Err(Error::unsupported("cannot alter a fragment separately from its table"));
         } else {
-            bound.apply(set_option(catalog, table, &name, (!is_reset).then_some(&value))?);
+            let option = parse_option(catalog, table, &name, (!is_reset).then_some(&value))?;
+            option.commands(&table.name).into_iter().for_each(|command| bound.apply(command));
         }
     }
     match object {
@@ -98,28 +97,27 @@ pub(super) fn set_options(
     Ok(())
 }
 
-/// Sets one of Atoll's options, or resets it if there is no value.
-fn set_option(catalog: &Catalog, table: &Table, name: &str, value: Option<&str>) -> Result<CatalogCommand> {
+/// Parses one of Atoll's options. Without a value, it gets the one that RESET sets.
+fn parse_option(catalog: &Catalog, table: &Table, name: &str, value: Option<&str>) -> Result<TableOptions> {
     let is_materialized = catalog.materialized().contains_key(&table.id);
-    let seconds = || options::parse_seconds(name, value.unwrap_or("none"));
-    let change = match (name, value) {
-        ("refresh", _) if is_materialized => {
-            return Ok(CatalogCommand::SetRefresh { name: table.name.clone(), refresh: seconds()? });
-        }
-        ("on_replica_down", _) => TableChange::SetOnReplicaDown(options::on_replica_down(value.unwrap_or("refuse"))?),
-        ("auto_split", _) => TableChange::SetAutoSplit(options::parse_boolean(name, value.unwrap_or("false"))?),
-        ("cache_ttl", _) => TableChange::SetCacheTtl(seconds()?),
-        (_, Some(value)) if options::OPTIONS.contains(&name) => {
-            TableChange::SetLeaderless(leaderless::parse_change(name, value, catalog)?)
-        }
-        _ if is_materialized => return Err(options::unrecognized(name)),
-        (_, None) => return Err(Error::unsupported(format!("ALTER TABLE … RESET ({name}) is not supported"))),
-        _ => {
-            return Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported")).hint(
-                "Valid options are on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum \
-                 and topology, and those of the layout: fragments, replicas, sites, replication and colocate_with.",
-            ));
-        }
-    };
-    Ok(CatalogCommand::AlterTable { table: table.name.clone(), change })
+    let relation = if is_materialized { Scope::MaterializedView } else { Scope::Table };
+    let definition = TableOptions::definition(name).filter(|option| option.is_valid_for(relation));
+    if let Some(Alteration::InPlace { reset, .. }) = definition.map(|option| option.alteration)
+        && let Some(text) = value.or(reset)
+    {
+        let mut parsed = TableOptions::default();
+        parsed.set(name, text, catalog)?;
+        return Ok(parsed);
+    }
+    if is_materialized {
+        return Err(options::unrecognized(name));
+    }
+    if value.is_none() {
+        return Err(Error::unsupported(format!("ALTER TABLE … RESET ({name}) is not supported")));
+    }
+    let is_in_place = |option: &TableOption| matches!(option.alteration, Alteration::InPlace { .. });
+    let in_place = options::enumerate(&options::names(|option| is_in_place(option) && option.is_valid_for(relation)));
+    let layout = options::enumerate(&options::names(|option| option.alteration == Alteration::Layout));
+    Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported"))
+        .hint(format!("Valid options are {in_place}, and those of the layout: {layout}.")))
 }

@@ -4,13 +4,13 @@
 //! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
 use super::{alter_constraint, object_names, topic, view};
-use crate::ddl::clauses::options::{self, TableOptions};
-use crate::ddl::clauses::{not_null, only, types, validation};
+use crate::ddl::clauses::{not_null, only, options, types, validation};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{
     column, constraint, fragment, index, index_constraint, like, partition_key, placement, typed,
 };
 use crate::ddl::{Binder, BoundDdl, own_name};
+use atoll_model::table_options::{Scope, TableOptions};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
     ObjectCommand, RelationName, Replication, Result, SiteEngine, SqlType, TableChange, TableProperties,
@@ -64,23 +64,27 @@ fn define(
     if create.if_not_exists && binder.catalog.names().contains_key(&name) {
         return Ok(BoundDdl::skipped_existing(tag, &name));
     }
-    let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
+    let relation = match create.kind {
+        _ if create.partition_of.is_some() => Scope::Partition,
+        ObjectKind::Topic => Scope::Topic,
+        ObjectKind::MaterializedView => Scope::MaterializedView,
+        _ => Scope::Table,
+    };
+    let written = options::pairs(&create.options);
+    let options = options::parse_table_options(binder.catalog, relation, &written, create.tablespace.as_deref())?;
     let adopted = options::adopted_table(&create.site_options)?;
     if let Some(partition) = &create.partition_of {
         let bound =
-            fragment::create_fragment(binder, &name, partition, create.partition_by.as_ref(), options, adopted)?;
+            fragment::create_fragment(binder, &name, partition, create.partition_by.as_ref(), &options, adopted)?;
         let (table, _) = fragment::find(binder.catalog, &binder.relation_name(&partition.table)?)?;
         return constrain_fragment(binder, &name, &table.name, &create.elements, bound);
     }
-    if options.column_order.is_some() {
-        return Err(options::invalid("option \"column_order\" is valid only for a partition"));
-    }
     let broker = topic::broker_topic_definition(binder, create, &options)?;
-    check_intervals(create.kind, &options)?;
+    check_options(relation, &options)?;
     // The columns of an existing MySQL table cannot hold more than the base types do.
     let is_mysql =
         |name: &String| binder.catalog.sites().named(name).is_some_and(|site| site.engine == SiteEngine::Mysql);
-    let is_mysql_table = adopted.is_some() && options.sites.iter().any(is_mysql);
+    let is_mysql_table = adopted.is_some() && options.sites().iter().any(is_mysql);
     let binder = &Binder { exact_types: binder.exact_types && !is_mysql_table, ..*binder };
     let mut table = NewTable::new(&name, columns.unwrap_or_default());
     let mut properties = TableProperties::default();
@@ -112,7 +116,7 @@ fn define(
     }
     let key =
         create.partition_by.as_ref().map(|key| partition_key::resolve_new(binder, &mut table, key)).transpose()?;
-    placement::apply_placement(&mut table, key.as_ref(), options, binder.catalog)?;
+    placement::apply_placement(&mut table, key.as_ref(), &options, binder.catalog)?;
     index::bind_placed_table(binder, &mut table)?;
     table.may_start_unspread &= create.kind != ObjectKind::Topic;
     if let Some(adopted) = adopted {
@@ -242,16 +246,16 @@ fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
     })
 }
 
-/// Rejects an interval option that applies only to another kind of table.
-fn check_intervals(kind: ObjectKind, options: &TableOptions) -> Result<()> {
-    let message = if options.retention.is_some() && kind != ObjectKind::Topic {
-        "option \"retention\" is valid only for topics"
-    } else if options.refresh.is_some() && kind != ObjectKind::MaterializedView {
-        "option \"refresh\" is valid only for materialized views"
-    } else {
-        return Ok(());
+/// Rejects an option that applies only to another kind of relation.
+fn check_options(relation: Scope, options: &TableOptions) -> Result<()> {
+    let Some(option) = options.given().find(|option| !option.is_valid_for(relation)) else { return Ok(()) };
+    let valid = match option.scopes[0] {
+        Scope::Table | Scope::LeaderlessTable => "tables",
+        Scope::Partition => "a partition",
+        Scope::Topic | Scope::KafkaTopic => "topics",
+        Scope::MaterializedView => "materialized views",
     };
-    Err(Error::invalid_value(message))
+    Err(Error::invalid_value(format!("option \"{}\" is valid only for {valid}", option.name)))
 }
 
 fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) -> Result<()> {

@@ -4,11 +4,12 @@
 
 use super::object_names;
 use crate::ddl::admin::dependents;
-use crate::ddl::clauses::options::{self, TableOptions, invalid};
-use crate::ddl::clauses::{leaderless, validation};
+use crate::ddl::clauses::options::{self, invalid};
+use crate::ddl::clauses::validation;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{column, fragment, index, placement};
 use crate::ddl::{Binder, BoundDdl, names, object, undefined_table, user_relation_name};
+use atoll_model::table_options::{Scope, TableOption, TableOptions};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, Conflict, Error, ErrorKind, Fragmentation, IndexId, KeyEncoding, LayoutRequest,
     NewFragment, NewFragmentation, ObjectId, Replication, Result, SYSTEM_SCHEMA, Table, TableChange, choose_name,
@@ -20,20 +21,6 @@ use atoll_sql::syntax::tree::{
     QualifiedName,
 };
 use std::sync::Arc;
-
-/// The options of CREATE TABLE that a layout change accepts, apart from the leaderless ones.
-const OPTIONS: [&str; 10] = [
-    "fragments",
-    "replicas",
-    "sites",
-    "replication",
-    "quorum",
-    "failures",
-    "election",
-    "on_replica_down",
-    "colocate_with",
-    "colocate_on",
-];
 
 /// Resolves a table whose layout the current role may change.
 pub(crate) fn owned_table(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<Arc<Table>> {
@@ -117,29 +104,25 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) ->
     let mut own = vec![];
     let mut on_default_groups = false;
     for (name, value) in options::pairs(&change.options) {
+        let definition = TableOptions::definition(&name).filter(|option| option.is_valid_in_layout_change());
         match name.as_str() {
             "replication" if value.eq_ignore_ascii_case("default") => on_default_groups = true,
             "wait" => wait = options::parse_boolean(&name, &value)?,
             "colocate_with" if value.trim_matches('"').eq_ignore_ascii_case("none") => detaches = true,
-            option if OPTIONS.contains(&option) => common.push((name, value)),
-            option if options::OPTIONS.contains(&option) => own.push((name, value)),
+            _ if definition.is_some_and(TableOption::is_leaderless) => own.push((name, value)),
+            _ if definition.is_some() => common.push((name, value)),
             _ => {
-                options::parse_table_options(&[(name.clone(), value)], None)?;
+                options::parse_table_options(binder.catalog, Scope::Table, &[(name.clone(), value)], None)?;
                 return Err(invalid(format!("option \"{name}\" cannot be combined with a layout change"))
                     .hint("Set it in a separate statement."));
             }
         }
     }
-    let options = options::parse_table_options(&common, None)?;
+    let options = options::parse_table_options(binder.catalog, Scope::Table, &common, None)?;
     let mut request = LayoutRequest {
         replication: replication(binder, table, &options, &own)?,
         on_default_groups,
-        fragments: options.fragments,
-        replicas: options.replicas,
-        sites: options.sites,
-        group: options.group,
-        on_replica_down: options.on_replica_down,
-        ..LayoutRequest::default()
+        ..options.layout_request()
     };
     let is_derived = matches!(table.fragmentation, Fragmentation::Derived { .. });
     request.fragmentation = match (options.colocate_with.zip(options.colocate_on), &change.partitioning) {
@@ -176,12 +159,16 @@ fn replication(
     options: &TableOptions,
     own: &[(String, String)],
 ) -> Result<Option<Replication>> {
-    match (options.replication.as_ref().unwrap_or(&table.replication), own.first()) {
-        (Replication::Leaderless(_), first) if first.is_some() || options.replication.is_some() => {}
-        (_, Some((name, _))) => return Err(invalid(format!("option \"{name}\" requires replication = 'leaderless'"))),
-        (_, None) => return Ok(options.replication.clone()),
+    if !matches!(options.replication.as_ref().unwrap_or(&table.replication), Replication::Leaderless(_)) {
+        options::reject_leaderless(own)?;
+        return Ok(options.replication.clone());
     }
-    let mut settings = leaderless::apply_options(table.leaderless().cloned().unwrap_or_default(), own, binder.catalog)?;
+    if own.is_empty() && options.replication.is_none() {
+        return Ok(None);
+    }
+    let mut changes = TableOptions::default();
+    own.iter().try_for_each(|(name, value)| changes.set(name, value, binder.catalog))?;
+    let mut settings = changes.leaderless(table.leaderless().cloned().unwrap_or_default());
     if settings.conflict != Conflict::Crdt {
         settings.merged.clear();
     }
@@ -233,8 +220,8 @@ fn partitioning(
         if options.iter().any(|(option, _)| option != "sites") {
             return Err(invalid("only the option \"sites\" is valid for a partition"));
         }
-        let sites = options::parse_table_options(&options, tablespace.as_deref())?.sites;
-        Ok(NewFragment::new(name, fragment::bounds(binder, &target, bound)?, sites))
+        let options = options::parse_table_options(binder.catalog, Scope::Partition, &options, tablespace.as_deref())?;
+        Ok(NewFragment::new(name, fragment::bounds(binder, &target, bound)?, options.sites.unwrap_or_default()))
     };
     Ok((scheme, partitions.iter().map(declare).collect::<Result<_>>()?))
 }

@@ -17,7 +17,6 @@ use atoll_model::{
     TableChange, Trigger, TriggerPartition,
 };
 use atoll_query::system::Relations as _;
-use atoll_query::system::definitions::has_declared_fragments;
 use atoll_sql::syntax::tree::{
     Expr, ExprKind, LikeOption, ObjectKind, ObjectName, Partition, QualifiedName, Query, Select,
 };
@@ -55,7 +54,7 @@ pub(super) fn attach(
         own.name = partition_key::find_or_add(table, partition_key::copy(own), &mut added);
     }
     added.into_iter().for_each(|own| bound.alter(table, TableChange::AddColumn(own)));
-    let is_partitioned = child.fragments.is_empty() || has_declared_fragments(catalog, child);
+    let is_partitioned = child.fragments.is_empty() || catalog.placement().has_declared_fragments(child);
     let fragment = NewFragment {
         parent: parent.map(|position| table.fragments[position].name.clone()),
         key: declared_key(&layout, None).filter(|_| is_partitioned),

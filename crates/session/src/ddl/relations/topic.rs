@@ -3,9 +3,9 @@
 //! Invariant: a topic is stored at a broker if, and only if, its only site is a Kafka site.
 
 use crate::ddl::clauses::options;
-use crate::ddl::clauses::options::TableOptions;
 use crate::ddl::table_parts::placement;
 use crate::ddl::{Binder, BoundDdl, own_name};
+use atoll_model::table_options::{Alteration, Scope, TableOptions};
 use atoll_model::{BrokerTopic, CatalogCommand, Error, NewTable, Result, SiteEngine};
 use atoll_sql::syntax::tree::{AlterTable, CreateTable, ObjectKind, PartitionStrategy, Statement, TableAction};
 
@@ -33,20 +33,17 @@ pub(super) fn broker_topic_definition(
 ) -> Result<Option<BrokerTopic>> {
     let invalid = |message: String| Err(Error::invalid_value(message));
     let is_broker = |site| binder.catalog.services().named(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
-    let site = match (create.kind, &options.sites[..]) {
+    let site = match (create.kind, options.sites()) {
         (ObjectKind::Topic, [site]) if is_broker(site) => site.clone(),
         (ObjectKind::Topic, _) => return Ok(None),
-        _ if options.topic.is_none() && options.ignores_unknown_fields.is_none() => return Ok(None),
+        _ if options.topic.is_none() && options.unknown_fields.is_none() => return Ok(None),
         _ => return invalid("options \"topic\" and \"unknown_fields\" are valid only for topics".into()),
     };
-    const VALID_OPTIONS: [&str; 5] = ["fragments", "retention", "sites", "topic", "unknown_fields"];
-    if let Some((other, _)) =
-        options::pairs(&create.options).iter().find(|(name, _)| !VALID_OPTIONS.contains(&name.as_str()))
-    {
-        return invalid(format!(
-            "option \"{other}\" is not valid for a Kafka topic; valid options are {}",
-            VALID_OPTIONS.join(", ")
-        ));
+    let mut valid = options::names(|option| option.is_valid_for(Scope::KafkaTopic));
+    valid.sort_unstable();
+    if let Some((other, _)) = options::pairs(&create.options).iter().find(|(name, _)| !valid.contains(&name.as_str())) {
+        let valid = valid.join(", ");
+        return invalid(format!("option \"{other}\" is not valid for a Kafka topic; valid options are {valid}"));
     }
     let key = match &create.partition_by {
         Some(by) if by.strategy == PartitionStrategy::Hash => placement::partition_columns(by)?,
@@ -61,7 +58,7 @@ pub(super) fn broker_topic_definition(
         ));
     }
     let partitions = options.fragments.unwrap_or(1);
-    let ignores_unknown_fields = options.ignores_unknown_fields == Some(true);
+    let ignores_unknown_fields = options.unknown_fields == Some(true);
     Ok(Some(BrokerTopic { site, name, partitions, key, ignores_unknown_fields }))
 }
 
@@ -76,16 +73,13 @@ fn alter_topic(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
     let name = own_name(binder, &alter.table.name)?;
     let changes = options::pairs(changes);
     let mut bound = BoundDdl::empty("ALTER TOPIC");
-    if let Some((option, _)) = changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields") {
-        return Err(Error::invalid_value(format!("unrecognized parameter \"{option}\""))
-            .hint("ALTER TOPIC … SET accepts retention and unknown_fields. Use ALTER TABLE for other changes."));
+    let valid = options::names(|option| option.alteration == Alteration::Topic);
+    if let Some((other, _)) = changes.iter().find(|(name, _)| !valid.contains(&name.as_str())) {
+        let valid = options::enumerate(&valid);
+        return Err(options::unrecognized(other)
+            .hint(format!("ALTER TOPIC … SET accepts {valid}. Use ALTER TABLE for other changes.")));
     }
-    let options = options::parse_table_options(&changes, None)?;
-    if let Some(retention) = options.retention {
-        bound.apply(CatalogCommand::SetRetention { topic: name.clone(), retention });
-    }
-    if let Some(ignored) = options.ignores_unknown_fields {
-        bound.apply(CatalogCommand::SetUnknownFields { topic: name, ignored });
-    }
+    let options = options::parse_table_options(binder.catalog, Scope::Topic, &changes, None)?;
+    options.commands(&name).into_iter().for_each(|command| bound.apply(command));
     Ok(bound)
 }

@@ -7,13 +7,14 @@ use crate::ddl::clauses::{mutability, options, stored};
 use crate::ddl::names::{column_names, strings};
 use crate::ddl::table_parts::column;
 use crate::ddl::{Binder, BoundDdl, CatalogPreview, object};
+use atoll_model::quote::split_identifiers;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, ObjectId, Privileges, Publication, PublicationChange,
     PublicationCommand, PublicationMember, PublicationOptions, PublishedAction, RelationName, Result, SchemaId,
     Securable, Table,
 };
 use atoll_ports::session::Notice;
-use atoll_query::names::{is_system_schema, split_identifiers};
+use atoll_query::names::is_system_schema;
 use atoll_query::schema::{self, CatalogSchema};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
 use atoll_sql::syntax::tree::{Expr, Name, PublicationAction, PublicationObject, QualifiedName, StorageOption};

@@ -5,9 +5,10 @@
 
 use super::partition_key;
 use super::placement::{are_groups, check_sites_exist, partitioning};
-use crate::ddl::clauses::options::{TableOptions, invalid};
+use crate::ddl::clauses::options::{self, invalid};
 use crate::ddl::clauses::validation;
 use crate::ddl::{Binder, BoundDdl, undefined_table};
+use atoll_model::table_options::{Scope, TableOption, TableOptions};
 use atoll_model::{
     Allocation, Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, Fragmentation, NewFragment,
     RangeBound, RelationName, Replication, Result, Table, TableChange, Value,
@@ -28,7 +29,7 @@ pub(crate) fn create_fragment(
     name: &RelationName,
     partition: &Partition,
     key: Option<&PartitionBy>,
-    options: TableOptions,
+    options: &TableOptions,
     adopted: Option<String>,
 ) -> Result<BoundDdl> {
     let parent = binder.relation_name(&partition.table)?;
@@ -36,19 +37,13 @@ pub(crate) fn create_fragment(
     if name.schema() != parent.schema() {
         return Err(Error::unsupported("a partition must be in the schema of its table"));
     }
-    if options.fragments.is_some()
-        || options.colocate_with.is_some()
-        || options.read_balance.is_some()
-        || options.on_replica_down.is_some()
-        || options.auto_split.is_some()
-        || options.cache_ttl.is_some()
-        || options.replicas.is_some()
-        || !options.group.is_empty()
-    {
-        return Err(invalid("only the options \"sites\" and \"replication\" are valid for a fragment"));
+    let is_for_table = |option: &TableOption| option.scopes.contains(&Scope::Table);
+    if options.given().any(|option| is_for_table(option) && !option.is_valid_for(Scope::Partition)) {
+        let valid = options::names(|option| is_for_table(option) && option.is_valid_for(Scope::Partition));
+        return Err(invalid(format!("only the options \"{}\" are valid for a fragment", valid.join("\" and \""))));
     }
-    check_sites_exist(&options.sites, binder.catalog)?;
-    check_replication(table, &options, binder.catalog)?;
+    check_sites_exist(options.sites(), binder.catalog)?;
+    check_replication(table, options, binder.catalog)?;
     let mut bound = BoundDdl::empty("CREATE TABLE");
     let mut added = vec![];
     let key = key.map(|key| partitioning(&partition_key::resolve(binder, table, key, &mut added)?)).transpose()?;
@@ -60,19 +55,16 @@ pub(crate) fn create_fragment(
     let fragment = NewFragment {
         name: name.to_string(),
         bounds: bounds(binder, &table.level(position), &partition.bound)?,
-        sites: options.sites,
+        sites: options.sites().to_vec(),
         adopted,
         parent: position.map(|_| parent.to_string()),
         key,
     };
     bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
-    if let Some(columns) = options.column_order {
+    if let Some(columns) = options.column_order.clone() {
         bound.alter(table, TableChange::SetColumnOrder { fragment: name.to_string(), columns });
     }
-    if options.retention.or(options.refresh).is_some()
-        || options.topic.is_some()
-        || options.ignores_unknown_fields.is_some()
-    {
+    if options.given().any(|option| !option.is_valid_for(Scope::Partition)) {
         bound.warning("01000", "the options of topics and materialized views have no effect on a fragment".into());
     }
     if is_adopted {
@@ -87,7 +79,7 @@ pub(crate) fn create_fragment(
 
 /// Rejects a fragment's `replication` option unless it matches the mode implied by the table and the fragment's sites.
 fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -> Result<()> {
-    let is_stored_on_groups = match (&options.sites[..], catalog.allocations().get(&table.id)) {
+    let is_stored_on_groups = match (options.sites(), catalog.allocations().get(&table.id)) {
         ([], Some(Allocation { sites, .. })) => {
             !sites.is_empty() && sites.iter().all(|site| catalog.sites().is_group(*site))
         }
@@ -96,7 +88,7 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
     let requests_leaderless =
         options.replication.as_ref().map(|requested| matches!(requested, Replication::Leaderless(_)));
     if requests_leaderless.is_some_and(|requested| requested != table.leaderless().is_some())
-        || !options.leaderless.is_empty()
+        || options.given().any(TableOption::is_leaderless)
     {
         return Err(invalid("leaderless replication can be configured only for a whole table")
             .hint("Omit the option from the fragment."));
@@ -107,7 +99,7 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
                 .hint("Omit the \"replication\" option."))
         }
         (Some(Replication::Quorum), false)
-            if options.sites.is_empty() && catalog.placement().is_default_table(table) =>
+            if options.sites.is_none() && catalog.placement().is_default_table(table) =>
         {
             Ok(())
         }

@@ -4,8 +4,8 @@
 
 use super::constraint::check_columns_exist;
 use super::index;
-use crate::ddl::clauses::leaderless;
-use crate::ddl::clauses::options::{TableOptions, invalid};
+use crate::ddl::clauses::options::invalid;
+use atoll_model::table_options::TableOptions;
 use atoll_model::{
     Catalog, Error, ErrorKind, GroupOptions, NewFragmentation, NewTable, Replication, Result, SYSTEM_SCHEMA,
 };
@@ -16,13 +16,13 @@ use atoll_sql::syntax::tree::{PartitionBy, PartitionStrategy};
 pub(crate) fn apply_placement(
     table: &mut NewTable,
     partition_by: Option<&PartitionBy>,
-    options: TableOptions,
+    options: &TableOptions,
     catalog: &Catalog,
 ) -> Result<()> {
-    check_sites_exist(&options.sites, catalog)?;
+    check_sites_exist(options.sites(), catalog)?;
     table.fragmentation = match (&options.colocate_with, partition_by) {
         (Some(_), Some(_)) => return Err(invalid("cannot specify both colocate_with and PARTITION BY")),
-        (Some(parent), None) => colocation(table, parent, &options, catalog)?,
+        (Some(parent), None) => colocation(table, parent, options, catalog)?,
         (None, Some(partition_by)) => {
             check_columns_exist(table, &partition_columns(partition_by)?, "named in partition key")?;
             partitioning(partition_by)?
@@ -40,43 +40,24 @@ pub(crate) fn apply_placement(
     }
     if matches!(table.fragmentation, NewFragmentation::Default)
         && options.fragments.is_some_and(|n| n > 1)
-        && options.sites.is_empty()
+        && options.sites.is_none()
         && catalog.sites().is_empty()
     {
         return Err(invalid("no sites exist"));
     }
-    check_group_size(&options, catalog)?;
-    let sites = if options.sites.is_empty() { catalog.sites().len() } else { options.sites.len() };
+    check_group_size(options, catalog)?;
+    let sites = options.sites.as_ref().map_or(catalog.sites().len(), Vec::len);
     if let Some(replicas) = options.replicas
         && replicas as usize > sites
     {
         return Err(invalid(format!("number of replicas ({replicas}) exceeds the number of sites ({sites})")));
     }
-    let uses_default_placement = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_empty();
+    let uses_default_placement = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_none();
+    options.apply_to(table);
     table.fragments =
-        options.fragments.or_else(|| catalog.sites().spread_fragment_count().filter(|_| uses_default_placement));
-    table.sites = options.sites;
-    table.replicas = options.replicas.unwrap_or(1);
-    table.has_explicit_replication = options.replicas.is_some() || options.replication.is_some();
-    match options.replication {
-        Some(Replication::Leaderless(_)) => {
-            table.replication =
-                Replication::Leaderless(Box::new(leaderless::parse_options(&options.leaderless, catalog)?));
-        }
-        Some(replication) => table.replication = replication,
-        None => {}
-    }
-    table.group = options.group;
-    if let Some(balance) = options.read_balance {
-        table.read_balance = balance;
-    }
-    if let Some(choice) = options.on_replica_down {
-        table.on_replica_down = choice;
-    }
-    table.auto_split = options.auto_split.unwrap_or_default();
+        table.fragments.or_else(|| catalog.sites().spread_fragment_count().filter(|_| uses_default_placement));
     table.may_start_unspread =
         uses_default_placement && options.fragments.is_none() && !table.has_explicit_replication && !table.auto_split;
-    table.cache_ttl = options.cache_ttl.flatten();
     Ok(())
 }
 
@@ -84,7 +65,7 @@ fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &
     if parent.starts_with(SYSTEM_SCHEMA) {
         return Err(invalid("cannot co-locate with a system table"));
     }
-    if !options.sites.is_empty() || options.fragments.is_some() || options.replicas.is_some() {
+    if options.sites.is_some() || options.fragments.is_some() || options.replicas.is_some() {
         return Err(invalid(
             "cannot specify sites, fragments or replicas for a co-located table, which inherits them from its parent",
         ));
@@ -129,7 +110,7 @@ pub(crate) fn partition_columns(partition_by: &PartitionBy) -> Result<Vec<String
 /// Validates `replicas` for a quorum table, where it is the size of each replica group created for the table.
 fn check_group_size(options: &TableOptions, catalog: &Catalog) -> Result<()> {
     let (Some(Replication::Quorum), Some(replicas)) = (&options.replication, options.replicas) else { return Ok(()) };
-    if are_groups(&options.sites, catalog) {
+    if are_groups(options.sites(), catalog) {
         return Err(
             invalid("cannot specify replicas for an existing replica group").hint("Omit the \"replicas\" option.")
         );

@@ -158,6 +158,16 @@ pub enum OnReplicaDown {
     CatchUp,
 }
 
+impl OnReplicaDown {
+    /// Returns the behavior's name in SQL.
+    pub fn name(self) -> &'static str {
+        match self {
+            OnReplicaDown::Refuse => "refuse",
+            OnReplicaDown::CatchUp => "catch_up",
+        }
+    }
+}
+
 /// The replication protocol of a fragment. Match it exhaustively, so that adding a protocol causes a compile error
 /// wherever it matters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -183,10 +193,11 @@ impl Replication {
 }
 
 /// The policy that selects a replica for a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReadBalance {
     /// Each replica in turn.
+    #[default]
     RoundRobin,
     /// The replica with the fewest reads in progress.
     LeastLoaded,

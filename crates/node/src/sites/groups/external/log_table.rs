@@ -13,7 +13,7 @@
 //! Invariant: the order of the kinds is part of the stored format. Test: `row_kinds_keep_their_stored_numbers`.
 
 use crate::sites::groups::log::entry::CommitMarker;
-use atoll_model::{Column, ColumnId, OnReplicaDown, RelationId, RelationName, Row, SqlType, Table, Value};
+use atoll_model::{Column, ColumnId, RelationId, RelationName, Row, SqlType, Table, Value};
 use atoll_ports::site::{KeyRange, ScanRequest};
 use atoll_protocol::group::Index;
 use std::ops::Bound;
@@ -42,7 +42,6 @@ pub(crate) fn log_table(id: RelationId, group: &str, declares_key: bool) -> Arc<
         next_column: 5,
         key: [1, 2, 3].map(ColumnId).into(),
         primary_key: declares_key.then(|| "log_pkey".to_owned()),
-        on_replica_down: OnReplicaDown::Refuse,
         ..Table::new(
             id,
             RelationName::public(&format!("log of replica group {group}")),

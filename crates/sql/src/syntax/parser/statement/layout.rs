@@ -9,21 +9,8 @@ use crate::syntax::tree::{
     AlterTable, ChangeLayout, ClusterOperation, ObjectKind, PartitionDefinition, Partitioning, Statement,
     StorageOption, TableAction, TableReference,
 };
+use atoll_model::table_options::{Alteration, TableOptions};
 use atoll_model::{Error, Result};
-
-/// The options that make `SET (…)` a layout change.
-const OPTIONS: [&str; 10] = [
-    "fragments",
-    "replicas",
-    "sites",
-    "replication",
-    "quorum",
-    "failures",
-    "election",
-    "conflict",
-    "colocate_with",
-    "colocate_on",
-];
 
 /// Parses a layout change or a list of subcommands after `ALTER TABLE table`.
 pub(super) fn or_actions(
@@ -49,10 +36,11 @@ pub(super) fn or_actions(
 
 fn layout_options(action: &TableAction) -> Option<&[StorageOption]> {
     let TableAction::SetOptions(options) = action else { return None };
-    options
-        .iter()
-        .any(|own| own.namespace.is_none() && OPTIONS.contains(&own.name.as_str()))
-        .then_some(options.as_slice())
+    let changes_layout = |own: &StorageOption| {
+        let definition = TableOptions::definition(own.name.as_str()).filter(|_| own.namespace.is_none());
+        definition.is_some_and(|option| option.alteration == Alteration::Layout)
+    };
+    options.iter().any(changes_layout).then_some(options.as_slice())
 }
 
 fn partitioning(p: &mut Parser) -> Result<Partitioning> {

@@ -10,3 +10,4 @@ mod hostile_dumps;
 mod load;
 mod manual;
 mod migrate;
+mod table_options;
