@@ -8,8 +8,8 @@
 use super::branches::Branches;
 use super::catalog::CatalogView;
 use super::foreign_keys::missing_parent_error;
-use crate::rows::Describe;
 use crate::rows::references;
+use crate::rows::{Describe, identical_rows};
 use crate::sites::route;
 use atoll_model::{
     ColumnId, ColumnMask, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value,
@@ -36,6 +36,13 @@ pub(super) struct PlacedChange {
     pub(super) from: Option<usize>,
     /// The fragment of the new row.
     pub(super) to: Option<usize>,
+}
+
+impl PlacedChange {
+    /// Returns true if a row only follows its parent to another fragment.
+    pub(super) fn is_relocation(&self) -> bool {
+        self.from != self.to && matches!(&self.change, RowChange::Update { old, new } if identical_rows(old, new))
+    }
 }
 
 /// A table, a unique index and a hash of the values.

@@ -5,10 +5,8 @@
 
 use super::entries::{ChangeRef, Entry, EntryEncoder, max_entry_rows};
 use super::order;
-use crate::rows;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{DatabaseId, RelationId, Result, Table};
-use atoll_ports::site::RowChange;
 
 /// Who needs the changes of a write.
 #[derive(Clone, Copy, Default)]
@@ -36,7 +34,7 @@ impl Audience {
         if self.has_archive && can_share(table, placed, &entries) {
             return entries.into_iter().map(|entry| entry.for_stream(database, true)).collect();
         }
-        let visible = placed.iter().filter(|change| !is_relocation(change));
+        let visible = placed.iter().filter(|change| !change.is_relocation());
         let changes = visible.map(|own| (own.to.or(own.from).unwrap_or_default(), ChangeRef::of(&own.change)));
         for run in order::applicable(table, changes.collect()).chunks(max_entry_rows()) {
             // The commit is atomic, so any fragment that it writes to can record the changes of the others.
@@ -76,12 +74,6 @@ fn for_archive(encoder: &EntryEncoder, table: &Table, placed: &[PlacedChange]) -
 fn can_share(table: &Table, placed: &[PlacedChange], archived: &[Entry]) -> bool {
     let keys = if placed.len() == 1 { vec![table.key_positions()] } else { order::unique_keys(table) };
     let updates_key = |own: &PlacedChange| keys.iter().any(|key| ChangeRef::of(&own.change).updates_key(key));
-    let differs = |own: &PlacedChange| updates_key(own) || is_relocation(own);
+    let differs = |own: &PlacedChange| updates_key(own) || own.is_relocation();
     (archived.len() == 1 || placed.len() > max_entry_rows()) && !placed.iter().any(differs)
-}
-
-/// Returns true if a row only follows its parent to another fragment.
-fn is_relocation(placed: &PlacedChange) -> bool {
-    placed.from != placed.to
-        && matches!(&placed.change, RowChange::Update { old, new } if rows::identical_rows(old, new))
 }

@@ -198,15 +198,9 @@ impl<'a> Cascades<'a> {
     }
 
     /// Writes the changes of an action, and queues the actions that follow from them.
-    async fn write(
-        &mut self,
-        child: &Arc<Table>,
-        placed: Vec<PlacedChange>,
-        is_physical: bool,
-        depth: usize,
-    ) -> Result<()> {
+    async fn write(&mut self, child: &Arc<Table>, placed: Vec<PlacedChange>, depth: usize) -> Result<()> {
         if !placed.is_empty() {
-            self.pending.extend(self.writer.write_cascaded(child, placed, is_physical, depth + 1).await?);
+            self.pending.extend(self.writer.write_cascaded(child, placed, depth + 1).await?);
         }
         Ok(())
     }
@@ -243,7 +237,7 @@ impl<'a> Cascades<'a> {
                 moved.push(PlacedChange { change, from: Some(from), to: Some(to) });
             }
         }
-        self.write(child, moved, true, depth).await
+        self.write(child, moved, depth).await
     }
 
     /// Deletes or updates the locked children of parent rows.
@@ -322,7 +316,7 @@ impl<'a> Cascades<'a> {
             placed.push(PlacedChange { change, from: Some(from), to });
         }
         self.writer.row_version.stamp(child, placed.iter_mut().map(|own| &mut own.change));
-        self.write(child, placed, false, depth).await
+        self.write(child, placed, depth).await
     }
 
     /// Returns true if another parent row now has the removed values, for example because two rows swapped their keys.

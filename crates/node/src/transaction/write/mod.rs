@@ -174,18 +174,18 @@ impl Writer<'_> {
         self.deferred.check_postponed().await
     }
 
-    /// Like [`Writer::write_placed`], for recursive calls from a cascade. It `is_physical` if the rows only move.
+    /// Like [`Writer::write_placed`], for recursive calls from a cascade.
     fn write_cascaded<'a>(
         &'a self,
         table: &'a Arc<Table>,
         placed: Vec<PlacedChange>,
-        is_physical: bool,
         depth: usize,
     ) -> BoxFuture<'a, Result<Option<ChangedParents>>> {
         Box::pin(async move {
             if depth > MAX_CASCADE_DEPTH {
                 return Err(Error::new(ErrorKind::ProgramLimit, "foreign key cascade is nested too deeply"));
             }
+            let is_physical = placed.iter().all(PlacedChange::is_relocation);
             let entering = if is_physical { Changes::Physical } else { Changes::Cascade(&placed) };
             let table = &self.entrance.enter(table, entering).await?;
             self.counters.add(Subject::Table(table.id), &count_changes(placed.iter().map(|own| &own.change)));
@@ -314,7 +314,7 @@ impl Writer<'_> {
                 from: None,
                 to: Some(*fragment_index),
             };
-            self.write_cascaded(queue_table, events.iter().map(row).collect(), false, depth + 1).await?;
+            self.write_cascaded(queue_table, events.iter().map(row).collect(), depth + 1).await?;
         }
         Ok(())
     }
