@@ -248,8 +248,8 @@ impl Estimator<'_> {
         let is_comparison =
             call.function.implementation.starts_with(['<', '=', '>']) || time_comparison(call).is_some();
         (!is_comparison && self.bindings.can_compute(condition)).then_some(())?;
-        let left = self.operand(left, Scope::All)?;
-        let right = self.operand(right, Scope::All).filter(|right| right.source != left.source)?;
+        let left = self.restate(left, Scope::All)?;
+        let right = self.restate(right, Scope::All).filter(|right| right.source != left.source)?;
         let own = self.sample(left.source)?;
         let other = self.sample(right.source)?;
         let oid = self.sources[right.source].table.oid;

@@ -295,8 +295,18 @@ impl<'a> Estimator<'a> {
         self.source_of(scan).map_or(Scope::Columns(&scan.columns), |source| Scope::Scan(source, &scan.columns))
     }
 
-    /// Restates an expression in terms of the one table that it reads, with values for its parameters.
+    /// Like [`Self::restate`], but removes the outer casts that keep a value's bytes, so that a column keeps its
+    /// statistics. The result can have another type, and must not become the argument of a function.
     pub(super) fn operand(&self, expr: &Expr, scope: Scope<'_>) -> Option<Operand> {
+        let Operand { source, mut expr } = self.restate(expr, scope)?;
+        while let ExprKind::Convert(Conversion::Relabel, operand) = &mut expr.kind {
+            expr = std::mem::take(&mut **operand);
+        }
+        Some(Operand { source, expr })
+    }
+
+    /// Restates an expression in terms of the one table that it reads, with values for its parameters.
+    pub(super) fn restate(&self, expr: &Expr, scope: Scope<'_>) -> Option<Operand> {
         if expr.any(&mut |part| !self.bindings.can_compute(part)) {
             return None;
         }
@@ -305,9 +315,6 @@ impl<'a> Estimator<'a> {
         // Two scans of a common table copy the same columns, but of different rows.
         if !self.trace(&mut expr, scope, &mut trace) || (trace.has_copy && trace.columns > 1) {
             return None;
-        }
-        while let ExprKind::Convert(Conversion::Relabel, operand) = &mut expr.kind {
-            expr = std::mem::take(&mut **operand);
         }
         Some(Operand { source: trace.source?, expr })
     }
