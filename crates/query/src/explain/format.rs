@@ -23,6 +23,8 @@ pub(crate) struct Explanation {
     /// The plan, which has at least one node.
     pub tree: Tree,
     pub reads: Reads,
+    /// The name of the statement's route.
+    pub route: &'static str,
     pub planning: Duration,
     /// Present with ANALYZE.
     pub execution: Option<Duration>,
@@ -46,6 +48,7 @@ impl Explanation {
         if !options.json {
             let mut lines = Vec::new();
             writer.text(root, None, &mut lines);
+            lines.push(format!("Route: {}", self.route));
             lines.extend(self.reads.lines(catalog, options.analyze));
             lines.extend(counts.into_iter().map(|(name, count)| format!("{name}: {count}")));
             lines.extend(times.into_iter().map(|(name, time)| format!("{name}: {time} ms")));
@@ -57,7 +60,9 @@ impl Explanation {
             [("Fragments", self.reads.fragments_json()), ("Sites", self.reads.sites_json(catalog, options.analyze))];
         let reads = reads.map(|(name, value)| (name, format!("{value:#}").replace('\n', "\n    ")));
         let replicas = self.reads.uses_local_replicas.then(|| ("Replicas", r#""local""#.to_owned()));
-        for (name, value) in reads.into_iter().chain(replicas).chain(counts).chain(times) {
+        for (name, value) in
+            [("Route", quoted(self.route))].into_iter().chain(reads).chain(replicas).chain(counts).chain(times)
+        {
             document.push_str(&format!(",\n    \"{name}\": {value}"));
         }
         document.push_str("\n  }\n]");

@@ -10,43 +10,40 @@ use super::history;
 use super::nested::Frame;
 use super::output::Outcome;
 use super::overrun::{self, Watch};
-use super::plan::{RowPlan, WriteTiming};
+use super::plan::RowPlan;
 use super::program::Program;
 use super::recheck::{self, LatestVersions};
 use super::restarts::Restarts;
+use super::route::Operators;
+use super::route_kind::{RouteKind, RouteSet};
 use super::usage::Usage;
 use atoll_model::{Error, Result, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;
 use atoll_sql::eval;
-use atoll_sql::planner::{Executors, Target};
+use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
 
-/// Runs a statement with its triggers. A query stops after `max_rows`.
+/// Runs a statement with its triggers.
 pub(super) fn run<'a>(
     plan: &'a RowPlan,
+    route: Operators,
     cx: &'a RunContext,
     parameters: &'a [Datum],
-    max_rows: Option<usize>,
 ) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
         let writes = cx.nesting.writes();
-        run_with_triggers(plan, cx, parameters, max_rows).await.map_err(|error| {
+        run_with_triggers(plan, route, cx, parameters).await.map_err(|error| {
             let error = plan.redact(error, &*cx.txn);
             if cx.nesting.writes() == writes { error } else { error.after_effects() }
         })
     })
 }
 
-async fn run_with_triggers(
-    plan: &RowPlan,
-    cx: &RunContext,
-    parameters: &[Datum],
-    max_rows: Option<usize>,
-) -> Result<Outcome> {
+async fn run_with_triggers(plan: &RowPlan, route: Operators, cx: &RunContext, parameters: &[Datum]) -> Result<Outcome> {
     if plan.compares_versions_with_id() && !plan.targets.is_empty() {
         // The locks below would assign an ID that other nodes may have passed.
         cx.txn.require_own_node()?;
@@ -66,7 +63,7 @@ async fn run_with_triggers(
         cx.nesting.settle(cx).await?;
         savepoint = Some(cx.nesting.trackers.savepoint(&*cx.txn));
     }
-    let (outcome, frame) = repeat(plan, cx, parameters, max_rows, savepoint).await?;
+    let (outcome, frame) = repeat(plan, route, cx, parameters, savepoint).await?;
     if let Some(savepoint) = savepoint {
         cx.txn.release(savepoint);
     }
@@ -97,45 +94,34 @@ fn collects_inserts(plan: &RowPlan) -> bool {
 /// Makes attempts until one finds its rows unchanged. Also returns the frame of that attempt.
 async fn repeat(
     plan: &RowPlan,
+    mut route: Operators,
     cx: &RunContext,
     parameters: &[Datum],
-    max_rows: Option<usize>,
     savepoint: Option<u64>,
 ) -> Result<(Outcome, Option<Arc<Frame>>)> {
     let environment = StatementEnvironment::new(plan, cx);
-    // The batch executor would not keep the order of the rows.
-    let may_use_batches = plan.write_timing != WriteTiming::AfterEachRow;
+    let mut declined = RouteSet::default();
     let mut batch_error = None;
-    let mut is_overrun = false;
     let mut restarts = Restarts::default();
     let mut matched_rows = None;
     let mut latest_versions = None;
-    // True if an earlier attempt has found the snapshot stale. Only the row executor on this node can continue on it.
-    let mut keeps_snapshot = false;
     let mark = cx.mark_cursors(plan);
     loop {
         let mut backend = TransactionBackend::new(plan, cx, false);
         let writes = cx.nesting.writes();
         backend.matched_rows = matched_rows.take();
         backend.latest_versions = latest_versions.take();
-        let mut uses_batches = false;
+        let uses_batches = route.program.uses_batches;
         let mut may_have_had_effects = false;
         let attempt = async {
-            let executors = match (may_use_batches && batch_error.is_none() && !keeps_snapshot, is_overrun) {
-                (false, _) => Executors::Rows,
-                (true, true) => Executors::Batches,
-                (true, false) => plan.executors(cx),
-            };
-            let program = plan.program(cx, parameters, Target { executors, max_rows });
-            uses_batches = program.uses_batches;
-            backend.watch = Watch::new(plan, &program, parameters, None);
+            backend.watch = Watch::new(plan, &route.program, parameters, None);
             if uses_batches {
-                backend.set_parts(Box::pin(Parts::prepare(plan, &program, cx, parameters)).await?);
-            } else if executors != Executors::Rows {
+                backend.set_parts(Box::pin(Parts::prepare(plan, &route.program, cx, parameters)).await?);
+            } else if route.executors != Executors::Rows {
                 backend.set_parts(Parts::default());
             }
             may_have_had_effects = plan.has_effects;
-            evaluate(&program, parameters, &mut backend, &environment, max_rows).await
+            evaluate(&route.program, parameters, &mut backend, &environment, route.purpose.max_rows()).await
         };
         let scope = plan.locks_ahead().then(|| cx.nesting.statement_scope(collects_inserts(plan)));
         let mut attempt = attempt.await;
@@ -145,7 +131,8 @@ async fn repeat(
         let result = match attempt {
             Ok(outcome) => backend.finish().await.map(|frame| (outcome, frame)),
             Err(error) if overrun::is_overrun(&error) => {
-                is_overrun = true;
+                declined = declined.with(RouteKind::Rows);
+                route = route.again(plan, cx, parameters, declined);
                 matched_rows = backend.matched_rows.take();
                 continue;
             }
@@ -154,6 +141,8 @@ async fn repeat(
             Err(error) if batch::may_be_own_limit(plan, &error) => {
                 (batch_error, matched_rows) = (Some(error), backend.matched_rows.take());
                 cx.rewind_cursors(mark.as_ref())?;
+                declined = declined.with(RouteKind::Batches);
+                route = route.again(plan, cx, parameters, declined);
                 continue;
             }
             Err(error) => Err(error),
@@ -172,7 +161,8 @@ async fn repeat(
         matched_rows = backend.matched_rows.take();
         cx.rewind_cursors(mark.as_ref())?;
         restarts.count().await?;
-        keeps_snapshot = matched_rows.is_none()
+        let is_overrun = declined.contains(RouteKind::Rows);
+        let mut keeps_snapshot = matched_rows.is_none()
             && backend.latest_versions.as_ref().is_none_or(|known| known.lack_tables_of(&backend.stale_changes))
             && cx.nesting.writes() == writes
             && recheck::may_keep_snapshot(plan, &*cx.txn)
@@ -185,6 +175,9 @@ async fn repeat(
         if !keeps_snapshot {
             cx.txn.begin_statement().await?;
         }
+        // Only the row executor can continue on a stale snapshot.
+        let excluded = if keeps_snapshot { declined.with(RouteKind::Batches) } else { declined };
+        route = route.again(plan, cx, parameters, excluded);
     }
 }
 

@@ -18,29 +18,6 @@ use atoll_sql::types::Settings;
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::Handle;
 
-/// The value of the setting `atoll.local_reads`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LocalReads {
-    /// A query reads this node's replicas if that is estimated to be cheaper.
-    #[default]
-    Auto,
-    /// It reads them whenever it may, unless it can run whole at one leader.
-    On,
-    /// It reads from the leaders.
-    Off,
-}
-
-impl LocalReads {
-    /// Parses a validated value of the setting.
-    pub fn from_setting(value: &str) -> Self {
-        match value {
-            "on" => LocalReads::On,
-            "off" => LocalReads::Off,
-            _ => LocalReads::Auto,
-        }
-    }
-}
-
 /// What a statement runs in.
 #[derive(Clone)]
 pub struct RunContext {
@@ -70,8 +47,8 @@ pub struct RunContext {
     pub switches: Switches,
     /// When the batch executor runs a query on several nodes.
     pub distribution: DistributionMode,
-    /// When a query reads this node's members of the replica groups that other nodes lead.
-    pub local_reads: LocalReads,
+    /// True if a query reads this node's members of replica groups whenever it may, and not only if that is cheaper.
+    pub prefers_followers: bool,
     /// True if results have the default text formats, which mean the same in any session. Expressions, such as casts
     /// to text, still follow the session's settings.
     pub has_portable_results: bool,

@@ -7,6 +7,8 @@ use super::context::RunContext;
 use super::location;
 use super::plan::RowPlan;
 use super::point_plan::{Operation, Update};
+use super::route::Purpose;
+use super::route_kind::RouteSet;
 use crate::datums;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::system::functions;
@@ -119,7 +121,8 @@ impl RowPlan {
     /// Returns the only site that a run needs, unless the run is better off on the session's node. That can stream a
     /// large result, and write a large change in pieces. `known` is the site of all tables, if they have one.
     pub fn site_of_small_run(&self, cx: &RunContext, parameters: &[Datum], known: Option<SiteId>) -> Option<SiteId> {
-        let program = self.hosted_program(cx, parameters, self.executors(cx).into());
+        let executors = self.executors(cx, Purpose::Statement, RouteSet::default());
+        let program = self.hosted_program(cx, parameters, executors.into());
         let is_small = if self.writes() {
             !program.uses_batches && program.estimate.cost.total <= MAX_CHANGE_COST
         } else {

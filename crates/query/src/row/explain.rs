@@ -4,11 +4,12 @@
 use super::authorized::AuthorizedPlan;
 use super::batch::Parts;
 use super::context::RunContext;
-use super::describe::ExplainedCommand;
+use super::describe::Explained;
 use super::plan::RowPlan;
 use super::program::Program;
 use super::query;
 use super::recursions;
+use super::route::{self, Purpose};
 use super::route_kind::RouteKind;
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::{Error, Result};
@@ -25,18 +26,17 @@ use std::time::Instant;
 /// The depth beyond which lines are not indented further, so that the text stays linear in the size of the plan.
 const MAX_INDENT: usize = 64;
 
-/// Explains a statement. The internal format shows it as it runs if it is large. With ANALYZE, a `command` runs in
-/// place of the statement.
+/// Explains a statement. The internal format shows it as it runs if it is large, whatever its route is.
 pub fn explain<'a>(
     plan: AuthorizedPlan<'a>,
     cx: RunContext,
     parameters: &'a [Datum],
     options: &'a ExplainOptions,
-    command: Option<ExplainedCommand<'a>>,
+    explained: Explained<'a>,
 ) -> BoxFuture<'a, Result<Vec<String>>> {
     async move {
         let interrupt = cx.interrupt.clone();
-        let lines = explain_in_format(plan, cx, parameters, options, command).await?;
+        let lines = explain_in_format(plan, cx, parameters, options, explained).await?;
         // The planner discards the errors of its estimates.
         interrupt.check().map(|()| lines)
     }
@@ -48,15 +48,15 @@ async fn explain_in_format(
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
-    command: Option<ExplainedCommand<'_>>,
+    explained: Explained<'_>,
 ) -> Result<Vec<String>> {
     if !options.internal {
-        return super::describe::explain(plan, cx, parameters, options, command).boxed().await;
+        return super::describe::explain(plan, cx, parameters, options, explained).boxed().await;
     }
     if !options.analyze {
         return internal_report(plan.as_arc(), cx, parameters, options).boxed().await?.lines().boxed().await;
     }
-    if command.is_some() {
+    if matches!(explained, Explained::Command(_)) {
         return Err(Error::unsupported(
             "EXPLAIN options ANALYZE and INTERNAL cannot be used together for this statement",
         ));
@@ -99,7 +99,8 @@ async fn internal_report<'a>(
     let mut report = Report::new(options, &plan.catalog, steps, planning);
     if options.analyze {
         let rows = if plan.writes_or_locks() {
-            super::run_to_completion(plan, &cx, parameters).await?.0 as usize
+            let route = route::begin_operators(plan, &cx, parameters, Purpose::Command).await?;
+            super::run_to_completion(plan, route, &cx, parameters).await?.0 as usize
         } else {
             let batches = query::start(plan, program, &cx, parameters, parts);
             batches.try_fold(0, |rows, batch| std::future::ready(Ok(rows + batch.num_rows()))).await?

@@ -6,13 +6,13 @@
 //! Invariant: the choice changes no result, because both places have the same snapshot.
 
 use super::choices::Choices;
-use super::context::{LocalReads, RunContext};
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::program::Program;
 use super::scan;
 use crate::schema::Source;
-use atoll_model::{Result, SiteId};
+use atoll_model::SiteId;
 use atoll_ports::cluster::LocalReplicas;
 use atoll_sql::planner::{Executors, Target, cost};
 use atoll_sql::types::Datum;
@@ -72,8 +72,15 @@ pub(super) struct LocalProgram {
     pub(super) groups: Vec<SiteId>,
 }
 
-/// Returns `None` if a query that neither writes nor locks should read from the other nodes.
-pub(super) fn choose(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], target: Target) -> Option<LocalProgram> {
+/// Returns `None` if a query that neither writes nor locks should read from the other nodes. Unless it
+/// `may_follow`, it counts on this node's rows only if their groups are served here already.
+pub(super) fn choose(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+    target: Target,
+    may_follow: bool,
+) -> Option<LocalProgram> {
     // A lookup by a unique key needs only the node of its row, and perhaps that of its index.
     if plan.choices != Choices::Several || target.executors == Executors::Batches || !reads_remote_groups(plan, cx) {
         return None;
@@ -90,11 +97,14 @@ pub(super) fn choose(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], targ
     if !groups.iter().any(|group| cx.txn.is_remote(*group)) {
         return is_short.then_some(LocalProgram { program, groups: Vec::new() });
     }
-    let preparation = match (cx.local_reads, cx.txn.local_replicas(&groups)) {
-        (LocalReads::Off, _) | (_, LocalReplicas::Unavailable) => return None,
-        (LocalReads::On, _) => return Some(LocalProgram { program, groups }),
-        (_, LocalReplicas::Idle) => cost::ROUND_TRIP,
-        (_, LocalReplicas::Behind) => cost::ROUND_TRIP + cost::CATCH_UP,
+    if !may_follow {
+        return None;
+    }
+    let preparation = match cx.txn.local_replicas(&groups) {
+        LocalReplicas::Unavailable => return None,
+        _ if cx.prefers_followers => return Some(LocalProgram { program, groups }),
+        LocalReplicas::Idle => cost::ROUND_TRIP,
+        LocalReplicas::Behind => cost::ROUND_TRIP + cost::CATCH_UP,
     };
     // The leader of a single group needs no timestamp.
     let timestamp = if groups.len() == 1 { cost::ROUND_TRIP } else { 0.0 };
@@ -105,23 +115,4 @@ pub(super) fn choose(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], targ
             && program.yields_to(&plan.substitute(cx, parameters, target.max_rows))
     };
     (is_cheaper && !has_overrun()).then_some(LocalProgram { program, groups })
-}
-
-/// Returns the program for a query that neither writes nor locks, and prepares the members that it reads.
-pub(super) async fn query_program(
-    plan: &RowPlan,
-    cx: &RunContext,
-    parameters: &[Datum],
-    target: Target,
-) -> Result<Arc<Program>> {
-    let Some(LocalProgram { program, groups }) = choose(plan, cx, parameters, target) else {
-        return Ok(plan.program(cx, parameters, target));
-    };
-    if !groups.is_empty() && !cx.txn.use_local_replicas(&groups).await? {
-        return Ok(plan.program(cx, parameters, target));
-    }
-    if let Some(observer) = cx.observer_of(plan) {
-        observer.record_local_run(program.clone(), !groups.is_empty());
-    }
-    Ok(program)
 }

@@ -9,12 +9,13 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::lock_filter::LockFilter;
 use super::output::{self, Chunk, ChunkSink, Chunks};
+use super::program::Program;
+use super::route::{self, Purpose};
 use super::usage::Usage;
 use super::{RowPlan, RowTracker};
 use atoll_model::{Result, Row, Value};
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval;
-use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -40,10 +41,19 @@ struct State {
 
 impl LockingCursor {
     /// Opens a query that changes no table and returns the IDs of its locked rows. Also returns its result.
-    pub fn open(plan: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> (LockingCursor, BatchStream) {
+    ///
+    /// # Errors
+    /// Those of locking its tables.
+    pub async fn open(
+        plan: AuthorizedPlan<'_>,
+        cx: RunContext,
+        parameters: Vec<Datum>,
+    ) -> Result<(LockingCursor, BatchStream)> {
         let plan = plan.as_arc();
+        let program = route::begin_operators(plan, &cx, &parameters, Purpose::Cursor).await?.program;
         let tracker = cx.nesting.trackers.track_tables(plan);
-        let unread = output::generate(|sink| produce(plan.clone(), cx, parameters, tracker.clone(), sink).boxed());
+        let unread =
+            output::generate(|sink| produce(plan.clone(), program, cx, parameters, tracker.clone(), sink).boxed());
         let ahead = VecDeque::new();
         let last_ids = Row::new();
         let usage = Usage::default();
@@ -51,7 +61,7 @@ impl LockingCursor {
         let state = Arc::new(Mutex::new(state));
         let cursor = LockingCursor(state.clone());
         let fetched = stream::poll_fn(move |context| state.lock().poll_fetch(context));
-        (cursor, output::batches(&plan.columns, fetched.boxed()))
+        Ok((cursor, output::batches(&plan.columns, fetched.boxed())))
     }
 
     /// Returns a tracker of the last row that was fetched, and the index that the row has there.
@@ -118,13 +128,13 @@ impl State {
 
 async fn produce(
     plan: Arc<RowPlan>,
+    program: Arc<Program>,
     cx: RunContext,
     parameters: Vec<Datum>,
     tracker: Arc<RowTracker>,
     sink: ChunkSink,
 ) -> Result<Chunk> {
     let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
-    let program = plan.program(&cx, &parameters, Executors::Rows);
     let environment = StatementEnvironment::new(&plan, &cx);
     let mut backend = TransactionBackend::new(&plan, &cx, true);
     backend.lock_filter = Some(LockFilter { tracker, sink: Some(sink.clone()) });

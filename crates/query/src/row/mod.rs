@@ -69,6 +69,7 @@ mod recursions;
 mod renumbering;
 mod restarts;
 mod rounding;
+mod route;
 mod route_kind;
 mod row_filter;
 mod row_source;
@@ -96,8 +97,8 @@ pub use crate::metrics::{record_relayed, record_shipped};
 pub use authorized::{AuthorizedPlan, CurrentRole, Principal, authorize};
 pub use bulk::BulkInsert;
 pub use constant::{evaluate_constant, evaluate_for_column};
-pub use context::{LocalReads, RunContext};
-pub use describe::ExplainedCommand;
+pub use context::RunContext;
+pub use describe::{ClientRoutes, Explained, ExplainedCommand};
 pub use explain::explain;
 pub use index_build::IndexBuild;
 pub use literals::LiteralSettings;
@@ -110,6 +111,7 @@ pub use output::tag;
 pub use plan::{BindOptions, RowPlan};
 pub use point::{PointContext, run_point};
 pub use query::query_rows;
+pub use route::{Operators, Origin, Purpose, Route, begin};
 pub use route_kind::{RouteKind, RouteSet};
 pub(crate) use row_filter::RowFilter;
 pub use scalar::{ScalarEvaluator, evaluate_scalar, inline_scalar};
@@ -131,35 +133,50 @@ use batch::Parts;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
-use program::Program;
 use query::{Mode, chunks, run_large};
 use std::pin::pin;
 use std::sync::Arc;
 
-/// Runs a statement on the executor that suits it. A large result of a query without locks is returned as a stream.
+/// Chooses a statement's route on this node, and follows it. A large result of a query without locks is returned as a
+/// stream.
 ///
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
 pub fn run(plan: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> BoxFuture<'_, Result<Execution>> {
-    dispatch(plan, cx, parameters).boxed()
+    Box::pin(async move {
+        let mut declined = RouteSet::default();
+        loop {
+            let route = begin(&plan, &mut &cx, &parameters, Purpose::Statement, declined).await?;
+            match route {
+                Route::Point(kind) => match run_point(plan, PointContext::of(&cx), &parameters).await? {
+                    Some(execution) => return Ok(execution),
+                    None => declined = declined.with(kind),
+                },
+                Route::Operators(route) => return follow(plan.as_arc(), route, cx, parameters).await,
+            }
+        }
+    })
 }
 
-async fn dispatch(authorized: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
-    let plan = authorized.as_arc();
-    // EXPLAIN ANALYZE measures the evaluator, which makes the same lookup and lock.
-    let needs_operators = plan.locks_rows && cx.observer_of(plan).is_some();
-    if plan.point.is_some()
-        && !needs_operators
-        && !cx.nesting.needs_evaluator(plan)
-        && let Some(execution) = run_point(authorized, PointContext::of(&cx), &parameters).await?
-    {
-        return Ok(execution);
-    }
+/// Like [`run`], for a statement that has begun with [`Route::Operators`].
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_operators(
+    plan: AuthorizedPlan<'_>,
+    route: Operators,
+    cx: RunContext,
+    parameters: Vec<Datum>,
+) -> BoxFuture<'_, Result<Execution>> {
+    follow(plan.as_arc(), route, cx, parameters).boxed()
+}
+
+async fn follow(plan: &Arc<RowPlan>, route: Operators, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if !plan.writes_or_locks() {
-        return run_query(plan, cx, parameters).await;
+        return run_query(plan, route, cx, parameters).await;
     }
-    let (result, steps) = history::measure(pin!(run_to_completion(plan, &cx, &parameters))).await;
+    let (result, steps) = history::measure(pin!(run_to_completion(plan, route, &cx, &parameters))).await;
     plan.history.record_steps(steps);
     let (count, rows) = result?;
     let tag = tag(plan.algebra.command);
@@ -170,25 +187,23 @@ async fn dispatch(authorized: AuthorizedPlan<'_>, cx: RunContext, parameters: Ve
 }
 
 /// Runs a query that neither writes nor locks.
-async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
+async fn run_query(plan: &Arc<RowPlan>, route: Operators, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let is_inline = plan.is_likely_short();
-    let executors = plan.executors(&cx);
-    let program = location::query_program(plan, &cx, &parameters, executors.into()).await?;
-    if program.uses_batches || executors == Executors::Batches {
+    if route.program.uses_batches || route.executors == Executors::Batches {
         plan.history.record_steps(u64::MAX);
-        return run_in_batches(plan, program, cx, parameters, is_inline).await;
+        return run_in_batches(plan, route, cx, parameters, is_inline).await;
     }
-    let may_be_large = executors == Executors::Cheapest;
+    let may_be_large = route.executors == Executors::Cheapest;
     let mode = if may_be_large { Mode::Large(Parts::default()) } else { Mode::Statement };
     let for_restart = may_be_large.then(|| (cx.clone(), parameters.clone()));
-    let mut chunks = chunks(plan.clone(), program.clone(), cx, parameters, mode);
+    let mut chunks = chunks(plan.clone(), route.program.clone(), cx, parameters, mode);
     let (first, steps) = history::measure(pin!(chunks.try_next())).await;
     plan.history.record_steps(steps);
     if let Some((cx, parameters)) = for_restart {
         let is_overrun = first.as_ref().is_err_and(overrun::is_overrun);
-        crate::metrics::record_small_plan(!is_overrun && program.check_estimate(steps));
+        crate::metrics::record_small_plan(!is_overrun && route.program.check_estimate(steps));
         if is_overrun {
-            let substitute = plan.program(&cx, &parameters, Executors::Batches);
+            let substitute = route.again(plan, &cx, &parameters, RouteSet::of(RouteKind::Rows));
             return run_in_batches(plan, substitute, cx, parameters, is_inline).await;
         }
     }
@@ -207,13 +222,13 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
 /// Runs a query with parts. If it `is_inline`, it has started on a thread that it shares with other connections.
 async fn run_in_batches(
     plan: &Arc<RowPlan>,
-    program: Arc<Program>,
+    route: Operators,
     cx: RunContext,
     parameters: Vec<Datum>,
     is_inline: bool,
 ) -> Result<Execution> {
     let workers = cx.workers.clone().filter(|_| is_inline);
-    let query = run_large(plan.clone(), program, cx, parameters).boxed();
+    let query = run_large(plan.clone(), route, cx, parameters).boxed();
     let stream = match workers {
         None => query.await?,
         Some(workers) => {
@@ -248,16 +263,13 @@ pub fn open_cursor(
         if plan.writes() {
             return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
         }
+        let purpose = if reads_all { Purpose::Command } else { Purpose::Cursor };
+        let route = route::begin_operators(plan, &cx, &parameters, purpose).await?;
         let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
-        let program = if reads_all {
-            plan.program(&cx, &parameters, plan.executors(&cx))
-        } else {
-            plan.cursor_program(&cx, &parameters)
-        };
-        if plan.may_use_batches(&cx) {
-            return run_large(plan.clone(), program, cx, parameters).await;
+        if route.executors != Executors::Rows {
+            return run_large(plan.clone(), route, cx, parameters).await;
         }
-        Ok(output::batches(&plan.columns, chunks(plan.clone(), program, cx, parameters, Mode::Cursor)))
+        Ok(output::batches(&plan.columns, chunks(plan.clone(), route.program, cx, parameters, Mode::Cursor)))
     })
 }
 
@@ -274,15 +286,21 @@ pub fn run_to_batches(
         if !plan.writes_or_locks() {
             return open_cursor(plan, cx, parameters, true).await;
         }
+        let route = route::begin_operators(&plan, &cx, &parameters, Purpose::Command).await?;
         let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
-        let (_, rows) = run_to_completion(&plan, &cx, &parameters).await?;
+        let (_, rows) = run_to_completion(&plan, route, &cx, &parameters).await?;
         Ok(output::batches(&plan.columns, stream::iter([Ok(Chunk { rows, is_last: true })]).boxed()))
     })
 }
 
 /// Runs a statement that writes or locks. Returns the number of affected rows, and the rows for the client.
-async fn run_to_completion(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<(u64, Vec<Row>)> {
-    let outcome = attempts::run(plan, cx, parameters, None).await?;
+async fn run_to_completion(
+    plan: &RowPlan,
+    route: Operators,
+    cx: &RunContext,
+    parameters: &[Datum],
+) -> Result<(u64, Vec<Row>)> {
+    let outcome = attempts::run(plan, route, cx, parameters).await?;
     let rows =
         outcome.rows.into_iter().map(|row| output::row(plan, &*cx.session, &row, cx.result_settings(&plan.settings)));
     Ok((outcome.count, rows.collect::<Result<_>>()?))

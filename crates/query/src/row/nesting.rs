@@ -93,7 +93,7 @@ impl Nesting {
 
     /// Returns true if a statement cannot run as a point plan or a lookup now. Those neither record their changes for
     /// cursors and waiting statements, nor hide the recorded ones from a STABLE function.
-    pub fn needs_evaluator(&self, plan: &RowPlan) -> bool {
+    pub(super) fn needs_evaluator(&self, plan: &RowPlan) -> bool {
         if plan.writes() {
             return self.records_writes();
         }
@@ -103,7 +103,7 @@ impl Nesting {
     }
 
     /// Returns true if a waiting statement may read a table or a cursor tracks its rows, so that writes must be recorded.
-    pub fn records_writes(&self) -> bool {
+    fn records_writes(&self) -> bool {
         let may_read = |summary: &Summary| summary.calls_stable_routines || !summary.scanned.is_empty();
         !self.trackers.is_empty()
             || self.frames.is_used_and(|frames| frames.iter().any(|frame| may_read(frame.summary())))

@@ -4,6 +4,7 @@
 
 use super::plan::RowPlan;
 use super::program::Program;
+use super::route_kind::RouteKind;
 use crate::explain::{Actual, SiteReads};
 use crate::node_address::address;
 use crate::read::PlannedPart;
@@ -36,14 +37,16 @@ pub struct Observer {
 pub(super) struct Record {
     /// `None` if the statement has run as a point plan, or not at all.
     pub(super) program: Option<Arc<Program>>,
+    /// Likewise.
+    pub(super) route: Option<RouteKind>,
     /// The relations that the batch executor computes.
     pub(super) parts: HashMap<usize, PartSummary>,
     /// The time that planning them took.
     pub(super) planning: Duration,
-    /// True if this node's members of replica groups serve the reads in place of their leaders.
-    pub(super) uses_local_replicas: bool,
-    /// The rows that a point plan has changed.
-    pub(super) point_rows: Option<usize>,
+    /// The replica group whose host would run the statement.
+    pub(super) shipped_to: Option<SiteId>,
+    /// The result of a point plan, which records no reads.
+    pub(super) point_reads: Option<SiteReads>,
     /// The operators that the row evaluator has opened on this node.
     pub(super) actuals: HashMap<usize, Actual>,
     /// What these operators have read.
@@ -70,14 +73,9 @@ impl Observer {
         record.planning = planning;
     }
 
-    /// Begins an attempt on this node.
-    pub(super) fn record_restart(&self, program: Arc<Program>) {
-        *self.record.lock() = Record { program: Some(program), ..Record::default() };
-    }
-
-    /// Begins an attempt that reads only this node's rows.
-    pub(super) fn record_local_run(&self, program: Arc<Program>, uses_local_replicas: bool) {
-        *self.record.lock() = Record { program: Some(program), uses_local_replicas, ..Record::default() };
+    /// Begins an attempt with operators.
+    pub(super) fn record_attempt(&self, program: Arc<Program>, route: RouteKind) {
+        *self.record.lock() = Record { program: Some(program), route: Some(route), ..Record::default() };
     }
 
     pub(super) fn record_rows(&self, site: SiteId, fragment: &FragmentRef, rows: &[Row]) {

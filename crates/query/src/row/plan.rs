@@ -477,7 +477,7 @@ impl RowPlan {
     ///
     /// # Errors
     /// `LockTimeout` or `Deadlock`. In `ReadCommitted`, also 40001 before any effect if a table has been redefined.
-    pub async fn lock_tables_of_locking_clauses(&self, txn: &dyn Transaction) -> Result<()> {
+    pub(super) async fn lock_tables_of_locking_clauses(&self, txn: &dyn Transaction) -> Result<()> {
         let can_restart = txn.options().isolation == Isolation::ReadCommitted;
         for table in &self.sources.locked {
             match txn.lock_table(table, TableLock::Write).await {

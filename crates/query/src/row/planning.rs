@@ -7,57 +7,16 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::program::{Generation, Program, Request};
-use super::route_kind::RouteKind;
-use super::scan;
 use super::statistics::PlanStatistics;
-use crate::read::DistributionMode;
 use crate::schema::{Source, is_embedded};
 use atoll_model::{EntryTable, IndexId, Table, effort};
 use atoll_ports::cluster::Cluster;
-use atoll_sql::algebra::{self, Estimate, IndexKind, NeededColumns, Relation};
+use atoll_sql::algebra::{self, Estimate, IndexKind, NeededColumns};
 use atoll_sql::planner::{self, Executors, Inputs, Location, Placement, Placements, Switches, Target};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
 
-/// The number of bytes that the batch executor reads in the time that it saves on one row.
-const BYTES_PER_ROW: u64 = 2048;
-/// The share of its rows that a cursor is assumed to fetch, as in PostgreSQL.
-const CURSOR_SHARE: f64 = 0.1;
-
 impl RowPlan {
-    /// Returns true if the batch executor can take part in a run.
-    pub(super) fn may_use_batches(&self, cx: &RunContext) -> bool {
-        self.may_be_large && !cx.disabled_routes.contains(RouteKind::Batches) && !self.skips_large_values(cx)
-    }
-
-    /// Returns true if the batch executor would spend most of its time on values that the row executor leaves unread.
-    fn skips_large_values(&self, cx: &RunContext) -> bool {
-        let tables = &self.large_values.skipping_tables;
-        if tables.is_empty() || !cx.small_plans || cx.partials.is_some() {
-            return false;
-        }
-        let sizes = tables.iter().filter(|table| is_embedded(&self.catalog, table)).map(|table| scan::size(cx, table));
-        let bytes: u64 = sizes.map(|size| size.bytes.saturating_sub(size.rows * BYTES_PER_ROW)).sum();
-        let rows = || self.sources.stored_tables().map(|stored| scan::size(cx, &stored.table).rows).sum::<u64>();
-        bytes > 0 && bytes >= rows() * BYTES_PER_ROW
-    }
-
-    /// Returns the executors from which the planner chooses for the next run.
-    pub(super) fn executors(&self, cx: &RunContext) -> Executors {
-        if !self.may_use_batches(cx) {
-            return Executors::Rows;
-        }
-        let is_distributed = matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle);
-        // An external database has its own planner and better statistics, and only parts are pushed down to it. It
-        // cannot run a change or a function with effects, so there the rows must come to this node either way.
-        let is_external = || self.sources.sites.iter().any(|site| !self.catalog.sites().is_stored_embedded(*site));
-        let is_pushed_down = || !self.writes() && !self.has_effects && is_external();
-        let needs_batches = !cx.small_plans
-            || cx.partials.is_some()
-            || (self.reads_remote_site(&*cx.cluster) && (is_distributed || is_pushed_down()));
-        if needs_batches { Executors::Batches } else { Executors::Cheapest }
-    }
-
     /// Returns the complete entry table of an index, and the number of the index's keys that a scan needs to use it.
     pub(super) fn global_keys(&self, table: &Arc<Table>, index: &algebra::Index) -> Option<(EntryTable, usize)> {
         let id = (index.kind != IndexKind::Rows).then_some(IndexId(index.id));
@@ -69,31 +28,14 @@ impl RowPlan {
     /// Returns the program for an attempt to run the statement on this node.
     pub(super) fn program(&self, cx: &RunContext, parameters: &[Datum], target: impl Into<Target>) -> Arc<Program> {
         let target = target.into();
-        let mut program = self.find_program(cx, parameters, target, false);
+        let program = self.find_program(cx, parameters, target, false);
         if target.executors == Executors::Cheapest && program.is_suspended() {
             let substitute = self.substitute(cx, parameters, target.max_rows);
             if program.yields_to(&substitute) {
-                program = substitute;
+                return substitute;
             }
         }
-        if let Some(observer) = cx.observer_of(self) {
-            observer.record_restart(program.clone());
-        }
         program
-    }
-
-    /// Returns the program for a cursor, which may be closed early. A sort would read all rows before the first.
-    pub(super) fn cursor_program(&self, cx: &RunContext, parameters: &[Datum]) -> Arc<Program> {
-        let executors = self.executors(cx);
-        let whole = self.program(cx, parameters, executors);
-        let sorts = || whole.algebra.root.operators().into_iter().any(|own| matches!(own, Relation::Sort(..)));
-        if executors != Executors::Cheapest || !whole.uses_batches || !sorts() {
-            return whole;
-        }
-        // Rounding lets similar runs share a program.
-        let max_rows = 1_usize << (whole.estimate.rows * CURSOR_SHARE).log2().clamp(0.0, 30.0) as u32;
-        let early = self.program(cx, parameters, Target { executors, max_rows: Some(max_rows) });
-        if early.uses_batches { whole } else { early }
     }
 
     /// Returns the program that replaces one for the row executor whose estimate has proved wrong.

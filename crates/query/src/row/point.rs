@@ -26,7 +26,6 @@ use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, RowChunk, ScanR
 use atoll_ports::task::delay_point;
 use atoll_sql::algebra::{Expr, ExprKind};
 use atoll_sql::eval::{self, Detached, Evaluator};
-use atoll_sql::planner::Switches;
 use atoll_sql::types::Datum;
 use futures::TryStreamExt;
 use std::ops::Range;
@@ -47,8 +46,6 @@ pub struct PointContext<'a> {
     pub statement_start: i64,
     /// The routes that the session has turned off.
     pub disabled_routes: RouteSet,
-    /// The access paths that the session allows.
-    pub switches: Switches,
 }
 
 impl<'a> PointContext<'a> {
@@ -60,7 +57,6 @@ impl<'a> PointContext<'a> {
             transaction_start: cx.session.transaction_start(),
             statement_start: cx.started_at,
             disabled_routes: cx.disabled_routes,
-            switches: cx.switches,
         }
     }
 }
@@ -226,10 +222,9 @@ impl<'a> Run<'a> {
     /// Reads a row by a unique index on this node.
     async fn select_by_index(&self, index: IndexId, positions: &[usize]) -> Result<Option<Vec<Row>>> {
         let txn = self.cx.txn;
-        let is_possible = self.cx.switches == Switches::default()
-            && !self.plan.reads_remote_site(self.cx.cluster)
-            && self.plan.can_use_all_indexes(txn);
-        let Some(key) = is_possible.then(|| self.index_key(index)).flatten() else { return Ok(None) };
+        let Some(key) = self.plan.can_use_all_indexes(txn).then(|| self.index_key(index)).flatten() else {
+            return Ok(None);
+        };
         let fragment = self.point.table.fragment(0);
         self.plan.declare_reads(txn, false);
         txn.site_for_read(&fragment);

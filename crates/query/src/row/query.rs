@@ -14,12 +14,13 @@ use super::output::{self, Chunk, ChunkSink};
 use super::overrun::{self, Watch};
 use super::plan::RowPlan;
 use super::program::Program;
+use super::route::{self, Operators, Purpose};
+use super::route_kind::{RouteKind, RouteSet};
 use super::usage::{MAX_BUFFERED_BYTES, Usage};
 use atoll_model::{Error, Result, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval;
-use atoll_sql::planner::{Executors, Target};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -29,12 +30,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Runs a query that may be large, and waits for its first rows.
 pub(super) async fn run_large(
     plan: Arc<RowPlan>,
-    program: Arc<Program>,
+    route: Operators,
     cx: RunContext,
     parameters: Vec<Datum>,
 ) -> Result<BatchStream> {
     let run = |program, parts| first_rows(start(&plan, program, &cx, &parameters, parts)).boxed();
-    with_parts(&plan, program, &cx, &parameters, None, run).await
+    with_parts(&plan, route, &cx, &parameters, run).await
 }
 
 /// Runs a query of any size that neither writes nor locks, and returns all its rows.
@@ -53,6 +54,7 @@ async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> 
     if plan.writes() {
         return Err(Error::unsupported("data-modifying statements in WITH are not supported here"));
     }
+    let route = route::begin_operators(plan, cx, parameters, Purpose::Command).await?;
     let past = cx.at_system_times(plan, parameters).await?;
     let cx = past.as_ref().unwrap_or(cx);
     if cx.partials.is_some() {
@@ -63,20 +65,19 @@ async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> 
             }
         }
     }
-    let program = plan.program(cx, parameters, plan.executors(cx));
-    collect(plan, program, cx, parameters, None).await
+    collect(plan, route, cx, parameters).await
 }
 
-/// Runs a program of a query, and returns its rows up to `max_rows`.
+/// Runs a query, and returns as many rows as its purpose needs.
 pub(super) fn collect<'a>(
     plan: &'a RowPlan,
-    program: Arc<Program>,
+    route: Operators,
     cx: &'a RunContext,
     parameters: &'a [Datum],
-    max_rows: Option<usize>,
 ) -> BoxFuture<'a, Result<Vec<Vec<Datum>>>> {
+    let max_rows = route.purpose.max_rows();
     let run = move |program, parts| read_rows(plan, program, cx, parameters, parts, max_rows).boxed();
-    with_parts(plan, program, cx, parameters, max_rows, run).boxed()
+    with_parts(plan, route, cx, parameters, run).boxed()
 }
 
 async fn read_rows(
@@ -105,22 +106,23 @@ async fn read_rows(
     Ok(rows)
 }
 
-/// Calls `run` with the parts of a program, and with another program if that is far cheaper or may avoid its error.
+/// Calls `run` with the parts of a route's program, and with another program if that is far cheaper or may avoid its
+/// error.
 async fn with_parts<'a, T>(
     plan: &RowPlan,
-    mut program: Arc<Program>,
+    mut route: Operators,
     cx: &RunContext,
     parameters: &[Datum],
-    max_rows: Option<usize>,
     run: impl Fn(Arc<Program>, Parts) -> BoxFuture<'a, Result<T>>,
 ) -> Result<T> {
-    if !program.uses_batches {
-        match run(program, Parts::default()).await {
+    if !route.program.uses_batches {
+        match run(route.program.clone(), Parts::default()).await {
             Err(error) if overrun::is_overrun(&error) => {}
             result => return result,
         }
-        program = plan.program(cx, parameters, Target { executors: Executors::Batches, max_rows });
+        route = route.again(plan, cx, parameters, RouteSet::of(RouteKind::Rows));
     }
+    let program = route.program.clone();
     let mark = cx.mark_cursors(plan);
     let prepared = Parts::prepare(plan, &program, cx, parameters).await;
     let result = match prepared {
@@ -131,7 +133,7 @@ async fn with_parts<'a, T>(
     match result {
         Err(error) if batch::may_be_own_limit(plan, &error) => {
             cx.rewind_cursors(mark.as_ref())?;
-            let program = plan.program(cx, parameters, Target { executors: Executors::Rows, max_rows });
+            let program = route.again(plan, cx, parameters, RouteSet::of(RouteKind::Batches)).program;
             run(program, Parts::default()).await.map_err(|second| batch::better_error(error, second))
         }
         result => result,

@@ -93,6 +93,11 @@ impl RouteSet {
         Some(set)
     }
 
+    /// Returns the set of one route.
+    pub fn of(kind: RouteKind) -> RouteSet {
+        RouteSet::default().with(kind)
+    }
+
     /// Returns true if the set has a route.
     #[inline]
     pub fn contains(self, kind: RouteKind) -> bool {
@@ -104,6 +109,12 @@ impl RouteSet {
     #[must_use]
     pub fn with(self, kind: RouteKind) -> RouteSet {
         RouteSet(self.0 | (1 << kind as u16))
+    }
+
+    /// Returns the routes that are in either set.
+    #[inline]
+    pub(super) fn union(self, other: RouteSet) -> RouteSet {
+        RouteSet(self.0 | other.0)
     }
 }
 
@@ -119,7 +130,7 @@ mod tests {
 
     #[test]
     fn list_names_only_optional_routes() {
-        let expected = RouteSet::default().with(RouteKind::Point).with(RouteKind::Batches);
+        let expected = RouteSet::of(RouteKind::Point).with(RouteKind::Batches);
         assert_eq!(RouteSet::parse(" Batches,point "), Some(expected));
         assert_eq!(RouteSet::parse(""), Some(RouteSet::default()));
         assert_eq!(RouteSet::parse("point, rows"), None);

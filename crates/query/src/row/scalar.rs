@@ -6,6 +6,7 @@ use super::authorized::AuthorizedPlan;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
+use super::route_kind::RouteKind;
 use crate::access::InlineFunction;
 use atoll_model::Result;
 use atoll_sql::algebra::{Expr, Relation, RoutineCall};
@@ -18,16 +19,23 @@ const INLINE_FROM_CALL: u64 = 8;
 
 /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
 pub fn evaluate_scalar(plan: AuthorizedPlan<'_>, cx: &RunContext, parameters: &[Datum]) -> Option<Result<Datum>> {
-    only_expression(&plan).map(|expr| eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(&plan, cx)))
+    let expr = only_expression(&plan).filter(|_| is_enabled(cx))?;
+    RouteKind::Scalar.count();
+    Some(eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(&plan, cx)))
 }
 
 /// Like [`evaluate_scalar`], for many evaluations of plans that have the same identity.
-pub struct ScalarEvaluator(StatementEnvironment);
+pub struct ScalarEvaluator(Option<StatementEnvironment>);
 
 impl ScalarEvaluator {
     /// Creates the evaluator for a plan, and for the others with its identity.
     pub fn new(plan: &RowPlan, cx: &RunContext) -> Self {
-        ScalarEvaluator(StatementEnvironment::new(plan, cx))
+        if !is_enabled(cx) {
+            return ScalarEvaluator(None);
+        }
+        // A count for each evaluation would cost as much as the evaluation.
+        RouteKind::Scalar.count();
+        ScalarEvaluator(Some(StatementEnvironment::new(plan, cx)))
     }
 
     /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
@@ -36,7 +44,8 @@ impl ScalarEvaluator {
         plan: AuthorizedPlan<'_>,
         parameter: &dyn Fn(usize) -> &'v Datum,
     ) -> Option<Result<Datum>> {
-        only_expression(&plan).map(|expr| eval::evaluate_in_place(expr, parameter, &self.0))
+        let environment = self.0.as_ref()?;
+        only_expression(&plan).map(|expr| eval::evaluate_in_place(expr, parameter, environment))
     }
 
     /// Like [`ScalarEvaluator::evaluate`], for the new value of the variable at index `target`.
@@ -48,19 +57,24 @@ impl ScalarEvaluator {
     ) -> Option<Result<eval::Assignment>> {
         let variables = &plan.algebra.variables;
         let is_target = |index: usize| variables[index].index == target && variables[index].field.is_none();
-        only_expression(&plan).map(|expr| eval::Assignment::evaluate(expr, &is_target, parameter, &self.0))
+        let environment = self.0.as_ref()?;
+        only_expression(&plan).map(|expr| eval::Assignment::evaluate(expr, &is_target, parameter, environment))
     }
 }
 
 /// Like [`evaluate_scalar`], but returns a function of the routine's variables.
 pub fn inline_scalar(plan: AuthorizedPlan<'_>, cx: &RunContext) -> Option<InlineFunction> {
-    let expr = Expr::clone(only_expression(&plan)?);
+    let expr = Expr::clone(only_expression(&plan).filter(|_| is_enabled(cx))?);
     let indexes = plan.algebra.variables.iter().map(|variable| variable.field.is_none().then_some(variable.index));
     let indexes = indexes.collect::<Option<Vec<usize>>>()?;
     let environment = StatementEnvironment::new(&plan, cx);
     Some(Box::new(move |variables: &[Datum]| {
         eval::evaluate_in_place(&expr, &|parameter| &variables[indexes[parameter]], &environment)
     }))
+}
+
+fn is_enabled(cx: &RunContext) -> bool {
+    !cx.disabled_routes.contains(RouteKind::Scalar)
 }
 
 fn only_expression(plan: &RowPlan) -> Option<&Expr> {

@@ -7,19 +7,20 @@ use crate::statement::StatementContext;
 use atoll_model::{Result, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::read::ExplainOptions;
-use atoll_query::row::{self, AuthorizedPlan, ExplainedCommand, RunContext};
+use atoll_query::row::{self, AuthorizedPlan, ClientRoutes, Explained, ExplainedCommand, RunContext};
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, Statement, UtilityOption};
 use atoll_sql::types::Datum;
 use futures::FutureExt;
 
 /// Explains a statement that was parsed from `text`. `plan` is that of its query, if it has one.
-pub(super) async fn run(
+pub(crate) async fn run(
     cx: &StatementContext,
     options: &[UtilityOption],
     statement: &Statement,
     text: &str,
     plan: Option<AuthorizedPlan<'_>>,
     parameters: &[Datum],
+    client: ClientRoutes,
 ) -> Result<Execution> {
     let options = ExplainOptions::parse(options, cx.settings().explains_internally())?;
     let lines = match (statement, plan) {
@@ -28,7 +29,11 @@ pub(super) async fn run(
         (Statement::CreateTable(create), Some(plan)) => {
             explain_creation(cx, &options, create, text, plan, parameters).await?
         }
-        (_, Some(plan)) => row::explain(plan, cx.run_context(), parameters, &options, None).await?,
+        (_, Some(plan)) => {
+            let is_cursor = matches!(statement, Statement::DeclareCursor(_));
+            let explained = if is_cursor { Explained::Cursor } else { Explained::Statement(client) };
+            row::explain(plan, cx.run_context(), parameters, &options, explained).await?
+        }
     };
     let rows = lines.into_iter().map(|line| vec![Value::Text(line)]).collect();
     Ok(Execution::Rows { columns: columns(&options).into(), rows, tag: "EXPLAIN" })
@@ -55,7 +60,7 @@ async fn explain_creation<'a>(
     let command: ExplainedCommand<'a> = Box::new(move |run: RunContext| {
         async move { materialized::create_table_in(cx, &run, create, text, plan, parameters).await.map(drop) }.boxed()
     });
-    row::explain(plan, cx.run_context(), parameters, options, Some(command)).await
+    row::explain(plan, cx.run_context(), parameters, options, Explained::Command(command)).await
 }
 
 fn json_without_plan(description: &str) -> String {

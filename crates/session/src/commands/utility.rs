@@ -8,7 +8,7 @@ use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Error, Result, effort};
 use atoll_ports::session::Execution;
-use atoll_query::row::{self, AuthorizedPlan};
+use atoll_query::row::{self, AuthorizedPlan, ClientRoutes};
 use atoll_sql::syntax::tree::{CopyRelation, Dml, Statement, TableSource};
 use atoll_sql::types::Datum;
 use std::borrow::Cow;
@@ -65,7 +65,7 @@ async fn run_alone(
     let done = |tag| Ok(Execution::Done { tag, rows: None });
     match (statement, plan) {
         (Statement::Explain { options, statement }, _) => {
-            Box::pin(explain::run(cx, options, statement, text, plan, &parameters)).await
+            Box::pin(explain::run(cx, options, statement, text, plan, &parameters, ClientRoutes::default())).await
         }
         (Statement::CreateTable(create), Some(plan)) => {
             super::materialized::create_table_as(cx, create, text, plan, &parameters).await

@@ -76,7 +76,7 @@ impl Cursors {
         let interrupt = cx.view.session.interrupt.clone();
         let run = RunContext { interrupt, ..cx.run_context() };
         let (locking, stream) = if plan.locks_rows && !plan.writes() && !hold {
-            let (locking, stream) = LockingCursor::open(plan, run, parameters);
+            let (locking, stream) = LockingCursor::open(plan, run, parameters).await?;
             (Some(locking), stream)
         } else {
             (None, row::open_cursor(plan, run, parameters, reads_all || hold).await?)

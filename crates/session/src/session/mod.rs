@@ -17,6 +17,7 @@ mod parse;
 mod prepare;
 mod replay;
 mod replication;
+mod routing;
 mod run;
 mod select_into;
 mod set;

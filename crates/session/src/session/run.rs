@@ -12,16 +12,16 @@ use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
-use super::{caching, call, control, shipping, utility};
+use super::routing::Client;
+use super::{call, control, utility};
 use crate::commands::{concurrent, large_load, row_versions};
-use crate::shared::CacheLookup;
 use crate::statement::{StatementContext, cancelled_error, execute};
 use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::{OnlyStatement, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_query::authorization::SuperuserCache;
-use atoll_query::row::{self, AuthorizedPlan, PointContext, Principal, RowPlan};
+use atoll_query::row::{self, AuthorizedPlan, Principal, RouteKind, RouteSet, RowPlan};
 use atoll_sql::syntax::tree::{Execute, Statement};
 use atoll_sql::types::{self, Datum};
 use futures::{StreamExt, stream};
@@ -101,7 +101,7 @@ impl Runner<'_> {
     async fn text_arguments(&mut self, arguments: &Arc<RowPlan>, portal: Portal<'_>) -> Result<Vec<Value>> {
         let txn = self.block.transaction()?;
         let cx = self.context(&txn);
-        let parameters = self.parameters(portal, arguments)?;
+        let parameters = arguments.parameters(portal.values, portal.types, self.block.transaction_start())?;
         let arguments = self.authorize(arguments, txn.catalog())?;
         let rows = cx.rows(arguments, &parameters).await?;
         let settings = types::Settings::with_zone(&Zone::UTC);
@@ -121,7 +121,8 @@ impl Runner<'_> {
             && !self.block.is_open()
             && plan.is_some_and(|plan| plan.writes() && !plan.may_call_routines());
         let can_restart = is_single_read
-            || plan.is_some_and(|plan| plan.writes() || plan.locks_rows || plan.is_point())
+            || plan.is_some_and(|plan| plan.writes() || plan.is_point())
+            || portal.bound.plan.as_ref().is_some_and(|plan| plan.locks_rows)
             || matches!(portal.bound.syntax.statement, Statement::Copy(_));
         let is_ddl = matches!(
             portal.bound.syntax.statement,
@@ -132,7 +133,7 @@ impl Runner<'_> {
                 | Statement::Publication(..)
         );
         let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
-        let mut may_ship = true;
+        let mut declined = RouteSet::default();
         let may_use_cursors = !self.cursors.is_empty() || plan.is_none_or(|plan| plan.may_call_routines());
         let mark = may_use_cursors.then(|| self.cursors.lock().mark());
         let may_wait = plan.is_some_and(|plan| plan.writes_or_locks() || plan.has_effects);
@@ -149,9 +150,9 @@ impl Runner<'_> {
             let was_short = streamed_plan.is_some_and(|plan| plan.is_likely_short());
             let is_waiting = || may_wait && (state.advisory.is_waiting() || txn.is_waiting_for_lock());
             let result =
-                state.lock_waits.measure(pin!(self.attempt(&txn, portal, is_first, may_ship)), is_waiting).await;
+                state.lock_waits.measure(pin!(self.attempt(&txn, portal, is_first, declined)), is_waiting).await;
             let Some(result) = result.transpose() else {
-                may_ship = false;
+                declined = declined.with(RouteKind::Call);
                 continue;
             };
             match result {
@@ -183,7 +184,7 @@ impl Runner<'_> {
         txn: &Arc<dyn Transaction>,
         portal: Portal<'_>,
         is_first: bool,
-        may_ship: bool,
+        declined: RouteSet,
     ) -> Result<Option<Execution>> {
         txn.begin_statement().await?;
         if self.ensure_row_versions(txn, portal, is_first).await? {
@@ -210,18 +211,16 @@ impl Runner<'_> {
         {
             return Ok(None);
         }
-        if may_ship
+        let Some(plan) = plan.filter(|_| portal.bound.syntax.is_dml()) else {
+            return Box::pin(self.run_other(txn, portal, plan, is_first, declined)).await;
+        };
+        if is_first
             && self.block.is_clustered
-            && let Some(destination) = shipping::destination(self.block, txn, portal, is_first)
-            && !matches!(portal.bound.syntax.statement, Statement::Explain { .. })
-            && portal
-                .bound
-                .dml_plan()
-                .is_none_or(|plan| matches!(caching::lookup(self.block, &**txn, portal, plan), Ok(None)))
+            && let Some(table) = large_load::table_to_spread(&plan, &**txn, &*self.block.shared().cluster)
         {
-            return Box::pin(shipping::run(self.block, &**txn, portal, plan, destination)).await;
+            self.block.shared().cluster.splitter().spread_before_load(table).await;
         }
-        self.run_locally(txn, portal, plan, is_first).await.map(Some)
+        Client::new(self.block, self.cursors, txn, portal, is_first).run(plan, declined).await
     }
 
     /// Makes the next table whose `xmin` a statement reads store that column. Returns false if all of them do.
@@ -244,84 +243,38 @@ impl Runner<'_> {
         Ok(true)
     }
 
-    async fn run_locally(
+    /// Runs a statement that is neither a query nor a change. Returns `None` if a host declines it.
+    async fn run_other(
         &mut self,
         txn: &Arc<dyn Transaction>,
         portal: Portal<'_>,
         plan: Option<AuthorizedPlan<'_>>,
         is_first: bool,
-    ) -> Result<Execution> {
-        let Some(plan) = plan.filter(|_| portal.bound.syntax.is_dml()) else {
-            // EXPLAIN reads only for its plan, which declares that itself. A timestamp would add to its round trips.
-            if !matches!(portal.bound.syntax.statement, Statement::Explain { .. }) {
-                txn.set_reads_announced(false);
+        declined: RouteSet,
+    ) -> Result<Option<Execution>> {
+        let syntax = &portal.bound.syntax;
+        let is_routine = matches!(syntax.statement, Statement::Call(_) | Statement::Do { .. });
+        if is_routine {
+            let client = Client::new(self.block, self.cursors, txn, portal, is_first);
+            if let Some(destination) = client.destination_of_routine(declined) {
+                return Box::pin(client.ship(plan, destination)).await;
             }
-            let cx = self.context(txn);
-            if matches!(portal.bound.syntax.statement, Statement::Call(_) | Statement::Do { .. }) {
-                return Box::pin(call::run(&cx, self.block, self.cursors, portal, plan, is_first)).await;
-            }
-            let syntax = &portal.bound.syntax;
-            let is_alone = is_first && !self.block.is_open() && !txn.options().read_only;
-            if is_alone && concurrent::applies(&cx, &syntax.statement) {
-                // The statement commits transactions of its own, so it cannot be retried as a whole.
-                self.block.current.rollback();
-                return Box::pin(concurrent::run(&cx, &syntax.statement, &syntax.text)).await;
-            }
-            return Box::pin(utility::run(&cx, self.block, self.cursors, portal, plan)).await;
-        };
-        if is_first
-            && self.block.is_clustered
-            && let Some(table) = large_load::table_to_spread(&plan, &**txn, &*self.block.shared().cluster)
-        {
-            self.block.shared().cluster.splitter().spread_before_load(table).await;
         }
-        if plan.locks_rows {
-            Box::pin(plan.lock_tables_of_locking_clauses(&**txn)).await?;
-        }
-        if let Some(lookup) = caching::lookup(self.block, &**txn, portal, &plan)? {
-            return Box::pin(self.run_cached(txn, portal, plan, lookup)).await;
-        }
-        self.run_plan(txn, portal, plan).await
-    }
-
-    async fn run_cached(
-        &mut self,
-        txn: &Arc<dyn Transaction>,
-        portal: Portal<'_>,
-        plan: AuthorizedPlan<'_>,
-        lookup: CacheLookup,
-    ) -> Result<Execution> {
-        plan.declare_reads(&**txn, false);
-        if let Some(cached) = self.block.shared().result_cache.find(&lookup, &**txn, plan).await? {
-            return Ok(cached);
-        }
-        let execution = self.run_plan(txn, portal, plan).await?;
-        self.block.shared().result_cache.store(lookup, &**txn, execution).await
-    }
-
-    async fn run_plan(
-        &mut self,
-        txn: &Arc<dyn Transaction>,
-        portal: Portal<'_>,
-        plan: AuthorizedPlan<'_>,
-    ) -> Result<Execution> {
-        let parameters = self.parameters(portal, &plan)?;
-        if plan.is_point() && !(plan.writes() && self.block.state.nesting.records_writes()) {
-            let point = PointContext {
-                txn: &**txn,
-                cluster: &*self.block.shared().cluster,
-                interrupt: &self.block.state.interrupt,
-                transaction_start: self.block.transaction_start(),
-                statement_start: self.block.statement_start(),
-                disabled_routes: self.block.settings().disabled_routes(),
-                switches: self.block.settings().switches(),
-            };
-            if let Some(execution) = row::run_point(plan, point, &parameters).await? {
-                return Ok(execution);
-            }
+        // EXPLAIN reads only for its plan, which declares that itself. A timestamp would add to its round trips.
+        if !matches!(syntax.statement, Statement::Explain { .. }) {
+            txn.set_reads_announced(false);
         }
         let cx = self.context(txn);
-        cx.execute(plan, parameters).await
+        if is_routine {
+            return Box::pin(call::run(&cx, self.block, self.cursors, portal, plan, is_first)).await.map(Some);
+        }
+        let is_alone = is_first && !self.block.is_open() && !txn.options().read_only;
+        if is_alone && concurrent::applies(&cx, &syntax.statement) {
+            // The statement commits transactions of its own, so it cannot be retried as a whole.
+            self.block.current.rollback();
+            return Box::pin(concurrent::run(&cx, &syntax.statement, &syntax.text)).await.map(Some);
+        }
+        Box::pin(utility::run(&cx, self.block, self.cursors, portal, plan, is_first)).await.map(Some)
     }
 
     /// Checks that the session's role may run a statement's plan. Other privileges are checked by each command.
@@ -330,10 +283,6 @@ impl Runner<'_> {
         self.block.check_roles(context.current())?;
         let role = &self.block.identity().current_user;
         row::authorize(plan, Principal::Client { role, context, superuser_cache: self.superuser_cache })
-    }
-
-    fn parameters(&self, portal: Portal<'_>, plan: &RowPlan) -> Result<Vec<Datum>> {
-        plan.parameters(portal.values, portal.types, self.block.transaction_start())
     }
 
     fn context(&self, txn: &Arc<dyn Transaction>) -> StatementContext {

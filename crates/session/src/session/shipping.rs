@@ -185,7 +185,6 @@ fn can_carry(block: &TransactionBlock, txn: &dyn Transaction, portal: Portal<'_>
     // The host reads the literals of the text again.
     let is_portable = |plan: &Arc<RowPlan>| !plan.needs_own_node() && plan.earlier_literals().is_none();
     block.state.process_id >= 0
-        && block.settings().small_plans()
         && block.settings().request_id().is_none()
         && !has_state_that_queries_see(&block.state)
         && bytes <= MAX_CALL_BYTES

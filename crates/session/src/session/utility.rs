@@ -5,6 +5,7 @@
 use super::block::TransactionBlock;
 use super::bound::Portal;
 use super::cursor::Cursors;
+use super::routing::Client;
 use super::transaction::outside_block;
 use crate::commands;
 use crate::statement::StatementContext;
@@ -19,6 +20,7 @@ pub(super) async fn run(
     cursors: &mut Cursors,
     portal: Portal<'_>,
     plan: Option<AuthorizedPlan<'_>>,
+    is_first: bool,
 ) -> Result<Execution> {
     let syntax = &portal.bound.syntax;
     let parameters = plan.map(|plan| plan.parameters(portal.values, portal.types, cx.view.transaction_start));
@@ -33,6 +35,11 @@ pub(super) async fn run(
             let reads_all = declare.hold && !block.current.is_explicit();
             cursors.declare(cx, declare, &portal.prepared.sql, plan, parameters, reads_all).await?;
             done("DECLARE CURSOR")
+        }
+        (Statement::Explain { options, statement }, Some(plan)) if matches!(**statement, Statement::Dml(_)) => {
+            let client = Client::new(block, cursors, &cx.txn, portal, is_first).routes(&plan)?;
+            Box::pin(commands::explain::run(cx, options, statement, &syntax.text, Some(plan), &parameters, client))
+                .await
         }
         (Statement::Copy(copy), _) => commands::copy::run(cx, copy, plan.zip(Some(parameters))).await,
         (Statement::Subscription(name, action), _) => {

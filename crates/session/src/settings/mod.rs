@@ -28,7 +28,7 @@ use atoll_ports::cluster::{Cluster, Release};
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
 use atoll_query::read::DistributionMode;
-use atoll_query::row::{LocalReads, RouteSet};
+use atoll_query::row::RouteSet;
 use atoll_sql::catalog::{self, SettingDefinition};
 use builtin::{
     BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, SUPERUSER_SETTINGS,
@@ -598,7 +598,7 @@ impl Settings {
         self.parsed.switches
     }
 
-    /// Returns false if the batch executor runs whatever it can, and nothing is shipped.
+    /// Returns false if the batch executor runs whatever it can.
     pub(crate) fn small_plans(&self) -> bool {
         self.parsed.small_plans
     }
@@ -608,9 +608,9 @@ impl Settings {
         matches!(self.get("atoll.explain_internal"), Ok("on"))
     }
 
-    /// Returns the value of `atoll.local_reads`.
-    pub(crate) fn local_reads(&self) -> LocalReads {
-        self.parsed.local_reads
+    /// Returns true if `atoll.local_reads` is on.
+    pub(crate) fn prefers_followers(&self) -> bool {
+        self.parsed.prefers_followers
     }
 
     /// Returns the value of `atoll.distribute`.

@@ -6,7 +6,7 @@ use super::builtin::DISABLED_ROUTES;
 use super::values::{Forwarding, Relay, isolation, parse_duration};
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::read::DistributionMode;
-use atoll_query::row::{LocalReads, RouteKind, RouteSet};
+use atoll_query::row::{RouteKind, RouteSet};
 use atoll_sql::planner::Switches;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(super) struct ParsedSettings {
     pub(super) small_plans: bool,
     pub(super) switches: Switches,
     pub(super) distribution: DistributionMode,
-    pub(super) local_reads: LocalReads,
+    pub(super) prefers_followers: bool,
     pub(super) disabled_routes: RouteSet,
     pub(super) has_request_id: bool,
     pub(super) reports_writes: bool,
@@ -77,7 +77,7 @@ impl ParsedSettings {
                 sort: is_on("enable_sort"),
             },
             distribution: DistributionMode::from_setting(&values["atoll.distribute"]),
-            local_reads: LocalReads::from_setting(&values["atoll.local_reads"]),
+            prefers_followers: is_on("atoll.local_reads"),
             disabled_routes: disabled_routes(values),
             cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
         }
@@ -92,6 +92,9 @@ fn disabled_routes(values: &BTreeMap<&'static str, String>) -> RouteSet {
     }
     if values["atoll.local_reads"] == "off" {
         routes = routes.with(RouteKind::FollowerRows);
+    }
+    if values["enable_indexscan"] == "off" {
+        routes = routes.with(RouteKind::Lookup);
     }
     if values["atoll.small_plans"] == "off" {
         routes = routes.with(RouteKind::Call);

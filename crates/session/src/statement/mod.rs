@@ -134,7 +134,7 @@ impl StatementContext {
             small_plans: settings.small_plans(),
             switches: settings.switches(),
             distribution: settings.distribution(),
-            local_reads: settings.local_reads(),
+            prefers_followers: settings.prefers_followers(),
             workers: self.shared.workers.get().cloned(),
             partials: None,
             past: Vec::new(),
@@ -161,14 +161,19 @@ impl StatementContext {
         row::authorize(plan, Principal::Role(self))
     }
 
-    /// Runs a plan. A result that is returned as a stream is [cancellable](Self::cancellable).
+    /// Runs a plan on this node, by [`row::run`].
     pub(crate) async fn execute(&self, plan: AuthorizedPlan<'_>, parameters: Vec<Datum>) -> Result<Execution> {
-        Ok(match row::run(plan, self.run_context(), parameters).await? {
+        row::run(plan, self.run_context(), parameters).await.map(|execution| self.cancellable_result(execution))
+    }
+
+    /// Makes a result [cancellable](Self::cancellable) if it is a stream.
+    pub(crate) fn cancellable_result(&self, execution: Execution) -> Execution {
+        match execution {
             Execution::Batches { columns, schema, stream, tag } => {
                 Execution::Batches { columns, schema, stream: self.cancellable(stream), tag }
             }
             other => other,
-        })
+        }
     }
 
     /// Runs a read-only query and collects its rows.

@@ -1,27 +1,29 @@
 //! EXPLAIN in PostgreSQL's layout: finds the program that runs a statement, and describes its operators.
 //!
 //! Invariants:
-//! - With ANALYZE, the statement takes its usual path, and the plan is that of the attempt that has finished.
+//! - With ANALYZE, the statement runs on this node. The route and the plan are those of the attempt that has finished.
 //! - Without ANALYZE, no operator runs.
 
 mod operators;
+mod prediction;
 mod scans;
 
+pub use prediction::ClientRoutes;
+
 use super::authorized::AuthorizedPlan;
-use super::batch::{self, Parts};
 use super::choices::Choices;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
-use super::location::{self, LocalProgram};
 use super::observer::{Observer, Record};
 use super::plan::RowPlan;
 use super::program::Program;
-use super::recursions;
+use super::route::Purpose;
+use super::route_kind::RouteKind;
 use crate::LoweredFunctions;
-use crate::explain::{Actual, ExplainOptions, Explanation, Reads, Tree};
+use crate::explain::{Actual, ExplainOptions, Explanation, Property, Reads, SiteReads, Tree};
 use crate::node_address::address;
 use crate::read::DescribeOptions;
-use atoll_model::Result;
+use atoll_model::{Result, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::Execution;
 use atoll_ports::work::{self, Chain};
@@ -31,6 +33,7 @@ use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use operators::{DescribedPart, Describer, State};
+use prediction::predict;
 use scans::Statement;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,13 +42,31 @@ use std::time::{Duration, Instant};
 /// Runs a command whose query is explained. The command must run that query in the given context.
 pub type ExplainedCommand<'a> = Box<dyn FnOnce(RunContext) -> BoxFuture<'a, Result<()>> + Send + 'a>;
 
+/// The kind of statement that EXPLAIN describes.
+pub enum Explained<'a> {
+    /// A query or a change.
+    Statement(ClientRoutes),
+    /// The query of DECLARE.
+    Cursor,
+    /// The query of a command, which ANALYZE runs in place of the query.
+    Command(ExplainedCommand<'a>),
+}
+
+/// What ANALYZE has measured from outside the executors.
+struct Measurement {
+    duration: Duration,
+    /// The number of changed or returned rows, and the size of the latter.
+    count: u64,
+    bytes: usize,
+}
+
 /// Returns the rows of an EXPLAIN.
 pub(super) async fn explain(
     authorized: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
-    command: Option<ExplainedCommand<'_>>,
+    explained: Explained<'_>,
 ) -> Result<Vec<String>> {
     let plan = authorized.as_arc();
     let started_at = Instant::now();
@@ -60,18 +81,26 @@ pub(super) async fn explain(
     let past = work::within(chain.as_ref(), cx.at_system_times(plan, parameters)).await?;
     let cx = past.unwrap_or(cx);
 
-    let (mut record, outcome) = if options.analyze {
-        let outcome =
-            work::within(chain.as_ref(), run(authorized, cx.clone(), parameters.to_vec(), command).boxed()).await?;
-        (observer.take_record(), Some(outcome))
+    let (client, purpose) = match &explained {
+        Explained::Statement(client) => (*client, Purpose::Statement),
+        Explained::Cursor => (ClientRoutes::default(), Purpose::Cursor),
+        Explained::Command(_) => (ClientRoutes::default(), Purpose::Command),
+    };
+    let (mut record, measured) = if options.analyze {
+        let running = run(authorized, cx.clone(), parameters.to_vec(), explained).boxed();
+        let measured = work::within(chain.as_ref(), running).await?;
+        (observer.take_record(), Some(measured))
     } else {
-        (predict(plan, &cx, parameters).boxed().await?, None)
+        (predict(plan, &cx, parameters, client, purpose).boxed().await?, None)
     };
     let program = record.program.take().unwrap_or_else(|| plan.program(&cx, parameters, Executors::Rows));
-    if let Some((duration, count)) = outcome {
-        add_point_run(plan, &program, &mut record, duration, count);
+    if let (Some(measured), Some(point), None) = (&measured, &plan.point, record.route)
+        && purpose != Purpose::Command
+    {
+        add_point_run(point.kind(), &program, &mut record, measured);
     }
-    let execution = outcome.map(|(duration, _)| duration.saturating_sub(record.planning));
+    let route = record.route.unwrap_or(RouteKind::Rows).name();
+    let execution = measured.map(|measured| measured.duration.saturating_sub(record.planning));
     let work = chain.map(|chain| chain.finish());
 
     let environment = StatementEnvironment::new(plan, &cx);
@@ -79,7 +108,7 @@ pub(super) async fn explain(
     let statement = Statement { plan, algebra: &program.algebra, parameters, environment: &environment, qualifies };
     let (tree, reads) = describe(statement, &program, &cx, record, options).boxed().await?;
     let planning = started_at.elapsed().saturating_sub(execution.unwrap_or_default());
-    Ok(Explanation { tree, reads, planning, execution, work }.lines(options, &plan.catalog))
+    Ok(Explanation { tree, reads, route, planning, execution, work }.lines(options, &plan.catalog))
 }
 
 /// Counts the tables and the other sources of rows. The columns of a single one need no alias.
@@ -92,68 +121,42 @@ fn count_sources(plan: &RowPlan) -> usize {
         .count()
 }
 
-/// Runs a statement to its end, and returns how long that took and the number of changed or returned rows.
+/// Runs a statement to its end.
 async fn run(
     plan: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: Vec<Datum>,
-    command: Option<ExplainedCommand<'_>>,
-) -> Result<(Duration, u64)> {
+    explained: Explained<'_>,
+) -> Result<Measurement> {
     let started_at = Instant::now();
-    if let Some(command) = command {
-        command(cx).await?;
-        return Ok((started_at.elapsed(), 0));
-    }
-    // A point plan has no operators to measure. The evaluator makes the same lookup, but a change in more requests.
-    let execution = if plan.is_point() && !plan.writes() {
-        super::run_query(plan.as_arc(), cx, parameters).boxed().await?
-    } else {
-        super::run(plan, cx, parameters).await?
-    };
     let mut count = 0;
+    let mut bytes = 0;
+    if let Explained::Command(command) = explained {
+        command(cx).await?;
+        return Ok(Measurement { duration: started_at.elapsed(), count, bytes });
+    }
+    let execution = super::run(plan, cx, parameters).await?;
     match execution {
         Execution::Batches { mut stream, .. } => while stream.try_next().await?.is_some() {},
         Execution::Done { rows: Some(rows), .. } => count = rows,
-        Execution::Rows { rows, .. } => count = rows.len() as u64,
+        Execution::Rows { rows, .. } => {
+            count = rows.len() as u64;
+            bytes = rows.iter().flatten().map(Value::size).sum();
+        }
         _ => {}
     }
-    Ok((started_at.elapsed(), count))
+    Ok(Measurement { duration: started_at.elapsed(), count, bytes })
 }
 
-/// Measures a change that has run as a point plan, or a lookup in an index. Each operator that reads stands for
-/// its `count` rows.
-fn add_point_run(plan: &RowPlan, program: &Program, record: &mut Record, duration: Duration, count: u64) {
-    let is_change = plan.is_point() && plan.writes();
-    let is_lookup = plan.point.is_some() && !plan.is_point() && record.parts.is_empty();
-    if !(is_change || is_lookup) || !record.actuals.is_empty() {
-        return;
-    }
-    record.point_rows = is_change.then_some(count as usize);
+/// Records the run of a point plan, which has no operators to measure. Each one that reads stands for all its rows.
+fn add_point_run(route: RouteKind, program: &Program, record: &mut Record, measured: &Measurement) {
+    let Measurement { duration, count, bytes } = *measured;
+    record.route = Some(route);
+    record.point_reads = Some(SiteReads { rows: count as usize, bytes, ..SiteReads::default() });
     for operator in program.algebra.root.operators() {
         let rows = if matches!(operator, Relation::Modify(..)) { 0 } else { count };
         let actual = Actual { loops: 1, rows, startup: duration, total: duration, ..Actual::default() };
         record.actuals.insert(address(operator), actual);
-    }
-}
-
-/// Makes the choices of [`super::run`].
-async fn predict(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Record> {
-    let executors = plan.executors(cx);
-    if !plan.writes_or_locks()
-        && let Some(LocalProgram { program, groups }) = location::choose(plan, cx, parameters, executors.into())
-    {
-        return Ok(Record { program: Some(program), uses_local_replicas: !groups.is_empty(), ..Record::default() });
-    }
-    let program = plan.program(cx, parameters, executors);
-    if !program.uses_batches {
-        return Ok(Record { program: Some(program), ..Record::default() });
-    }
-    let tables = recursions::placeholders(plan, &program, cx);
-    let planned = Parts::plan(plan, &program, cx, parameters, tables, true).await;
-    match planned {
-        Ok(parts) => Ok(Record { program: Some(program), parts: parts.summaries(), ..Record::default() }),
-        Err(error) if batch::may_be_own_limit(plan, &error) => Ok(Record::default()),
-        Err(error) => Err(error),
     }
 }
 
@@ -165,7 +168,8 @@ async fn describe(
     options: &ExplainOptions,
 ) -> Result<(Tree, Reads)> {
     let plan = statement.plan;
-    let Record { mut parts, actuals, sites, point_rows, uses_local_replicas, .. } = record;
+    let Record { mut parts, route, shipped_to, actuals, sites, mut point_reads, .. } = record;
+    let uses_local_replicas = route == Some(RouteKind::FollowerRows);
     let mut tree = Tree::default();
     let mut reads = Reads { tables: Vec::new(), sites, uses_local_replicas };
     let part_options = DescribeOptions {
@@ -187,17 +191,18 @@ async fn describe(
         lists_outputs: options.verbose,
         state: State::default(),
     };
-    let (tree, scans) = describer.describe(program.estimate);
+    let (mut tree, scans) = describer.describe(program.estimate);
+    if let (Some(root), Some(group)) = (tree.nodes.last_mut(), shipped_to) {
+        root.set(Property::ShippedTo, plan.catalog.sites().name_of(group));
+    }
     for (table, fragments) in scans {
-        // The scans that have run on this node have recorded their sites.
-        if !options.analyze || point_rows.is_some() {
+        // Operators that have run have recorded their sites. A global index reads only one of the fragments.
+        if !options.analyze || (point_reads.is_some() && fragments.global_index.is_none()) {
             let reader = cx.reader_of(plan, table)?;
-            let mut rows = point_rows.unwrap_or(0);
             for &position in &fragments.kept {
                 let site = reader.txn.site_for_read(&FragmentRef { table: fragments.table.clone(), position });
-                let site_reads = reads.sites.entry(site).or_default();
+                let site_reads = reads.sites.entry(site).or_insert_with(|| point_reads.take().unwrap_or_default());
                 site_reads.add_fragment(&fragments.table.fragments[position].name);
-                site_reads.rows += std::mem::take(&mut rows);
             }
         }
         reads.tables.push(fragments);

@@ -18,6 +18,7 @@ use crate::row::flush;
 use crate::row::nesting::Nesting;
 use crate::row::plan::RowPlan;
 use crate::row::postponed::{Batch, BatchWriter, Identity, Postponed};
+use crate::row::route_kind::RouteKind;
 use crate::schema::{self, Source};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SqlType, Value};
@@ -135,6 +136,9 @@ pub fn postpone_insert<'a>(
 ) -> BoxFuture<'a, Result<bool>> {
     let plan = plan.as_arc();
     Box::pin(async move {
+        if cx.disabled_routes.contains(RouteKind::PostponedInsert) {
+            return Ok(false);
+        }
         let nesting = &*cx.nesting;
         let Some((modify, values)) = single_row(plan) else { return Ok(false) };
         let identities = nesting.postponed.lock().count_run(plan, || analyze(plan, modify, values, nesting));
@@ -156,6 +160,7 @@ pub fn postpone_insert<'a>(
         postponed.add(plan, row, bytes, || {
             Box::new(Writer { plan: plan.clone(), cx: cx.clone(), identities, context: context() })
         });
+        RouteKind::PostponedInsert.count();
         Ok(true)
     })
 }

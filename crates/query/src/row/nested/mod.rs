@@ -20,17 +20,16 @@ use super::authorized::AuthorizedPlan;
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
-use super::location;
 use super::nesting::Nesting;
 use super::output::Outcome;
 use super::plan::RowPlan;
 use super::point::{PointContext, run_nested_point};
 use super::query;
+use super::route::{self, Purpose, Route};
+use super::route_kind::RouteSet;
 use atoll_model::{Error, ErrorKind, Result, Table};
-use atoll_sql::planner::{Executors, Target};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
-use std::sync::Arc;
 
 /// How a nested statement runs.
 #[derive(Clone, Copy)]
@@ -144,39 +143,31 @@ async fn run(
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
     let plan: &RowPlan = authorized.as_arc();
-    if plan.is_point()
-        && !cx.nesting.needs_evaluator(plan)
-        && let Some(outcome) = run_nested_point(authorized, PointContext::of(cx), parameters, max_rows).await?
-    {
-        return Ok(outcome);
-    }
-    if plan.locks_rows {
-        Box::pin(plan.lock_tables_of_locking_clauses(&*cx.txn)).await?;
-    }
+    let mut declined = RouteSet::default();
+    let mut origin = cx;
+    let route = loop {
+        let route = route::begin(plan, &mut origin, parameters, Purpose::Nested(max_rows), declined).await?;
+        match route {
+            Route::Point(kind) => match run_nested_point(authorized, PointContext::of(cx), parameters, max_rows).await?
+            {
+                Some(outcome) => return Ok(outcome),
+                None => declined = declined.with(kind),
+            },
+            Route::Operators(route) => break route,
+        }
+    };
     let past = cx.at_system_times(plan, parameters).await?;
     let cx = past.as_ref().unwrap_or(cx);
     if plan.writes_or_locks() {
-        return attempts::run(plan, cx, parameters, max_rows).await;
+        return attempts::run(plan, route, cx, parameters).await;
     }
-    let mut backend = TransactionBackend::new(plan, cx, false);
-    let program =
-        location::query_program(plan, cx, parameters, Target { executors: executors(plan, cx), max_rows }).await?;
-    if program.uses_batches {
-        backend.abandon();
-        let rows = query::collect(plan, program, cx, parameters, max_rows).await?;
+    if route.program.uses_batches {
+        let rows = query::collect(plan, route, cx, parameters).await?;
         return Ok(Outcome { count: rows.len() as u64, rows });
     }
+    let mut backend = TransactionBackend::new(plan, cx, false);
     let environment = StatementEnvironment::new(plan, cx);
-    let result = attempts::evaluate(&program, parameters, &mut backend, &environment, max_rows).await;
+    let result = attempts::evaluate(&route.program, parameters, &mut backend, &environment, max_rows).await;
     backend.abandon();
     result
-}
-
-/// Returns the executors for a query of a routine. It can run for each row of another, so it is always chosen by cost.
-fn executors(plan: &RowPlan, cx: &RunContext) -> Executors {
-    // The batch executor cannot hide writes.
-    let mut scanned = plan.summary.scanned.iter().filter_map(|id| plan.catalog.tables().get(id));
-    let is_current = |table: &Arc<Table>| matches!(cx.nesting.hidden_writes(None, table), Ok(None));
-    let may_use_batches = plan.may_use_batches(cx) && !plan.has_effects && scanned.all(is_current);
-    if may_use_batches { Executors::Cheapest } else { Executors::Rows }
 }

@@ -9,6 +9,7 @@ use crate::row::attempts;
 use crate::row::authorized::{AuthorizedPlan, Principal, authorize};
 use crate::row::context::RunContext;
 use crate::row::plan::{BindOptions, RowPlan};
+use crate::row::route::{self, Purpose};
 use crate::row::usage::Usage;
 use crate::{rows, schema};
 use arrow::array::RecordBatch;
@@ -118,7 +119,8 @@ impl TriggeredCopy {
         let rows = Arc::new(std::mem::take(&mut self.rows));
         self.cx.transition_tables = vec![TransitionTable { table: self.input.clone(), rows }];
         self.usage = Usage::default();
-        let inserted = attempts::run(&self.plan, &self.cx, &[], None).await?.count;
+        let route = route::begin_operators(&self.plan, &self.cx, &[], Purpose::Command).await?;
+        let inserted = attempts::run(&self.plan, route, &self.cx, &[]).await?.count;
         self.count += inserted;
         self.excluded = self.excluded.map(|earlier| earlier + given.saturating_sub(inserted));
         Ok(())

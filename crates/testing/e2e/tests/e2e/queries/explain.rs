@@ -23,10 +23,10 @@ fn shop(server: &Atoll) -> Client {
     client
 }
 
-/// Returns the lines of the nodes, without those for fragments and sites.
+/// Returns the lines of the nodes, without those for the route, fragments and sites.
 fn nodes(client: &mut Client, options: &str, sql: &str) -> Vec<String> {
     let mut lines = rows(client, &format!("EXPLAIN ({options}) {sql}"));
-    lines.retain(|line| !line.starts_with("Fragments of ") && !line.starts_with("Site "));
+    lines.retain(|line| !["Route: ", "Fragments of ", "Site "].iter().any(|start| line.starts_with(start)));
     lines
 }
 
@@ -51,6 +51,7 @@ fn small_queries_show_the_plan_of_the_row_executor() {
             "Index Scan using orders_pkey on orders",
             "  Index Cond: (id = 7)",
             "  Executor: rows",
+            "Route: point",
             "Fragments of orders: 1 of 2 (orders_0), others pruned by (id = 7)",
             "Site main: reads orders_0",
         ]
@@ -189,6 +190,7 @@ fn json_has_the_fields_of_postgresql_and_of_earlier_releases() {
         ("/0/Plan/Plans/1/Detail", json!("Index Scan using by_customer on orders o")),
         ("/0/Plan/Plans/1/Relation Name", json!("orders")),
         ("/0/Plan/Plans/1/Index Cond", json!("(customer = c.id)")),
+        ("/0/Route", json!("rows")),
         ("/0/Fragments/1/Kept", json!(["orders_0", "orders_1"])),
         ("/0/Sites/0/Site", json!("main")),
         ("/0/Sites/0/Shipped Rows", json!(6)),

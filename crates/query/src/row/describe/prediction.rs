@@ -1,0 +1,100 @@
+//! Finds the route and the plan that a statement would take, for EXPLAIN without ANALYZE.
+//!
+//! Invariant: no operator runs, and no table is locked.
+
+use crate::row::batch::{self, Parts};
+use crate::row::context::RunContext;
+use crate::row::nesting::Nesting;
+use crate::row::observer::Record;
+use crate::row::plan::RowPlan;
+use crate::row::recursions;
+use crate::row::route::{self, Origin, Purpose, Route};
+use crate::row::route_kind::{RouteKind, RouteSet};
+use atoll_model::{Result, SiteId};
+use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_sql::planner::Executors;
+use atoll_sql::types::Datum;
+
+/// The routes that a client's session would offer an explained statement.
+#[derive(Clone, Copy, Default)]
+pub struct ClientRoutes {
+    /// True if the result may be cached.
+    pub is_cacheable: bool,
+    /// The replica group whose host could run the statement.
+    pub group: Option<SiteId>,
+}
+
+struct Prediction<'a> {
+    cx: &'a RunContext,
+    client: ClientRoutes,
+}
+
+impl Origin for Prediction<'_> {
+    type Lookup = ();
+    type Destination = SiteId;
+
+    fn transaction(&self) -> &dyn Transaction {
+        &*self.cx.txn
+    }
+
+    fn cluster(&self) -> &dyn Cluster {
+        &*self.cx.cluster
+    }
+
+    fn nesting(&self) -> &Nesting {
+        &self.cx.nesting
+    }
+
+    fn disabled_routes(&self) -> RouteSet {
+        self.cx.disabled_routes
+    }
+
+    fn cache_lookup(&self, _: &RowPlan) -> Result<Option<()>> {
+        Ok(self.client.is_cacheable.then_some(()))
+    }
+
+    fn destination(&self) -> Option<SiteId> {
+        self.client.group
+    }
+
+    fn context(&mut self) -> &RunContext {
+        self.cx
+    }
+}
+
+pub(super) async fn predict(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+    client: ClientRoutes,
+    purpose: Purpose,
+) -> Result<Record> {
+    let mut record = Record::default();
+    let mut declined = RouteSet::default();
+    let operators = loop {
+        match route::choose(plan, &mut Prediction { cx, client }, parameters, purpose, declined)? {
+            // The plan is the one that computes a result for the cache.
+            Route::Cache(()) => {
+                record.route = Some(RouteKind::Cache);
+                declined = RouteSet::of(RouteKind::Cache).with(RouteKind::Call);
+            }
+            Route::Call(group) => {
+                let program = Some(plan.hosted_program(cx, parameters, Executors::Rows.into()));
+                return Ok(Record { program, route: Some(RouteKind::Call), shipped_to: Some(group), ..record });
+            }
+            Route::Point(kind) => return Ok(Record { route: record.route.or(Some(kind)), ..record }),
+            Route::Operators(operators) => break operators,
+        }
+    };
+    let program = &operators.program;
+    if program.uses_batches {
+        let tables = recursions::placeholders(plan, program, cx);
+        let planned = Parts::plan(plan, program, cx, parameters, tables, true).await;
+        match planned {
+            Ok(parts) => record.parts = parts.summaries(),
+            Err(error) if batch::may_be_own_limit(plan, &error) => return Ok(record),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Record { program: Some(program.clone()), route: record.route.or(Some(operators.kind())), ..record })
+}
