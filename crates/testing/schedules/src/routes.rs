@@ -73,6 +73,11 @@ impl Route {
         matches!(self, Route::SiteUpdate | Route::Point | Route::Lookup)
     }
 
+    /// Returns true if a session with this assignment would seldom or never take the route.
+    pub fn is_prevented_by(self, setting: &str) -> bool {
+        matches!((self, setting), (Route::Call, "atoll.distribute = on") | (Route::Lookup, "enable_indexscan = off"))
+    }
+
     /// Returns true if forcing this route disables `other`.
     pub fn disables(self, other: Route) -> bool {
         // These run parts of routines, so they do not compete with the route of the calling statement.

@@ -18,8 +18,6 @@ use std::collections::VecDeque;
 /// The number of consecutive seeds that share a schema, because creating it costs more than a schedule.
 pub const SEEDS_PER_SCHEMA: u64 = 8;
 
-const DISTRIBUTE: &str = "atoll.distribute = on";
-
 /// Settings that change how a statement runs, apart from those of a forced route. PostgreSQL accepts those of
 /// Atoll, without effect.
 const SETTINGS: [&str; 9] = [
@@ -30,7 +28,7 @@ const SETTINGS: [&str; 9] = [
     "enable_sort = off",
     "atoll.relay = on",
     "atoll.local_reads = on",
-    DISTRIBUTE,
+    "atoll.distribute = on",
     "atoll.read_consistency = follower",
 ];
 
@@ -72,8 +70,7 @@ pub fn draw(seed: u64, route: Option<Route>) -> (Schedule, Vec<Feature>) {
 
 fn draw_session(features: &[Feature], route: Option<Route>, rng: &mut Rng) -> Session {
     let drawn = SETTINGS.into_iter().filter(|_| features.contains(&Feature::Settings) && rng.chance(25));
-    // A session that distributes its queries relays no statement.
-    let drawn = drawn.filter(|setting| route != Some(Route::Call) || *setting != DISTRIBUTE);
+    let drawn = drawn.filter(|setting| route.is_none_or(|route| !route.is_prevented_by(setting)));
     let mut settings: Vec<String> = drawn.map(str::to_owned).collect();
     settings.extend(route.into_iter().flat_map(Route::settings));
     let needs_key = route.is_some_and(Route::needs_key);

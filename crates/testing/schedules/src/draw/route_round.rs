@@ -12,7 +12,7 @@ use atoll_e2e::rng::Rng;
 
 /// Draws a statement that runs while a row has an uncommitted update, and one that follows the commit. They run on
 /// different nodes, so that one of them is remote from the row.
-pub fn draw(route: Route, schema: &Schema, rng: &mut Rng) -> [Step; 5] {
+pub fn draw(route: Route, schema: &Schema, rng: &mut Rng) -> Vec<Step> {
     let (holder, waiter) = rng.choose(&[(0, 1), (1, 2), (2, 0), (1, 3)]);
     let table = plainest_table(schema);
     let key = Condition::Key(rng.between(1, 2));
@@ -54,13 +54,16 @@ pub fn draw(route: Route, schema: &Schema, rng: &mut Rng) -> [Step; 5] {
             (by_key(Some(lock)), by_key(None))
         }
     };
-    [
+    // Only a repeated query finds its result in the cache.
+    let repetition = (route == Route::Cache).then(|| Step { session: holder, statement: after.clone() });
+    let steps = [
         Step { session: holder, statement: Statement::Begin(Isolation::ReadCommitted) },
         Step { session: holder, statement: update("t.v + 1") },
         Step { session: waiter, statement: during },
         Step { session: holder, statement: Statement::Commit },
         Step { session: holder, statement: after },
-    ]
+    ];
+    steps.into_iter().chain(repetition).collect()
 }
 
 /// Returns the table with the fewest features that keep a statement from a short route.
