@@ -6,8 +6,9 @@ use super::formats::{BOOLEAN, COLUMNS, Count, Format, NAME, QuoteName, SECONDS, 
 use super::option::{Alteration, Scope, TableOption};
 use crate::ReadBalance::{LeastLoaded, Nearest, RoundRobin};
 use crate::{
-    Catalog, CatalogCommand, Conflict, Fragmentation, LayoutRequest, LeaderlessChange, LeaderlessOptions, NewTable,
-    OnReplicaDown, ReadBalance, RelationName, Replication, Result, SiteId, Table, TableChange, Topology,
+    Catalog, CatalogCommand, Conflict, Fragmentation, LayoutRequest, LeaderlessChange, LeaderlessOptions,
+    MAX_FRAGMENTS, NewTable, OnReplicaDown, ReadBalance, RelationName, Replication, Result, SiteId, Table, TableChange,
+    Topology,
 };
 use std::collections::BTreeMap;
 
@@ -63,6 +64,7 @@ macro_rules! table_options {
     };
 }
 
+const REPLICA_COUNT: Count = Count(64);
 const LAYOUT: Alteration = Alteration::Layout;
 const IN_PLACE_OR_LAYOUT: Alteration = Alteration::InPlace { reset: None, with_layout: true };
 const QUORUM: &str = "replication = 'quorum', replicas = 5";
@@ -86,9 +88,9 @@ table_options! {
     /// The sites of the replicas. TABLESPACE also sets this.
     sites: Vec<String> = SITES, [Table, Partition, KafkaTopic], LAYOUT, "'a'";
     /// The number of hash fragments, or of a Kafka topic's partitions.
-    fragments: u32 = Count(1024), [Table, KafkaTopic], LAYOUT, "7";
+    fragments: u32 = Count(MAX_FRAGMENTS as u32), [Table, KafkaTopic], LAYOUT, "7";
     /// The number of replicas of each fragment. For a quorum table, the size of its replica groups.
-    replicas: u32 = Count(64), [Table], LAYOUT, "2";
+    replicas: u32 = REPLICA_COUNT, [Table], LAYOUT, "2";
     /// The replication protocol. The options of a leaderless table are in the fields below, and not in this value.
     replication: Replication =
         [Replication::All, Replication::Quorum, Replication::Leaderless(Box::default())].map(|own| (own.name(), own)),
@@ -100,9 +102,9 @@ table_options! {
     /// The election policy of those groups.
     election: String = TEXT, [Table], LAYOUT, "'raft'" with QUORUM;
     /// See [`LeaderlessOptions::write_quorum`].
-    write_quorum: u32 = Count(64), [LeaderlessTable], IN_PLACE_OR_LAYOUT, "2" with LEADERLESS;
+    write_quorum: u32 = REPLICA_COUNT, [LeaderlessTable], IN_PLACE_OR_LAYOUT, "2" with LEADERLESS;
     /// See [`LeaderlessOptions::read_quorum`].
-    read_quorum: u32 = Count(64), [LeaderlessTable], IN_PLACE_OR_LAYOUT, "2" with LEADERLESS;
+    read_quorum: u32 = REPLICA_COUNT, [LeaderlessTable], IN_PLACE_OR_LAYOUT, "2" with LEADERLESS;
     /// See [`LeaderlessOptions::sloppy_quorum`].
     sloppy_quorum: bool = BOOLEAN, [LeaderlessTable], IN_PLACE_OR_LAYOUT, "true" with LEADERLESS;
     /// See [`LeaderlessOptions::conflict`].
@@ -139,6 +141,7 @@ impl TableOptions {
         let topic = catalog.topics().get(&table.id);
         let retention = topic.and_then(|topic| topic.retention).map(Some);
         if let Some(broker) = topic.and_then(|topic| topic.broker.as_ref()) {
+            // The caller names the broker's site with TABLESPACE.
             return TableOptions {
                 retention,
                 topic: Some(broker.name.clone()),

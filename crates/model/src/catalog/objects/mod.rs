@@ -61,6 +61,7 @@ pub use auxiliary::*;
 pub use cluster::*;
 pub use extension::{Collation, CollationProvider, CollationRef, Collations, Extension, PRELOADED_EXTENSIONS};
 pub use large_objects::{large_object_table, large_object_tables};
+pub(crate) use limits::MAX_FRAGMENTS;
 pub use materialized::{MaterializedView, RefreshSettings};
 pub use names::choose_name;
 pub use namespace::*;

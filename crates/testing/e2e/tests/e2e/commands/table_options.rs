@@ -171,6 +171,15 @@ fn options_of_one_type_read_their_values_alike() {
     }
 }
 
+/// SHOW CREATE prints the number of fragments that a table has after its splits.
+#[test]
+fn the_option_fragments_has_the_limit_of_a_table() {
+    let server = Atoll::start();
+    let mut client = connect(&server);
+    assert_eq!(expect_sql_error(&mut client, "CREATE TABLE t (id int) WITH (fragments = 4097)").0, "22023");
+    assert_eq!(client.detail_and_hint(), "Valid values are integers between 1 and 4096.\n");
+}
+
 #[test]
 fn the_manual_lists_exactly_the_defined_options() -> std::io::Result<()> {
     let page = std::fs::read_to_string(atoll_e2e::repository().join("docs/reference/sql.md"))?;
