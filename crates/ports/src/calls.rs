@@ -26,7 +26,7 @@ pub struct ShippedCall {
 /// A client's statement, with the state of its session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CallStatement {
-    /// A query, a change, CALL or DO.
+    /// A query, a change, EXPLAIN ANALYZE of either, CALL or DO.
     pub sql: String,
     /// The parameter types with which the statement was bound.
     pub declared_types: Vec<Option<ParameterType>>,

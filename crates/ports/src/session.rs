@@ -18,7 +18,7 @@ pub use crate::scan::BatchStream;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Catalog, RelationId, Result, Site, SqlType, Value, Zone};
+use atoll_model::{Blob, Catalog, RelationId, Result, Site, SiteId, SqlType, Value, Zone};
 use std::any::Any;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -45,11 +45,12 @@ pub trait Database: Send + Sync {
     /// Returns true if any role has a password. Otherwise only local connections can log in.
     fn has_password(&self) -> bool;
 
-    /// Runs another node's [shipped call](crate::calls) in a guest transaction. Returns the answer, unless it is
-    /// declined, and the values that it has drawn from sequences.
+    /// Runs another node's [shipped call](crate::calls) in a guest transaction at a `group`. Returns the answer,
+    /// unless it is declined, and the values that it has drawn from sequences.
     async fn run_call(
         &self,
         txn: Arc<dyn Transaction>,
+        group: SiteId,
         statement: &CallStatement,
     ) -> (Option<CallAnswer>, SequenceDraws);
 

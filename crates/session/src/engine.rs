@@ -7,7 +7,7 @@ use crate::session::{CallHost, SqlSession};
 use crate::settings::Settings;
 use crate::shared::{EngineOptions, EngineShared};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogVersion, DatabaseId, Error, ErrorKind, RelationId, Result, Role, clock};
+use atoll_model::{Catalog, CatalogVersion, DatabaseId, Error, ErrorKind, RelationId, Result, Role, SiteId, clock};
 use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
@@ -185,9 +185,10 @@ impl Database for SqlEngine {
     async fn run_call(
         &self,
         txn: Arc<dyn Transaction>,
+        group: SiteId,
         statement: &CallStatement,
     ) -> (Option<CallAnswer>, SequenceDraws) {
-        self.calls.run(&self.shared, txn, statement).await
+        self.calls.run(&self.shared, txn, group, statement).await
     }
 
     fn is_short_call(&self, statement: &CallStatement) -> bool {

@@ -129,7 +129,7 @@ pub(crate) async fn host_call(
     let Some(txn) = begin_guest(node, branch, &call.scope).await else { return CallOutcome::default() };
     txn.counters.set_database(call.statement.settings.database);
     let savepoint = (!is_alone && call.scope.may_write()).then(|| branch.savepoint());
-    let (answer, draws) = database.run_call(txn.clone(), &call.statement).await;
+    let (answer, draws) = database.run_call(txn.clone(), call.scope.site, &call.statement).await;
     // The caller's own attempt finds out whether it can retry after the failure of a site.
     let is_served = || txn.failed_replica_site().is_none() && node.sites.hosts.local(call.scope.site).is_some();
     // Unlike a guest, the caller can still read a fragment that has moved since its snapshot.

@@ -43,7 +43,7 @@ pub(super) struct Record {
     pub(super) parts: HashMap<usize, PartSummary>,
     /// The time that planning them took.
     pub(super) planning: Duration,
-    /// The replica group whose host would run the statement.
+    /// The replica group whose host runs the statement.
     pub(super) shipped_to: Option<SiteId>,
     /// The result of a point plan, which records no reads.
     pub(super) point_reads: Option<SiteReads>,

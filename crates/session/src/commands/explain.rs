@@ -4,7 +4,7 @@
 
 use super::{materialized, temporary};
 use crate::statement::StatementContext;
-use atoll_model::{Result, SqlType, Value};
+use atoll_model::{Result, SiteId, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::read::ExplainOptions;
 use atoll_query::row::{self, AuthorizedPlan, ClientRoutes, Explained, ExplainedCommand, RunContext};
@@ -35,8 +35,25 @@ pub(crate) async fn run(
             row::explain(plan, cx.run_context(), parameters, &options, explained).await?
         }
     };
+    Ok(result(&options, lines))
+}
+
+/// Runs an EXPLAIN ANALYZE that another node has shipped to this host of a group.
+pub(crate) async fn analyze_call(
+    cx: &StatementContext,
+    options: &[UtilityOption],
+    plan: AuthorizedPlan<'_>,
+    parameters: &[Datum],
+    group: SiteId,
+) -> Result<Execution> {
+    let options = ExplainOptions::parse(options, cx.settings().explains_internally())?;
+    let lines = row::explain(plan, cx.run_context(), parameters, &options, Explained::Call(group)).await?;
+    Ok(result(&options, lines))
+}
+
+fn result(options: &ExplainOptions, lines: Vec<String>) -> Execution {
     let rows = lines.into_iter().map(|line| vec![Value::Text(line)]).collect();
-    Ok(Execution::Rows { columns: columns(&options).into(), rows, tag: "EXPLAIN" })
+    Execution::Rows { columns: columns(options).into(), rows, tag: "EXPLAIN" }
 }
 
 async fn explain_creation<'a>(

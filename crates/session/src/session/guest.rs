@@ -3,12 +3,13 @@
 //! Invariant: the statement is bound and authorized with the catalog and the identity that the session's node has used.
 
 use super::shipping::{MAX_CALL_BYTES, has_local_state};
+use crate::commands::explain;
 use crate::routines::{self, Routines};
 use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::statement::routines::RoutineCache;
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{CompleteError, Error, Result, Row, SqlType, Value};
+use atoll_model::{CompleteError, Error, Result, Row, SiteId, SqlType, Value};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutput, CallSettings, CallStatement, SequenceDraws};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
@@ -18,7 +19,8 @@ use atoll_query::cache::Cache;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_query::rows;
 use atoll_sql::bind::procedural;
-use atoll_sql::syntax::{self, tree::Statement};
+use atoll_sql::syntax;
+use atoll_sql::syntax::tree::{Dml, Statement, UtilityOption};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -35,6 +37,8 @@ const MAX_INLINE_POLL_TIME: Duration = Duration::from_millis(50);
 
 enum Runnable {
     Plan(Arc<RowPlan>),
+    /// EXPLAIN ANALYZE, with its options.
+    Analysis(Arc<RowPlan>, Vec<UtilityOption>),
     Block(Box<Statement>),
 }
 
@@ -56,6 +60,7 @@ impl CallHost {
         &self,
         shared: &Arc<EngineShared>,
         txn: Arc<dyn Transaction>,
+        group: SiteId,
         call: &CallStatement,
     ) -> (Option<CallAnswer>, SequenceDraws) {
         let started_at = tokio::time::Instant::now();
@@ -64,7 +69,7 @@ impl CallHost {
         state.interrupt = state.interrupt.clone().with_poll_deadline(deadline.clone());
         let Some(cx) = self.context(state, txn, call) else { return (None, SequenceDraws::new()) };
         let Some(runnable) = prepare(&cx, call) else { return (None, SequenceDraws::new()) };
-        let mut running = Box::pin(execute(&cx, &runnable, call));
+        let mut running = Box::pin(execute(&cx, &runnable, group, call));
         let result = poll_fn(|context| {
             let limit = if task::event_loop().is_some() { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
             *deadline.lock() = Some(Instant::now() + limit);
@@ -127,9 +132,15 @@ fn prepare(cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
         return Some(Runnable::Plan(plan));
     }
     let options = BindOptions { text: &call.sql, declared_types, ..BindOptions::default() };
+    let bind = |dml: &Dml| {
+        RowPlan::bind(dml, &cx.definitions(), cx.identity(), BindOptions { inlines_functions: true, ..options.clone() })
+    };
     let plan = match syntax::parse(&sql).ok()?.pop()?.statement {
-        Statement::Dml(dml) => {
-            RowPlan::bind(&dml, &cx.definitions(), cx.identity(), BindOptions { inlines_functions: true, ..options })
+        Statement::Dml(dml) => bind(&dml),
+        Statement::Explain { options, statement } => {
+            // Only the session's node has the target of EXECUTE.
+            let Statement::Dml(dml) = *statement else { return None };
+            return Some(Runnable::Analysis(Arc::new(bind(&dml).ok()?), options));
         }
         Statement::Call(procedure) => RowPlan::new(&cx.definitions(), cx.identity(), options, &|context, declared| {
             procedural::procedure_call(context, &procedure, declared)
@@ -144,7 +155,12 @@ fn prepare(cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
 }
 
 /// Returns `None` to decline the call.
-async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatement) -> Result<Option<Execution>> {
+async fn execute(
+    cx: &StatementContext,
+    runnable: &Runnable,
+    group: SiteId,
+    call: &CallStatement,
+) -> Result<Option<Execution>> {
     match runnable {
         Runnable::Plan(plan) => {
             // The session's node has passed the same check, and decides again if the catalog has changed since.
@@ -155,6 +171,11 @@ async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatemen
             } else {
                 collect(cx.execute(plan, parameters).await?).await
             }
+        }
+        Runnable::Analysis(plan, options) => {
+            let Ok(plan) = cx.authorize(plan) else { return Ok(None) };
+            let parameters = plan.parameters(&call.values, &call.types, call.transaction_start)?;
+            Box::pin(explain::analyze_call(cx, options, plan, &parameters, group)).await.map(Some)
         }
         Runnable::Block(statement) => {
             let Statement::Do { language, code } = &**statement else {

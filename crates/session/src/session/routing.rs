@@ -64,8 +64,8 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Returns the destination of CALL or DO. They have no other choice, since each of their statements has a route.
-    pub(super) fn destination_of_routine(&self, declined: RouteSet) -> Option<Destination> {
+    /// Returns the destination of CALL, DO or EXPLAIN ANALYZE. Wherever they run, their statements have own routes.
+    pub(super) fn destination_of_command(&self, declined: RouteSet) -> Option<Destination> {
         let is_excluded = self.disabled_routes().contains(RouteKind::Call) || declined.contains(RouteKind::Call);
         if is_excluded { None } else { self.destination() }
     }

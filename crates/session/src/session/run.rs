@@ -13,7 +13,7 @@ use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::routing::Client;
-use super::{call, control, utility};
+use super::{call, control, shipping, utility};
 use crate::commands::{concurrent, large_load, row_versions};
 use crate::statement::{StatementContext, cancelled_error, execute};
 use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
@@ -254,9 +254,9 @@ impl Runner<'_> {
     ) -> Result<Option<Execution>> {
         let syntax = &portal.bound.syntax;
         let is_routine = matches!(syntax.statement, Statement::Call(_) | Statement::Do { .. });
-        if is_routine {
+        if is_routine || shipping::is_analysis(self.block, &syntax.statement) {
             let client = Client::new(self.block, self.cursors, txn, portal, is_first);
-            if let Some(destination) = client.destination_of_routine(declined) {
+            if let Some(destination) = client.destination_of_command(declined) {
                 return Box::pin(client.ship(plan, destination)).await;
             }
         }

@@ -13,10 +13,10 @@ use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
 use atoll_model::{Catalog, CompleteError, Result, SiteId, Value};
 use atoll_ports::calls::{CallAnswer, CallCommit, CallNotice, CallOutcome, CallOutput, CallStatement};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{Release, Transaction};
 use atoll_ports::session::{Execution, Notice};
 use atoll_ports::site::Isolation;
-use atoll_query::read::DistributionMode;
+use atoll_query::read::{DistributionMode, ExplainOptions};
 use atoll_query::row::{self, AuthorizedPlan, RowPlan};
 use atoll_sql::syntax::tree::Statement;
 use std::sync::Arc;
@@ -89,6 +89,15 @@ pub(super) fn destination(
     // Only the session's node spreads a table before a large load.
     (is_possible && plan.is_none_or(|plan| large_load::table_to_spread(plan, &**txn, cluster).is_none()))
         .then_some(destination)
+}
+
+/// Returns true for an EXPLAIN that runs its statement by the usual route, and so is shipped in its place.
+pub(super) fn is_analysis(block: &TransactionBlock, statement: &Statement) -> bool {
+    let Statement::Explain { options, .. } = statement else { return false };
+    let options = ExplainOptions::parse(options, block.settings().explains_internally());
+    // An earlier host would answer with an internal error.
+    options.is_ok_and(|options| options.analyze && !options.internal)
+        && block.shared().cluster.maintenance().all_nodes_run(Release::V0_6)
 }
 
 /// Decides for CALL, DO and a statement with functions or triggers, whose routines would need a request for each step.
@@ -305,9 +314,11 @@ fn accept(state: &SessionState, portal: Portal<'_>, answer: CallAnswer) -> Resul
         let severity = SEVERITIES.into_iter().find(|known| *known == severity).unwrap_or("NOTICE");
         state.notices.lock().push(Notice { severity, sqlstate, message, hint, detail });
     }
-    let (tag, columns) = match portal.bound.dml_plan() {
-        Some(plan) => (row::tag(plan.algebra.command), &plan.columns),
-        None => (if portal.bound.plan.is_some() { "CALL" } else { "DO" }, &portal.prepared.columns),
+    let (tag, columns) = match (portal.bound.dml_plan(), &portal.bound.syntax.statement) {
+        (Some(plan), _) => (row::tag(plan.algebra.command), &plan.columns),
+        (None, Statement::Explain { .. }) => ("EXPLAIN", &portal.prepared.columns),
+        (None, Statement::Call(_)) => ("CALL", &portal.prepared.columns),
+        (None, _) => ("DO", &portal.prepared.columns),
     };
     Ok(match answer.result.map_err(CompleteError::into_error)? {
         CallOutput::Rows(rows) => Execution::Rows { columns: columns.clone(), rows, tag },

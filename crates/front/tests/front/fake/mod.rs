@@ -5,7 +5,7 @@
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{Schema, SchemaRef};
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Catalog, Error, ErrorKind, RelationId, Result, Site, SqlType, Value, Zone};
+use atoll_model::{Blob, Catalog, Error, ErrorKind, RelationId, Result, Site, SiteId, SqlType, Value, Zone};
 use atoll_ports::backup::RepositoryStatus;
 use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
 use atoll_ports::changefeed::FeedMetrics;
@@ -104,6 +104,7 @@ impl Database for FakeDatabase {
     async fn run_call(
         &self,
         _txn: Arc<dyn Transaction>,
+        _group: SiteId,
         _statement: &CallStatement,
     ) -> (Option<CallAnswer>, SequenceDraws) {
         (None, SequenceDraws::new())

@@ -1,7 +1,7 @@
 //! EXPLAIN in PostgreSQL's layout: finds the program that runs a statement, and describes its operators.
 //!
 //! Invariants:
-//! - With ANALYZE, the statement runs on this node. The route and the plan are those of the attempt that has finished.
+//! - With ANALYZE, the route and the plan are those of the attempt that has finished.
 //! - Without ANALYZE, no operator runs.
 
 mod operators;
@@ -23,7 +23,7 @@ use crate::LoweredFunctions;
 use crate::explain::{Actual, ExplainOptions, Explanation, Property, Reads, SiteReads, Tree};
 use crate::node_address::address;
 use crate::read::DescribeOptions;
-use atoll_model::{Result, Value};
+use atoll_model::{Result, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::Execution;
 use atoll_ports::work::{self, Chain};
@@ -46,6 +46,8 @@ pub type ExplainedCommand<'a> = Box<dyn FnOnce(RunContext) -> BoxFuture<'a, Resu
 pub enum Explained<'a> {
     /// A query or a change.
     Statement(ClientRoutes),
+    /// A query or a change that another node has shipped to this host of a group, for ANALYZE.
+    Call(SiteId),
     /// The query of DECLARE.
     Cursor,
     /// The query of a command, which ANALYZE runs in place of the query.
@@ -83,9 +85,11 @@ pub(super) async fn explain(
 
     let (client, purpose) = match &explained {
         Explained::Statement(client) => (*client, Purpose::Statement),
+        Explained::Call(_) => (ClientRoutes::default(), Purpose::Statement),
         Explained::Cursor => (ClientRoutes::default(), Purpose::Cursor),
         Explained::Command(_) => (ClientRoutes::default(), Purpose::Command),
     };
+    let host_of = if let Explained::Call(group) = &explained { Some(*group) } else { None };
     let (mut record, measured) = if options.analyze {
         let running = run(authorized, cx.clone(), parameters.to_vec(), explained).boxed();
         let measured = work::within(chain.as_ref(), running).await?;
@@ -99,9 +103,16 @@ pub(super) async fn explain(
     {
         add_point_run(point.kind(), &program, &mut record, measured);
     }
-    let route = record.route.unwrap_or(RouteKind::Rows).name();
     let execution = measured.map(|measured| measured.duration.saturating_sub(record.planning));
-    let work = chain.map(|chain| chain.finish());
+    let mut work = chain.map(|chain| chain.finish());
+    if let (Some(group), Some(work)) = (host_of, &mut work) {
+        record.route = Some(RouteKind::Call);
+        record.shipped_to = Some(group);
+        // The call itself has left the session's node before this count began.
+        work.requests += 1;
+        work.round_trips += 1;
+    }
+    let route = record.route.unwrap_or(RouteKind::Rows).name();
 
     let environment = StatementEnvironment::new(plan, &cx);
     let qualifies = options.verbose || count_sources(plan) > 1;

@@ -132,7 +132,13 @@ fn cluster_counts_the_work_of_all_nodes() -> io::Result<()> {
         assert_eq!(counts(local, "", sql)[1..], [0, 0], "{sql}");
         assert_eq!(counts(remote, "", sql)[1..], [1, 1], "{sql}");
     }
-    assert_eq!(counts(remote, "", "SELECT three_lookups()"), [3, 3, 3]);
+    assert_eq!(counts(remote, "", "SELECT three_lookups()"), [3, 1, 1]);
+    assert_eq!(counts(remote, "SET LOCAL atoll.disabled_routes = 'call'", "SELECT three_lookups()"), [3, 3, 3]);
+    for options in ["COSTS OFF", "ANALYZE"] {
+        let lines = explain(remote, "", options, BY_INDEX);
+        assert!(lines.iter().any(|line| line == "Route: call"), "{lines:#?}");
+        assert!(lines.iter().any(|line| line.trim().starts_with("Shipped To: default_")), "{lines:#?}");
+    }
 
     run(remote, "CREATE SCHEMA sharded; SET search_path = sharded");
     create_tables(remote, "WITH (fragments = 12)");
