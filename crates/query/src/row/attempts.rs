@@ -81,14 +81,14 @@ async fn run_with_triggers(plan: &RowPlan, route: Operators, cx: &RunContext, pa
 /// Returns true if a nested statement may write before the statement has locked all its rows.
 fn may_write_before_locking(plan: &RowPlan) -> bool {
     let summary = &plan.summary;
-    let locks_late = plan.locks_rows || plan.writes_in_with;
+    let locks_late = plan.locks_rows || plan.writing.is_in_with;
     (summary.calls_volatile_routines && summary.changes_scanned_rows)
         || (locks_late && (summary.calls_volatile_routines || summary.has_early_triggers))
 }
 
 /// Returns true if the statement does nothing between its rows that postponed inserts would have to precede.
 fn collects_inserts(plan: &RowPlan) -> bool {
-    plan.updates_on_conflict.is_none() && !plan.locks_rows && !plan.reads_system_view()
+    plan.writing.updates_on_conflict.is_none() && !plan.locks_rows && !plan.reads_system_view()
 }
 
 /// Makes attempts until one finds its rows unchanged. Also returns the frame of that attempt.

@@ -37,7 +37,6 @@ use atoll_sql::eval::{
 };
 use atoll_sql::types::Datum;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// The cost of a round trip to another server, in rows that are read sequentially.
 const ROWS_PER_ROUND_TRIP: u64 = 256;
@@ -96,7 +95,7 @@ impl<'a> TransactionBackend<'a> {
             usage: Usage::default(),
             frame: needs_frame.then(|| Frame::new(plan, cx)),
             locked_rows: LockedRows::default(),
-            conflicts: plan.updates_on_conflict.map(|updates| Conflicts::new(updates, needed)),
+            conflicts: plan.writing.updates_on_conflict.map(|updates| Conflicts::new(updates, needed)),
             identities: Some(Identities::default()),
             inlined: (!is_cursor && !plan.has_effects && plan.summary.triggered.is_empty()).then(InlinedCalls::default),
             system_tables: SystemTables::default(),
@@ -214,7 +213,7 @@ impl<'a> TransactionBackend<'a> {
         effort::add_steps(effort::ROW_CHANGE);
         let old = self.conflicts.as_mut().and_then(|conflicts| conflicts.record_old_version(table, id));
         // With several changes, the row that ON CONFLICT has locked may belong to another of them.
-        let mut old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writes_in_with));
+        let mut old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writing.is_in_with));
         // Unless the change was computed from the latest version, locking its row finds the stale snapshot again.
         if let Some(latest) = self.latest_versions.as_ref().filter(|_| old.is_none()) {
             old = latest.rechecked(table, id)?.cloned();
@@ -414,7 +413,7 @@ impl Executor for TransactionBackend<'_> {
     }
 
     fn record_switch_to_hash(&mut self) {
-        self.plan.hash_switches.fetch_add(1, Ordering::Relaxed);
+        self.plan.history.record_hash_switch();
     }
 }
 
@@ -441,8 +440,11 @@ impl Writes for TransactionBackend<'_> {
             // Nested statements may have changed the statement's earlier rows, so only the table is up to date.
             let _suspension = frame.suspend(&mut self.changes);
             self.cx.nesting.settle(self.cx).await?;
-            self.conflicts =
-                self.plan.updates_on_conflict.map(|updates| Conflicts::new(updates, self.plan.large_values.locked));
+            self.conflicts = self
+                .plan
+                .writing
+                .updates_on_conflict
+                .map(|updates| Conflicts::new(updates, self.plan.large_values.locked));
         }
         let Some(conflicts) = &mut self.conflicts else { return Ok(None) };
         conflicts.find(self.plan, self.cx, self.plan.table(table)?, key, row).await
@@ -494,7 +496,7 @@ impl Writes for TransactionBackend<'_> {
 #[dyn_async]
 impl WriteBatches for TransactionBackend<'_> {
     fn needs_flush(&self) -> bool {
-        match self.plan.write_timing {
+        match self.plan.writing.timing {
             _ if self.identities.is_none() => false,
             WriteTiming::AtEnd => false,
             // A query on another server can occupy the connection that the write needs.
@@ -512,13 +514,13 @@ impl WriteBatches for TransactionBackend<'_> {
         self.changes =
             self.plan.targets.iter().map(|table| TableChanges::needing(table, self.plan.large_values.locked)).collect();
         self.conflicts =
-            self.plan.updates_on_conflict.map(|updates| Conflicts::new(updates, self.plan.large_values.locked));
+            self.plan.writing.updates_on_conflict.map(|updates| Conflicts::new(updates, self.plan.large_values.locked));
         Ok(())
     }
 
     fn batches_conflicts(&mut self, table: &algebra::Table) -> bool {
         let (Some(conflicts), Some(stored)) = (&mut self.conflicts, self.plan.find_table(table)) else { return false };
-        self.plan.write_timing != WriteTiming::AfterEachRow && conflicts.is_remote(&stored.table, &*self.cx.cluster)
+        self.plan.writing.timing != WriteTiming::AfterEachRow && conflicts.is_remote(&stored.table, &*self.cx.cluster)
     }
 
     async fn announce_conflicts(&mut self, table: &algebra::Table, keys: &[usize], rows: &[Vec<Datum>]) -> Result<()> {

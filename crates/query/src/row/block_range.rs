@@ -66,7 +66,7 @@ fn is_turned_off(cx: &RunContext) -> bool {
 
 /// Rejects a range whose end no scan receives as a restriction, so that [`checked`] does not see it.
 pub(super) fn reject_hidden_ranges(plan: &RowPlan, cx: &RunContext) -> Result<()> {
-    if !*plan.has_hidden_range.get_or_init(|| has_hidden_range(plan)) || is_turned_off(cx) {
+    if !*plan.addresses.has_hidden_range.get_or_init(|| has_hidden_range(plan)) || is_turned_off(cx) {
         return Ok(());
     }
     Err(Error::unsupported("an upper bound on ctid is supported only as a plain condition on one table")

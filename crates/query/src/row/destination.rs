@@ -70,7 +70,7 @@ impl RowPlan {
     /// Such a change locks its row, and the write travels with the next request unless a savepoint prevents that.
     pub fn needs_at_most_one_request(&self, has_savepoint: bool) -> bool {
         let Some(point) = &self.point else {
-            return self.choices != Choices::Several && !self.writes_or_locks();
+            return self.planning.choices != Choices::Several && !self.writes_or_locks();
         };
         let table = &*point.table.table;
         match &point.operation {
@@ -114,7 +114,7 @@ impl RowPlan {
         let has_no_entries = || self.targets.iter().all(|table| table.global_indexes.is_empty());
         let command = self.algebra.command;
         self.searches_tables()
-            && !self.writes_in_with
+            && !self.writing.is_in_with
             && (command == Command::Update || (command == Command::Delete && has_no_entries()))
     }
 

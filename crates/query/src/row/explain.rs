@@ -79,7 +79,7 @@ async fn internal_report<'a>(
     // A small change runs on the row executor, but only the parts show its fragments and sites.
     let uses_batches = !cx.disabled_routes.contains(RouteKind::Batches)
         && plan.allows_batches()
-        && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
+        && (!options.analyze || plan.planning.may_be_large || !plan.writes_or_locks());
     let program = plan.program(&cx, parameters, if uses_batches { Executors::Batches } else { Executors::Rows });
     let mut parts = if uses_batches {
         let tables = if options.analyze {

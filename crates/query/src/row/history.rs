@@ -6,17 +6,25 @@
 use atoll_model::effort;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A run with fewer steps does not noticeably delay other connections on its thread.
 const SHORT_RUN_STEPS: u64 = effort::MILLISECOND;
 
+/// What the runs of a plan have shown.
 #[derive(Default)]
 pub(super) struct History {
+    /// True if the statement computes little, whatever its parameters are.
+    pub(super) is_always_short: bool,
     was_short: AtomicBool,
+    hash_switches: AtomicU64,
 }
 
 impl History {
+    pub(super) fn new(is_always_short: bool) -> Self {
+        History { is_always_short, ..History::default() }
+    }
+
     /// Returns true if the last run was short, so the next one can run on its connection's thread.
     pub(super) fn is_likely_short(&self) -> bool {
         self.was_short.load(Ordering::Relaxed)
@@ -27,6 +35,19 @@ impl History {
         // Threads share the plan, so an unnecessary store would cost the others a cache miss.
         if is_short != self.is_likely_short() {
             self.was_short.store(is_short, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a scan that has switched from lookups to a hash table.
+    pub(super) fn record_hash_switch(&self) {
+        self.hash_switches.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn take_hash_switches(&self) -> u64 {
+        // Most statements only read the counter, so their threads do not contend for it.
+        match self.hash_switches.load(Ordering::Relaxed) {
+            0 => 0,
+            _ => self.hash_switches.swap(0, Ordering::Relaxed),
         }
     }
 }

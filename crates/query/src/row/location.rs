@@ -82,7 +82,10 @@ pub(super) fn choose(
     may_follow: bool,
 ) -> Option<LocalProgram> {
     // A lookup by a unique key needs only the node of its row, and perhaps that of its index.
-    if plan.choices != Choices::Several || target.executors == Executors::Batches || !reads_remote_groups(plan, cx) {
+    if plan.planning.choices != Choices::Several
+        || target.executors == Executors::Batches
+        || !reads_remote_groups(plan, cx)
+    {
         return None;
     }
     let mut program = plan.hosted_program(cx, parameters, target);

@@ -11,7 +11,7 @@ impl RowPlan {
     /// Returns the outline of the latest physical plan, up to the line that exceeds `max_bytes`. The parameters decide
     /// whether a partial index applies, and are empty if they are unknown.
     pub fn outline(&self, parameters: &[Datum], max_bytes: usize) -> String {
-        let program = self.programs.latest();
+        let program = self.planning.programs.latest();
         let root = &program.as_ref().map_or(&self.algebra, |program| &program.algebra).root;
         let mut reaches = BTreeMap::new();
         for (scan, conditions) in algebra::scans(root) {

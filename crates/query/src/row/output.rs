@@ -52,7 +52,7 @@ pub(super) fn row<'v>(
 ) -> Result<Row> {
     let mut row = Vec::with_capacity(plan.columns.len());
     for (value, column) in values.into_iter().zip(plan.columns.iter()) {
-        let converted = if plan.address_outputs.contains(&row.len()) {
+        let converted = if plan.addresses.long_outputs.contains(&row.len()) {
             datums::to_result(&session.short_addresses()?.shorten(value)?, &column.ty, settings)
         } else {
             datums::to_result(value, &column.ty, settings)

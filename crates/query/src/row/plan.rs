@@ -33,7 +33,6 @@ use atoll_sql::planner;
 use atoll_sql::syntax::tree;
 use atoll_sql::types::{Datum, Settings, Type};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// How a statement is bound.
@@ -78,64 +77,84 @@ pub(super) enum WriteTiming {
     AfterEachRow,
 }
 
-/// A bound statement, with the physical plans that its runs have needed.
-pub struct RowPlan {
-    /// See [`BindOptions::is_internal`].
-    pub(super) is_internal: bool,
-    /// See [`BindOptions::is_replicated`].
-    pub(super) is_replicated: bool,
-    /// True if the server has written the statement, which can then run as [`Principal::Server`](super::Principal).
-    pub(super) is_written_by_server: bool,
-    pub(super) privilege_check: PrivilegeCheckCache,
-    /// The operators, before the planner has chosen how they run.
-    pub algebra: Arc<algebra::Plan>,
-    /// The definitions that the statement was bound with.
-    pub definitions: Arc<Definitions>,
-    /// The tables that the statement changes.
-    pub targets: Vec<Arc<Table>>,
-    /// True if the statement has a locking clause.
-    pub locks_rows: bool,
-    /// The result columns.
-    pub columns: Arc<[ResultColumn]>,
-    /// The types in which clients send the parameters.
-    pub parameter_types: Vec<SqlType>,
-    /// The parameter types that the client declared.
-    pub declared_types: Vec<Option<ParameterType>>,
-    /// True if the statement calls a function that changes something or waits, so that it must run only once.
-    pub has_effects: bool,
-    /// True if it consumes the changes of a replication slot, which a second attempt would miss.
-    pub(super) consumes_changes: bool,
-    /// True for a statement that may read enough rows to need the batch executor.
-    pub may_be_large: bool,
-    /// The part of [`BindOptions::literals`] on which the plan depends.
-    pub literals: Option<LiteralSettings>,
-    /// The functions whose queries the plan contains in place of their calls. It has accesses if there are any.
-    pub inlined_functions: Vec<RelationId>,
-    pub(super) catalog: Arc<Catalog>,
-    pub(super) identity: Identity,
-    pub(super) settings: Settings,
-    pub(super) sources: Sources,
-    pub(super) row_ids: Vec<algebra::ReturnedId>,
-    pub(super) summary: Arc<Summary>,
-    pub(super) large_values: LargeValues,
+/// How a statement changes its tables.
+pub(super) struct Writing {
     /// Present if the statement has ON CONFLICT, and true if it has DO UPDATE.
     pub(super) updates_on_conflict: Option<bool>,
-    pub(super) writes_in_with: bool,
-    pub(super) write_timing: WriteTiming,
-    pub(super) point: Option<Point>,
-    pub(super) history: History,
-    /// See [`RowPlan::take_hash_switches`].
-    pub(super) hash_switches: AtomicU64,
-    /// True if a condition has a range of `ctid` that no scan checks.
-    pub(super) has_hidden_range: OnceLock<bool>,
-    /// The result columns that can have a `ctid` which is too long for a client.
-    pub(super) address_outputs: Vec<usize>,
+    /// True if a WITH query changes a table.
+    pub(super) is_in_with: bool,
+    pub(super) timing: WriteTiming,
+}
+
+/// What the planner can decide for a statement, and the physical plans that it has made.
+pub(super) struct Planning {
+    /// True for a statement that may read enough rows to need the batch executor.
+    pub(super) may_be_large: bool,
     pub(super) choices: Choices,
     /// True if the values of the parameters can decide whether a partial index applies.
     pub(super) needs_proofs: bool,
     pub(super) programs: Programs,
-    /// True if the statement computes little, whatever its parameters are.
-    is_always_short: bool,
+}
+
+/// How a statement exposes the IDs and the `ctid` of rows.
+pub(super) struct Addresses {
+    /// The IDs that follow the result columns.
+    pub(super) row_ids: Vec<algebra::ReturnedId>,
+    /// The result columns that can have a `ctid` which is too long for a client.
+    pub(super) long_outputs: Vec<usize>,
+    /// True if a condition has a range of `ctid` that no scan checks.
+    pub(super) has_hidden_range: OnceLock<bool>,
+}
+
+/// A bound statement, with the physical plans that its runs have needed.
+pub struct RowPlan {
+    // What the statement was bound with.
+    /// The definitions that the statement was bound with.
+    pub definitions: Arc<Definitions>,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) identity: Identity,
+    pub(super) settings: Settings,
+    /// The part of [`BindOptions::literals`] on which the plan depends.
+    pub literals: Option<LiteralSettings>,
+
+    // Who may run it.
+    /// See [`BindOptions::is_replicated`].
+    pub(super) is_replicated: bool,
+    /// True if the server has written the statement, which can then run as [`Principal::Server`](super::Principal).
+    pub(super) is_written_by_server: bool,
+    /// The functions whose queries the plan contains in place of their calls. It has accesses if there are any.
+    pub inlined_functions: Vec<RelationId>,
+    pub(super) privilege_check: PrivilegeCheckCache,
+
+    // What its client sends and receives.
+    /// The types in which clients send the parameters.
+    pub parameter_types: Vec<SqlType>,
+    /// The parameter types that the client declared.
+    pub declared_types: Vec<Option<ParameterType>>,
+    /// The result columns.
+    pub columns: Arc<[ResultColumn]>,
+    pub(super) addresses: Addresses,
+
+    // What it does.
+    /// The operators, before the planner has chosen how they run.
+    pub algebra: Arc<algebra::Plan>,
+    pub(super) sources: Sources,
+    /// The tables that the statement changes.
+    pub targets: Vec<Arc<Table>>,
+    pub(super) writing: Writing,
+    /// True if the statement has a locking clause.
+    pub locks_rows: bool,
+    /// True if the statement calls a function that changes something or waits, so that it must run only once.
+    pub has_effects: bool,
+    /// True if it consumes the changes of a replication slot, which a second attempt would miss.
+    pub(super) consumes_changes: bool,
+    pub(super) summary: Arc<Summary>,
+    pub(super) large_values: LargeValues,
+
+    // How it runs.
+    pub(super) point: Option<Point>,
+    pub(super) planning: Planning,
+    pub(super) history: History,
 }
 
 impl RowPlan {
@@ -214,7 +233,7 @@ impl RowPlan {
             Vec::new()
         };
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
-        let address_outputs = address_inputs::expand_inputs(&mut algebra, definitions.catalog())?;
+        let long_outputs = address_inputs::expand_inputs(&mut algebra, definitions.catalog())?;
         let row_ids = algebra.return_row_ids(options.row_ids);
         if algebra.accesses.iter().any(|access| catalogs::has_keys(&access.table)) {
             catalogs::expose_keys(&mut algebra.root);
@@ -270,23 +289,24 @@ impl RowPlan {
             catalog: definitions.catalog().clone(),
             definitions: definitions.clone(),
             identity: identity.clone(),
-            is_internal: options.is_internal,
             is_replicated,
             is_written_by_server: options.is_internal || is_replicated || options.built_ins_only,
             privilege_check: PrivilegeCheckCache::default(),
             has_effects: false,
             consumes_changes: false,
-            may_be_large: false,
-            writes_in_with: changes > usize::from(algebra.command != Command::Select),
-            write_timing: WriteTiming::AtEnd,
-            history: History::default(),
-            hash_switches: AtomicU64::new(0),
-            has_hidden_range: OnceLock::new(),
-            address_outputs,
-            choices: Choices::Several,
-            needs_proofs: false,
-            programs: Programs::default(),
-            is_always_short: is_by_key || (is_plain && point_plan::is_short_insert(&algebra.root)),
+            writing: Writing {
+                updates_on_conflict,
+                is_in_with: changes > usize::from(algebra.command != Command::Select),
+                timing: WriteTiming::AtEnd,
+            },
+            addresses: Addresses { row_ids, long_outputs, has_hidden_range: OnceLock::new() },
+            planning: Planning {
+                may_be_large: false,
+                choices: Choices::Several,
+                needs_proofs: false,
+                programs: Programs::default(),
+            },
+            history: History::new(is_by_key || (is_plain && point_plan::is_short_insert(&algebra.root))),
             large_values: LargeValues::of(&algebra.root, &sources, summary.rules.catalog(), |modify| {
                 summary.triggered_columns(modify)
             }),
@@ -297,10 +317,8 @@ impl RowPlan {
             algebra: Arc::new(algebra),
             settings,
             sources,
-            row_ids,
             targets,
             locks_rows,
-            updates_on_conflict,
         };
         plan.has_effects = plan.any_call(|call| match call.function.name {
             "setseed" => true,
@@ -312,12 +330,15 @@ impl RowPlan {
         plan.has_effects |= plan.summary.calls_volatile_routines;
         let is_bounded = plan.is_point() || choices::is_bounded(&plan.algebra.root, &plan.sources);
         // The two executors give a row different IDs, so two changes would not recognize it.
-        plan.may_be_large = !is_bounded && !plan.locks_rows && !plan.writes_in_with && plan.allows_batches();
-        plan.choices = Choices::of(&plan.algebra.root, &plan.sources, is_bounded);
-        plan.needs_proofs = plan.choices == Choices::Several && planner::needs_proofs(&plan.algebra.root);
+        plan.planning.may_be_large =
+            !is_bounded && !plan.locks_rows && !plan.writing.is_in_with && plan.allows_batches();
+        plan.planning.choices = Choices::of(&plan.algebra.root, &plan.sources, is_bounded);
+        plan.planning.needs_proofs =
+            plan.planning.choices == Choices::Several && planner::needs_proofs(&plan.algebra.root);
         let repeats_upserts = options.allows_repeated_upserts && updates_on_conflict == Some(true);
         if can_write_early(&plan, repeats_upserts) {
-            plan.write_timing = if repeats_upserts { WriteTiming::AfterEachRow } else { WriteTiming::WhenBufferIsFull };
+            plan.writing.timing =
+                if repeats_upserts { WriteTiming::AfterEachRow } else { WriteTiming::WhenBufferIsFull };
         }
         Ok(plan)
     }
@@ -339,13 +360,14 @@ impl RowPlan {
 
     /// Returns true if the next run is unlikely to delay the other connections of its thread.
     pub fn is_likely_short(&self) -> bool {
-        self.is_always_short || (self.sources.count_their_effort() && self.history.is_likely_short())
+        self.history.is_always_short || (self.sources.count_their_effort() && self.history.is_likely_short())
     }
 
     /// Returns false if only the row executor keeps the guarantees of the statement's routines, triggers or policies.
     pub(super) fn allows_batches(&self) -> bool {
         // The batch executor gives a row another ID, from which `ctid` cannot be derived.
-        let reads_address = !self.row_ids.is_empty() || self.any_expr(|expr| algebra::addressed_row(expr).is_some());
+        let reads_address =
+            !self.addresses.row_ids.is_empty() || self.any_expr(|expr| algebra::addressed_row(expr).is_some());
         !reads_address
             && self.sources.versioned.is_empty()
             && self.summary.allows_batches()
@@ -366,7 +388,7 @@ impl RowPlan {
 
     /// Returns true if the statement changes a table or a view.
     pub fn writes(&self) -> bool {
-        self.algebra.command != Command::Select || self.writes_in_with
+        self.algebra.command != Command::Select || self.writing.is_in_with
     }
 
     /// Returns true if the statement has routines, triggers or a view's check option for updated rows. Its changes then
@@ -444,11 +466,7 @@ impl RowPlan {
 
     /// Returns how often a scan has switched from lookups to a hash table since the last call.
     pub fn take_hash_switches(&self) -> u64 {
-        // Most statements only read the counter, so their threads do not contend for it.
-        match self.hash_switches.load(Ordering::Relaxed) {
-            0 => 0,
-            _ => self.hash_switches.swap(0, Ordering::Relaxed),
-        }
+        self.history.take_hash_switches()
     }
 
     /// Returns each use of a table or view.
@@ -653,5 +671,5 @@ fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
         }
         _ => true,
     };
-    !plan.locks_rows && !plan.writes_in_with && plan.algebra.root.operators().into_iter().all(is_independent)
+    !plan.locks_rows && !plan.writing.is_in_with && plan.algebra.root.operators().into_iter().all(is_independent)
 }

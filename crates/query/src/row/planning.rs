@@ -50,23 +50,23 @@ impl RowPlan {
 
     fn find_program(&self, cx: &RunContext, parameters: &[Datum], target: Target, is_hosted: bool) -> Arc<Program> {
         let switches = if self.is_point() { Switches::default() } else { cx.switches };
-        let has_one_program = self.choices < Choices::Several
+        let has_one_program = self.planning.choices < Choices::Several
             && target.executors == Executors::Rows
             && switches == Switches::default()
             && cx.observer_of(self).is_none();
         if has_one_program {
-            return self.programs.only.get_or_init(|| self.only_program(cx, parameters)).clone();
+            return self.planning.programs.only.get_or_init(|| self.only_program(cx, parameters)).clone();
         }
         // A shipped call needs only the fragments on its host, even if its tables have others.
         let is_remote = !is_hosted && !cx.interrupt.is_shipped() && self.reads_remote_site(&*cx.cluster);
-        let proofs = if self.needs_proofs { planner::proofs(&self.algebra.root, parameters) } else { 0 };
+        let proofs = if self.planning.needs_proofs { planner::proofs(&self.algebra.root, parameters) } else { 0 };
         let request = Request { target, switches, is_remote, proofs };
         self.cached_program(cx, parameters, request).unwrap_or_else(|| self.add_program(cx, parameters, request))
     }
 
     fn only_program(&self, cx: &RunContext, parameters: &[Datum]) -> Arc<Program> {
         let target = Executors::Rows.into();
-        if self.choices == Choices::None {
+        if self.planning.choices == Choices::None {
             return Program::new(self.algebra.clone(), Estimate::default(), target, false);
         }
         let request = Request { target, switches: Switches::default(), is_remote: false, proofs: 0 };
@@ -75,7 +75,7 @@ impl RowPlan {
     }
 
     fn cached_program(&self, cx: &RunContext, parameters: &[Datum], request: Request) -> Option<Arc<Program>> {
-        let current = self.programs.current.read();
+        let current = self.planning.programs.current.read();
         let generation = current.as_ref().filter(|generation| is_current(generation, cx))?;
         generation.find(request, self.bucket(generation, cx, parameters))
     }
@@ -89,7 +89,7 @@ impl RowPlan {
         if cx.interrupt.check().is_err() {
             return program;
         }
-        let mut current = self.programs.current.write();
+        let mut current = self.planning.programs.current.write();
         current.take_if(|generation| !is_current(generation, cx));
         let generation = current
             .get_or_insert_with(|| Generation::new(&self.algebra, statistics.into_stamp(), physical.sensitivity));

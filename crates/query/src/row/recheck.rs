@@ -133,7 +133,7 @@ fn has_one_change_per_table(plan: &RowPlan) -> bool {
         Relation::Modify(_, modify) if modify.old_row.is_some() => tables.insert(modify.table.oid),
         _ => true,
     };
-    plan.updates_on_conflict != Some(true) && plan.algebra.root.operators().into_iter().all(is_first)
+    plan.writing.updates_on_conflict != Some(true) && plan.algebra.root.operators().into_iter().all(is_first)
 }
 
 /// Returns the part of an ID that is the same in both executors.

@@ -233,7 +233,7 @@ impl RowPlan {
     /// Returns the executors from which the planner chooses.
     pub(super) fn executors(&self, cx: &RunContext, purpose: Purpose, declined: RouteSet) -> Executors {
         // The batch executor would not keep the order of the rows.
-        let needs_order = self.write_timing == WriteTiming::AfterEachRow;
+        let needs_order = self.writing.timing == WriteTiming::AfterEachRow;
         if declined.contains(RouteKind::Batches) || needs_order || !self.may_use_batches(cx) {
             return Executors::Rows;
         }
@@ -260,7 +260,7 @@ impl RowPlan {
 
     /// Returns true if the batch executor can take part in a run.
     pub(super) fn may_use_batches(&self, cx: &RunContext) -> bool {
-        self.may_be_large && !cx.disabled_routes.contains(RouteKind::Batches) && !self.skips_large_values(cx)
+        self.planning.may_be_large && !cx.disabled_routes.contains(RouteKind::Batches) && !self.skips_large_values(cx)
     }
 
     /// Returns true if the batch executor would spend most of its time on values that the row executor leaves unread.

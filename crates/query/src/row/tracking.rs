@@ -62,7 +62,7 @@ impl RowTrackers {
     /// # Errors
     /// 22023 if `rows` are not the plan's result.
     pub fn track(&self, plan: &RowPlan, rows: &mut [Vec<Datum>]) -> Result<Option<Arc<RowTracker>>> {
-        if plan.row_ids.is_empty() {
+        if plan.addresses.row_ids.is_empty() {
             return Ok(None);
         }
         let tables = tables(plan);
@@ -145,11 +145,11 @@ impl RowTrackers {
 }
 
 fn tables(plan: &RowPlan) -> Vec<Option<RelationId>> {
-    plan.row_ids.iter().map(|id| Some(plan.find_table(&id.table)?.table.id)).collect()
+    plan.addresses.row_ids.iter().map(|id| Some(plan.find_table(&id.table)?.table.id)).collect()
 }
 
 fn skips_changed_rows(plan: &RowPlan) -> bool {
-    plan.row_ids.iter().all(|id| id.is_locked_on_fetch)
+    plan.addresses.row_ids.iter().all(|id| id.is_locked_on_fetch)
 }
 
 impl RowTracker {

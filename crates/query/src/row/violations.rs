@@ -14,7 +14,7 @@ use std::sync::Arc;
 impl RowPlan {
     /// Applies [`redact_violation`] to an error of this statement. The server's own statements act for an owner.
     pub(super) fn redact(&self, error: Error, txn: &dyn CatalogAccess) -> Error {
-        if self.is_internal { error } else { redact_violation(error, txn, &self.identity, &self.targets) }
+        if self.summary.rules.is_internal { error } else { redact_violation(error, txn, &self.identity, &self.targets) }
     }
 }
 

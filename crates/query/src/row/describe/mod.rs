@@ -72,7 +72,7 @@ pub(super) async fn explain(
 ) -> Result<Vec<String>> {
     let plan = authorized.as_arc();
     let started_at = Instant::now();
-    if plan.choices == Choices::Several {
+    if plan.planning.choices == Choices::Several {
         // Other statements leave this to the background. With it, the plan is the one that will last.
         plan.load_statistics(&*cx.cluster).boxed().await;
         cx.interrupt.check()?;

@@ -116,8 +116,8 @@ impl RowPlan {
         self.algebra.command == Command::Insert
             && self.algebra.output.is_none()
             && self.sources.scans == 0
-            && self.updates_on_conflict.is_none()
-            && !(self.has_effects || self.writes_in_with || self.may_call_routines())
+            && self.writing.updates_on_conflict.is_none()
+            && !(self.has_effects || self.writing.is_in_with || self.may_call_routines())
     }
 }
 
