@@ -12,6 +12,8 @@ pub enum RouteKind {
     Scalar,
     /// A routine's INSERT computes its row, which is written later with others.
     PostponedInsert,
+    /// COPY FROM writes its rows without operators.
+    Bulk,
     /// The result cache answers a query, or keeps its result.
     Cache,
     /// The host of a replica group runs the statement.
@@ -35,6 +37,7 @@ impl RouteKind {
     pub const ALL: &[RouteKind] = &[
         RouteKind::Scalar,
         RouteKind::PostponedInsert,
+        RouteKind::Bulk,
         RouteKind::Cache,
         RouteKind::Call,
         RouteKind::Point,
@@ -50,6 +53,7 @@ impl RouteKind {
         match self {
             RouteKind::Scalar => "scalar",
             RouteKind::PostponedInsert => "postponed_insert",
+            RouteKind::Bulk => "bulk",
             RouteKind::Cache => "cache",
             RouteKind::Call => "call",
             RouteKind::Point => "point",

@@ -8,7 +8,7 @@ use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, SqlType, Tabl
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
 use atoll_ports::progress::Command;
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
-use atoll_query::row::{self, AuthorizedPlan, BindOptions, BulkInsert, Principal, RowPlan, RunContext};
+use atoll_query::row::{self, AuthorizedPlan, BindOptions, BulkInsert, Principal, RouteKind, RowPlan, RunContext};
 use atoll_query::{datums, object_names, rows};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption};
@@ -131,13 +131,17 @@ async fn copy_from(
         rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)).chain(markers))
     };
     let filter = statement.filter.as_ref();
-    let runs_as_insert = filter.is_some() || !defaulted.is_empty() || row::TriggeredCopy::is_needed(&plan, table);
+    let runs_as_insert = filter.is_some()
+        || !defaulted.is_empty()
+        || row::TriggeredCopy::is_needed(&plan, table)
+        || cx.settings().disabled_routes().contains(RouteKind::Bulk);
     let threshold = super::large_load::copy_threshold(table, &positions, &*cx.txn, &*cx.shared.cluster);
     let spread_after = threshold.filter(|_| !runs_as_insert).map(|bytes| (table.id, bytes));
     let sink: Box<dyn atoll_ports::session::RowSink> = if runs_as_insert {
         let principal = Principal::Role(cx);
         Box::new(row::TriggeredCopy::new(cx.run_context(), plan, principal, &positions, filter, defaulted).await?)
     } else {
+        RouteKind::Bulk.count();
         Box::new(BulkInsert::new(cx.run_context(), plan, positions).await?)
     };
     let is_file = source.as_ref().is_some_and(|source| source.files.is_some());

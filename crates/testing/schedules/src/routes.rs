@@ -14,6 +14,7 @@ const SERIES: &str = "atoll_statement_routes_total{route=\"";
 pub enum Route {
     Scalar,
     PostponedInsert,
+    Bulk,
     Cache,
     Call,
     SiteUpdate,
@@ -28,6 +29,7 @@ pub enum Route {
 const ROUTES: &[(Route, &str)] = &[
     (Route::Scalar, "scalar"),
     (Route::PostponedInsert, "postponed_insert"),
+    (Route::Bulk, "bulk"),
     (Route::Cache, "cache"),
     (Route::Call, "call"),
     (Route::SiteUpdate, "site_update"),
@@ -49,8 +51,8 @@ impl Route {
     /// Returns the routes that a layout has.
     pub fn of_layout(layout: Layout) -> Vec<Route> {
         let is_possible = |route: &Route| match route {
-            // No layout has a site in PostgreSQL.
-            Route::SiteUpdate => false,
+            // No layout has a site in PostgreSQL, and no schedule has a COPY.
+            Route::SiteUpdate | Route::Bulk => false,
             Route::Call | Route::FollowerRows => layout != Layout::Standalone,
             _ => true,
         };
@@ -80,9 +82,9 @@ impl Route {
 
     /// Returns true if forcing this route disables `other`.
     pub fn disables(self, other: Route) -> bool {
-        // These run parts of routines, so they do not compete with the route of the calling statement.
-        let is_within_routine = matches!(other, Route::Scalar | Route::PostponedInsert);
-        other < self && (!is_within_routine || self == Route::Rows)
+        // These run COPY and parts of routines, so they do not compete with the route of a query or a change.
+        let is_separate = matches!(other, Route::Scalar | Route::PostponedInsert | Route::Bulk);
+        other < self && (!is_separate || self == Route::Rows)
     }
 
     /// Returns the assignments with which a statement takes this route whenever it can.

@@ -48,7 +48,7 @@ pub fn draw(route: Route, schema: &Schema, rng: &mut Rng) -> Vec<Step> {
             (totals.clone(), totals)
         }
         Route::Call | Route::SiteUpdate => (update("t.v - 1"), update("t.v + 1")),
-        Route::Point | Route::Rows => (update("t.v - 1"), by_key(None)),
+        Route::Bulk | Route::Point | Route::Rows => (update("t.v - 1"), by_key(None)),
         Route::Lookup => {
             let lock = Lock { strength: rng.choose(&["UPDATE", "SHARE"]), covers_joins: false, wait: Wait::Block };
             (by_key(Some(lock)), by_key(None))

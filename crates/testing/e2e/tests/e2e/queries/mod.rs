@@ -10,6 +10,7 @@ mod nearest;
 mod optimizer;
 mod plan_cache;
 mod plan_quality;
+mod routes;
 mod row_executor;
 mod segments;
 mod small_plans;
