@@ -335,7 +335,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Looks up several sites, with the errors of [`Self::site_named`].
-    pub(crate) fn sites_named(self, names: &[String]) -> Result<Vec<SiteId>> {
+    pub fn sites_named(self, names: &[String]) -> Result<Vec<SiteId>> {
         names.iter().map(|name| self.site_named(name)).collect()
     }
 

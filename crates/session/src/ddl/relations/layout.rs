@@ -199,14 +199,11 @@ fn partitioning(
     }
     let names = placement::partition_columns(key)?;
     let ids = names.iter().map(|name| Ok(column::find(table, name)?.id)).collect::<Result<Vec<_>>>()?;
-    let (scheme, fragmentation) = match (key.strategy, ids.len()) {
-        (PartitionStrategy::Hash, _) => (NewFragmentation::Hash(names), Fragmentation::Hash(ids)),
-        (PartitionStrategy::Range, _) => (NewFragmentation::Range(names), Fragmentation::Range(ids)),
-        (PartitionStrategy::List, 1) => (NewFragmentation::List(names.concat()), Fragmentation::List(ids[0])),
-        (PartitionStrategy::List, _) => {
-            let message = "cannot use \"list\" partition strategy with more than one column";
-            return Err(Error::new(ErrorKind::InvalidObjectDefinition, message));
-        }
+    let scheme = placement::partitioning(key)?;
+    let fragmentation = match key.strategy {
+        PartitionStrategy::Hash => Fragmentation::Hash(ids),
+        PartitionStrategy::Range => Fragmentation::Range(ids),
+        PartitionStrategy::List => Fragmentation::List(ids[0]),
     };
     let target = Table { fragmentation, ..table.clone() };
     target.check_object_ids(binder.catalog)?;

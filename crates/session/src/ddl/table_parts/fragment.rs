@@ -4,7 +4,7 @@
 //! sees all of the table's fragments, checks that their bounds do not overlap.
 
 use super::partition_key;
-use super::placement::{are_groups, check_sites_exist, partitioning};
+use super::placement::{are_groups, partitioning};
 use crate::ddl::clauses::options::{self, invalid};
 use crate::ddl::clauses::validation;
 use crate::ddl::{Binder, BoundDdl, undefined_table};
@@ -42,7 +42,7 @@ pub(crate) fn create_fragment(
         let valid = options::names(|option| is_for_table(option) && option.is_valid_for(Scope::Partition));
         return Err(invalid(format!("only the options \"{}\" are valid for a fragment", valid.join("\" and \""))));
     }
-    check_sites_exist(options.sites(), binder.catalog)?;
+    binder.catalog.placement().sites_named(options.sites())?;
     check_replication(table, options, binder.catalog)?;
     let mut bound = BoundDdl::empty("CREATE TABLE");
     let mut added = vec![];

@@ -19,7 +19,7 @@ pub(crate) fn apply_placement(
     options: &TableOptions,
     catalog: &Catalog,
 ) -> Result<()> {
-    check_sites_exist(options.sites(), catalog)?;
+    catalog.placement().sites_named(options.sites())?;
     table.fragmentation = match (&options.colocate_with, partition_by) {
         (Some(_), Some(_)) => return Err(invalid("cannot specify both colocate_with and PARTITION BY")),
         (Some(parent), None) => colocation(table, parent, options, catalog)?,
@@ -89,7 +89,7 @@ fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &
 }
 
 /// Binds PARTITION BY, without looking up its columns.
-pub(super) fn partitioning(partition_by: &PartitionBy) -> Result<NewFragmentation> {
+pub(crate) fn partitioning(partition_by: &PartitionBy) -> Result<NewFragmentation> {
     let columns = partition_columns(partition_by)?;
     match (partition_by.strategy, columns.as_slice()) {
         (PartitionStrategy::List, [column]) => Ok(NewFragmentation::List(column.clone())),
@@ -128,8 +128,4 @@ fn check_group_size(options: &TableOptions, catalog: &Catalog) -> Result<()> {
 pub(super) fn are_groups(sites: &[String], catalog: &Catalog) -> bool {
     !sites.is_empty()
         && sites.iter().all(|name| catalog.sites().named(name).is_some_and(|site| catalog.sites().is_group(site.id)))
-}
-
-pub(super) fn check_sites_exist(sites: &[String], catalog: &Catalog) -> Result<()> {
-    sites.iter().try_for_each(|site| catalog.placement().site_named(site).map(drop))
 }
