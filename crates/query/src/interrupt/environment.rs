@@ -10,19 +10,28 @@ use std::borrow::Cow;
 pub(crate) struct DetachedEnvironment<'a> {
     settings: Cow<'a, Settings>,
     started_at: TimestampTz,
-    interrupt: &'a Interrupt,
+    interrupt: Cow<'a, Interrupt>,
 }
 
 impl<'a> DetachedEnvironment<'a> {
     /// Creates the environment of a statement that began at `statement_start`, in microseconds since the Unix epoch.
     pub(crate) fn new(settings: Settings, statement_start: i64, interrupt: &'a Interrupt) -> Self {
         let started_at = TimestampTz::from_unix_micros(statement_start);
-        DetachedEnvironment { settings: Cow::Owned(settings), started_at, interrupt }
+        DetachedEnvironment { settings: Cow::Owned(settings), started_at, interrupt: Cow::Borrowed(interrupt) }
+    }
+
+    /// Creates the environment of a task that runs a part of another node's statement.
+    pub(crate) fn for_task(settings: Settings, started_at: TimestampTz, interrupt: Interrupt) -> Self {
+        DetachedEnvironment { settings: Cow::Owned(settings), started_at, interrupt: Cow::Owned(interrupt) }
     }
 
     /// Creates the environment of functions whose results depend only on their arguments.
     pub(crate) fn immutable(settings: &'a Settings, interrupt: &'a Interrupt) -> Self {
-        DetachedEnvironment { settings: Cow::Borrowed(settings), started_at: settings.now, interrupt }
+        DetachedEnvironment {
+            settings: Cow::Borrowed(settings),
+            started_at: settings.now,
+            interrupt: Cow::Borrowed(interrupt),
+        }
     }
 }
 

@@ -2,11 +2,10 @@
 //!
 //! Invariant: the functions that read further state of the session are never encoded.
 
-use crate::interrupt::Interrupt;
+use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::lower::function::SharedEnvironment;
+use atoll_model::Result;
 use atoll_model::datetime::XmlInput;
-use atoll_model::{Result, clock};
-use atoll_sql::functions::Environment;
 use atoll_sql::types::{DateStyle, IntervalStyle, Settings, TimeZone, TimestampTz};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -54,40 +53,6 @@ impl WireEnvironment {
     pub(super) fn decode(&self, interrupt: &Interrupt) -> Result<SharedEnvironment> {
         let settings = self.settings()?;
         let statement_time = TimestampTz::from_micros(self.statement_time)?;
-        Ok(Arc::new(TaskEnvironment { settings, statement_time, interrupt: interrupt.clone() }))
-    }
-}
-
-pub(super) struct TaskEnvironment {
-    pub settings: Settings,
-    pub statement_time: TimestampTz,
-    pub interrupt: Interrupt,
-}
-
-impl Environment for TaskEnvironment {
-    fn settings(&self) -> &Settings {
-        &self.settings
-    }
-
-    fn statement_time(&self) -> TimestampTz {
-        self.statement_time
-    }
-
-    fn clock_time(&self) -> TimestampTz {
-        TimestampTz::from_unix_micros(clock::now())
-    }
-
-    fn random(&self) -> u64 {
-        rand::random()
-    }
-
-    fn set_seed(&self, _: u64) {}
-
-    fn secure_random(&self, bytes: &mut [u8]) {
-        rand::fill(bytes);
-    }
-
-    fn check_interrupt(&self) -> Result<()> {
-        self.interrupt.check()
+        Ok(Arc::new(DetachedEnvironment::for_task(settings, statement_time, interrupt.clone())))
     }
 }

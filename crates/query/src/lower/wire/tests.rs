@@ -1,7 +1,7 @@
 //! Tests that functions keep their meaning on another node, and that those which cannot are not encoded.
 
-use super::environment::TaskEnvironment;
 use super::*;
+use crate::interrupt::DetachedEnvironment;
 use atoll_ports::session::Canceller;
 use atoll_sql::algebra::{Expr, ExprKind, Table};
 use atoll_sql::bind::{Context, Extensions, Schema};
@@ -69,7 +69,7 @@ fn is_sent(expr: Expr) -> Result<bool> {
     let canceller = Arc::new(Canceller::default());
     let interrupt = Interrupt::new(canceller.clone());
     let statement_time = TimestampTz::from_unix_micros(1 << 51);
-    let environment = Arc::new(TaskEnvironment { settings, statement_time, interrupt: interrupt.clone() });
+    let environment = Arc::new(DetachedEnvironment::for_task(settings, statement_time, interrupt.clone()));
     let function = RowFunction::new("test".to_owned(), expr.clone(), vec![], Output::Key, environment.clone());
     let Some(bytes) = LoweredFunctions.encode(&ScalarUDF::from(function)) else { return Ok(false) };
     assert!(LoweredFunctions.decode(&bytes[..bytes.len() - 1], &interrupt).is_err());
