@@ -1,6 +1,6 @@
 //! Tests of the caches that save round trips at PostgreSQL sites. They must affect only timing.
 
-use crate::fixture::{TestResult, account, accounts, begin, column, key, postgres, replica, table};
+use crate::fixture::{TestResult, account, accounts, begin, column, key, postgres, pushdown, replica, table};
 use crate::server::Server;
 use atoll_model::{SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
@@ -24,23 +24,23 @@ async fn changed_rows_are_read_back() -> TestResult {
 
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     for n in 1..=3 {
-        assert!(branch.update_row(&at, &key(1), &increment).await?);
+        assert!(pushdown(&branch).update_row(&at, &key(1), &increment).await?);
         assert_eq!(branch.get(&at, &key(1)).await?, row(1, n));
         assert_eq!(branch.get(&at, &key(2)).await?, row(2, 0));
     }
     let savepoint = branch.savepoint();
-    assert!(branch.update_row(&at, &key(1), &increment).await?);
+    assert!(pushdown(&branch).update_row(&at, &key(1), &increment).await?);
     assert_eq!(branch.get(&at, &key(1)).await?, row(1, 4));
     branch.rollback_to(savepoint);
     assert_eq!(branch.get(&at, &key(1)).await?, row(1, 3));
-    assert!(branch.update_row(&at, &key(1), &increment).await?);
+    assert!(pushdown(&branch).update_row(&at, &key(1), &increment).await?);
     branch.apply(&at, vec![RowChange::Delete(account(1, "1@x", 4))]).await?;
     assert_eq!(branch.get(&at, &key(1)).await?, None);
     branch.rollback();
 
     // Recent writes were read back, so this read is served from the cache without contacting the server.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    assert!(branch.update_row(&at, &key(2), &increment).await?);
+    assert!(pushdown(&branch).update_row(&at, &key(2), &increment).await?);
     server
         .run("postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'atoll'")
         .await?;

@@ -16,7 +16,7 @@ use atoll_model::{
 use atoll_ports::rows::value_at;
 use atoll_ports::site::{
     Branch, BranchOptions, Isolation, KeyRange, LockMode, LockWait, LockedRow, ParticipantId, Replica, RowChange,
-    ScanRequest, Site,
+    ScanRequest, Site, UpdatePushdown,
 };
 use atoll_ports::transport::RpcHandlers;
 use atoll_storage::{Store, StoreOptions};
@@ -223,6 +223,10 @@ pub fn definition(engine: SiteEngine, id: u32, url: &str, options: &[(&str, &str
 
 pub async fn begin(site: &Arc<dyn Site>, isolation: Isolation) -> Result<Arc<dyn Branch>> {
     site.begin(BranchOptions { isolation, lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() }).await
+}
+
+pub fn pushdown(branch: &Arc<dyn Branch>) -> &dyn UpdatePushdown {
+    branch.update_pushdown().expect("the branch should accept pushed-down updates")
 }
 
 pub fn replica(table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Replica {

@@ -1,7 +1,9 @@
 //! Checks of writing rows.
 
-use crate::fixture::{Fixture, TestResult, account, column, error_kind_of, insert, key, lock, table, text, update};
-use atoll_model::{ErrorKind, SqlType, Value};
+use crate::fixture::{
+    Fixture, TestResult, account, column, error_kind_of, insert, key, lock, pushdown, table, text, update,
+};
+use atoll_model::{ErrorKind, SiteEngine, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{GuardedInsert, Isolation, LockMode, LockWait, RowChange};
 use std::sync::Arc;
@@ -65,25 +67,24 @@ pub async fn changed_in_place(fixture: &Fixture) -> TestResult {
     let number = |n: i64| Box::new(SiteExpr::Value(SqlType::Int8, Value::Int8(n)));
     let balance_update = |operator, n| vec![(2, SiteExpr::Arithmetic(operator, balance(), number(n), SqlType::Int8))];
     let branch = fixture.begin(Isolation::ReadCommitted).await?;
-    if !fixture.first_site().supports_update_row() {
-        let rejected = branch.update_row(&replica, &key(1), &balance_update(Arithmetic::Add, 5)).await;
-        assert_eq!(error_kind_of(rejected), Some(ErrorKind::NotSupported));
+    if fixture.first_site().engine() != SiteEngine::Postgres {
+        assert!(branch.update_pushdown().is_none());
         return Ok(());
     }
-    assert!(branch.update_row(&replica, &key(1), &balance_update(Arithmetic::Add, 5)).await?);
-    assert!(branch.update_row(&replica, &key(1), &balance_update(Arithmetic::Multiply, -2)).await?);
-    assert!(branch.update_row(&replica, &key(2), &balance_update(Arithmetic::Subtract, 1)).await?);
-    assert!(!branch.update_row(&replica, &key(9), &balance_update(Arithmetic::Add, 5)).await?);
+    assert!(pushdown(&branch).update_row(&replica, &key(1), &balance_update(Arithmetic::Add, 5)).await?);
+    assert!(pushdown(&branch).update_row(&replica, &key(1), &balance_update(Arithmetic::Multiply, -2)).await?);
+    assert!(pushdown(&branch).update_row(&replica, &key(2), &balance_update(Arithmetic::Subtract, 1)).await?);
+    assert!(!pushdown(&branch).update_row(&replica, &key(9), &balance_update(Arithmetic::Add, 5)).await?);
     assert!(branch.has_writes() && branch.has_locks());
     assert_eq!(branch.get(&replica, &key(1)).await?, Some(account(1, "1@x", -210)));
 
     // A concurrent update waits for the row lock.
     let other = fixture.begin(Isolation::ReadCommitted).await?;
-    let blocked_update = other.update_row(&replica, &key(1), &balance_update(Arithmetic::Add, 5)).await;
+    let blocked_update = pushdown(&other).update_row(&replica, &key(1), &balance_update(Arithmetic::Add, 5)).await;
     assert_eq!(error_kind_of(blocked_update), Some(ErrorKind::LockTimeout));
     other.rollback();
     let savepoint = branch.savepoint();
-    let overflow = branch.update_row(&replica, &key(2), &balance_update(Arithmetic::Add, i64::MAX)).await;
+    let overflow = pushdown(&branch).update_row(&replica, &key(2), &balance_update(Arithmetic::Add, i64::MAX)).await;
     assert_eq!(error_kind_of(overflow), Some(ErrorKind::NumericOutOfRange));
     branch.rollback_to(savepoint);
     branch.commit().await?;
@@ -95,19 +96,20 @@ pub async fn changed_in_place(fixture: &Fixture) -> TestResult {
     let second = fixture.begin(Isolation::ReadCommitted).await?;
     let second_key = key(2);
     let increment = balance_update(Arithmetic::Add, 1);
-    first.update_row(&replica, &second_key, &increment).await?;
-    let (change, _) = tokio::try_join!(second.update_returning(&replica, &second_key, &increment), first.commit())?;
+    pushdown(&first).update_row(&replica, &second_key, &increment).await?;
+    let (change, _) =
+        tokio::try_join!(pushdown(&second).update_returning(&replica, &second_key, &increment), first.commit())?;
     assert_eq!(change, Some(RowChange::Update { old: account(2, "2@x", 100), new: account(2, "2@x", 101) }));
-    assert_eq!(second.update_returning(&replica, &key(9), &increment).await?, None);
+    assert_eq!(pushdown(&second).update_returning(&replica, &key(9), &increment).await?, None);
     second.rollback();
 
     // A concurrent commit is never overwritten. At the stricter isolation levels, the later update fails.
     let stale_branch = fixture.begin(Isolation::RepeatableRead).await?;
     assert!(stale_branch.get(&replica, &key(3)).await?.is_some());
     let branch = fixture.begin(Isolation::ReadCommitted).await?;
-    branch.update_row(&replica, &key(3), &balance_update(Arithmetic::Add, 1)).await?;
+    pushdown(&branch).update_row(&replica, &key(3), &balance_update(Arithmetic::Add, 1)).await?;
     branch.commit().await?;
-    let stale_update = stale_branch.update_row(&replica, &key(3), &balance_update(Arithmetic::Add, 1)).await;
+    let stale_update = pushdown(&stale_branch).update_row(&replica, &key(3), &balance_update(Arithmetic::Add, 1)).await;
     assert_eq!(error_kind_of(stale_update), Some(ErrorKind::SerializationFailure));
     Ok(())
 }

@@ -184,7 +184,7 @@ pub trait Branch: Send + Sync {
     /// Returns `Some` if the branch may accept pushed-down queries. See [`Site::pushdown`](super::Site::pushdown).
     fn query_pushdown(&self) -> Option<&dyn QueryPushdown>;
 
-    /// Returns `Some` if the branch may accept pushed-down updates.
+    /// Returns `Some` if the branch accepts pushed-down updates.
     fn update_pushdown(&self) -> Option<&dyn UpdatePushdown>;
 
     /// Returns `Some` if the branch may be on another node.

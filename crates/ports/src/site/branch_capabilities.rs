@@ -137,8 +137,7 @@ pub trait UpdatePushdown: Send + Sync {
     /// the primary key or a unique index.
     ///
     /// # Errors
-    /// As `lock` and `apply`, or any error from evaluating the expressions. `NotSupported` unless
-    /// [`supports_update_row`](super::Pushdown::supports_update_row) is true.
+    /// As `lock` and `apply`, or any error from evaluating the expressions.
     async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool>;
 
     /// Like [`UpdatePushdown::update_row`], but returns the change, or `None` if the row does not exist.

@@ -32,16 +32,13 @@ pub trait Estimation: Send + Sync {
     fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>>;
 }
 
-/// Running queries and updates at the site, which avoids transferring all rows.
+/// Running queries at the site, which avoids transferring all rows.
 pub trait Pushdown: Send + Sync {
     /// Translates a query into the site's SQL dialect.
     ///
     /// # Errors
     /// `NotSupported`, with the reason, if the site cannot run the query or its result would differ from the engine's.
     fn statement(&self, query: &SiteQuery) -> Result<String>;
-
-    /// Returns true if the site's branches support [`update_row`](super::UpdatePushdown::update_row).
-    fn supports_update_row(&self) -> bool;
 }
 
 /// Reading the tables and lock waits of an external database, or of a replica group's external members.

@@ -14,7 +14,7 @@ use crate::exchange::BranchViews;
 use crate::group::{
     LogRequest, LogResponse, MemberId, PhysicalRequest, PhysicalResponse, ResolveRequest, ResolveResponse, VoteRequest,
 };
-use crate::query::{SiteExpr, SiteQuery};
+use crate::query::SiteQuery;
 use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::BatchStream;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
@@ -51,11 +51,6 @@ impl dyn Site + '_ {
     pub fn statement(&self, query: &SiteQuery) -> Result<String> {
         let Some(pushdown) = self.pushdown() else { return Err(Error::unsupported(NO_PUSHDOWN)) };
         pushdown.statement(query)
-    }
-
-    /// Returns true if the site's branches accept pushed-down updates.
-    pub fn supports_update_row(&self) -> bool {
-        self.pushdown().is_some_and(|pushdown| pushdown.supports_update_row())
     }
 
     /// Lists the tables in a schema, or fails with `NotSupported`.
@@ -272,30 +267,6 @@ impl dyn Branch + '_ {
     pub fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         let Some(pushdown) = self.query_pushdown() else { return Err(Error::unsupported(NO_PUSHDOWN)) };
         pushdown.query(query)
-    }
-
-    /// Updates a row in one request, or fails with `NotSupported`.
-    pub async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        let Some(pushdown) = self.update_pushdown() else {
-            return Err(Error::unsupported(format!(
-                "updating table \"{}\" in a single request is not supported",
-                replica.table.name
-            )));
-        };
-        pushdown.update_row(replica, key, set).await
-    }
-
-    /// Updates a row in one request and returns the change, or fails with `NotSupported`.
-    pub async fn update_returning(
-        &self,
-        replica: &Replica,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<RowChange>> {
-        let Some(pushdown) = self.update_pushdown() else {
-            return Err(Error::unsupported("updating a row in a single request is not supported by this site"));
-        };
-        pushdown.update_returning(replica, key, set).await
     }
 
     /// Runs a shipped call on another node, or declines it.

@@ -211,10 +211,6 @@ impl Pushdown for MysqlSite {
         }
         statement.sql(false, "")
     }
-
-    fn supports_update_row(&self) -> bool {
-        false
-    }
 }
 
 #[dyn_async]

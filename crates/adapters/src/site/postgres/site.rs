@@ -176,10 +176,6 @@ impl Pushdown for PostgresSite {
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         Ok(Statement::new(query, |replica| self.shared.layout(replica))?.sql)
     }
-
-    fn supports_update_row(&self) -> bool {
-        true
-    }
 }
 
 #[dyn_async]

@@ -188,11 +188,6 @@ impl Pushdown for RemoteSite {
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         display_query(query)
     }
-
-    fn supports_update_row(&self) -> bool {
-        // A lock and a buffered write also take one request.
-        false
-    }
 }
 
 #[dyn_async]

@@ -491,11 +491,6 @@ impl Pushdown for GroupSite {
         let member = &leader.handle.member;
         member.site.statement(&query.clone().map_replicas(|replica| Ok::<_, Error>(member.replica(&replica)))?)
     }
-
-    fn supports_update_row(&self) -> bool {
-        // A branch records its changes, so it must know the rows.
-        false
-    }
 }
 
 #[dyn_async]

@@ -176,10 +176,6 @@ impl Pushdown for RoutedSite {
         let no_host = || Error::unsupported("cannot query a replica group that has no host");
         self.router.current().ok_or_else(no_host)?.site.statement(query)
     }
-
-    fn supports_update_row(&self) -> bool {
-        false
-    }
 }
 
 #[dyn_async]

@@ -7,7 +7,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::route;
 use crate::transaction::entrance::Changes;
 use crate::transaction::placement::PlacedChange;
-use atoll_model::{Result, Table, Value};
+use atoll_model::{Result, SiteEngine, Table, Value};
 use atoll_ports::cluster::{FragmentRef, SiteUpdate};
 use atoll_ports::counters::{Event, Subject};
 use atoll_ports::query::SiteExpr;
@@ -29,16 +29,17 @@ impl Writer<'_> {
         self.node.meters.count_key(table, fragment_index, key);
         let snapshots = &self.row_locks.snapshots;
         let branch = snapshots.branch_for_locking(replica.site, &[replica.site]).await?;
+        let Some(pushdown) = branch.update_pushdown() else { return Ok(SiteUpdate::Declined) };
         let audience = self.capture.audience(table);
         let outcome = if audience.is_empty() && table.checks.is_empty() {
-            let exists = branch.update_row(&replica, key, set).await;
+            let exists = pushdown.update_row(&replica, key, set).await;
             if self.branches.detect_site_failure(replica.site, exists)? {
                 SiteUpdate::Updated(None)
             } else {
                 SiteUpdate::NotFound
             }
         } else {
-            let change = branch.update_returning(&replica, key, set).await;
+            let change = pushdown.update_returning(&replica, key, set).await;
             let change = self.branches.detect_site_failure(replica.site, change)?;
             let placed =
                 change.map(|change| PlacedChange { change, from: Some(fragment_index), to: Some(fragment_index) });
@@ -60,7 +61,7 @@ impl Writer<'_> {
     }
 }
 
-/// Returns true if a fragment has one replica, its site can update a row in one request, and the update needs no further
+/// Returns true if a fragment has one replica, its site is a PostgreSQL database, and the update needs no further
 /// checks.
 pub(in crate::transaction) fn can_update_at_site(
     node: &NodeContext,
@@ -73,7 +74,7 @@ pub(in crate::transaction) fn can_update_at_site(
         && table.repartition_of(*position).is_none()
         && table.leaderless().is_none()
         && table.row_version_position().is_none()
-        && node.sites.site(site)?.supports_update_row()
+        && node.sites.site(site)?.engine() == SiteEngine::Postgres
         && !set.iter().any(|(position, value)| needs_constraint_checks(table, *position, value)))
 }
 
