@@ -103,10 +103,7 @@ impl RunContext {
 
 impl ScanContext for RunContext {
     fn source(&self) -> RowSource {
-        match &self.observer {
-            Some(observer) => RowSource::Observed(self.txn.clone(), observer.clone()),
-            None => RowSource::Transaction(self.txn.clone()),
-        }
+        RowSource { txn: self.txn.clone(), observer: self.observer.clone() }
     }
 
     fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics {

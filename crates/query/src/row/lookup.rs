@@ -46,7 +46,7 @@ impl Drop for CountedTable {
     fn drop(&mut self) {
         let hits = *self.hits.get_mut();
         let misses = *self.misses.get_mut();
-        self.owner.counters().add_scans(Subject::Index(self.stored.table.id, None), hits + misses, hits);
+        self.owner.txn.counters().add_scans(Subject::Index(self.stored.table.id, None), hits + misses, hits);
     }
 }
 

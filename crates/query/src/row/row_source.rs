@@ -3,12 +3,11 @@
 use super::Observer;
 use atoll_model::{ColumnMask, IndexId, Result, Row, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
-use atoll_ports::counters::TransactionCounters;
 use atoll_ports::site::{FragmentStatistics, RangeScan, RowStream, ScanRequest};
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 
-/// What a scan needs in order to start.
+/// What a scan needs in order to start. The context of a statement owns its open scans, so they cannot import it.
 pub(super) trait ScanContext {
     fn source(&self) -> RowSource;
     fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics;
@@ -27,22 +26,13 @@ pub(super) trait ScanContext {
 }
 
 /// What a running scan reads.
-pub(super) enum RowSource {
-    Transaction(Arc<dyn Transaction>),
-    /// A transaction whose reads EXPLAIN ANALYZE counts.
-    Observed(Arc<dyn Transaction>, Arc<Observer>),
+pub(super) struct RowSource {
+    pub(super) txn: Arc<dyn Transaction>,
+    /// Present if EXPLAIN ANALYZE counts the reads.
+    pub(super) observer: Option<Arc<Observer>>,
 }
 
 impl RowSource {
-    fn txn(&self) -> &dyn Transaction {
-        let (RowSource::Transaction(txn) | RowSource::Observed(txn, _)) = self;
-        &**txn
-    }
-
-    pub(super) fn counters(&self) -> &TransactionCounters {
-        self.txn().counters()
-    }
-
     /// See [`RowReads::get`](atoll_ports::cluster::RowReads::get).
     pub(super) async fn get(
         &self,
@@ -51,16 +41,13 @@ impl RowSource {
         needed: ColumnMask,
         projection: ColumnMask,
     ) -> Result<Option<Row>> {
-        match self {
-            RowSource::Transaction(txn) => txn.get(fragment, key, needed, projection).await,
-            RowSource::Observed(txn, observer) => {
-                let row = txn.get(fragment, key, needed, projection).await?;
-                // The size of the whole row would reveal the lengths of values that the role may not read.
-                let found = row.as_ref().map(|_| key.to_vec());
-                observer.record_rows(txn.site_for_read(fragment), fragment, found.as_slice());
-                Ok(row)
-            }
+        let row = self.txn.get(fragment, key, needed, projection).await?;
+        if let Some(observer) = &self.observer {
+            // The size of the whole row would reveal the lengths of values that the role may not read.
+            let found = row.as_ref().map(|_| key.to_vec());
+            observer.record_rows(self.txn.site_for_read(fragment), fragment, found.as_slice());
         }
+        Ok(row)
     }
 
     pub(super) fn scan_rows(
@@ -69,25 +56,15 @@ impl RowSource {
         request: ScanRequest,
         needed: ColumnMask,
     ) -> Result<RowStream> {
-        match self {
-            RowSource::Transaction(txn) => txn.scan_rows(fragment, request, needed),
-            RowSource::Observed(txn, observer) => {
-                let chunks = txn.scan_rows(fragment, request, needed)?;
-                let site = txn.site_for_read(fragment);
-                let fragment = fragment.clone();
-                let observer = observer.clone();
-                observer.record_rows(site, &fragment, &[]);
-                Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
-            }
-        }
+        let chunks = self.txn.scan_rows(fragment, request, needed)?;
+        let Some(observer) = self.observer.clone() else { return Ok(chunks) };
+        let site = self.txn.site_for_read(fragment);
+        let fragment = fragment.clone();
+        observer.record_rows(site, &fragment, &[]);
+        Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
     }
 
-    /// Returns the site at which the statement reads a fragment.
-    pub(super) fn site_of(&self, fragment: &FragmentRef) -> SiteId {
-        self.txn().site_for_read(fragment)
-    }
-
-    /// Scans ranges of several fragments at their [site](RowSource::site_of).
+    /// Scans ranges of several fragments that the statement reads at one site.
     pub(super) fn scan_ranges(
         &self,
         table: &Arc<Table>,
@@ -95,18 +72,13 @@ impl RowSource {
         scan: RangeScan,
         needed: ColumnMask,
     ) -> Result<RowStream> {
-        match self {
-            RowSource::Transaction(txn) => txn.scan_ranges(table, site, scan, needed),
-            RowSource::Observed(txn, observer) => {
-                let mut fragment = FragmentRef { table: table.clone(), position: 0 };
-                for sequence in &scan.sequences {
-                    fragment.position = sequence.position as usize;
-                    observer.record_rows(site, &fragment, &[]);
-                }
-                let observer = observer.clone();
-                let chunks = txn.scan_ranges(table, site, scan, needed)?;
-                Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
-            }
+        let Some(observer) = self.observer.clone() else { return self.txn.scan_ranges(table, site, scan, needed) };
+        let mut fragment = FragmentRef { table: table.clone(), position: 0 };
+        for sequence in &scan.sequences {
+            fragment.position = sequence.position as usize;
+            observer.record_rows(site, &fragment, &[]);
         }
+        let chunks = self.txn.scan_ranges(table, site, scan, needed)?;
+        Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
     }
 }

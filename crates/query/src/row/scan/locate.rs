@@ -3,7 +3,7 @@
 //!
 //! Invariant: the entries are read in the scan's snapshot, and count only if they were complete before and afterwards.
 
-use crate::row::row_source::{RowSource, ScanContext};
+use crate::row::row_source::ScanContext;
 use crate::row::stored_table::StoredTable;
 use crate::rows;
 use atoll_model::{ColumnMask, EntryTable, IndexId, Result, Row, Value};
@@ -34,7 +34,7 @@ impl Locator {
         if table.global_indexes.is_empty() || !table.is_placed_by_values() {
             return None;
         }
-        let (RowSource::Transaction(txn) | RowSource::Observed(txn, _)) = cx.source();
+        let txn = cx.source().txn;
         // A statement that reads several groups has a timestamp, at which it can read any other.
         let first_site = &table.fragments[*fragments.first()?].replicas;
         if fragments.iter().all(|position| table.fragments[*position].replicas == *first_site)

@@ -245,7 +245,7 @@ impl TableScan {
     fn mark_started(&mut self) {
         self.has_started = true;
         if let subject @ Subject::Table(_) = self.reader.subject(None) {
-            self.reader.source.counters().add_scans(subject, 1, 0);
+            self.reader.source.txn.counters().add_scans(subject, 1, 0);
         }
     }
 

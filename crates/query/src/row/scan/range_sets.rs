@@ -30,7 +30,7 @@ pub(super) fn combine(reader: &Reader, parts: VecDeque<Part>, needs_positions: b
         let index = part.index;
         let site = match located {
             Some((previous, site)) if previous == position => site,
-            _ => reader.source.site_of(&reader.stored.fragment(position)),
+            _ => reader.source.txn.site_for_read(&reader.stored.fragment(position)),
         };
         located = Some((position, site));
         let mut rest = part.into_ranges();
@@ -60,7 +60,7 @@ pub(super) fn combine(reader: &Reader, parts: VecDeque<Part>, needs_positions: b
 pub(super) fn skipping(reader: &Reader, part: Part, skipped_rows: usize) -> Part {
     let position = part.fragment;
     let index = part.index;
-    let site = reader.source.site_of(&reader.stored.fragment(position));
+    let site = reader.source.txn.site_for_read(&reader.stored.fragment(position));
     let fragment = reader.stored.table.fragments[position].id;
     let sequences = vec![RangeSequence { fragment, position: position as u32, ranges: part.into_ranges().into() }];
     Part::of_set(position, index, RangeSet { site, sequences, has_positions: false, skipped_rows })

@@ -159,7 +159,7 @@ impl Reader {
                 PartState::Unopened(range) => match (self.only_key(part.index, &range), self.mixed) {
                     (Some(key), _) => {
                         let row = self.get(part.fragment, key, &self.positions).await?;
-                        self.source.counters().add_scans(self.subject(None), 1, row.is_some().into());
+                        self.source.txn.counters().add_scans(self.subject(None), 1, row.is_some().into());
                         part.rows.extend(row);
                     }
                     (None, Some((columns, keys))) => part.runs = Runs::new(range, columns, keys),
@@ -266,7 +266,7 @@ impl Reader {
             may_stop_early: self.may_stop_early,
         };
         if let subject @ Subject::Index(..) = self.subject(index) {
-            self.source.counters().add_scans(subject, scan.range_count() as u64, 0);
+            self.source.txn.counters().add_scans(subject, scan.range_count() as u64, 0);
         }
         self.source.scan_ranges(table, set.site, scan, self.needed)
     }
@@ -277,7 +277,7 @@ impl Reader {
             collated_keys::restore_strings(order, &mut request.range);
         }
         if let subject @ Subject::Index(..) = self.subject(request.index) {
-            self.source.counters().add_scans(subject, 1, 0);
+            self.source.txn.counters().add_scans(subject, 1, 0);
         }
         self.source.scan_rows(fragment, request, needed)
     }
@@ -325,7 +325,7 @@ impl Reader {
     /// Decodes a chunk with the columns at these positions, and counts its rows for the table or an index.
     pub fn rows_of(&self, index: Option<IndexId>, chunk: RowChunk, positions: &[usize]) -> Result<Vec<Row>> {
         let rows = self.decode(chunk, positions)?;
-        self.source.counters().add_scans(self.subject(index), 0, rows.len() as u64);
+        self.source.txn.counters().add_scans(self.subject(index), 0, rows.len() as u64);
         Ok(rows)
     }
 
