@@ -88,16 +88,6 @@ impl Gid {
             Some(ledger) => format!("{}_{ledger}", self.participant),
         }
     }
-
-    /// Parses the two parts of a name returned by `XA RECOVER`.
-    ///
-    /// # Errors
-    /// Returns [`ForeignName`] if Atoll did not generate the name.
-    pub fn from_xa(gtrid: &str, bqual: &str) -> Result<Gid, ForeignName> {
-        let gid: Gid = format!("{gtrid}_{bqual}").parse()?;
-        // The name must be split between `gtrid` and `bqual` exactly as Atoll splits it.
-        if gid.qualifier() == bqual { Ok(gid) } else { Err(ForeignName) }
-    }
 }
 
 /// The error for a transaction name that Atoll did not generate.
@@ -208,7 +198,6 @@ mod tests {
         assert_eq!(with_ledger.to_string(), "atoll_0000000000c0ffee_3-17_42_2_5");
         for gid in [gid, with_ledger, LARGEST.branch(ParticipantId(u32::MAX), Some(ParticipantId(u32::MAX)))] {
             assert_eq!(gid.to_string().parse(), Ok(gid));
-            assert_eq!(Gid::from_xa(&gid.transaction.to_string(), &gid.qualifier()), Ok(gid));
         }
         assert_eq!(transaction().to_string().parse(), Ok(transaction()));
         Ok(())
@@ -253,16 +242,6 @@ mod tests {
             assert_eq!(name.parse::<Gid>(), Err(ForeignName), "{name:?}");
         }
         assert_eq!("atoll_0000000000c0ffee_3-17_42_2".parse::<TransactionId>(), Err(ForeignName));
-        assert_eq!(
-            Gid::from_xa("atoll_0000000000c0ffee_3-17", "42_2"),
-            Err(ForeignName),
-            "the name is split at the wrong position"
-        );
-        assert_eq!(
-            Gid::from_xa("atoll_0000000000c0ffee_3-17_42_2", "5"),
-            Err(ForeignName),
-            "the name is split at the wrong position"
-        );
     }
 
     #[test]

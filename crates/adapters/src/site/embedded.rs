@@ -290,7 +290,7 @@ impl Site for EmbeddedSite {
         let view = self.engine.storage.store.view(self.engine.storage.space(replica.site)?);
         let columns = ColumnMask::of(projection.iter().copied());
         let codec = self.engine.storage.codec(&replica.table)?;
-        codec.get_projected_in_view(&view, replica.fragment.0, key, columns, columns)
+        codec.get_in_view(&view, replica.fragment.0, key, columns, columns)
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
@@ -590,7 +590,7 @@ impl Branch for EmbeddedBranch {
         };
         // The future of every lookup would otherwise have room for this wait.
         let view = Box::pin(self.open_past(past)).await?;
-        codec.get_projected_in_view(&view, replica.fragment.0, key, replica.needed, replica.projection)
+        codec.get_in_view(&view, replica.fragment.0, key, replica.needed, replica.projection)
     }
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {

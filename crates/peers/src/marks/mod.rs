@@ -267,7 +267,7 @@ impl HighWaterMarks {
             self.compare_all(false, RPC_TIMEOUT).await;
         }
         let last_incarnation = self.state.lock().record.table.last_incarnation();
-        let incarnation = IncarnationRecord::begin_after(&self.store, last_incarnation).await?;
+        let incarnation = IncarnationRecord::begin(&self.store, last_incarnation).await?;
         let id = rand::random();
         let begin = |record: &mut Record| {
             if record.table.phase() == Phase::Joining {

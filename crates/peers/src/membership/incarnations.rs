@@ -23,17 +23,12 @@ pub struct IncarnationRecord {
 }
 
 impl IncarnationRecord {
-    /// Starts the next incarnation of the node that owns `store`.
+    /// Starts the next incarnation of the node that owns `store`. Its number is above `last_recorded`, the last
+    /// incarnation recorded by the cluster, which a store restored from a backup may not have.
     ///
     /// # Errors
     /// Returns the store's errors, and `ProgramLimit` if the 32-bit incarnation numbers are exhausted.
-    pub async fn begin(store: &Arc<Store>) -> Result<IncarnationRecord> {
-        IncarnationRecord::begin_after(store, None).await
-    }
-
-    /// Like [`IncarnationRecord::begin`], but with a number above the given one. That number is the last incarnation
-    /// recorded by the cluster, which a store restored from a backup may not have.
-    pub(crate) async fn begin_after(store: &Arc<Store>, last_recorded: Option<u32>) -> Result<IncarnationRecord> {
+    pub async fn begin(store: &Arc<Store>, last_recorded: Option<u32>) -> Result<IncarnationRecord> {
         let records = Records::open(store)?;
         let mut record = match records.read::<IncarnationRecord>(INCARNATION_RECORD)? {
             None => IncarnationRecord { number: initial_number(), crashes: 0, left_cleanly: false },
@@ -77,7 +72,7 @@ mod tests {
         let mut records = vec![];
         for leaves in [false, false, true, false] {
             let store = Arc::new(Store::open(dir.path(), StoreOptions::default())?);
-            let record = IncarnationRecord::begin(&store).await?;
+            let record = IncarnationRecord::begin(&store, None).await?;
             records.push((record.number, record.crashes));
             if leaves {
                 record.end(&store).await?;

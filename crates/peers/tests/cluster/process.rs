@@ -41,7 +41,7 @@ impl Process {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| Error::internal(error.to_string()))?;
         let store = Arc::new(Store::open(dir.join(node.to_string()), StoreOptions::default())?);
-        let record = runtime.block_on(IncarnationRecord::begin(&store))?;
+        let record = runtime.block_on(IncarnationRecord::begin(&store, None))?;
         let identity = Identity { cluster, node: NodeId(node), incarnation_record: record, address: address(node) };
         let transport = network.transport(NodeId(node), &address(node));
         let options = Options::new(Duration::from_millis(250), Duration::from_secs(1));

@@ -160,19 +160,11 @@ impl TableCodec {
         }
     }
 
-    /// Like [`TableCodec::get`], in a view.
-    ///
-    /// # Errors
-    /// As [`TableCodec::get`].
-    pub fn get_in_view(&self, view: &View, fragment: u32, key: &[Value], needed: ColumnMask) -> Result<Option<Row>> {
-        self.get_projected_in_view(view, fragment, key, needed, ColumnMask::ALL)
-    }
-
     /// Like [`TableCodec::get_projected`], in a view.
     ///
     /// # Errors
     /// As [`TableCodec::get`].
-    pub fn get_projected_in_view(
+    pub fn get_in_view(
         &self,
         view: &View,
         fragment: u32,

@@ -159,7 +159,8 @@ impl Fixture {
                 row[2] = expected[2].clone();
                 count += 1;
             }
-            let whole = self.codec.get_in_view(view, self.fragment, &expected[..1], ColumnMask::ALL)?;
+            let whole =
+                self.codec.get_in_view(view, self.fragment, &expected[..1], ColumnMask::ALL, ColumnMask::ALL)?;
             assert!(row == *expected && whole.as_ref() == Some(expected), "row {:?}", expected[0]);
         }
         assert_eq!(self.damage(view).await?, []);
@@ -320,7 +321,7 @@ async fn check_finds_missing_and_orphaned_values() -> TestResult {
     let view = fixture.view();
     assert_eq!(fixture.damage(&view).await?, [ValueDamage { column: "s".into(), missing: 1, orphaned_bytes: 5000 }]);
     let read = |needed: ColumnMask| {
-        let row = fixture.codec.get_in_view(&view, fixture.fragment, &[Value::Int8(1)], needed);
+        let row = fixture.codec.get_in_view(&view, fixture.fragment, &[Value::Int8(1)], needed, ColumnMask::ALL);
         row.map(|row| row.is_some()).map_err(|error| error.kind())
     };
     assert_eq!([ColumnMask::NONE, ColumnMask::ALL].map(read), [Ok(true), Err(ErrorKind::DataCorrupted)]);
@@ -343,7 +344,10 @@ async fn purge_of_a_dropped_column_keeps_the_others() -> TestResult {
     let size = || fixture.store.fragment_size(&fixture.space, fixture.fragment).bytes;
     assert_eq!(fixture.chunk_keys()?.len(), 1);
     assert!((5000..5200).contains(&size()), "{}", size());
-    assert!(fixture.codec.get_in_view(&fixture.view(), fixture.fragment, &row[..1], ColumnMask::ALL)? == Some(row));
+    assert!(
+        fixture.codec.get_in_view(&fixture.view(), fixture.fragment, &row[..1], ColumnMask::ALL, ColumnMask::ALL)?
+            == Some(row)
+    );
     fixture.commit([1], None).await?;
     assert_eq!((fixture.chunk_keys()?.len(), size()), (0, 0));
     Ok(())
