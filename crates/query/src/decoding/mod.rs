@@ -15,7 +15,7 @@ use atoll_model::{Catalog, Error, ErrorKind, Result};
 use atoll_ports::replication::{OutputMessage, PluginOption};
 use atoll_ports::slots::{ChangedTable, Lsn, SlotEvent, SlotTransaction};
 use pgoutput::PgOutput;
-use plugin::{Behavior, Piece, Plugin};
+use plugin::{Behavior, Piece, Plugin, Truncation};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use test_decoding::TestDecoding;
@@ -140,10 +140,11 @@ impl Decoder {
                 })?;
                 *lsn
             }
-            SlotEvent::Truncate { lsn, tables, partition, cascades, restarts_identity } => {
+            &SlotEvent::Truncate { lsn, ref tables, partition, cascades, restarts_identity } => {
                 tables.iter().try_for_each(|table| self.check_origin(table))?;
-                self.plugin.truncate(*lsn, tables, *partition, *cascades, *restarts_identity, &mut pieces)?;
-                *lsn
+                let truncation = Truncation { lsn, tables, partition, cascades, restarts_identity };
+                self.plugin.truncate(truncation, &mut pieces)?;
+                lsn
             }
             SlotEvent::Message { lsn, message } => {
                 pieces.extend(self.plugin.message(*lsn, message)?.map(Piece::Change));

@@ -21,6 +21,16 @@ pub(super) enum LeafChange<'a> {
     Delete(&'a [Value]),
 }
 
+/// A TRUNCATE of tables, or of the partition at a position.
+#[derive(Clone, Copy)]
+pub(super) struct Truncation<'a> {
+    pub(super) lsn: Lsn,
+    pub(super) tables: &'a [ChangedTable],
+    pub(super) partition: Option<usize>,
+    pub(super) cascades: bool,
+    pub(super) restarts_identity: bool,
+}
+
 /// A message about a change.
 pub(super) enum Piece {
     /// A definition that the next change needs.
@@ -47,15 +57,7 @@ pub(super) trait Plugin: Send {
         out: &mut Vec<Piece>,
     ) -> Result<()>;
 
-    fn truncate(
-        &mut self,
-        lsn: Lsn,
-        tables: &[ChangedTable],
-        partition: Option<usize>,
-        cascades: bool,
-        restarts_identity: bool,
-        out: &mut Vec<Piece>,
-    ) -> Result<()>;
+    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()>;
 
     fn message(&mut self, lsn: Lsn, message: &LogicalMessage) -> Result<Option<Vec<u8>>>;
 }

@@ -1,6 +1,6 @@
 //! The tables and partitions of changes, with their columns and replica identities.
 
-use super::plugin::LeafChange;
+use super::plugin::{LeafChange, Truncation};
 use crate::access::Identity;
 use crate::names::{self, SearchPath};
 use crate::object_names::{self, ObjectNames};
@@ -46,11 +46,11 @@ pub(super) fn is_publishable(changed: &ChangedTable) -> bool {
 }
 
 /// Returns the publishable relations that a TRUNCATE has emptied, each followed by its partitions.
-pub(super) fn truncated(tables: &[ChangedTable], partition: Option<usize>) -> Vec<(&ChangedTable, Option<usize>)> {
+pub(super) fn truncated(truncation: Truncation<'_>) -> Vec<(&ChangedTable, Option<usize>)> {
     let mut relations = Vec::new();
-    for changed in tables.iter().filter(|changed| is_publishable(changed)) {
+    for changed in truncation.tables.iter().filter(|changed| is_publishable(changed)) {
         let mut top = TableEntry::of(&changed.catalog, &changed.table);
-        top.partition = partition.map(|position| &changed.table.fragments[position]);
+        top.partition = truncation.partition.map(|position| &changed.table.fragments[position]);
         relations.extend(top.with_partitions().into_iter().map(|entry| (changed, entry.position())));
     }
     relations

@@ -1,6 +1,6 @@
 //! The output plugin `test_decoding`, which describes each change of any table in a line of text.
 
-use super::plugin::{Behavior, LeafChange, Piece, Plugin};
+use super::plugin::{Behavior, LeafChange, Piece, Plugin, Truncation};
 use super::relations::{self, Layout, LeafCache};
 use crate::access::Identity;
 use crate::schema::Definitions;
@@ -152,18 +152,10 @@ impl Plugin for TestDecoding {
         Ok(())
     }
 
-    fn truncate(
-        &mut self,
-        _: Lsn,
-        tables: &[ChangedTable],
-        partition: Option<usize>,
-        cascades: bool,
-        restarts_identity: bool,
-        out: &mut Vec<Piece>,
-    ) -> Result<()> {
-        let emptied = relations::truncated(tables, partition).into_iter();
+    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()> {
+        let emptied = relations::truncated(truncation).into_iter();
         let names: Vec<String> = emptied.map(|(changed, relation)| quoted_name(changed, relation)).collect();
-        let flags = match (restarts_identity, cascades) {
+        let flags = match (truncation.restarts_identity, truncation.cascades) {
             (true, true) => "restart_seqs cascade",
             (true, false) => "restart_seqs",
             (false, true) => "cascade",

@@ -9,7 +9,7 @@ mod messages;
 mod options;
 mod routes;
 
-use super::plugin::{Behavior, LeafChange, Piece, Plugin};
+use super::plugin::{Behavior, LeafChange, Piece, Plugin, Truncation};
 use super::relations::LeafCache;
 use crate::access::Identity;
 use crate::interrupt::Interrupt;
@@ -116,22 +116,14 @@ impl Plugin for PgOutput {
         Ok(())
     }
 
-    fn truncate(
-        &mut self,
-        _: Lsn,
-        tables: &[ChangedTable],
-        partition: Option<usize>,
-        cascades: bool,
-        restarts_identity: bool,
-        out: &mut Vec<Piece>,
-    ) -> Result<()> {
+    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()> {
         let mut oids = Vec::new();
-        for table in tables {
+        for table in truncation.tables {
             for leaf in table.catalog.publishing().leaves(&table.table) {
                 let Some(route) = self.route(table, leaf)? else { continue };
                 let relation = route.relation();
                 // Nothing is sent for a partition whose changes have the name of a relation above it.
-                let is_emptied = partition.is_none_or(|top| {
+                let is_emptied = truncation.partition.is_none_or(|top| {
                     route.position.is_some_and(|own| table.table.fragments.subtree(top).contains(&own))
                 });
                 if is_emptied && route.actions.contains(&PublishedAction::Truncate) && !oids.contains(&relation.oid) {
@@ -143,7 +135,7 @@ impl Plugin for PgOutput {
             }
         }
         if !oids.is_empty() {
-            out.push(Piece::Change(messages::truncate(&oids, cascades, restarts_identity)));
+            out.push(Piece::Change(messages::truncate(&oids, truncation.cascades, truncation.restarts_identity)));
         }
         Ok(())
     }

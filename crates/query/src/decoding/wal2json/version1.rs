@@ -2,7 +2,7 @@
 
 use super::json::{Object, Style, quoted};
 use super::source::{self, Cell, LOCAL_ORIGIN, Leaf, Source};
-use crate::decoding::plugin::{Behavior, LeafChange, Piece, Plugin};
+use crate::decoding::plugin::{Behavior, LeafChange, Piece, Plugin, Truncation};
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::slots::{ChangedTable, LogicalMessage, Lsn, SlotTransaction};
@@ -177,15 +177,7 @@ impl Plugin for Version1 {
     }
 
     /// This format has no object for TRUNCATE.
-    fn truncate(
-        &mut self,
-        _: Lsn,
-        _: &[ChangedTable],
-        _: Option<usize>,
-        _: bool,
-        _: bool,
-        _: &mut Vec<Piece>,
-    ) -> Result<()> {
+    fn truncate(&mut self, _: Truncation<'_>, _: &mut Vec<Piece>) -> Result<()> {
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use super::json::{Object, Style, quoted};
 use super::source::{self, Cell, ColumnInfo, LOCAL_ORIGIN, NULL, Source};
-use crate::decoding::plugin::{Behavior, LeafChange, Piece, Plugin};
+use crate::decoding::plugin::{Behavior, LeafChange, Piece, Plugin, Truncation};
 use crate::decoding::relations;
 use atoll_model::{PublishedAction, Result};
 use atoll_ports::slots::{ChangedTable, LogicalMessage, Lsn, SlotTransaction};
@@ -132,22 +132,14 @@ impl Plugin for Version2 {
         Ok(())
     }
 
-    fn truncate(
-        &mut self,
-        lsn: Lsn,
-        tables: &[ChangedTable],
-        partition: Option<usize>,
-        _cascades: bool,
-        _restarts_identity: bool,
-        out: &mut Vec<Piece>,
-    ) -> Result<()> {
+    fn truncate(&mut self, truncation: Truncation<'_>, out: &mut Vec<Piece>) -> Result<()> {
         if !self.source.options.actions.contains(&PublishedAction::Truncate) {
             return Ok(());
         }
-        for (table, relation) in relations::truncated(tables, partition) {
+        for (table, relation) in relations::truncated(truncation) {
             let (schema, name) = relations::name_of(table, relation);
             if self.source.options.selects_table(schema, name) {
-                let mut object = self.open("T", lsn);
+                let mut object = self.open("T", truncation.lsn);
                 self.source.write_name(&mut object, table, relation);
                 out.push(Piece::Change(object.close().into_bytes()));
             }
