@@ -77,7 +77,6 @@ fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
         LogicalPlan::Filter(_)
         | LogicalPlan::Join(_)
         | LogicalPlan::Sort(_)
-        | LogicalPlan::Distinct(_)
         | LogicalPlan::Union(_)
         | LogicalPlan::SubqueryAlias(_) => Ok(inputs.iter().flat_map(|(_, sizes)| sizes).copied().collect()),
         _ => Ok(vec![]),

@@ -76,7 +76,7 @@ fn is_connective(expr: &Expr) -> bool {
 /// True if the planner ignores the order of everything inside the expression.
 fn is_opaque(expr: &Expr) -> bool {
     match expr {
-        Expr::Case(_) | Expr::GroupingSet(_) => true,
+        Expr::Case(_) => true,
         Expr::AggregateFunction(call) => call.params.order_by.is_empty(),
         _ => false,
     }

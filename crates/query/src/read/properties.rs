@@ -1,12 +1,11 @@
 //! Hides the properties of an input (ordering, constants, equivalent columns) that do not hold for the output of its
 //! parent node.
 //!
-//! DataFusion 55 propagates all of these properties. But an outer join or a grouping set can replace a constant with
-//! NULL, which leads to duplicate groups or a skipped `ORDER BY`. Also, a join's output is not sorted like its first
-//! input, because that order restarts for each row of the second input.
+//! DataFusion 55 propagates all of these properties. But an outer join can replace a constant with NULL, which leads to
+//! duplicate groups or a skipped `ORDER BY`. Also, a join's output is not sorted like its first input, because
+//! that order restarts for each row of the second input.
 //!
-//! Invariant: after join selection, the inputs of joins and grouping sets report only properties that also hold for the
-//! node's output.
+//! Invariant: after join selection, the inputs of joins report only properties that also hold for the join's output.
 
 use datafusion_common::config::ConfigOptions;
 use datafusion_common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
@@ -14,7 +13,6 @@ use datafusion_common::{JoinType, Result, Statistics};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion_physical_optimizer::PhysicalOptimizerRule;
-use datafusion_physical_plan::aggregates::AggregateExec;
 use datafusion_physical_plan::execution_plan::CardinalityEffect;
 use datafusion_physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterDescription, FilterPushdownPhase, FilterPushdownPropagation,
@@ -82,18 +80,14 @@ fn hide_order_of_offset(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<
 /// Returns the properties to hide for each input of a node.
 fn properties_to_hide(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<HiddenProperties>> {
     let join = node.downcast_ref::<HashJoinExec>().map(HashJoinExec::join_type);
-    if let Some(join) = join.or_else(|| node.downcast_ref::<NestedLoopJoinExec>().map(NestedLoopJoinExec::join_type)) {
-        return match join {
-            JoinType::Inner => vec![Some(HiddenProperties::Order), None],
-            JoinType::Left => vec![None, Some(HiddenProperties::Everything)],
-            JoinType::Right => vec![Some(HiddenProperties::Everything), None],
-            JoinType::Full => vec![Some(HiddenProperties::Everything); 2],
-            // The other join types return rows of only one input.
-            _ => vec![],
-        };
+    match join.or_else(|| node.downcast_ref::<NestedLoopJoinExec>().map(NestedLoopJoinExec::join_type)) {
+        Some(JoinType::Inner) => vec![Some(HiddenProperties::Order), None],
+        Some(JoinType::Left) => vec![None, Some(HiddenProperties::Everything)],
+        Some(JoinType::Right) => vec![Some(HiddenProperties::Everything), None],
+        Some(JoinType::Full) => vec![Some(HiddenProperties::Everything); 2],
+        // The other join types return rows of only one input.
+        _ => vec![],
     }
-    let has_grouping_sets = node.downcast_ref::<AggregateExec>().is_some_and(|a| a.group_expr().has_grouping_set());
-    if has_grouping_sets { vec![Some(HiddenProperties::Everything)] } else { vec![] }
 }
 
 /// A pass-through node that hides some properties of its input.

@@ -95,7 +95,6 @@ impl Aggregate {
         let is_sorted = is_partial && *order == InputOrderMode::Sorted;
         let is_supported = (is_sorted || *order == InputOrderMode::Linear)
             && *planned.mode() != AggregateMode::PartialReduce
-            && keys.is_single()
             && !keys.is_empty()
             && planned.limit_options().is_none()
             && planned.filter_expr().iter().all(Option::is_none);

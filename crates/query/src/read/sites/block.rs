@@ -11,7 +11,7 @@ use atoll_ports::site::Replica;
 use datafusion_common::{DFSchema, NullEquality};
 use datafusion_expr::expr::Sort as SortExpr;
 use datafusion_expr::utils::split_conjunction;
-use datafusion_expr::{Aggregate, Distinct, Expr, Filter, Join, JoinType, LogicalPlan, TableScan, Window};
+use datafusion_expr::{Aggregate, Expr, Filter, Join, JoinType, LogicalPlan, TableScan, Window};
 
 /// A site query under construction.
 #[derive(Clone)]
@@ -40,11 +40,6 @@ impl QueryBlock {
                 Ok(QueryBlock { columns, ..input_block })
             }
             LogicalPlan::Aggregate(aggregate) => Self::from_plan(&aggregate.input)?.aggregate(aggregate),
-            LogicalPlan::Distinct(Distinct::All(input)) => {
-                let input_block = Self::from_plan(input)?;
-                let groups = input_block.columns.clone();
-                input_block.group(groups)
-            }
             LogicalPlan::Window(window) => Self::from_plan(&window.input)?.window(window),
             LogicalPlan::Join(join) => Self::from_join(join),
             other => {
@@ -112,16 +107,10 @@ impl QueryBlock {
         Ok(())
     }
 
-    fn aggregate(self, aggregate: &Aggregate) -> Result<QueryBlock, Reason> {
+    fn aggregate(mut self, aggregate: &Aggregate) -> Result<QueryBlock, Reason> {
         let scope = Scope { schema: aggregate.input.schema(), columns: &self.columns };
         let groups = aggregate.group_expr.iter().map(|e| scope.expr(e)).collect::<Result<Vec<_>, _>>()?;
         let values = aggregate.aggr_expr.iter().map(|e| scope.aggregate(e)).collect::<Result<Vec<_>, _>>()?;
-        let mut block = self.group(groups)?;
-        block.columns.extend(values);
-        Ok(block)
-    }
-
-    fn group(mut self, groups: Vec<SiteExpr>) -> Result<QueryBlock, Reason> {
         if self.is_grouped() || self.has_window_function() {
             return Err("aggregation over the result of an aggregate or window function".into());
         }
@@ -130,7 +119,7 @@ impl QueryBlock {
                 return Err(format!("grouping by a value of type {}", key.ty()));
             }
         }
-        self.columns.clone_from(&groups);
+        self.columns = groups.iter().cloned().chain(values).collect();
         self.query.group = Some(groups);
         Ok(self)
     }

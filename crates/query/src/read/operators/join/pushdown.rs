@@ -67,7 +67,7 @@ fn sources(plan: &Plan, inputs: &[Plan], column: usize) -> Vec<(usize, usize)> {
         Some(filter.projection().as_ref().map_or(column, |positions| positions[column]))
     } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
         let keys = aggregate.group_expr();
-        let key = keys.expr().get(column).filter(|_| keys.is_single() && aggregate.limit_options().is_none());
+        let key = keys.expr().get(column).filter(|_| aggregate.limit_options().is_none());
         key.and_then(|(key, _)| column_of(key, &inputs[0]))
     } else {
         return Spec::of(plan).map(|join| join_sources(&join, inputs, column)).unwrap_or_default();
