@@ -2,7 +2,7 @@
 //!
 //! Invariant: evaluating a constant has no effects and does not wait.
 
-use super::rounding;
+use super::rewrites::rounding;
 use crate::access::{Identity, SessionAccess};
 use crate::datums;
 use crate::interrupt::{DetachedEnvironment, Interrupt};

@@ -2,15 +2,15 @@
 //! operator that does more than compute or select columns.
 
 use super::authorized::AuthorizedPlan;
-use super::batch::Parts;
-use super::context::RunContext;
+use super::bound::plan::RowPlan;
+use super::bound::program::Program;
 use super::describe::Explained;
-use super::plan::RowPlan;
-use super::program::Program;
-use super::query;
-use super::recursions;
-use super::route::{self, Purpose};
+use super::execution::batch::Parts;
+use super::execution::query;
+use super::execution::recursions;
 use super::route_kind::RouteKind;
+use super::routing::route::{self, Purpose};
+use super::state::context::RunContext;
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::{Error, Result};
 use atoll_ports::work::Chain;

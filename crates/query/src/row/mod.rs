@@ -1,6 +1,9 @@
 //! The row executor: binds and plans a statement with `atoll_sql`, and evaluates it row by row in a transaction. The
 //! batch executor computes the parts that the planner has chosen for it.
 //!
+//! A statement is `bound`, gets its route in `routing`, and runs as a `point` plan or in `execution`. The other folders
+//! serve these steps.
+//!
 //! The entry points return boxed futures. The body of an `async fn` is compiled in each crate that awaits it, so
 //! `session` would otherwise have its own copy of both executors.
 //!
@@ -10,116 +13,57 @@
 //! - In READ COMMITTED, a statement whose target row has changed since its snapshot runs again on a newer one. It keeps
 //!   its locks, unless the writes of its routines must be undone.
 
-mod address_columns;
-mod address_inputs;
-mod admission;
-mod attempts;
 mod authorized;
-mod backend;
-mod batch;
-mod block_range;
-mod bulk;
-mod changes;
-mod choices;
-mod collated_keys;
-mod computed;
-mod conflicts;
+mod bound;
+mod buffers;
 mod constant;
-mod constraints;
-mod context;
-mod copied_object_ids;
 mod describe;
-mod destination;
-mod environment;
+mod execution;
 mod explain;
-mod flush;
-mod history;
-mod identities;
-mod index_build;
-mod index_keys;
-mod large_values;
-mod literals;
-mod load_size;
-mod location;
-mod lock_filter;
-mod lock_options;
-mod locking_cursor;
-mod lookup;
-mod mixed_order;
+mod loading;
 mod nested;
-mod nesting;
-mod observer;
-mod open_scans;
-mod outline;
 mod output;
-mod overrun;
-mod partition_router;
-mod plan;
-mod planning;
 mod point;
-mod point_formula;
-mod point_plan;
-mod postponed;
-mod prefetched;
-mod program;
-mod query;
-mod read_back;
-mod recheck;
-mod recursions;
-mod renumbering;
+mod reads;
 mod restarts;
-mod rounding;
-mod route;
+mod rewrites;
 mod route_kind;
+mod routing;
 mod row_filter;
-mod row_source;
-mod rules;
 mod scalar;
 mod scan;
-mod set_functions;
-mod sources;
-mod statistics;
-mod statistics_stamp;
-mod stored_table;
-mod summary;
-mod system_time;
-mod table_copier;
-mod tracking;
-mod trigger_columns;
+mod state;
+mod tables;
 mod triggers;
-mod union_limits;
-mod usage;
-mod violations;
-mod virtual_tables;
 
 pub use crate::access::{TransitionTable, TriggerCall};
 pub use crate::metrics::{record_relayed, record_shipped};
 pub use authorized::{AuthorizedPlan, CurrentRole, Principal, authorize};
-pub use bulk::BulkInsert;
+pub use bound::literals::LiteralSettings;
+pub use bound::load_size::load_bytes;
+pub use bound::plan::{BindOptions, RowPlan};
+pub use bound::violations::{redact_violation, with_table_schema};
 pub use constant::{evaluate_constant, evaluate_for_column};
-pub use context::RunContext;
 pub use describe::{ClientRoutes, Explained, ExplainedCommand};
+pub use execution::locking_cursor::LockingCursor;
+pub use execution::query::query_rows;
+pub use execution::system_time::resolve_system_time;
 pub use explain::explain;
-pub use index_build::IndexBuild;
-pub use literals::LiteralSettings;
-pub use load_size::load_bytes;
-pub use locking_cursor::LockingCursor;
+pub use loading::bulk::BulkInsert;
+pub use loading::index_build::IndexBuild;
+pub use loading::table_copier::TableCopier;
 pub use nested::{InsertScope, NestedOptions, NestedResult, postpone_insert, run_nested};
-pub use nesting::Nesting;
-pub use observer::Observer;
 pub use output::tag;
-pub use plan::{BindOptions, RowPlan};
 pub use point::{PointContext, run_point};
-pub use query::query_rows;
-pub use route::{Operators, Origin, Purpose, Route, begin};
+pub use reads::observer::Observer;
 pub use route_kind::{RouteKind, RouteSet};
+pub use routing::route::{Operators, Origin, Purpose, Route, begin};
 pub(crate) use row_filter::RowFilter;
 pub use scalar::{ScalarEvaluator, evaluate_scalar, inline_scalar};
-pub use system_time::resolve_system_time;
-pub use table_copier::TableCopier;
-pub use tracking::{RowTracker, RowTrackers};
+pub use state::context::RunContext;
+pub use state::nesting::Nesting;
+pub use state::tracking::{RowTracker, RowTrackers};
 pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
-pub use violations::{redact_violation, with_table_schema};
 
 use arrow::datatypes::Schema;
 use atoll_model::{Error, ErrorKind, Result, Row};
@@ -129,11 +73,15 @@ use atoll_ports::work;
 use atoll_sql::algebra::Command;
 use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
-use batch::Parts;
+use bound::history;
+use execution::attempts;
+use execution::batch::Parts;
+use execution::overrun;
+use execution::query::{Mode, chunks, run_large};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
-use query::{Mode, chunks, run_large};
+use routing::route;
 use std::pin::pin;
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 //! Invariant: a value in text format cannot share an array with others, so the batches of one result can differ in
 //! their schemas.
 
-use super::plan::RowPlan;
+use super::bound::plan::RowPlan;
 use crate::access::SessionAccess;
 use crate::datums;
 use crate::rows;
@@ -32,19 +32,19 @@ const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 /// Consecutive rows of a result.
 #[derive(Default)]
-pub(super) struct Chunk {
-    pub(super) rows: Vec<Row>,
-    pub(super) is_last: bool,
+pub(crate) struct Chunk {
+    pub(crate) rows: Vec<Row>,
+    pub(crate) is_last: bool,
 }
 
-pub(super) type Chunks = BoxStream<'static, Result<Chunk>>;
+pub(crate) type Chunks = BoxStream<'static, Result<Chunk>>;
 
 /// Returns true if a chunk of this size should be sent.
-pub(super) fn is_full(rows: usize, bytes: usize) -> bool {
+pub(crate) fn is_full(rows: usize, bytes: usize) -> bool {
     rows >= MAX_CHUNK_ROWS || bytes >= MAX_CHUNK_BYTES
 }
 
-pub(super) fn row<'v>(
+pub(crate) fn row<'v>(
     plan: &RowPlan,
     session: &dyn SessionAccess,
     values: impl IntoIterator<Item = &'v Datum>,
@@ -63,17 +63,17 @@ pub(super) fn row<'v>(
 }
 
 /// Returns true if [`row`] passes every value of a type in its text format.
-pub(super) fn is_always_text(ty: &SqlType) -> bool {
+pub(crate) fn is_always_text(ty: &SqlType) -> bool {
     ty.has_text_values() || *ty == SqlType::Numeric(None)
 }
 
 /// Passes chunks from a producer to its stream.
 #[derive(Clone, Default)]
-pub(super) struct ChunkSink(Arc<Mutex<Option<Chunk>>>);
+pub(crate) struct ChunkSink(Arc<Mutex<Option<Chunk>>>);
 
 impl ChunkSink {
     /// Hands a chunk over, and returns when the next one is requested.
-    pub(super) async fn send(&self, chunk: Chunk) {
+    pub(crate) async fn send(&self, chunk: Chunk) {
         *self.0.lock() = Some(chunk);
         // No waker is needed, because the stream returns the chunk instead of waiting.
         std::future::poll_fn(|_| if self.0.lock().is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
@@ -81,7 +81,7 @@ impl ChunkSink {
 }
 
 /// Returns the chunks that a producer sends, followed by its result. The producer never runs ahead of the reader.
-pub(super) fn generate(producer: impl FnOnce(ChunkSink) -> BoxFuture<'static, Result<Chunk>>) -> Chunks {
+pub(crate) fn generate(producer: impl FnOnce(ChunkSink) -> BoxFuture<'static, Result<Chunk>>) -> Chunks {
     let sink = ChunkSink::default();
     let mut running = Some(producer(sink.clone()));
     let chunks = stream::poll_fn(move |context| match running.as_mut().map(|future| future.as_mut().poll(context)) {
@@ -95,7 +95,7 @@ pub(super) fn generate(producer: impl FnOnce(ChunkSink) -> BoxFuture<'static, Re
     chunks.boxed()
 }
 
-pub(super) fn batches(columns: &[ResultColumn], chunks: Chunks) -> BatchStream {
+pub(crate) fn batches(columns: &[ResultColumn], chunks: Chunks) -> BatchStream {
     let columns = columns.to_vec();
     chunks.map_ok(move |chunk| stream::iter(to_batches(&columns, &chunk.rows))).try_flatten().boxed()
 }

@@ -5,17 +5,17 @@
 //! latest version of the row that it locks, and never has to start again.
 
 use super::authorized::AuthorizedPlan;
-use super::changes;
-use super::constraints::Constraints;
-use super::context::RunContext;
-use super::history;
+use super::bound::history;
+use super::bound::plan::RowPlan;
+use super::bound::point_formula::Formula;
+use super::bound::point_plan::{Access, Operation, Point, Update};
+use super::buffers::changes;
 use super::output::{self, Outcome};
-use super::plan::RowPlan;
-use super::point_formula::Formula;
-use super::point_plan::{Access, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::route_kind::{RouteKind, RouteSet};
-use super::stored_table::StoredTable;
+use super::state::context::RunContext;
+use super::tables::constraints::Constraints;
+use super::tables::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
 use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SiteId, SqlType, Value, invariant};
@@ -49,7 +49,7 @@ pub struct PointContext<'a> {
 }
 
 impl<'a> PointContext<'a> {
-    pub(super) fn of(cx: &'a RunContext) -> Self {
+    pub(crate) fn of(cx: &'a RunContext) -> Self {
         PointContext {
             txn: &*cx.txn,
             cluster: &*cx.cluster,
@@ -88,7 +88,7 @@ pub async fn run_point(
 
 /// Like [`run_point`], for a statement of a routine. A query reads in the routine's snapshot, and stops after
 /// `max_rows`.
-pub(super) async fn run_nested_point(
+pub(crate) async fn run_nested_point(
     plan: AuthorizedPlan<'_>,
     cx: PointContext<'_>,
     parameters: &[Datum],

@@ -12,14 +12,14 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bounds the restarts of a statement.
 #[derive(Default)]
-pub(super) struct Restarts {
+pub(crate) struct Restarts {
     untimed: u32,
     timed_since: Option<Instant>,
 }
 
 impl Restarts {
     /// Counts a restart, and fails if the statement must give up.
-    pub(super) async fn count(&mut self) -> Result<()> {
+    pub(crate) async fn count(&mut self) -> Result<()> {
         if self.untimed < UNTIMED_RESTARTS {
             self.untimed += 1;
             return Ok(());

@@ -117,7 +117,7 @@ impl RouteSet {
 
     /// Returns the routes that are in either set.
     #[inline]
-    pub(super) fn union(self, other: RouteSet) -> RouteSet {
+    pub(crate) fn union(self, other: RouteSet) -> RouteSet {
         RouteSet(self.0 | other.0)
     }
 }

@@ -3,10 +3,10 @@
 //! Invariant: such a query reads no table and calls no routine, so it needs neither a snapshot nor operators.
 
 use super::authorized::AuthorizedPlan;
-use super::context::RunContext;
-use super::environment::StatementEnvironment;
-use super::plan::RowPlan;
+use super::bound::plan::RowPlan;
 use super::route_kind::RouteKind;
+use super::state::context::RunContext;
+use super::state::environment::StatementEnvironment;
 use crate::access::InlineFunction;
 use atoll_model::Result;
 use atoll_sql::algebra::{Expr, Relation, RoutineCall};
@@ -86,11 +86,11 @@ fn only_expression(plan: &RowPlan) -> Option<&Expr> {
 
 /// The number of runs and the inlined body of each call in a statement, by the call's address.
 #[derive(Default)]
-pub(super) struct InlinedCalls(BTreeMap<usize, (u64, Option<InlineFunction>)>);
+pub(crate) struct InlinedCalls(BTreeMap<usize, (u64, Option<InlineFunction>)>);
 
 impl InlinedCalls {
     /// Counts a call, and returns its result if its function is inlined.
-    pub(super) fn evaluate(
+    pub(crate) fn evaluate(
         &mut self,
         cx: &RunContext,
         call: &RoutineCall,

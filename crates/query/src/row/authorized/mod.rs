@@ -4,7 +4,7 @@
 //!
 //! Invariant: the executors accept only an [`AuthorizedPlan`], and only [`authorize`] creates one.
 
-use super::plan::RowPlan;
+use super::bound::plan::RowPlan;
 use crate::authorization::{AuthorizationContext, SuperuserCache, check_accesses, check_execute};
 use atoll_model::{Catalog, Error, Result};
 use std::ops::Deref;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::access::Identity;
 use crate::authorization::{self, check_lock};
-use crate::row::plan::BindOptions;
+use crate::row::bound::plan::BindOptions;
 use crate::schema::Definitions;
 use atoll_model::{
     BOOTSTRAP_ROLE, CatalogCommand, ErrorKind, Grant, NewColumn, NewTable, Privileges, RoleChange, SqlType,

@@ -11,14 +11,14 @@ mod scans;
 pub use prediction::ClientRoutes;
 
 use super::authorized::AuthorizedPlan;
-use super::choices::Choices;
-use super::context::RunContext;
-use super::environment::StatementEnvironment;
-use super::observer::{Observer, Record};
-use super::plan::RowPlan;
-use super::program::Program;
-use super::route::Purpose;
+use super::bound::choices::Choices;
+use super::bound::plan::RowPlan;
+use super::bound::program::Program;
+use super::reads::observer::{Observer, Record};
 use super::route_kind::RouteKind;
+use super::routing::route::Purpose;
+use super::state::context::RunContext;
+use super::state::environment::StatementEnvironment;
 use crate::LoweredFunctions;
 use crate::explain::{Actual, ExplainOptions, Explanation, Property, Reads, SiteReads, Tree};
 use crate::node_address::address;
@@ -63,7 +63,7 @@ struct Measurement {
 }
 
 /// Returns the rows of an EXPLAIN.
-pub(super) async fn explain(
+pub(crate) async fn explain(
     authorized: AuthorizedPlan<'_>,
     cx: RunContext,
     parameters: &[Datum],

@@ -10,7 +10,7 @@ use crate::explain::{
     sort_key, without_alias,
 };
 use crate::node_address::address;
-use crate::row::observer::PartSummary;
+use crate::row::reads::observer::PartSummary;
 use atoll_sql::algebra::{
     self, Action, Aggregate, ColumnId, CommonTable, CommonTableId, Estimate, Expr, ExprKind, FunctionCall, IndexKind,
     Join, JoinKind, Modify, Recursion, Relation, Scan, SetOperation, SetOperator, SortKey, Subplan, Subquery, Table,
@@ -510,7 +510,7 @@ impl<'a> Describer<'a> {
                         .state
                         .common_tables
                         .get(id)
-                        .is_some_and(|(table, _)| crate::row::recursions::can_compute(table)) =>
+                        .is_some_and(|(table, _)| crate::row::execution::recursions::can_compute(table)) =>
                 {
                     self.common_table(*id);
                 }

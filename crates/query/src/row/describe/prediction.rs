@@ -2,14 +2,14 @@
 //!
 //! Invariant: no operator runs, and no table is locked.
 
-use crate::row::batch::{self, Parts};
-use crate::row::context::RunContext;
-use crate::row::nesting::Nesting;
-use crate::row::observer::Record;
-use crate::row::plan::RowPlan;
-use crate::row::recursions;
-use crate::row::route::{self, Origin, Purpose, Route};
+use crate::row::bound::plan::RowPlan;
+use crate::row::execution::batch::{self, Parts};
+use crate::row::execution::recursions;
+use crate::row::reads::observer::Record;
 use crate::row::route_kind::{RouteKind, RouteSet};
+use crate::row::routing::route::{self, Origin, Purpose, Route};
+use crate::row::state::context::RunContext;
+use crate::row::state::nesting::Nesting;
 use atoll_model::{Result, SiteId};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_sql::planner::Executors;

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the scan's paths are bound to its conditions by the code that a run uses.
 
-use crate::row::environment::StatementEnvironment;
-use crate::row::plan::RowPlan;
+use crate::row::bound::plan::RowPlan;
 use crate::row::scan;
-use crate::row::stored_table::StoredTable;
+use crate::row::state::environment::StatementEnvironment;
+use crate::row::tables::stored_table::StoredTable;
 use crate::schema::Source;
 use atoll_model::Table;
 use atoll_sql::algebra::{self, Access, BoundPath, ColumnId, Expr, Path, Scan};

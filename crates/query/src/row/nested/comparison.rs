@@ -58,7 +58,7 @@ fn compare_without_contents(a: Contents<'_>, b: Contents<'_>) -> Option<bool> {
 }
 
 /// Returns true if a statement cannot tell two stored rows apart, or if both are absent.
-pub(in crate::row) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
+pub(crate) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
     let is_same = |(a, b): (&Value, &Value)| {
         compare_without_contents(Contents::of_value(a), Contents::of_value(b)).unwrap_or_else(|| a.is_same_as(b))
     };

@@ -3,13 +3,13 @@
 //! Invariant: a row is never written from an image that a nested statement has made outdated.
 
 use super::comparison::is_same_row;
-use crate::row::changes::TableChanges;
-use crate::row::context::RunContext;
-use crate::row::flush;
-use crate::row::nesting::WaitingStatement;
-use crate::row::open_scans::{OpenScans, OriginalRows};
-use crate::row::plan::RowPlan;
-use crate::row::summary::Summary;
+use crate::row::bound::plan::RowPlan;
+use crate::row::bound::summary::Summary;
+use crate::row::buffers::changes::TableChanges;
+use crate::row::execution::flush;
+use crate::row::state::context::RunContext;
+use crate::row::state::nesting::WaitingStatement;
+use crate::row::state::open_scans::{OpenScans, OriginalRows};
 use crate::row::triggers::{Cascades, EventQueue};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// One attempt to run a statement.
-pub(in crate::row) struct Frame {
+pub(crate) struct Frame {
     pub cx: RunContext,
     pub summary: Arc<Summary>,
     /// The events of the statement's AFTER triggers.
@@ -45,7 +45,7 @@ pub(in crate::row) struct Frame {
 }
 
 /// Marks a statement as waiting until it is dropped.
-pub(in crate::row) struct Suspension<'a> {
+pub(crate) struct Suspension<'a> {
     frame: &'a Frame,
     changes: &'a mut Vec<TableChanges>,
 }
@@ -130,7 +130,7 @@ impl Frame {
 }
 
 /// Returns the error for a row that a nested statement has changed before the enclosing one could.
-pub(in crate::row) fn modified_by_trigger(deletes: bool) -> Error {
+pub(crate) fn modified_by_trigger(deletes: bool) -> Error {
     let verb = if deletes { "deleted" } else { "updated" };
     let message = format!("tuple to be {verb} was already modified by an operation triggered by the current command");
     Error::new(ErrorKind::TriggeredDataChange, message)

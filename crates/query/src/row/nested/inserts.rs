@@ -10,15 +10,15 @@
 //!   handler lies between an INSERT and the end of its scope, so the same handler catches it.
 
 use crate::row::authorized::AuthorizedPlan;
-use crate::row::backend::TransactionBackend;
-use crate::row::changes::{TableChanges, row_bytes};
-use crate::row::context::RunContext;
-use crate::row::environment::StatementEnvironment;
-use crate::row::flush;
-use crate::row::nesting::Nesting;
-use crate::row::plan::RowPlan;
-use crate::row::postponed::{Batch, BatchWriter, Identity, Postponed};
+use crate::row::bound::plan::RowPlan;
+use crate::row::buffers::changes::{TableChanges, row_bytes};
+use crate::row::execution::backend::TransactionBackend;
+use crate::row::execution::flush;
 use crate::row::route_kind::RouteKind;
+use crate::row::state::context::RunContext;
+use crate::row::state::environment::StatementEnvironment;
+use crate::row::state::nesting::Nesting;
+use crate::row::state::postponed::{Batch, BatchWriter, Identity, Postponed};
 use crate::schema::{self, Source};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SqlType, Value};
@@ -76,7 +76,7 @@ impl Nesting {
     }
 
     /// Begins the scope of a statement. If it `collects`, the routines that it calls leave their rows to it.
-    pub(in crate::row) fn statement_scope(&self, collects: bool) -> InsertScope<'_> {
+    pub(crate) fn statement_scope(&self, collects: bool) -> InsertScope<'_> {
         let was_collecting = std::mem::replace(&mut self.postponed.lock().is_collecting, collects);
         InsertScope { nesting: self, was_collecting, owns_rows: true }
     }

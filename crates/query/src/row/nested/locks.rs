@@ -5,9 +5,9 @@
 
 use super::comparison::are_same_datums;
 use super::frame::{Frame, modified_by_trigger};
-use crate::row::changes::{Change, TableChanges};
-use crate::row::nesting::WaitingStatement;
-use crate::row::plan::RowPlan;
+use crate::row::bound::plan::RowPlan;
+use crate::row::buffers::changes::{Change, TableChanges};
+use crate::row::state::nesting::WaitingStatement;
 use atoll_model::{Result, Row};
 use atoll_sql::algebra::{self, Action, Modify};
 use atoll_sql::eval::RowId;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 /// The locked rows that a statement has yet to change, by table and ID.
 #[derive(Default)]
-pub(in crate::row) struct LockedRows(BTreeMap<(u32, RowId), Row>);
+pub(crate) struct LockedRows(BTreeMap<(u32, RowId), Row>);
 
 impl LockedRows {
     /// Locks rows. If another transaction has changed one of them, returns their latest versions.

@@ -3,8 +3,8 @@
 //! Invariant: the ranges are ascending and disjoint, and cover every row that satisfies the restrictions.
 
 use crate::read::{intersect_domains, narrow_domain};
-use crate::row::collated_keys;
-use crate::row::stored_table::StoredTable;
+use crate::row::tables::collated_keys;
+use crate::row::tables::stored_table::StoredTable;
 use crate::schema;
 use atoll_model::{ColumnId, Domain, Value};
 use atoll_ports::site::KeyRange;
@@ -18,7 +18,7 @@ use std::ops::Bound;
 pub(super) type Domains = Vec<(ColumnId, Domain)>;
 
 /// Returns the values that the restrictions allow in each column, as every site compares them.
-pub(in crate::row) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]) -> Domains {
+pub(crate) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]) -> Domains {
     let mut domains = crate::row_address::key_domains(&table.table, restrictions);
     let is_stored = |number: usize| number != ROW_ADDRESS && table.collated_key(number).is_none();
     for (number, restriction) in restrictions.iter().filter(|(number, _)| is_stored(*number)) {

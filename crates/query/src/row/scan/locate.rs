@@ -3,8 +3,8 @@
 //!
 //! Invariant: the entries are read in the scan's snapshot, and count only if they were complete before and afterwards.
 
-use crate::row::row_source::ScanContext;
-use crate::row::stored_table::StoredTable;
+use crate::row::reads::row_source::ScanContext;
+use crate::row::tables::stored_table::StoredTable;
 use crate::rows;
 use atoll_model::{ColumnMask, EntryTable, IndexId, Result, Row, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};

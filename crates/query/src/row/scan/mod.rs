@@ -13,14 +13,14 @@ mod reader;
 mod route;
 mod searches;
 
-pub(super) use key_ranges::domains;
-pub(super) use route::size;
+pub(crate) use key_ranges::domains;
+pub(crate) use route::size;
 
-use super::changes::compare_keys;
-use super::mixed_order::{self, SortKey};
-use super::row_source::ScanContext;
-use super::stored_table::StoredTable;
-use super::usage::Usage;
+use super::buffers::changes::compare_keys;
+use super::buffers::usage::Usage;
+use super::reads::mixed_order::{self, SortKey};
+use super::reads::row_source::ScanContext;
+use super::tables::stored_table::StoredTable;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Row, Value};
 use atoll_ports::counters::Subject;
@@ -52,7 +52,7 @@ const DECODED_ROWS_PER_LOOKUP: usize = 32;
 const MAX_UNION_BYTES: usize = 16 << 20;
 
 /// A running scan of a table.
-pub(super) struct TableScan {
+pub(crate) struct TableScan {
     reader: Reader,
     parts: VecDeque<Part>,
     /// See [`Route::search`]. It runs when the first rows are requested.
@@ -86,7 +86,7 @@ pub(super) struct TableScan {
     /// True once the first rows have been requested.
     has_started: bool,
     /// The number of fragments that the scan reads.
-    pub(super) fragments: usize,
+    pub(crate) fragments: usize,
 }
 
 /// The rows that a union of indexes has returned.
@@ -98,7 +98,7 @@ struct Union {
 }
 
 impl TableScan {
-    pub(super) fn start(
+    pub(crate) fn start(
         cx: &dyn ScanContext,
         stored: &Arc<StoredTable>,
         request: &ScanRequest<'_>,

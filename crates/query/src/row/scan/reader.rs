@@ -2,10 +2,10 @@
 //!
 //! Invariant: a row that is read has the sort columns first, then the key if it is needed, then the requested columns.
 
-use crate::row::collated_keys;
-use crate::row::mixed_order::{self, Run, Runs, SortKey};
-use crate::row::row_source::RowSource;
-use crate::row::stored_table::StoredTable;
+use crate::row::reads::mixed_order::{self, Run, Runs, SortKey};
+use crate::row::reads::row_source::RowSource;
+use crate::row::tables::collated_keys;
+use crate::row::tables::stored_table::StoredTable;
 use crate::{row_id, rows};
 use atoll_model::{ColumnMask, IndexId, Result, Row, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;

@@ -6,8 +6,8 @@
 use super::key_ranges::{self, Domains, Ranges, Restrictions, domains};
 use super::reader::Part;
 use super::searches::Search;
-use crate::row::row_source::ScanContext;
-use crate::row::stored_table::StoredTable;
+use crate::row::reads::row_source::ScanContext;
+use crate::row::tables::stored_table::StoredTable;
 use atoll_model::{ColumnId, Domain, Fragmentation, IndexId, Table, Value};
 use atoll_ports::site::KeyRange;
 use atoll_sql::algebra::{Access, Index, IndexKind, IndexRead, Order, Path, ScanOrder};
@@ -24,7 +24,7 @@ const ROWS_PER_RANGE: u64 = 4;
 pub(super) const MIN_JOINED_RANGES: usize = 8;
 
 /// Returns the size of all fragments of a table.
-pub(in crate::row) fn size(cx: &dyn ScanContext, table: &Table) -> TableSize {
+pub(crate) fn size(cx: &dyn ScanContext, table: &Table) -> TableSize {
     let fragments = (0..table.fragments.len()).map(|position| cx.statistics(table, position));
     fragments
         .fold(TableSize::default(), |sum, next| TableSize { rows: sum.rows + next.rows, bytes: sum.bytes + next.bytes })

@@ -4,8 +4,8 @@
 
 use super::key_ranges::within;
 use super::reader::{Part, Reader};
-use crate::row::changes::compare_keys;
-use crate::row::usage::Usage;
+use crate::row::buffers::changes::compare_keys;
+use crate::row::buffers::usage::Usage;
 use crate::row_id;
 use atoll_model::{ColumnMask, IndexId, Result, Row};
 use atoll_ports::site::{KeyRange, ScanRequest};

@@ -3,10 +3,10 @@
 //! Invariant: they run only as BEFORE ROW triggers, and read no table.
 
 use crate::row::authorized::{Principal, authorize};
-use crate::row::context::RunContext;
+use crate::row::bound::plan::RowPlan;
+use crate::row::bound::rules::{BoundTrigger, TableRules};
 use crate::row::nested::{NestedOptions, run_nested};
-use crate::row::plan::RowPlan;
-use crate::row::rules::{BoundTrigger, TableRules};
+use crate::row::state::context::RunContext;
 use atoll_model::{Error, ErrorKind, Result, SqlType, TriggerTiming, Value};
 use atoll_sql::algebra::Table;
 use atoll_sql::catalog::TypeId;

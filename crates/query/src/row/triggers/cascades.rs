@@ -4,13 +4,13 @@
 //! Policies do not apply to them. As in PostgreSQL, the functions before the write run as the table's owner.
 
 use crate::datums;
-use crate::row::backend::TransactionBackend;
-use crate::row::computed;
-use crate::row::context::RunContext;
-use crate::row::environment::StatementEnvironment;
+use crate::row::bound::plan::RowPlan;
+use crate::row::bound::rules::{RuleCache, TableRules};
+use crate::row::execution::backend::TransactionBackend;
+use crate::row::execution::computed;
 use crate::row::nested::{Frame, is_same_row, modified_by_trigger};
-use crate::row::plan::RowPlan;
-use crate::row::rules::{RuleCache, TableRules};
+use crate::row::state::context::RunContext;
+use crate::row::state::environment::StatementEnvironment;
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, ColumnMask, Error, Result, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules};
@@ -20,7 +20,7 @@ use atoll_sql::eval::{Evaluator, RowEvent};
 use std::sync::Arc;
 
 /// The rules for one write of a statement.
-pub(in crate::row) struct Cascades<'a> {
+pub(crate) struct Cascades<'a> {
     pub frame: &'a Frame,
     pub is_partial: bool,
 }

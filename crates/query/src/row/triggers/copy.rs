@@ -5,12 +5,12 @@
 
 use crate::access::TransitionTable;
 use crate::object_names::{self, ObjectNames};
-use crate::row::attempts;
 use crate::row::authorized::{AuthorizedPlan, Principal, authorize};
-use crate::row::context::RunContext;
-use crate::row::plan::{BindOptions, RowPlan};
-use crate::row::route::{self, Purpose};
-use crate::row::usage::Usage;
+use crate::row::bound::plan::{BindOptions, RowPlan};
+use crate::row::buffers::usage::Usage;
+use crate::row::execution::attempts;
+use crate::row::routing::route::{self, Purpose};
+use crate::row::state::context::RunContext;
 use crate::{rows, schema};
 use arrow::array::RecordBatch;
 use atoll_macros::dyn_async;

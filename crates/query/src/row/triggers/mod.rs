@@ -10,13 +10,13 @@ mod queue;
 mod table;
 
 pub use built_in::BUILT_IN_TRIGGER_FUNCTIONS;
-pub(super) use cascades::Cascades;
+pub(crate) use cascades::Cascades;
 pub use copy::TriggeredCopy;
-pub(super) use queue::EventQueue;
+pub(crate) use queue::EventQueue;
 pub use queue::fire_deferred_triggers;
 
-use super::context::RunContext;
-use super::rules::RuleCache;
+use super::bound::rules::RuleCache;
+use super::state::context::RunContext;
 use crate::access::Identity;
 use crate::schema::Definitions;
 use atoll_model::{RelationId, Result, TriggerEvent, TriggerTiming};

@@ -5,9 +5,9 @@
 //! - In a job that isolates owners, a trigger runs as the role that has caused its event.
 
 use super::table::{Transitions, event_of};
-use crate::row::context::RunContext;
-use crate::row::rules::{Scope, TableRules};
-use crate::row::usage::Usage;
+use crate::row::bound::rules::{Scope, TableRules};
+use crate::row::buffers::usage::Usage;
+use crate::row::state::context::RunContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result, TriggerEvent, TriggerTiming};
 use atoll_ports::cluster::DeferredTrigger;
 use atoll_sql::eval::RowEvent;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 /// The events of one statement.
 #[derive(Default)]
-pub(in crate::row) struct EventQueue(Mutex<QueueState>);
+pub(crate) struct EventQueue(Mutex<QueueState>);
 
 #[derive(Default)]
 struct QueueState {

@@ -4,13 +4,13 @@
 
 use super::built_in;
 use crate::access::{TransitionTable, TriggerCall};
-use crate::row::backend::TransactionBackend;
-use crate::row::context::RunContext;
-use crate::row::environment::StatementEnvironment;
-use crate::row::partition_router::left_partition;
-use crate::row::plan::RowPlan;
-use crate::row::rules::{BoundTrigger, ReorderedPartition, Scope, TableRules};
-use crate::row::trigger_columns::{accepts_unread, restore_unread, without_unread};
+use crate::row::bound::partition_router::left_partition;
+use crate::row::bound::plan::RowPlan;
+use crate::row::bound::rules::{BoundTrigger, ReorderedPartition, Scope, TableRules};
+use crate::row::bound::trigger_columns::{accepts_unread, restore_unread, without_unread};
+use crate::row::execution::backend::TransactionBackend;
+use crate::row::state::context::RunContext;
+use crate::row::state::environment::StatementEnvironment;
 use crate::schema;
 use atoll_model::{Error, ErrorKind, Result, TriggerEvent, TriggerFunction, TriggerTiming};
 use atoll_sql::algebra::Relation;
@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The rows that one operation of a statement has changed in a table.
 #[derive(Default)]
-pub(in crate::row) struct Transitions {
+pub(crate) struct Transitions {
     pub old: Arc<Vec<Vec<Datum>>>,
     pub new: Arc<Vec<Vec<Datum>>>,
 }

@@ -170,12 +170,13 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
         "lowering descends the relations",
     ),
     ("query/lower", "comparison expr", "lowering descends the expressions"),
+    ("query/row", "execution nested triggers", "a statement evaluates its triggers and routines as statements"),
+    ("query/row/bound", "plan rules summary", "a plan contains the plans of its triggers and constraints"),
     (
-        "query/row",
-        "attempts backend batch computed conflicts flush nested query recursions triggers",
-        "a statement evaluates its parts, index expressions, triggers and routines as statements",
+        "query/row/execution",
+        "backend batch computed conflicts flush recursions",
+        "a statement evaluates its parts and index expressions as statements",
     ),
-    ("query/row", "plan rules summary", "a plan contains the plans of its triggers and constraints"),
     ("session/routines", "plpgsql self sql_function statements", "a routine's statements call routines"),
     ("session/routines/plpgsql", "control loops", "the interpreter descends the statements"),
     (

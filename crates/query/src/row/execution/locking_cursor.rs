@@ -1,0 +1,150 @@
+//! The query of a declared cursor with FOR UPDATE or another locking clause.
+//!
+//! Invariant: as in PostgreSQL, a fetch omits the rows that the transaction has updated or deleted since the
+//! declaration. That is decided at the fetch, because a rollback to a savepoint can bring a row back.
+
+use super::backend::TransactionBackend;
+use super::lock_filter::LockFilter;
+use crate::row::authorized::AuthorizedPlan;
+use crate::row::bound::program::Program;
+use crate::row::buffers::usage::Usage;
+use crate::row::output::{self, Chunk, ChunkSink, Chunks};
+use crate::row::routing::route::{self, Purpose};
+use crate::row::state::context::RunContext;
+use crate::row::state::environment::StatementEnvironment;
+use crate::row::{RowPlan, RowTracker};
+use atoll_model::{Result, Row, Value};
+use atoll_ports::session::BatchStream;
+use atoll_sql::eval;
+use atoll_sql::types::Datum;
+use futures::{FutureExt, StreamExt, stream};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// A running query that locks its rows.
+pub struct LockingCursor(Arc<Mutex<State>>);
+
+struct State {
+    plan: Arc<RowPlan>,
+    tracker: Arc<RowTracker>,
+    /// Each chunk has at most one row, whose columns are followed by its row IDs.
+    unread: Chunks,
+    has_started: bool,
+    /// What the query has produced before it was fetched.
+    ahead: VecDeque<Result<Row>>,
+    /// The row IDs of the last row that was fetched.
+    last_ids: Row,
+    usage: Usage,
+}
+
+impl LockingCursor {
+    /// Opens a query that changes no table and returns the IDs of its locked rows. Also returns its result.
+    ///
+    /// # Errors
+    /// Those of locking its tables.
+    pub async fn open(
+        plan: AuthorizedPlan<'_>,
+        cx: RunContext,
+        parameters: Vec<Datum>,
+    ) -> Result<(LockingCursor, BatchStream)> {
+        let plan = plan.as_arc();
+        let program = route::begin_operators(plan, &cx, &parameters, Purpose::Cursor).await?.program;
+        let tracker = cx.nesting.trackers.track_tables(plan);
+        let unread =
+            output::generate(|sink| produce(plan.clone(), program, cx, parameters, tracker.clone(), sink).boxed());
+        let ahead = VecDeque::new();
+        let last_ids = Row::new();
+        let usage = Usage::default();
+        let state = State { plan: plan.clone(), tracker, unread, has_started: false, ahead, last_ids, usage };
+        let state = Arc::new(Mutex::new(state));
+        let cursor = LockingCursor(state.clone());
+        let fetched = stream::poll_fn(move |context| state.lock().poll_fetch(context));
+        Ok((cursor, output::batches(&plan.columns, fetched.boxed())))
+    }
+
+    /// Returns a tracker of the last row that was fetched, and the index that the row has there.
+    ///
+    /// # Errors
+    /// 22023 for an invalid row ID.
+    pub fn track_last_row(&self) -> Result<(Arc<RowTracker>, usize)> {
+        let state = self.0.lock();
+        Ok((state.tracker.clone(), state.tracker.add_result_row(&state.last_ids)?))
+    }
+
+    /// Ends the query's scans, so that later statements cannot affect them. Unless the query reads all rows before it
+    /// locks the first, this locks the remaining rows.
+    ///
+    /// # Errors
+    /// Those of the query, and 53200 if the rows do not fit in memory.
+    pub async fn finish_scans(&self) -> Result<()> {
+        std::future::poll_fn(|context| self.0.lock().poll_scans(context)).await
+    }
+}
+
+impl State {
+    fn poll_fetch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Chunk>>> {
+        let width = self.plan.columns.len();
+        while let Some(row) = self.ahead.pop_front() {
+            let mut row = row?;
+            let ids = row.split_off(width);
+            if !self.tracker.skips_ids(&ids)? {
+                self.last_ids = ids;
+                return Poll::Ready(Some(Ok(Chunk { rows: vec![row], is_last: false })));
+            }
+        }
+        let Some(mut chunk) = ready!(self.unread.poll_next_unpin(context)).transpose()? else {
+            return Poll::Ready(None);
+        };
+        self.has_started = true;
+        for row in &mut chunk.rows {
+            self.last_ids = row.split_off(width);
+        }
+        Poll::Ready(Some(Ok(chunk)))
+    }
+
+    fn poll_scans(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        let only_starts = self.plan.reads_before_locking();
+        while !(only_starts && self.has_started) {
+            match ready!(self.unread.poll_next_unpin(context)) {
+                None => break,
+                Some(Ok(chunk)) => {
+                    self.has_started = true;
+                    let counted = self.usage.add(chunk.rows.iter().flatten());
+                    self.ahead.extend(chunk.rows.into_iter().map(Ok));
+                    counted?;
+                }
+                Some(Err(error)) => {
+                    // The cursor can outlive the error through ROLLBACK TO, and must not seem complete.
+                    self.ahead.push_back(Err(error.clone()));
+                    return Poll::Ready(Err(error));
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+async fn produce(
+    plan: Arc<RowPlan>,
+    program: Arc<Program>,
+    cx: RunContext,
+    parameters: Vec<Datum>,
+    tracker: Arc<RowTracker>,
+    sink: ChunkSink,
+) -> Result<Chunk> {
+    let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
+    let environment = StatementEnvironment::new(&plan, &cx);
+    let mut backend = TransactionBackend::new(&plan, &cx, true);
+    backend.lock_filter = Some(LockFilter { tracker, sink: Some(sink.clone()) });
+    let mut execution = eval::Execution::new(&program.algebra, &parameters, &mut backend, &environment)?;
+    while let Some(values) = execution.next_row().await? {
+        let mut row = output::row(&plan, &*cx.session, &values, &environment.settings)?;
+        for id in &values[plan.columns.len()..] {
+            row.push(if id.is_null() { Value::Null } else { Value::Bytea(id.get::<&[u8]>()?.to_vec()) });
+        }
+        sink.send(Chunk { rows: vec![row], is_last: false }).await;
+    }
+    Ok(Chunk { rows: Vec::new(), is_last: true })
+}

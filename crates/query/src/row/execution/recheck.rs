@@ -1,0 +1,162 @@
+//! Decides how an UPDATE, DELETE or MERGE continues in `READ COMMITTED` if rows have changed before it locks them.
+//!
+//! PostgreSQL checks only the new versions of the rows that the statement has matched. It ignores rows that have begun
+//! to match meanwhile, and reads all other inputs on the old snapshot. Another attempt gets that result in two ways:
+//!
+//! - If a row's own values decide whether it matches, it takes a new snapshot and is limited to the [`MatchedRows`].
+//! - Otherwise it keeps the snapshot, and the evaluator replaces each matched row with one of the [`LatestVersions`].
+//!
+//! Invariant: either applies only if all matched rows still exist. A missing row may have got another key, under which
+//! the statement must find it, so it starts again without any limit.
+
+use crate::row::bound::plan::RowPlan;
+use crate::row::bound::statistics_stamp::TableState;
+use crate::row::buffers::changes::TableChanges;
+use crate::row_id;
+use atoll_model::memory::Reservation;
+use atoll_model::{ColumnMask, Result, Row};
+use atoll_ports::cluster::{Cluster, Transaction, TransactionActivity, TransactionSettings};
+use atoll_ports::site::Isolation;
+use atoll_sql::algebra::{self, Command, ExprKind, Relation};
+use atoll_sql::catalog::Volatility;
+use atoll_sql::eval::RowId;
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// The most rows in the tables of a change for which the row executor repeats the work of the batch executor.
+const MAX_REPEATED_ROWS: u64 = 100_000;
+
+/// The rows that an abandoned attempt has matched and locked.
+pub(crate) struct MatchedRows {
+    key_columns: usize,
+    keys: HashSet<RowId>,
+}
+
+impl MatchedRows {
+    /// Returns the rows of locked changes, or `None` if the next attempt must consider all rows.
+    pub(crate) fn of(plan: &RowPlan, changes: &TableChanges) -> Result<Option<MatchedRows>> {
+        if !matches_by_own_values(plan) || changes.changed.iter().any(|change| change.old.is_none()) {
+            return Ok(None);
+        }
+        let key_columns = changes.table.key.len();
+        let keys = changes.changed.iter().map(|change| key_of(&change.id, key_columns)).collect::<Result<_>>()?;
+        Ok(Some(MatchedRows { key_columns, keys }))
+    }
+
+    pub(crate) fn contains(&self, id: &RowId) -> Result<bool> {
+        Ok(self.keys.contains(&key_of(id, self.key_columns)?))
+    }
+}
+
+/// The rows that an abandoned attempt has matched and locked, as they are now.
+pub(crate) struct LatestVersions {
+    /// By the OID of their table.
+    tables: BTreeMap<u32, LatestRows>,
+}
+
+struct LatestRows {
+    key_columns: usize,
+    rows: HashMap<RowId, Row>,
+    /// True once the evaluator has asked for a row. It does not if it cannot recheck the operators of the change.
+    is_used: bool,
+    _memory: Reservation,
+}
+
+impl LatestVersions {
+    /// Returns the rows of locked changes with the `known` ones of other tables, or `None` if a row is missing.
+    pub(crate) async fn of(
+        locked: Vec<TableChanges>,
+        known: Option<Box<LatestVersions>>,
+        txn: &dyn Transaction,
+    ) -> Result<Option<Box<LatestVersions>>> {
+        let mut tables = known.map(|known| known.tables).unwrap_or_default();
+        for mut changes in locked {
+            // The statement's conditions may read large values that its write does not need.
+            if changes.has_unread_values() {
+                changes.needed = ColumnMask::ALL;
+                changes.changed.iter_mut().for_each(|change| change.old = None);
+                changes.lock(txn).await?;
+            }
+            let key_columns = changes.table.key.len();
+            let mut rows = HashMap::new();
+            for change in changes.changed {
+                let Some(row) = change.old else { return Ok(None) };
+                rows.insert(key_of(&change.id, key_columns)?, row);
+            }
+            let latest = LatestRows { key_columns, rows, is_used: false, _memory: changes.memory };
+            tables.insert(changes.table.id.0, latest);
+        }
+        Ok(Some(Box::new(LatestVersions { tables })))
+    }
+
+    /// Returns true if there are stale changes, and all are in other tables. A statement that locks ahead finds its
+    /// stale tables one at a time, so it needs an attempt for each.
+    pub(crate) fn lack_tables_of(&self, stale: &[TableChanges]) -> bool {
+        !stale.is_empty() && stale.iter().all(|changes| !self.tables.contains_key(&changes.table.id.0))
+    }
+
+    /// Returns a row for the evaluator, which then computes all changes of that table from the latest versions.
+    pub(crate) fn recheck(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<&Row>> {
+        if let Some(latest) = self.tables.get_mut(&table.oid) {
+            latest.is_used = true;
+        }
+        self.rechecked(table, id)
+    }
+
+    /// Returns a row if the evaluator has computed its change from it.
+    pub(crate) fn rechecked(&self, table: &algebra::Table, id: &RowId) -> Result<Option<&Row>> {
+        let Some(latest) = self.tables.get(&table.oid).filter(|latest| latest.is_used) else { return Ok(None) };
+        Ok(latest.rows.get(&key_of(id, latest.key_columns)?))
+    }
+}
+
+/// Returns true if a statement may make another attempt on its snapshot. A routine could have renewed that, and an
+/// external database need not keep it.
+pub(crate) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn TransactionSettings) -> bool {
+    plan.summary.changes_scanned_rows
+        && txn.options().isolation == Isolation::ReadCommitted
+        && !(plan.has_effects || plan.summary.calls_routines)
+        && plan.targets.iter().all(|table| crate::schema::is_embedded(&plan.catalog, table))
+        && has_one_change_per_table(plan)
+}
+
+/// Returns true if the row executor, which alone can recheck rows, may take over a change from the batch executor. The
+/// planner chooses that also for small tables, if they are on other nodes or their sizes are not known yet.
+pub(crate) fn has_small_tables(plan: &RowPlan, cluster: &dyn Cluster, txn: &dyn TransactionActivity) -> bool {
+    let sizes = plan.scanned_tables().map(|table| TableState::read(table, None, cluster, txn).0.rows);
+    sizes.fold(0, u64::saturating_add) <= MAX_REPEATED_ROWS
+}
+
+/// Returns false if two changes could meet the same row. The evaluator might recheck only one of them.
+fn has_one_change_per_table(plan: &RowPlan) -> bool {
+    let mut tables = HashSet::new();
+    let is_first = |operator: &Relation| match operator {
+        Relation::Modify(_, modify) if modify.old_row.is_some() => tables.insert(modify.table.oid),
+        _ => true,
+    };
+    plan.writing.updates_on_conflict != Some(true) && plan.algebra.root.operators().into_iter().all(is_first)
+}
+
+/// Returns the part of an ID that is the same in both executors.
+fn key_of(id: &RowId, key_columns: usize) -> Result<RowId> {
+    let (_, mut values) = row_id::decode(id)?;
+    values.truncate(key_columns);
+    row_id::encode(0, &values)
+}
+
+fn matches_by_own_values(plan: &RowPlan) -> bool {
+    let has_fixed_condition = |operator: &Relation| {
+        let Relation::Modify(input, _) = operator else { return true };
+        let mut may_read = false;
+        input.walk_exprs(&mut |root| {
+            may_read |= root.any(&mut |expr| {
+                matches!(&expr.kind, ExprKind::Call(call)
+                    if call.routine.is_some() && call.function.volatility != Volatility::Immutable)
+            });
+        });
+        !may_read && !input.is_volatile()
+    };
+    matches!(plan.algebra.command, Command::Update | Command::Delete)
+        && plan.sources.scans == 1
+        && !plan.algebra.root.operators().iter().any(|operator| matches!(operator, Relation::With(..)))
+        && plan.algebra.root.operators().into_iter().all(has_fixed_condition)
+}

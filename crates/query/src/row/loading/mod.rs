@@ -1,0 +1,6 @@
+//! Writes many rows that are already in their stored form: for COPY, index builds and copies of databases.
+
+pub(super) mod bulk;
+mod copied_object_ids;
+pub(super) mod index_build;
+pub(super) mod table_copier;
