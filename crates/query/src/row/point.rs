@@ -162,11 +162,7 @@ impl<'a> Run<'a> {
     async fn select_in_snapshot(&self, positions: &[usize]) -> Result<Option<Vec<Vec<Datum>>>> {
         let stored = &*self.point.table;
         let txn = self.cx.txn;
-        let is_possible = matches!(self.point.access, Access::Key)
-            && stored.is_placed_by_key()
-            && !self.plan.reads_remote_site(self.cx.cluster)
-            && stored.earlier_layout(txn).is_none();
-        if !is_possible || !self.keeps_row()? {
+        if stored.earlier_layout(txn).is_some() || !self.keeps_row()? {
             return Ok(None);
         }
         // The evaluator raises an error of the key only if the table has rows.

@@ -47,7 +47,7 @@ impl<'a> Client<'a> {
     pub(super) async fn run(&mut self, plan: AuthorizedPlan<'_>, mut declined: RouteSet) -> Result<Option<Execution>> {
         let parameters = plan.parameters(self.portal.values, self.portal.types, self.block.transaction_start())?;
         loop {
-            let route = row::begin(&plan, self, &parameters, Purpose::Statement, declined).await?;
+            let route = row::begin(plan, self, &parameters, Purpose::Statement, declined).await?;
             match route {
                 Route::Cache(lookup) => return Box::pin(self.run_cached(plan, parameters, *lookup)).await.map(Some),
                 Route::Call(destination) => return Box::pin(self.ship(Some(plan), destination)).await,

@@ -146,7 +146,7 @@ async fn run(
     let mut declined = RouteSet::default();
     let mut origin = cx;
     let route = loop {
-        let route = route::begin(plan, &mut origin, parameters, Purpose::Nested(max_rows), declined).await?;
+        let route = route::begin(authorized, &mut origin, parameters, Purpose::Nested(max_rows), declined).await?;
         match route {
             Route::Point(kind) => match run_nested_point(authorized, PointContext::of(cx), parameters, max_rows).await?
             {

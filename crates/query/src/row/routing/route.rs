@@ -3,10 +3,13 @@
 //!
 //! A route can decline a statement once it has started. Its caller then chooses again without that route.
 //!
-//! Invariant: the choice changes no result, so a wrong one costs only time.
+//! Invariants:
+//! - The choice changes no result, so a wrong one costs only time.
+//! - A physical plan is correct in any snapshot, because the route is chosen before the statement has its own.
 
 use super::location::{self, LocalProgram};
 use crate::read::DistributionMode;
+use crate::row::authorized::AuthorizedPlan;
 use crate::row::bound::plan::{RowPlan, WriteTiming};
 use crate::row::bound::point_plan::Access;
 use crate::row::bound::program::Program;
@@ -93,7 +96,18 @@ pub trait Origin {
 ///
 /// # Errors
 /// Those of locking a table, which can be before any effect, and of preparing follower reads.
-pub async fn begin<O: Origin>(
+pub fn begin<O: Origin>(
+    plan: AuthorizedPlan<'_>,
+    origin: &mut O,
+    parameters: &[Datum],
+    purpose: Purpose,
+    declined: RouteSet,
+) -> impl Future<Output = Result<Route<O::Lookup, O::Destination>>> {
+    enter(plan.as_arc(), origin, parameters, purpose, declined)
+}
+
+/// [`begin`] for the executors, whose entry points have required the proof of the privilege check.
+async fn enter<O: Origin>(
     plan: &RowPlan,
     origin: &mut O,
     parameters: &[Datum],
@@ -124,7 +138,7 @@ pub(crate) async fn begin_operators(
     parameters: &[Datum],
     purpose: Purpose,
 ) -> Result<Operators> {
-    match begin(plan, &mut cx, parameters, purpose, RouteSet::default()).await? {
+    match enter(plan, &mut cx, parameters, purpose, RouteSet::default()).await? {
         Route::Operators(operators) => Ok(operators),
         Route::Point(_) => Err(Error::internal("a command or a cursor cannot run a point plan")),
     }
@@ -221,7 +235,9 @@ impl RowPlan {
         let point = self.point.as_ref()?;
         let is_possible = match (purpose, &point.access) {
             (Purpose::Command | Purpose::Cursor, _) => false,
-            (_, Access::Key) => true,
+            (Purpose::Nested(_), Access::Key) => {
+                self.writes() || (point.table.is_placed_by_key() && !self.reads_remote_site(cluster))
+            }
             // The query of a routine must read in the snapshot that it shares with its caller.
             (Purpose::Nested(_), _) => false,
             (Purpose::Statement, Access::LocalIndex(_)) => !self.reads_remote_site(cluster),
