@@ -71,7 +71,7 @@ impl Runner<'_> {
         let is_first = self.block.current.txn().is_none();
         match execute::find(statement) {
             Some(execute) => Box::pin(self.run_named(execute, portal, is_first)).await,
-            None => self.run_with_retries(portal, is_first).await,
+            None => self.run_with_retries(portal, is_first, RouteSet::default()).await,
         }
     }
 
@@ -94,7 +94,10 @@ impl Runner<'_> {
         {
             return Ok(execution);
         }
-        self.run_with_retries(portal, is_first).await
+        // A host can bind the text of the target, but not that of a statement which only names it.
+        let is_target = Arc::ptr_eq(&statement, &target);
+        let declined = if is_target { RouteSet::default() } else { RouteSet::default().with(RouteKind::Call) };
+        self.run_with_retries(portal, is_first, declined).await
     }
 
     /// Computes the arguments of EXECUTE as text, which can carry every value of every type.
@@ -112,7 +115,12 @@ impl Runner<'_> {
     }
 
     /// Runs a statement in the transaction. If it `is_first` there, a rollback loses no earlier work.
-    async fn run_with_retries(&mut self, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
+    async fn run_with_retries(
+        &mut self,
+        portal: Portal<'_>,
+        is_first: bool,
+        mut declined: RouteSet,
+    ) -> Result<Execution> {
         let plan = portal.bound.dml_plan();
         let is_single_read = is_first && plan.is_some_and(|plan| !plan.writes_or_locks() && !plan.is_point());
         let is_single_write = self.block.is_clustered
@@ -133,7 +141,6 @@ impl Runner<'_> {
                 | Statement::Publication(..)
         );
         let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
-        let mut declined = RouteSet::default();
         let may_use_cursors = !self.cursors.is_empty() || plan.is_none_or(|plan| plan.may_call_routines());
         let mark = may_use_cursors.then(|| self.cursors.lock().mark());
         let may_wait = plan.is_some_and(|plan| plan.writes_or_locks() || plan.has_effects);

@@ -147,7 +147,7 @@ fn without_routines(
         Some(group) if has_any_size || plan.is_likely_short() => group,
         known => predict_group(block, txn, portal, plan, known)?,
     };
-    Some(Destination { group, forecast, commit, is_relayed: is_relayed && commit.is_none() })
+    Some(Destination { group, forecast, commit, is_relayed })
 }
 
 /// The relay: returns true if a statement without routines should be shipped even if its host does not commit it.
@@ -262,8 +262,7 @@ pub(super) async fn run(
     if !forecast.begin_run() {
         return Ok(None);
     }
-    let plain = portal.bound.dml_plan().filter(|plan| !plan.locks_ahead());
-    if commit.is_none() && plain.is_some_and(|plan| plan.writes()) {
+    if commit.is_none() && plan.is_some_and(|plan| plan.writes() && !plan.locks_ahead()) {
         block.shipped_changes.fetch_add(1, Ordering::Relaxed);
     }
     let state = &block.state;
@@ -295,6 +294,7 @@ pub(super) async fn run(
     }
     match outcome {
         CallOutcome::Answered(answer, _) => {
+            let plain = portal.bound.dml_plan().filter(|plan| !plan.locks_ahead());
             if let (Some(plan), Ok(output)) = (plain, &answer.result) {
                 plan.record_shipped_run(output.row_count());
             }
