@@ -244,3 +244,29 @@ fn lock_modes_keep_their_encoding() -> Result<()> {
     assert_eq!(encode(&modes)?, [0, 1, 2, 3]);
     Ok(())
 }
+
+#[test]
+fn plan_of_release_0_5_is_read_and_declined() -> Result<()> {
+    #[derive(Debug, PartialEq, Deserialize)]
+    enum PlanOutcome {
+        Declined,
+        UnknownPlan,
+    }
+
+    // The variant, one replica, the ID, the plan, the arguments and NOWAIT.
+    let parts: [&[u8]; 6] = [&[23], &[1, 3, 0x90, 3, 5, 0], &[9; 16], &[1, 2, 7, 8], &[1, 6], &[1, 1]];
+    let request = parts.concat();
+    let mut rest = request.as_slice();
+    let Request::RunPlan(tables, plan) = read::<Request<'static>>(&mut rest)? else { panic!("wrong variant") };
+    assert!(rest.is_empty());
+    assert_eq!(encode(&tables)?, encode(&vec![replica_ref()])?);
+    assert_eq!(plan.lock_wait, Some(LockWait::NoWait));
+
+    // The outcome is followed by the reads, the locks and the counts.
+    let response = encode(&DECLINED_PLAN)?;
+    let mut rest = response.as_slice();
+    let result: (PlanOutcome, Vec<u8>, Vec<u8>, Vec<u8>) = read(&mut rest)?;
+    assert_eq!(result, (PlanOutcome::Declined, vec![], vec![], vec![]));
+    assert!(rest.is_empty());
+    Ok(())
+}
