@@ -96,8 +96,13 @@ pub fn run(plan: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> 
         loop {
             let route = begin(plan, &mut &cx, &parameters, Purpose::Statement, declined).await?;
             match route {
-                Route::Point(kind) => match run_point(plan, PointContext::of(&cx), &parameters).await? {
-                    Some(execution) => return Ok(execution),
+                Route::Point(kind) => match run_point(plan, kind, PointContext::of(&cx), &parameters).await? {
+                    Some(execution) => {
+                        if let Some(observer) = cx.observer_of(&plan) {
+                            observer.record_point(kind);
+                        }
+                        return Ok(execution);
+                    }
                     None => declined = declined.with(kind),
                 },
                 Route::Operators(route) => return follow(plan.as_arc(), route, cx, parameters).await,

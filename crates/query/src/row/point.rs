@@ -7,18 +7,17 @@
 use super::authorized::AuthorizedPlan;
 use super::bound::history;
 use super::bound::plan::RowPlan;
-use super::bound::point_formula::Formula;
 use super::bound::point_plan::{Access, Operation, Point, Update};
 use super::buffers::changes;
 use super::output::{self, Outcome};
 use super::restarts::Restarts;
-use super::route_kind::{RouteKind, RouteSet};
+use super::route_kind::RouteKind;
 use super::state::context::RunContext;
 use super::tables::constraints::Constraints;
 use super::tables::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::{datums, metrics};
-use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SiteId, SqlType, Value, invariant};
+use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Value, invariant};
 use atoll_ports::cluster::{Cluster, FragmentRef, SiteUpdate, TableLock, Transaction, WriteMode};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
@@ -44,8 +43,6 @@ pub struct PointContext<'a> {
     pub transaction_start: i64,
     /// The start of the statement, in the same unit.
     pub statement_start: i64,
-    /// The routes that the session has turned off.
-    pub disabled_routes: RouteSet,
 }
 
 impl<'a> PointContext<'a> {
@@ -56,17 +53,17 @@ impl<'a> PointContext<'a> {
             interrupt: &cx.interrupt,
             transaction_start: cx.session.transaction_start(),
             statement_start: cx.started_at,
-            disabled_routes: cx.disabled_routes,
         }
     }
 }
 
-/// Runs the point plan of a statement. Returns `None`, without any effect, if the evaluator must run it instead.
+/// Runs the point plan of a statement by its route. Returns `None`, without any effect, if that route declines it.
 ///
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
 pub async fn run_point(
     plan: AuthorizedPlan<'_>,
+    route: RouteKind,
     cx: PointContext<'_>,
     parameters: &[Datum],
 ) -> Result<Option<Execution>> {
@@ -74,7 +71,7 @@ pub async fn run_point(
     let run = Run::new(plan, cx, parameters)?;
     let tag = output::tag(plan.algebra.command);
     let Operation::Select(positions) = &run.point.operation else {
-        return Ok(Some(Execution::Done { tag, rows: Some(run.change().await?) }));
+        return Ok(run.change(route).await?.map(|count| Execution::Done { tag, rows: Some(count) }));
     };
     let rows = match run.point.access {
         Access::Key if run.keeps_row()? => Some(run.select_by_key(positions).await?),
@@ -82,7 +79,7 @@ pub async fn run_point(
         _ => Box::pin(run.look_up(positions)).await?,
     };
     let Some(rows) = rows else { return Ok(None) };
-    run.point.kind().count();
+    route.count();
     Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
 }
 
@@ -90,16 +87,17 @@ pub async fn run_point(
 /// `max_rows`.
 pub(crate) async fn run_nested_point(
     plan: AuthorizedPlan<'_>,
+    route: RouteKind,
     cx: PointContext<'_>,
     parameters: &[Datum],
     max_rows: Option<usize>,
 ) -> Result<Option<Outcome>> {
     let run = Run::new(plan.as_arc(), cx, parameters)?;
     let Operation::Select(positions) = &run.point.operation else {
-        return Ok(Some(Outcome { count: run.change().await?, rows: Vec::new() }));
+        return Ok(run.change(route).await?.map(|count| Outcome { count, rows: Vec::new() }));
     };
     let Some(mut rows) = run.select_in_snapshot(positions).await? else { return Ok(None) };
-    run.point.kind().count();
+    route.count();
     rows.truncate(max_rows.unwrap_or(usize::MAX));
     Ok(Some(Outcome { count: rows.len() as u64, rows }))
 }
@@ -319,8 +317,7 @@ impl<'a> Run<'a> {
     }
 
     /// Runs a change, and returns the number of its rows. The futures are boxed, so that that of a read stays small.
-    async fn change(&self) -> Result<u64> {
-        RouteKind::Point.count();
+    async fn change(&self, route: RouteKind) -> Result<Option<u64>> {
         let count_row = |is_found: bool| {
             self.count_lookup(None, is_found);
             u64::from(is_found)
@@ -328,10 +325,15 @@ impl<'a> Run<'a> {
         let count = match &self.point.operation {
             Operation::Select(_) => Err(Error::internal("a query changes no rows")),
             Operation::Insert(rows, constraints) => Box::pin(self.insert(rows, constraints)).await,
+            Operation::Update(update) if route == RouteKind::SiteUpdate => {
+                let Some(found) = Box::pin(self.update_at_site(update)).await.transpose() else { return Ok(None) };
+                found.map(count_row)
+            }
             Operation::Update(update) => Box::pin(self.update(update)).await.map(count_row),
             Operation::Delete => Box::pin(self.delete()).await.map(count_row),
         };
-        count.map_err(|error| self.plan.redact(error, self.cx.txn))
+        route.count();
+        count.map(Some).map_err(|error| self.plan.redact(error, self.cx.txn))
     }
 
     async fn insert(&self, values: &[Vec<Expr>], constraints: &Constraints) -> Result<u64> {
@@ -360,12 +362,6 @@ impl<'a> Run<'a> {
         let stored = &*self.point.table;
         let table = &self.point.table.table;
         let (key, fragments) = self.locate(stored)?;
-        if let Some(formulas) = &update.formulas
-            && self.may_update_at_site(&fragments)
-            && let Some(is_found) = Box::pin(self.update_at_site(update, formulas, &key, fragments.start)).await?
-        {
-            return Ok(is_found);
-        }
         let Some(old) = self.lock(key, fragments, LockMode::NoKeyExclusive).await? else { return Ok(false) };
         let environment = self.environment();
         let mut backend = Detached;
@@ -380,29 +376,17 @@ impl<'a> Run<'a> {
         self.cx.txn.write(table, vec![RowChange::Update { old, new }], WriteMode::Plain).await.map(|()| true)
     }
 
-    /// Returns true if an external database has the row. At any other site, a lock and a write take at most one request.
-    fn may_update_at_site(&self, fragments: &Range<usize>) -> bool {
-        let is_external = |site: &SiteId| !self.plan.catalog.sites().is_stored_embedded(*site);
-        fragments.len() == 1
-            && !self.cx.disabled_routes.contains(RouteKind::SiteUpdate)
-            && self.point.table.table.fragments[fragments.start].replicas.iter().any(is_external)
-    }
-
     /// Lets the site compute the new values. Returns whether the row exists, or `None` if that is not possible.
-    async fn update_at_site(
-        &self,
-        update: &Update,
-        formulas: &[(usize, Formula)],
-        key: &[Value],
-        fragment: usize,
-    ) -> Result<Option<bool>> {
+    async fn update_at_site(&self, update: &Update) -> Result<Option<bool>> {
         let stored = &*self.point.table;
+        let (key, fragments) = self.key_and_fragments(stored)?;
+        let Some(formulas) = update.formulas.as_ref().filter(|_| fragments.len() == 1) else { return Ok(None) };
         let mut set = Vec::with_capacity(formulas.len());
         for (position, formula) in formulas {
             let ty = &stored.table.columns[*position].ty;
             set.push((*position, formula.bind(ty, &|value| Ok(self.value(value, ty)?.unwrap_or(Value::Null)))?));
         }
-        let outcome = self.cx.txn.update_row(&stored.fragment(fragment), key, &set).await?;
+        let outcome = self.cx.txn.update_row(&stored.fragment(fragments.start), &key, &set).await?;
         match &outcome {
             SiteUpdate::Declined => return Ok(None),
             SiteUpdate::NotFound => {}
@@ -416,7 +400,7 @@ impl<'a> Run<'a> {
                 update.constraints.check(&mut evaluator, stored, std::slice::from_ref(new), self.cx.interrupt).await?;
             }
         }
-        RouteKind::SiteUpdate.count();
+        metrics::record_statement(1);
         Ok(Some(matches!(outcome, SiteUpdate::Updated(_))))
     }
 

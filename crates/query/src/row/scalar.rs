@@ -4,12 +4,13 @@
 
 use super::authorized::AuthorizedPlan;
 use super::bound::plan::RowPlan;
-use super::route_kind::RouteKind;
+use super::route_kind::{RouteKind, RouteSet};
+use super::routing::route::{self, Shortcut};
 use super::state::context::RunContext;
 use super::state::environment::StatementEnvironment;
 use crate::access::InlineFunction;
 use atoll_model::Result;
-use atoll_sql::algebra::{Expr, Relation, RoutineCall};
+use atoll_sql::algebra::{Expr, RoutineCall};
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use std::collections::BTreeMap;
@@ -19,23 +20,25 @@ const INLINE_FROM_CALL: u64 = 8;
 
 /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
 pub fn evaluate_scalar(plan: AuthorizedPlan<'_>, cx: &RunContext, parameters: &[Datum]) -> Option<Result<Datum>> {
-    let expr = only_expression(&plan).filter(|_| is_enabled(cx))?;
+    let expr = only_expression(&plan, cx.disabled_routes)?;
     RouteKind::Scalar.count();
     Some(eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(&plan, cx)))
 }
 
 /// Like [`evaluate_scalar`], for many evaluations of plans that have the same identity.
-pub struct ScalarEvaluator(Option<StatementEnvironment>);
+pub struct ScalarEvaluator {
+    environment: StatementEnvironment,
+    disabled_routes: RouteSet,
+}
 
 impl ScalarEvaluator {
     /// Creates the evaluator for a plan, and for the others with its identity.
     pub fn new(plan: &RowPlan, cx: &RunContext) -> Self {
-        if !is_enabled(cx) {
-            return ScalarEvaluator(None);
-        }
         // A count for each evaluation would cost as much as the evaluation.
-        RouteKind::Scalar.count();
-        ScalarEvaluator(Some(StatementEnvironment::new(plan, cx)))
+        if !cx.disabled_routes.contains(RouteKind::Scalar) {
+            RouteKind::Scalar.count();
+        }
+        ScalarEvaluator { environment: StatementEnvironment::new(plan, cx), disabled_routes: cx.disabled_routes }
     }
 
     /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
@@ -44,8 +47,8 @@ impl ScalarEvaluator {
         plan: AuthorizedPlan<'_>,
         parameter: &dyn Fn(usize) -> &'v Datum,
     ) -> Option<Result<Datum>> {
-        let environment = self.0.as_ref()?;
-        only_expression(&plan).map(|expr| eval::evaluate_in_place(expr, parameter, environment))
+        let expr = only_expression(&plan, self.disabled_routes)?;
+        Some(eval::evaluate_in_place(expr, parameter, &self.environment))
     }
 
     /// Like [`ScalarEvaluator::evaluate`], for the new value of the variable at index `target`.
@@ -57,14 +60,14 @@ impl ScalarEvaluator {
     ) -> Option<Result<eval::Assignment>> {
         let variables = &plan.algebra.variables;
         let is_target = |index: usize| variables[index].index == target && variables[index].field.is_none();
-        let environment = self.0.as_ref()?;
-        only_expression(&plan).map(|expr| eval::Assignment::evaluate(expr, &is_target, parameter, environment))
+        let expr = only_expression(&plan, self.disabled_routes)?;
+        Some(eval::Assignment::evaluate(expr, &is_target, parameter, &self.environment))
     }
 }
 
 /// Like [`evaluate_scalar`], but returns a function of the routine's variables.
 pub fn inline_scalar(plan: AuthorizedPlan<'_>, cx: &RunContext) -> Option<InlineFunction> {
-    let expr = Expr::clone(only_expression(&plan).filter(|_| is_enabled(cx))?);
+    let expr = Expr::clone(only_expression(&plan, cx.disabled_routes)?);
     let indexes = plan.algebra.variables.iter().map(|variable| variable.field.is_none().then_some(variable.index));
     let indexes = indexes.collect::<Option<Vec<usize>>>()?;
     let environment = StatementEnvironment::new(&plan, cx);
@@ -73,15 +76,8 @@ pub fn inline_scalar(plan: AuthorizedPlan<'_>, cx: &RunContext) -> Option<Inline
     }))
 }
 
-fn is_enabled(cx: &RunContext) -> bool {
-    !cx.disabled_routes.contains(RouteKind::Scalar)
-}
-
-fn only_expression(plan: &RowPlan) -> Option<&Expr> {
-    let Relation::Project(input, kept) = &plan.algebra.root else { return None };
-    let Relation::Map(source, computed) = &**input else { return None };
-    let (Relation::Unit, [(_, expr)], [_]) = (&**source, computed.as_slice(), kept.as_slice()) else { return None };
-    (!expr.may_wait()).then_some(expr)
+fn only_expression(plan: &RowPlan, disabled: RouteSet) -> Option<&Expr> {
+    if let Shortcut::Scalar(expr) = route::shortcut(plan, disabled)? { Some(expr) } else { None }
 }
 
 /// The number of runs and the inlined body of each call in a statement, by the call's address.

@@ -51,7 +51,7 @@ impl<'a> Client<'a> {
             match route {
                 Route::Cache(lookup) => return Box::pin(self.run_cached(plan, parameters, *lookup)).await.map(Some),
                 Route::Call(destination) => return Box::pin(self.ship(Some(plan), destination)).await,
-                Route::Point(kind) => match row::run_point(plan, self.point_context(), &parameters).await? {
+                Route::Point(kind) => match row::run_point(plan, kind, self.point_context(), &parameters).await? {
                     Some(execution) => return Ok(Some(execution)),
                     None => declined = declined.with(kind),
                 },
@@ -116,7 +116,6 @@ impl<'a> Client<'a> {
             interrupt: &block.state.interrupt,
             transaction_start: block.transaction_start(),
             statement_start: block.statement_start(),
-            disabled_routes: block.settings().disabled_routes(),
         }
     }
 

@@ -12,7 +12,7 @@ use crate::row::tables::lock_options::lock_options;
 use crate::row::tables::sources::Sources;
 use crate::row::tables::stored_table::StoredTable;
 use crate::schema::Source;
-use atoll_model::{IndexId, SqlType};
+use atoll_model::{IndexId, SqlType, Table};
 use atoll_ports::site::{LockMode, LockWait};
 use atoll_sql::algebra::{
     self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, IndexKind, Limit, Modify, Relation,
@@ -68,6 +68,17 @@ pub(crate) struct Update {
     /// The columns of the old row that the values read.
     pub(crate) read: ReadColumns,
     pub(crate) constraints: Constraints,
+}
+
+impl Update {
+    /// Returns true if the update assigns a column of a unique index or of a foreign key.
+    pub(crate) fn assigns_constrained_column(&self, table: &Table) -> bool {
+        let assigns = |columns: &[atoll_model::ColumnId]| {
+            self.values.iter().any(|(position, _)| columns.contains(&table.columns[*position].id))
+        };
+        table.indexes.iter().any(|index| index.unique && assigns(&index.columns))
+            || table.foreign_keys.iter().any(|key| assigns(&key.columns))
+    }
 }
 
 impl Point {

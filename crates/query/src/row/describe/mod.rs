@@ -97,11 +97,10 @@ pub(crate) async fn explain(
     } else {
         (predict(plan, &cx, parameters, client, purpose).boxed().await?, None)
     };
+    let is_point = record.route.is_some() && record.program.is_none();
     let program = record.program.take().unwrap_or_else(|| plan.program(&cx, parameters, Executors::Rows));
-    if let (Some(measured), Some(point), None) = (&measured, &plan.point, record.route)
-        && purpose != Purpose::Command
-    {
-        add_point_run(point.kind(), &program, &mut record, measured);
+    if let Some(measured) = measured.as_ref().filter(|_| is_point) {
+        add_point_run(&program, &mut record, measured);
     }
     let execution = measured.map(|measured| measured.duration.saturating_sub(record.planning));
     let mut work = chain.map(|chain| chain.finish());
@@ -160,9 +159,8 @@ async fn run(
 }
 
 /// Records the run of a point plan, which has no operators to measure. Each one that reads stands for all its rows.
-fn add_point_run(route: RouteKind, program: &Program, record: &mut Record, measured: &Measurement) {
+fn add_point_run(program: &Program, record: &mut Record, measured: &Measurement) {
     let Measurement { duration, count, bytes } = *measured;
-    record.route = Some(route);
     record.point_reads = Some(SiteReads { rows: count as usize, bytes, ..SiteReads::default() });
     for operator in program.algebra.root.operators() {
         let rows = if matches!(operator, Relation::Modify(..)) { 0 } else { count };

@@ -15,6 +15,7 @@ use crate::row::buffers::changes::{TableChanges, row_bytes};
 use crate::row::execution::backend::TransactionBackend;
 use crate::row::execution::flush;
 use crate::row::route_kind::RouteKind;
+use crate::row::routing::route::{self, Shortcut};
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
 use crate::row::state::nesting::Nesting;
@@ -22,7 +23,7 @@ use crate::row::state::postponed::{Batch, BatchWriter, Identity, Postponed};
 use crate::schema::{self, Source};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, SqlType, Value};
-use atoll_sql::algebra::{Action, Command, Expr, ExprKind, Modify, Relation};
+use atoll_sql::algebra::{Command, Expr, ExprKind, Modify};
 use atoll_sql::eval::Evaluator;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -112,7 +113,7 @@ impl Nesting {
 
 impl RowPlan {
     /// Returns true for an INSERT that does nothing but write its rows.
-    pub(super) fn only_inserts(&self) -> bool {
+    pub(crate) fn only_inserts(&self) -> bool {
         self.algebra.command == Command::Insert
             && self.algebra.output.is_none()
             && self.sources.scans == 0
@@ -136,11 +137,10 @@ pub fn postpone_insert<'a>(
 ) -> BoxFuture<'a, Result<bool>> {
     let plan = plan.as_arc();
     Box::pin(async move {
-        if cx.disabled_routes.contains(RouteKind::PostponedInsert) {
+        let Some(Shortcut::PostponedInsert(modify, values)) = route::shortcut(plan, cx.disabled_routes) else {
             return Ok(false);
-        }
+        };
         let nesting = &*cx.nesting;
-        let Some((modify, values)) = single_row(plan) else { return Ok(false) };
         let identities = nesting.postponed.lock().count_run(plan, || analyze(plan, modify, values, nesting));
         let Some(identities) = identities else { return Ok(false) };
         if nesting.frames.lock().iter().any(|frame| frame.has_changes(&|table| plan.observes(table))) {
@@ -163,15 +163,6 @@ pub fn postpone_insert<'a>(
         RouteKind::PostponedInsert.count();
         Ok(true)
     })
-}
-
-/// Returns the change and the values of a plain INSERT of one row.
-fn single_row(plan: &RowPlan) -> Option<(&Modify, &[Expr])> {
-    let Relation::Project(input, _) = &plan.algebra.root else { return None };
-    let Relation::Modify(source, modify) = &**input else { return None };
-    let modify: &Modify = modify;
-    let [(None, Action::Insert(values, None))] = modify.actions.as_slice() else { return None };
-    (matches!(**source, Relation::Unit) && plan.only_inserts()).then_some((modify, values.as_slice()))
 }
 
 /// Returns the identity columns of an INSERT, or `None` if writing its rows together could have another outcome.

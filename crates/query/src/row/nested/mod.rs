@@ -148,11 +148,12 @@ async fn run(
     let route = loop {
         let route = route::begin(authorized, &mut origin, parameters, Purpose::Nested(max_rows), declined).await?;
         match route {
-            Route::Point(kind) => match run_nested_point(authorized, PointContext::of(cx), parameters, max_rows).await?
-            {
-                Some(outcome) => return Ok(outcome),
-                None => declined = declined.with(kind),
-            },
+            Route::Point(kind) => {
+                match run_nested_point(authorized, kind, PointContext::of(cx), parameters, max_rows).await? {
+                    Some(outcome) => return Ok(outcome),
+                    None => declined = declined.with(kind),
+                }
+            }
             Route::Operators(route) => break route,
         }
     };

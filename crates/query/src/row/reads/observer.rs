@@ -37,7 +37,7 @@ pub struct Observer {
 pub(crate) struct Record {
     /// `None` if the statement has run as a point plan, or not at all.
     pub(crate) program: Option<Arc<Program>>,
-    /// Likewise.
+    /// `None` if the statement has not run.
     pub(crate) route: Option<RouteKind>,
     /// The relations that the batch executor computes.
     pub(crate) parts: HashMap<usize, PartSummary>,
@@ -76,6 +76,11 @@ impl Observer {
     /// Begins an attempt with operators.
     pub(crate) fn record_attempt(&self, program: Arc<Program>, route: RouteKind) {
         *self.record.lock() = Record { program: Some(program), route: Some(route), ..Record::default() };
+    }
+
+    /// Records that the statement has run without operators.
+    pub(crate) fn record_point(&self, route: RouteKind) {
+        self.record.lock().route = Some(route);
     }
 
     pub(crate) fn record_rows(&self, site: SiteId, fragment: &FragmentRef, rows: &[Row]) {

@@ -8,11 +8,11 @@ use crate::datums;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
 use crate::row::bound::choices::Choices;
 use crate::row::bound::plan::RowPlan;
-use crate::row::bound::point_plan::{Operation, Update};
+use crate::row::bound::point_plan::Operation;
 use crate::row::route_kind::RouteSet;
 use crate::row::state::context::RunContext;
 use crate::system::functions;
-use atoll_model::{ColumnId, ForeignKey, RelationId, SiteId, Table};
+use atoll_model::{ForeignKey, RelationId, SiteId, Table};
 use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra::{self, Command, Expr, ExprKind, Relation};
 use atoll_sql::eval;
@@ -76,7 +76,7 @@ impl RowPlan {
         match &point.operation {
             Operation::Select(_) | Operation::Insert(..) => true,
             _ if has_savepoint => false,
-            Operation::Update(update) => !assigns_constrained_column(table, update),
+            Operation::Update(update) => !update.assigns_constrained_column(table),
             Operation::Delete => {
                 let has_unique_index = table.indexes.iter().any(|index| index.unique);
                 !has_unique_index && self.catalog.tags().references_to(table.id).next().is_none()
@@ -101,7 +101,7 @@ impl RowPlan {
             Operation::Insert(rows, _) => {
                 rows.len() == 1 && has_local_indexes() && table.foreign_keys.iter().all(|key| is_co_located(table, key))
             }
-            Operation::Update(update) => !assigns_constrained_column(table, update),
+            Operation::Update(update) => !update.assigns_constrained_column(table),
             Operation::Delete => {
                 let mut references = self.catalog.tags().references_to(table.id);
                 has_local_indexes() && references.all(|(child, key)| is_co_located(child, key))
@@ -172,12 +172,4 @@ fn repeats_lookups(operator: &Relation) -> bool {
         Relation::Recursion(recursion) => !algebra::scans(&recursion.step).is_empty(),
         _ => false,
     }
-}
-
-/// Returns true if an update assigns a column of a unique index or of a foreign key.
-fn assigns_constrained_column(table: &Table, update: &Update) -> bool {
-    let assigns =
-        |columns: &[ColumnId]| update.values.iter().any(|(position, _)| columns.contains(&table.columns[*position].id));
-    table.indexes.iter().any(|index| index.unique && assigns(&index.columns))
-        || table.foreign_keys.iter().any(|key| assigns(&key.columns))
 }

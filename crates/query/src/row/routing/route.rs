@@ -11,16 +11,16 @@ use super::location::{self, LocalProgram};
 use crate::read::DistributionMode;
 use crate::row::authorized::AuthorizedPlan;
 use crate::row::bound::plan::{RowPlan, WriteTiming};
-use crate::row::bound::point_plan::Access;
+use crate::row::bound::point_plan::{Access, Operation, Point};
 use crate::row::bound::program::Program;
 use crate::row::route_kind::{RouteKind, RouteSet};
 use crate::row::scan;
 use crate::row::state::context::RunContext;
 use crate::row::state::nesting::Nesting;
 use crate::schema::is_embedded;
-use atoll_model::{Error, Result, SiteId, Table};
+use atoll_model::{Error, Result, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::{Cluster, Transaction};
-use atoll_sql::algebra::Relation;
+use atoll_sql::algebra::{Action, Expr, Modify, Relation};
 use atoll_sql::planner::{Executors, Target};
 use atoll_sql::types::Datum;
 use std::convert::Infallible;
@@ -37,10 +37,18 @@ pub enum Route<Lookup, Destination> {
     Cache(Lookup),
     /// The host of a replica group runs the statement, and chooses its route there.
     Call(Destination),
-    /// The statement calls the transaction without operators, as a [`RouteKind::Point`] or a [`RouteKind::Lookup`].
+    /// The statement calls the transaction without operators, as a point plan, a lookup or an update at the site.
     Point(RouteKind),
     /// The executors on this node run a physical plan.
     Operators(Operators),
+}
+
+/// A route that needs no snapshot, so that a routine takes it without beginning a statement.
+pub(crate) enum Shortcut<'p> {
+    /// The query only selects this expression, which does not wait.
+    Scalar(&'p Expr),
+    /// The statement only inserts one row with these values.
+    PostponedInsert(&'p Modify, &'p [Expr]),
 }
 
 /// A physical plan for the executors on this node.
@@ -164,13 +172,33 @@ pub(crate) fn choose<O: Origin>(
     {
         return Ok(Route::Call(destination));
     }
-    if let Some(kind) = plan.point_route(origin.cluster(), purpose)
-        && !excluded.contains(kind)
+    if let Some(kind) = plan.point_route(origin.cluster(), purpose, excluded)
         && !origin.nesting().needs_evaluator(plan)
     {
         return Ok(Route::Point(kind));
     }
     Ok(Route::Operators(Operators::new(plan, origin.context(), parameters, purpose, declined)))
+}
+
+/// Returns the route that a routine tries before it [begins](begin) a statement, unless that is `disabled`.
+#[inline]
+pub(crate) fn shortcut(plan: &RowPlan, disabled: RouteSet) -> Option<Shortcut<'_>> {
+    let Relation::Project(input, kept) = &plan.algebra.root else { return None };
+    match &**input {
+        Relation::Map(source, computed) if !disabled.contains(RouteKind::Scalar) => {
+            let (Relation::Unit, [(_, expr)], [_]) = (&**source, computed.as_slice(), kept.as_slice()) else {
+                return None;
+            };
+            (!expr.may_wait()).then_some(Shortcut::Scalar(expr))
+        }
+        Relation::Modify(source, modify) if !disabled.contains(RouteKind::PostponedInsert) => {
+            let modify: &Modify = modify;
+            let [(None, Action::Insert(values, None))] = modify.actions.as_slice() else { return None };
+            let is_plain = matches!(**source, Relation::Unit) && plan.only_inserts();
+            is_plain.then_some(Shortcut::PostponedInsert(modify, values.as_slice()))
+        }
+        _ => None,
+    }
 }
 
 impl Operators {
@@ -231,7 +259,7 @@ impl Purpose {
 impl RowPlan {
     /// Returns the route without operators that the statement has for a purpose.
     #[inline]
-    fn point_route(&self, cluster: &dyn Cluster, purpose: Purpose) -> Option<RouteKind> {
+    fn point_route(&self, cluster: &dyn Cluster, purpose: Purpose, excluded: RouteSet) -> Option<RouteKind> {
         let point = self.point.as_ref()?;
         let is_possible = match (purpose, &point.access) {
             (Purpose::Command | Purpose::Cursor, _) => false,
@@ -243,7 +271,25 @@ impl RowPlan {
             (Purpose::Statement, Access::LocalIndex(_)) => !self.reads_remote_site(cluster),
             (Purpose::Statement, _) => true,
         };
-        is_possible.then(|| point.kind())
+        if is_possible && !excluded.contains(RouteKind::SiteUpdate) && self.may_update_at_site(point) {
+            return Some(RouteKind::SiteUpdate);
+        }
+        Some(point.kind()).filter(|kind| is_possible && !excluded.contains(*kind))
+    }
+
+    /// Returns true if PostgreSQL may compute an update. At an embedded site, a lock and a write take one request too.
+    fn may_update_at_site(&self, point: &Point) -> bool {
+        let Operation::Update(update) = &point.operation else { return false };
+        let table = &*point.table.table;
+        let is_postgres =
+            |site: &SiteId| self.catalog.sites().get(site).is_some_and(|own| own.engine == SiteEngine::Postgres);
+        update.formulas.is_some()
+            && self.sources.sites.iter().any(is_postgres)
+            && table
+                .fragments
+                .iter()
+                .any(|fragment| matches!(fragment.replicas.as_slice(), [site] if is_postgres(site)))
+            && !update.assigns_constrained_column(table)
     }
 
     /// Returns the executors from which the planner chooses.

@@ -382,6 +382,8 @@ fn updates_at_a_site_obey_constraints() {
         run(client, &format!("INSERT INTO {table} VALUES (1, 100, NULL)"));
         run(client, &format!("SET atoll.disabled_routes = '{disabled}'"));
         let update = |value: &str, id: i32| format!("UPDATE {table} SET balance = {value} WHERE id = {id}");
+        let route = if disabled.is_empty() { "Route: site_update" } else { "Route: point" };
+        assert!(rows(client, &format!("EXPLAIN {}", update("balance - 30", 1))).iter().any(|line| line == route));
         let before = fixture.atoll.metric(SITE_UPDATES);
         run(client, &update("balance - 30", 1));
         run(client, &update("balance - 30", 2));
