@@ -42,6 +42,7 @@ pub use authorized::{AuthorizedPlan, CurrentRole, Principal, authorize};
 pub use bound::literals::LiteralSettings;
 pub use bound::load_size::load_bytes;
 pub use bound::plan::{BindOptions, RowPlan};
+pub use bound::rules::insert_statement;
 pub use bound::violations::{redact_violation, with_table_schema};
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use describe::{ClientRoutes, Explained, ExplainedCommand};

@@ -102,7 +102,7 @@ async fn copy_from(
     source: Option<CopySource>,
     statement: &CopyStatement,
 ) -> Result<Execution> {
-    let plan = locked_plan(cx, &BulkInsert::statement(name.clone(), names)).await?;
+    let plan = locked_plan(cx, &row::insert_statement(name.clone(), names)).await?;
     let plan = cx.authorize(&plan)?;
     super::triggers::check_copy_target(&plan)?;
     let table = plan.targets.first().ok_or_else(|| Error::internal("COPY FROM has no target table"))?;

@@ -9,7 +9,7 @@ use atoll_model::{
     Catalog, ColumnId, Error, ErrorKind, RelationId, Result, Table, Trigger, TriggerEvent, TriggerTiming,
 };
 use atoll_ports::cluster::CatalogAccess;
-use atoll_sql::algebra;
+use atoll_sql::algebra::{self, Action, Expr, Modify, Relation};
 use atoll_sql::bind::Context;
 use atoll_sql::eval::RowEvent;
 use atoll_sql::syntax::tree::{self, Name};
@@ -270,8 +270,9 @@ fn reordered_partitions(definitions: &Definitions, stored: &Table) -> Result<BTr
     Ok(partitions)
 }
 
-/// Returns an INSERT without a source, whose plan has the defaults and the constraints of a table.
-pub(crate) fn insert_statement(table: tree::QualifiedName, columns: &[Name]) -> tree::Dml {
+/// Returns an INSERT without a source, whose plan has the defaults and the constraints of a table. It binds only if
+/// rows with these columns can be inserted.
+pub fn insert_statement(table: tree::QualifiedName, columns: &[Name]) -> tree::Dml {
     tree::Dml::from(tree::Insert {
         with: None,
         target: build::target_table(table),
@@ -282,4 +283,15 @@ pub(crate) fn insert_statement(table: tree::QualifiedName, columns: &[Name]) -> 
         row_aliases: tree::RowAliases::default(),
         returning: Vec::new(),
     })
+}
+
+/// Returns the change and the defaults of the plan of an [`insert_statement`].
+pub(crate) fn insert_of(plan: &RowPlan) -> Result<(&Modify, &[Expr])> {
+    if let Relation::Project(input, _) = &plan.algebra.root
+        && let Relation::Modify(_, modify) = &**input
+        && let [(_, Action::Insert(defaults, _))] = modify.actions.as_slice()
+    {
+        return Ok((modify, defaults));
+    }
+    Err(Error::internal("INSERT ... DEFAULT VALUES has an unexpected plan"))
 }

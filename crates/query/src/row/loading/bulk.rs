@@ -6,7 +6,7 @@
 use crate::access::Identity;
 use crate::row::authorized::AuthorizedPlan;
 use crate::row::bound::plan::{BindOptions, RowPlan};
-use crate::row::bound::rules::insert_statement;
+use crate::row::bound::rules::{insert_of, insert_statement};
 use crate::row::buffers::changes;
 use crate::row::execution::backend::TransactionBackend;
 use crate::row::execution::computed;
@@ -26,9 +26,9 @@ use atoll_ports::session::{BatchStream, RowSink};
 use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
 use atoll_ports::task::join_error;
 use atoll_ports::work;
-use atoll_sql::algebra::{Action, Expr, Relation};
+use atoll_sql::algebra::Expr;
 use atoll_sql::eval::Evaluator;
-use atoll_sql::syntax::{build, tree};
+use atoll_sql::syntax::build;
 use atoll_sql::types::Datum;
 use futures::{FutureExt as _, TryStreamExt as _, future};
 use std::ops::Bound;
@@ -72,9 +72,7 @@ impl BulkInsert {
         cx.txn.check_writable(table)?;
         cx.txn.lock_table(table, TableLock::Write).await?;
         let plan = BulkInsert::server_plan(&insert.definitions, &insert.identity, table)?;
-        let Relation::Project(input, _) = &plan.algebra.root else { return Err(invalid()) };
-        let Relation::Modify(_, modify) = &**input else { return Err(invalid()) };
-        let [(_, Action::Insert(values, _))] = modify.actions.as_slice() else { return Err(invalid()) };
+        let (modify, values) = insert_of(&plan)?;
         let whole = plan.table(&modify.table)?;
         let mut targets = insert.accesses().iter().filter(|access| access.insert.is_some());
         let stored = targets.find_map(|access| insert.find_table(&access.table)).unwrap_or(whole).clone();
@@ -95,11 +93,6 @@ impl BulkInsert {
         let insert = insert_statement(build::qualified_name(&target.schema, &target.name), &[]);
         let options = BindOptions { is_internal: true, ..BindOptions::default() };
         RowPlan::bind(&insert, definitions, identity, options).map(Arc::new)
-    }
-
-    /// Returns an INSERT that binds only if rows with these columns can be inserted into the table.
-    pub fn statement(table: tree::QualifiedName, columns: &[tree::Name]) -> tree::Dml {
-        insert_statement(table, columns)
     }
 
     /// Returns the number of rows that have been written.

@@ -4,18 +4,17 @@
 //! Policies do not apply to them. As in PostgreSQL, the functions before the write run as the table's owner.
 
 use crate::datums;
-use crate::row::bound::plan::RowPlan;
-use crate::row::bound::rules::{RuleCache, TableRules};
+use crate::row::bound::rules::{RuleCache, TableRules, insert_of};
 use crate::row::execution::backend::TransactionBackend;
 use crate::row::execution::computed;
 use crate::row::nested::{Frame, is_same_row, modified_by_trigger};
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, ColumnMask, Error, Result, Table, TriggerEvent, TriggerTiming, Value};
+use atoll_model::{ColumnId, ColumnMask, Result, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
-use atoll_sql::algebra::{Action, Expr, Modify, Relation};
+use atoll_sql::algebra::Modify;
 use atoll_sql::eval::{Evaluator, RowEvent};
 use std::sync::Arc;
 
@@ -159,15 +158,4 @@ impl Cascades<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the change and the defaults of a plan from [`TableRules::insert_plan`].
-fn insert_of(plan: &RowPlan) -> Result<(&Modify, &[Expr])> {
-    if let Relation::Project(input, _) = &plan.algebra.root
-        && let Relation::Modify(_, modify) = &**input
-        && let [(_, Action::Insert(defaults, _))] = modify.actions.as_slice()
-    {
-        return Ok((modify, defaults));
-    }
-    Err(Error::internal("INSERT ... DEFAULT VALUES has an unexpected plan"))
 }

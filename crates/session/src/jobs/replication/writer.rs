@@ -16,7 +16,7 @@ use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::progress::{Command, Progress};
 use atoll_ports::publisher::{Field, Tuple};
 use atoll_ports::session::{Execution, ResultColumn, RowSink, Session as _};
-use atoll_query::row::{self, BindOptions, BulkInsert, Principal, RowPlan, TriggeredCopy};
+use atoll_query::row::{self, BindOptions, Principal, RowPlan, TriggeredCopy};
 use atoll_query::{object_names, rows};
 use atoll_sql::syntax::tree::{Dml, Name, Statement};
 use atoll_sql::syntax::{self, build};
@@ -124,7 +124,7 @@ impl Writer {
         let sql = Arc::<str>::from(format!("COPY {schema}.{name} FROM STDIN"));
         let cx = self.begin_change(table, &sql).await?;
         let names: Vec<Name> = columns.iter().map(|name| Name::from(name.as_str())).collect();
-        let plan = bind(&cx, table, &BulkInsert::statement(build::qualified_name(schema, name), &names))?;
+        let plan = bind(&cx, table, &row::insert_statement(build::qualified_name(schema, name), &names))?;
         let stored = plan.targets.first().ok_or_else(replaced)?;
         let positions: Vec<usize> = columns.iter().filter_map(|name| stored.position_of(name)).collect();
         let mut columns = Vec::with_capacity(positions.len());
