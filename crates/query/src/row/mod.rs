@@ -95,7 +95,7 @@ pub fn run(plan: AuthorizedPlan<'_>, cx: RunContext, parameters: Vec<Datum>) -> 
     Box::pin(async move {
         let mut declined = RouteSet::default();
         loop {
-            let route = begin(plan, &mut &cx, &parameters, Purpose::Statement, declined).await?;
+            let route = begin(plan, &mut route::local(&cx), &parameters, Purpose::Statement, declined).await?;
             match route {
                 Route::Point(kind) => match run_point(plan, kind, PointContext::of(&cx), &parameters).await? {
                     Some(execution) => {

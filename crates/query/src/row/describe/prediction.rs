@@ -7,11 +7,9 @@ use crate::row::execution::batch::{self, Parts};
 use crate::row::execution::recursions;
 use crate::row::reads::observer::Record;
 use crate::row::route_kind::{RouteKind, RouteSet};
-use crate::row::routing::route::{self, Origin, Purpose, Route};
+use crate::row::routing::route::{self, FixedOrigin, Purpose, Route};
 use crate::row::state::context::RunContext;
-use crate::row::state::nesting::Nesting;
 use atoll_model::{Result, SiteId};
-use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 
@@ -24,44 +22,6 @@ pub struct ClientRoutes {
     pub group: Option<SiteId>,
 }
 
-struct Prediction<'a> {
-    cx: &'a RunContext,
-    client: ClientRoutes,
-}
-
-impl Origin for Prediction<'_> {
-    type Lookup = ();
-    type Destination = SiteId;
-
-    fn transaction(&self) -> &dyn Transaction {
-        &*self.cx.txn
-    }
-
-    fn cluster(&self) -> &dyn Cluster {
-        &*self.cx.cluster
-    }
-
-    fn nesting(&self) -> &Nesting {
-        &self.cx.nesting
-    }
-
-    fn disabled_routes(&self) -> RouteSet {
-        self.cx.disabled_routes
-    }
-
-    fn cache_lookup(&self, _: &RowPlan) -> Result<Option<()>> {
-        Ok(self.client.is_cacheable.then_some(()))
-    }
-
-    fn destination(&self) -> Option<SiteId> {
-        self.client.group
-    }
-
-    fn context(&mut self) -> &RunContext {
-        self.cx
-    }
-}
-
 pub(super) async fn predict(
     plan: &RowPlan,
     cx: &RunContext,
@@ -69,10 +29,11 @@ pub(super) async fn predict(
     client: ClientRoutes,
     purpose: Purpose,
 ) -> Result<Record> {
+    let mut origin = FixedOrigin { cx, lookup: client.is_cacheable.then_some(()), destination: client.group };
     let mut record = Record::default();
     let mut declined = RouteSet::default();
     let operators = loop {
-        match route::choose(plan, &mut Prediction { cx, client }, parameters, purpose, declined)? {
+        match route::choose(plan, &mut origin, parameters, purpose, declined)? {
             // The plan is the one that computes a result for the cache.
             Route::Cache(()) => {
                 record.route = Some(RouteKind::Cache);

@@ -144,7 +144,7 @@ async fn run(
 ) -> Result<Outcome> {
     let plan: &RowPlan = authorized.as_arc();
     let mut declined = RouteSet::default();
-    let mut origin = cx;
+    let mut origin = route::local(cx);
     let route = loop {
         let route = route::begin(authorized, &mut origin, parameters, Purpose::Nested(max_rows), declined).await?;
         match route {

@@ -20,17 +20,12 @@ use atoll_sql::{algebra, eval};
 use std::sync::Arc;
 
 /// Returns true if all tables of a statement are in groups of embedded members, and another node hosts one of them.
-pub(crate) fn reads_remote_groups(plan: &RowPlan, cx: &RunContext) -> bool {
+fn reads_remote_groups(plan: &RowPlan, cx: &RunContext) -> bool {
     let sites = plan.catalog.sites();
     plan.reads_remote_site(&*cx.cluster)
         && plan.sources.sites.iter().all(|site| sites.is_group(*site) && sites.is_stored_embedded(*site))
         && plan.algebra.system_times.is_empty()
         && plan.can_use_all_indexes(&*cx.txn)
-}
-
-/// Returns false if this node serves all groups of a statement, as it does once an enclosing query has chosen that.
-pub(crate) fn is_any_remote(plan: &RowPlan, cx: &RunContext) -> bool {
-    plan.sources.sites.iter().any(|site| cx.txn.is_remote(*site))
 }
 
 /// Predicts the sites that a program reads with these parameters, in ascending order. If it needs another one, a shipped
@@ -92,7 +87,9 @@ pub(crate) fn choose(
     if program.uses_batches {
         program = plan.hosted_program(cx, parameters, Target { executors: Executors::Rows, ..target });
     }
-    let groups = if is_any_remote(plan, cx) { sites_of_run(plan, cx, &program, parameters) } else { Vec::new() };
+    // This node serves all groups once an enclosing query has chosen that.
+    let is_any_remote = plan.sources.sites.iter().any(|site| cx.txn.is_remote(*site));
+    let groups = if is_any_remote { sites_of_run(plan, cx, &program, parameters) } else { Vec::new() };
     let cost_of =
         |program: &Program| program.estimate.cost_of_first(target.max_rows.map_or(f64::INFINITY, |rows| rows as f64));
     let local_cost = cost_of(&program);

@@ -142,11 +142,11 @@ async fn enter<O: Origin>(
 /// Like [`begin`], for a [command](Purpose::Command) or a [cursor](Purpose::Cursor), which always need operators.
 pub(crate) async fn begin_operators(
     plan: &RowPlan,
-    mut cx: &RunContext,
+    cx: &RunContext,
     parameters: &[Datum],
     purpose: Purpose,
 ) -> Result<Operators> {
-    match enter(plan, &mut cx, parameters, purpose, RouteSet::default()).await? {
+    match enter(plan, &mut local(cx), parameters, purpose, RouteSet::default()).await? {
         Route::Operators(operators) => Ok(operators),
         Route::Point(_) => Err(Error::internal("a command or a cursor cannot run a point plan")),
     }
@@ -351,36 +351,47 @@ impl RowPlan {
     }
 }
 
-/// Routines, guests and commands run their statements on this node, and without the result cache.
-impl Origin for &RunContext {
-    type Lookup = Infallible;
-    type Destination = Infallible;
+/// An origin that already has its context, and knows whether it can offer the result cache and a host.
+pub(crate) struct FixedOrigin<'a, Lookup, Destination> {
+    pub(crate) cx: &'a RunContext,
+    pub(crate) lookup: Option<Lookup>,
+    pub(crate) destination: Option<Destination>,
+}
+
+/// Returns the origin of routines, guests and commands, whose statements run on this node without the result cache.
+pub(crate) fn local(cx: &RunContext) -> FixedOrigin<'_, Infallible, Infallible> {
+    FixedOrigin { cx, lookup: None, destination: None }
+}
+
+impl<L: Copy, D: Copy> Origin for FixedOrigin<'_, L, D> {
+    type Lookup = L;
+    type Destination = D;
 
     fn transaction(&self) -> &dyn Transaction {
-        &*self.txn
+        &*self.cx.txn
     }
 
     fn cluster(&self) -> &dyn Cluster {
-        &*self.cluster
+        &*self.cx.cluster
     }
 
     fn nesting(&self) -> &Nesting {
-        &self.nesting
+        &self.cx.nesting
     }
 
     fn disabled_routes(&self) -> RouteSet {
-        self.disabled_routes
+        self.cx.disabled_routes
     }
 
-    fn cache_lookup(&self, _: &RowPlan) -> Result<Option<Infallible>> {
-        Ok(None)
+    fn cache_lookup(&self, _: &RowPlan) -> Result<Option<L>> {
+        Ok(self.lookup)
     }
 
-    fn destination(&self) -> Option<Infallible> {
-        None
+    fn destination(&self) -> Option<D> {
+        self.destination
     }
 
     fn context(&mut self) -> &RunContext {
-        self
+        self.cx
     }
 }
