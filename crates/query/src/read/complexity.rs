@@ -11,7 +11,7 @@ use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_common::{DataFusionError, Result};
 use datafusion_expr::{Expr, LogicalPlan};
 
-/// Maximum number of nodes in a plan, including its subqueries.
+/// Maximum number of nodes in a plan.
 const MAX_NODES: usize = 50_000;
 
 /// Maximum number of expression nodes that pushdown may add to one condition.
@@ -37,7 +37,6 @@ fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
     if *nodes > MAX_NODES {
         return Err(too_complex(format!("With views and WITH queries expanded, its plan has over {MAX_NODES} nodes.")));
     }
-    plan.apply_subqueries(|subquery| column_sizes(subquery, nodes).map(|_| TreeNodeRecursion::Continue))?;
     let mut inputs = vec![];
     for input in plan.inputs() {
         let mut sizes = column_sizes(input, nodes)?;

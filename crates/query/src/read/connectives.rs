@@ -23,7 +23,7 @@ static OPAQUE: LazyLock<ScalarUDF> = LazyLock::new(|| super::guards::identity("o
 /// Fails if the plan cannot be rebuilt.
 pub(super) fn hide_boolean_ordering(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     let mut has_connective = false;
-    plan.apply_with_subqueries(|node| {
+    plan.apply(|node| {
         if uses_order(node) {
             node.apply_expressions(|expr| {
                 expr.apply(|expr| {
@@ -37,7 +37,7 @@ pub(super) fn hide_boolean_ordering(plan: &LogicalPlan) -> Result<Option<Logical
     if !has_connective {
         return Ok(None);
     }
-    let hidden = rewriting::plan_up_with_subqueries(plan.clone(), &mut |node| {
+    let hidden = rewriting::plan_up(plan.clone(), &mut |node| {
         if !uses_order(&node) {
             return Ok(Transformed::no(node));
         }

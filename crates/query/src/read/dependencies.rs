@@ -6,7 +6,7 @@
 //! Invariant: no rule of the optimizer sees a dependency. Tables therefore declare no keys.
 
 use super::rewriting;
-use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion_common::{FunctionalDependencies, Result};
 use datafusion_expr::LogicalPlan;
 use datafusion_optimizer::optimizer::ApplyOrder;
@@ -29,14 +29,14 @@ impl OptimizerRule for Forget {
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let mut known = false;
-        plan.apply_with_subqueries(|node| {
+        plan.apply(|node| {
             known |= !node.schema().functional_dependencies().is_empty();
             Ok(if known { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
         if !known {
             return Ok(Transformed::no(plan));
         }
-        rewriting::plan_up_with_subqueries(plan, &mut |node| {
+        rewriting::plan_up(plan, &mut |node| {
             if node.schema().functional_dependencies().is_empty() {
                 return Ok(Transformed::no(node));
             }

@@ -9,7 +9,7 @@
 
 use super::table::{AtollTable, table_of};
 use atoll_model::{ColumnId, FragmentBounds, Fragmentation, Table};
-use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion_common::{Column, NullEquality, TableReference};
 use datafusion_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
 use std::collections::{HashMap, HashSet};
@@ -76,12 +76,12 @@ pub(super) fn origin<'a>(plan: &'a LogicalPlan, column: &Column) -> Option<Colum
     }
 }
 
-/// Returns the context of each Atoll table scan, in the order of a traversal that includes subqueries.
+/// Returns the context of each Atoll table scan, from left to right.
 pub(crate) fn scan_contexts(plan: &LogicalPlan) -> Vec<ScanContext> {
     let mut scans: Vec<(*const TableScan, TableReference)> = vec![];
     let mut analysis = ScanAnalysis::default();
     // These traversals cannot fail, because the closures never do.
-    let _ = plan.apply_with_subqueries(|node| {
+    let _ = plan.apply(|node| {
         match node {
             LogicalPlan::SubqueryAlias(alias) => {
                 if let Some(scan) = aliased_scan(&alias.input) {
@@ -101,7 +101,7 @@ pub(crate) fn scan_contexts(plan: &LogicalPlan) -> Vec<ScanContext> {
     });
     // Run two passes, because pruning through one join may enable more pruning through another.
     for _ in 0..2 {
-        let _ = plan.apply_with_subqueries(|node| {
+        let _ = plan.apply(|node| {
             if let LogicalPlan::Join(join) = node {
                 reduce(join, &mut analysis);
             }

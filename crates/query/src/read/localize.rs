@@ -81,9 +81,9 @@ pub(crate) fn localize(
 ) -> Result<LocalizedPlan> {
     let database = Subject::Database(txn.counters().database());
     let mut reductions = vec![];
-    // `scan_contexts` and the traversal below visit the scans in the same order: a node's subqueries, then its inputs.
+    // `scan_contexts` and the traversal below visit the scans in the same order.
     let mut contexts = join::scan_contexts(&plan).into_iter();
-    let plan = rewriting::plan_up_with_subqueries(plan, &mut |node| {
+    let plan = rewriting::plan_up(plan, &mut |node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let Some(table) = table_of(&scan) else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
         let context = contexts.next().filter(|context| context.table == scan.table_name);

@@ -4,7 +4,8 @@
 //! that its predicates do not exclude, bound to the transaction. Operators that cannot be pushed down to a fragment run
 //! on this node.
 //!
-//! Invariant: an optimized plan refers to no transaction or fragment, and each execution localizes it.
+//! Invariant: an optimized plan refers to no transaction or fragment, and each execution localizes it. No plan has a
+//! subquery in an expression, because lowering turns them into joins.
 
 mod access;
 mod complexity;

@@ -15,14 +15,6 @@ pub(super) fn plan_up(plan: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> R
     plan.transform_up(rewrite)
 }
 
-/// Rewrites each node of a plan after its subqueries and its inputs.
-pub(super) fn plan_up_with_subqueries(
-    plan: LogicalPlan,
-    rewrite: Rewrite<'_, LogicalPlan>,
-) -> Result<Transformed<LogicalPlan>> {
-    plan.transform_up_with_subqueries(rewrite)
-}
-
 /// Rewrites each node of a plan before its inputs.
 pub(super) fn plan_down(plan: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> Result<Transformed<LogicalPlan>> {
     plan.transform_down(rewrite)
@@ -31,11 +23,6 @@ pub(super) fn plan_down(plan: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) ->
 /// Rewrites the direct inputs of a node.
 pub(super) fn inputs(node: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> Result<Transformed<LogicalPlan>> {
     node.map_children(rewrite)
-}
-
-/// Rewrites the subqueries in the expressions of a node.
-pub(super) fn subqueries(node: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> Result<Transformed<LogicalPlan>> {
-    node.map_subqueries(rewrite)
 }
 
 /// Rewrites the outermost expressions of a node.

@@ -5,7 +5,7 @@
 use super::sites::site_query_rows;
 use super::table::table_of;
 use super::transport::input::StageInput;
-use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion_expr::{LogicalPlan, TableScan};
 
 /// Row count up to which one task is as fast as several, given the cost of starting tasks and exchanging data.
@@ -14,7 +14,7 @@ const MAX_SINGLE_TASK_ROWS: u64 = 1 << 16;
 /// Returns true if a localized plan reads few rows.
 pub(super) fn reads_few_rows(plan: &LogicalPlan) -> bool {
     let mut remaining = MAX_SINGLE_TASK_ROWS;
-    let walked = plan.apply_with_subqueries(|node| {
+    let walked = plan.apply(|node| {
         let rows = match node {
             LogicalPlan::TableScan(scan) => estimate_scan_rows(scan),
             // A join without equality conditions compares all pairs of rows.

@@ -83,7 +83,7 @@ pub(crate) fn push_down_to_sites(
         return Ok(None);
     }
     let pushdown = SitePushdown { cluster, txn, pushdown_sites, scan_count: Cell::new(0) };
-    let split = rewriting::plan_up_with_subqueries(plan.clone(), &mut |node| pushdown.split_scan(node))?;
+    let split = rewriting::plan_up(plan.clone(), &mut |node| pushdown.split_scan(node))?;
     if !split.transformed {
         return Ok(None);
     }
@@ -192,8 +192,6 @@ impl SitePushdown<'_> {
             }
         }
         let blocker = Some(blocker).filter(|blocker| !blocker.is_empty());
-        let node =
-            rewriting::subqueries(node, &mut |subquery| self.convert(subquery, None).map(Transformed::yes))?.data;
         rewriting::inputs(node, &mut |child| self.convert(child, blocker.clone()).map(Transformed::yes)).map(|t| t.data)
     }
 
@@ -229,8 +227,7 @@ impl SitePushdown<'_> {
             Ok(table) => table,
             Err(reason) => return Ok(Err(reason)),
         };
-        // Each scan needs a unique name. The planner treats scans with the same name as identical, and runs equal
-        // subqueries once.
+        // Each scan needs a unique name. The planner treats scans with the same name as identical.
         let scans = self.scan_count.replace(self.scan_count.get() + 1);
         let name = if scans == 0 { "site".to_owned() } else { format!("site_{scans}") };
         let scan = LogicalPlanBuilder::scan(name, Arc::new(table), None)?.build()?;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// # Errors
 /// Fails if the plan cannot be rebuilt.
 pub(super) fn push_into_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
-    rewriting::plan_up_with_subqueries(plan, &mut push_node_into_union).map(|t| t.data)
+    rewriting::plan_up(plan, &mut push_node_into_union).map(|t| t.data)
 }
 
 /// If `plan` is a union, returns its branches with the union's column names. The branches of an explicit UNION may use
