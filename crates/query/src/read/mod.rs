@@ -24,7 +24,6 @@ pub(crate) mod guards;
 mod interrupt;
 mod join;
 mod kernels;
-mod large_read;
 mod localize;
 mod lookup;
 mod operator_profile;

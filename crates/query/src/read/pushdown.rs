@@ -14,7 +14,6 @@
 //! qualifiers, has already pushed down the query's predicates. This module only pushes the dynamic filters that joins
 //! and top-k build at run time.
 
-use super::large_read::LargeReadMarker;
 use super::properties::HideInputProperties;
 use datafusion_common::Result;
 use datafusion_common::config::ConfigOptions;
@@ -33,7 +32,7 @@ use std::sync::Arc;
 
 /// Returns DataFusion's physical rules, with filter and projection pushdown replaced by the safe variants and
 /// `HideInputProperties` added.
-pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+pub(super) fn rules(reads_many_rows: bool) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let post = FilterPushdown::new_post_optimization();
     let before = FilterPushdown::new().name().to_owned();
     let after = post.name().to_owned();
@@ -45,6 +44,8 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
         *rule = safe.clone();
     }
     let projections = ProjectionPushdown::new();
+    // In a small plan, projection pushdown costs more than it saves.
+    rules.retain(|rule| reads_many_rows || rule.name() != projections.name());
     for rule in rules.iter_mut().filter(|r| r.name() == projections.name()) {
         *rule = Arc::new(SafeProjectionPushdown(ProjectionPushdown::new()));
     }
@@ -52,7 +53,7 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let insert_position =
         rules.iter().position(|r| r.name() == join_selection.name()).map_or(0, |position| position + 1);
     rules.insert(insert_position, Arc::new(HideInputProperties));
-    rules.insert(insert_position, Arc::new(super::scan::ScanPushdown));
+    rules.insert(insert_position, Arc::new(super::scan::ScanPushdown { reads_many_rows }));
     rules
 }
 
@@ -61,9 +62,6 @@ struct SafeProjectionPushdown(ProjectionPushdown);
 
 impl PhysicalOptimizerRule for SafeProjectionPushdown {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        if config.extensions.get::<LargeReadMarker>().is_none() {
-            return Ok(plan);
-        }
         self.0.optimize(plan.transform_up(extract_projection)?.data, config)
     }
 

@@ -4,7 +4,6 @@
 //! [`super::operators`] and most of the row evaluator's spill to disk, and the others fail with SQLSTATE 53200.
 
 use super::error::map_error;
-use super::large_read::LargeReadMarker;
 use super::operators::{self, QueryPool};
 use super::physical;
 use super::plan_work::PlanWork;
@@ -78,6 +77,7 @@ pub struct Workspace {
     config: Arc<SessionConfig>,
     /// The configuration for a plan that reads many rows.
     parallel_config: Arc<SessionConfig>,
+    always_parallel: bool,
     /// The tasks of distributed queries, or `None` on a standalone server.
     pub(super) tasks: Option<Arc<TaskRegistry>>,
 }
@@ -120,10 +120,7 @@ impl Workspace {
         settings.optimizer.enable_join_dynamic_filter_pushdown = false;
         // The planner has chosen the build sides.
         settings.optimizer.join_reordering = false;
-        let mut parallel_config = config.clone();
-        let settings = parallel_config.options_mut();
-        settings.execution.target_partitions = parallelism;
-        settings.extensions.insert(LargeReadMarker);
+        let parallel_config = config.clone().with_target_partitions(parallelism);
         Ok(Workspace {
             runtime,
             memory_limit: options.memory_limit,
@@ -131,6 +128,7 @@ impl Workspace {
             optimizer_context: Arc::new(OptimizerContext::new_with_config_options(config.options().clone())),
             config: Arc::new(if options.always_parallel { parallel_config.clone() } else { config }),
             parallel_config: Arc::new(parallel_config),
+            always_parallel: options.always_parallel,
             tasks: None,
         })
     }
@@ -152,10 +150,11 @@ impl Workspace {
     pub(super) fn plan_operators(&self, plan: &LogicalPlan) -> datafusion_common::Result<Arc<dyn ExecutionPlan>> {
         // A routine that needs this executor is not short. The work of the plan's own tasks would not count for it.
         effort::add_steps(effort::MILLISECOND);
-        let config = if reads_few_rows(plan) { &self.config } else { &self.parallel_config };
+        let reads_many_rows = self.always_parallel || !reads_few_rows(plan);
+        let config = if reads_many_rows { &self.parallel_config } else { &self.config };
         let rewritten = super::connectives::hide_boolean_ordering(plan)?;
         let plan = &super::zeros::normalize_sort_keys(rewritten.unwrap_or_else(|| plan.clone()))?;
-        let planned = match physical::plan(plan, config.options()) {
+        let planned = match physical::plan(plan, reads_many_rows, config.options()) {
             Err(error) => {
                 // DataFusion 55 treats its own sorted streams as unsorted, and fails to merge them, if a sort key
                 // compares a function result (`ORDER BY length(s) < 3, id`). Retry with an unpartitioned sort, which
@@ -163,7 +162,7 @@ impl Workspace {
                 tracing::debug!(%error, "could not create physical plan, retrying without partitioned sorts");
                 let mut options = config.options().as_ref().clone();
                 options.optimizer.repartition_sorts = false;
-                physical::plan(plan, &options).map_err(|_| error)
+                physical::plan(plan, reads_many_rows, &options).map_err(|_| error)
             }
             planned => planned,
         };

@@ -19,12 +19,20 @@ use datafusion_physical_plan::ExecutionPlan;
 use datafusion_physical_plan::execution_plan::InvariantLevel;
 use std::sync::{Arc, LazyLock};
 
-static RULES: LazyLock<Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>> = LazyLock::new(pushdown::rules);
+type Rules = Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>;
+
+static RULES_FOR_FEW_ROWS: LazyLock<Rules> = LazyLock::new(|| pushdown::rules(false));
+static RULES_FOR_MANY_ROWS: LazyLock<Rules> = LazyLock::new(|| pushdown::rules(true));
 
 /// Returns the optimized operators of a plan.
-pub(super) fn plan(logical: &LogicalPlan, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+pub(super) fn plan(
+    logical: &LogicalPlan,
+    reads_many_rows: bool,
+    options: &ConfigOptions,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let mut plan = nodes::translate(logical, options)?;
-    for rule in RULES.iter() {
+    let rules = if reads_many_rows { &RULES_FOR_MANY_ROWS } else { &RULES_FOR_FEW_ROWS };
+    for rule in rules.iter() {
         let before = plan.schema();
         plan = rule.optimize(plan, options).map_err(|error| error.context(rule.name()))?;
         if rule.schema_check() && !keeps_columns(&before, &plan.schema()) {

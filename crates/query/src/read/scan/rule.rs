@@ -8,7 +8,6 @@
 use super::conditions::{self, ConditionBuilder};
 use super::{FragmentScanExec, Partition};
 use crate::read::access::AccessPath;
-use crate::read::large_read::LargeReadMarker;
 use atoll_ports::site::KeyRange;
 use datafusion_common::Result;
 use datafusion_common::config::ConfigOptions;
@@ -28,11 +27,13 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// See the module's documentation.
 #[derive(Debug)]
-pub(in crate::read) struct ScanPushdown;
+pub(in crate::read) struct ScanPushdown {
+    pub reads_many_rows: bool,
+}
 
 impl PhysicalOptimizerRule for ScanPushdown {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        rewrite(plan, Ancestors::default(), config)
+        rewrite(plan, Ancestors::default(), self.reads_many_rows, config)
     }
 
     fn name(&self) -> &str {
@@ -64,13 +65,13 @@ impl Ancestors {
     }
 }
 
-fn rewrite(plan: Plan, above: Ancestors, config: &ConfigOptions) -> Result<Plan> {
+fn rewrite(plan: Plan, above: Ancestors, reads_many_rows: bool, config: &ConfigOptions) -> Result<Plan> {
     let below = above.below(&plan);
     let filter = plan.downcast_ref::<FilterExec>();
     let filter = filter.filter(|filter| filter.projection().is_none() && filter.fetch().is_none());
     if let Some(scan) = filter.map_or(&plan, FilterExec::input).downcast_ref::<FragmentScanExec>() {
         let is_large = match scan.access.equality_columns {
-            0 => config.extensions.get::<LargeReadMarker>().is_some(),
+            0 => reads_many_rows,
             // Only a filter tells the planner that a key prefix is constant, which can save a sort.
             _ => !above.stop_early && spans_blocks(scan),
         };
@@ -91,7 +92,7 @@ fn rewrite(plan: Plan, above: Ancestors, config: &ConfigOptions) -> Result<Plan>
             None => Ok(Arc::new(scan)),
         };
     }
-    let inputs = plan.children().into_iter().map(|input| rewrite(input.clone(), below, config));
+    let inputs = plan.children().into_iter().map(|input| rewrite(input.clone(), below, reads_many_rows, config));
     let inputs = inputs.collect::<Result<Vec<_>>>()?;
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>()
         && let Some(scan) = inputs[0].downcast_ref::<FragmentScanExec>().filter(|scan| scan.predicate.is_some())
