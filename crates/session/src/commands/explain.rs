@@ -75,7 +75,7 @@ async fn explain_creation<'a>(
         cx.txn.set_reads_announced(false);
     }
     let command: ExplainedCommand<'a> = Box::new(move |run: RunContext| {
-        async move { materialized::create_table_in(cx, &run, create, text, plan, parameters).await.map(drop) }.boxed()
+        async move { materialized::create_table_as(cx, &run, create, text, plan, parameters).await.map(drop) }.boxed()
     });
     row::explain(plan, cx.run_context(), parameters, options, Explained::Command(command)).await
 }

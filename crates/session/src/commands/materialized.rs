@@ -24,19 +24,8 @@ use std::sync::Arc;
 /// Number of rows that are converted and written at a time.
 const WRITE_BATCH_ROWS: usize = 8192;
 
-/// Executes CREATE TABLE … AS or CREATE MATERIALIZED VIEW. `plan` is that of its query.
-pub(crate) async fn create_table_as(
-    cx: &StatementContext,
-    create: &CreateTable,
-    text: &str,
-    plan: AuthorizedPlan<'_>,
-    parameters: &[Datum],
-) -> Result<Execution> {
-    create_table_in(cx, &cx.run_context(), create, text, plan, parameters).await
-}
-
-/// Like [`create_table_as`], but runs the query in the context `run`.
-pub(super) async fn create_table_in(
+/// Executes CREATE TABLE … AS or CREATE MATERIALIZED VIEW. `plan` is that of its query, which runs in `run`.
+pub(super) async fn create_table_as(
     cx: &StatementContext,
     run: &RunContext,
     create: &CreateTable,

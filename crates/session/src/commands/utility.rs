@@ -68,7 +68,7 @@ async fn run_alone(
             Box::pin(explain::run(cx, options, statement, text, plan, &parameters, ClientRoutes::default())).await
         }
         (Statement::CreateTable(create), Some(plan)) => {
-            super::materialized::create_table_as(cx, create, text, plan, &parameters).await
+            super::materialized::create_table_as(cx, &cx.run_context(), create, text, plan, &parameters).await
         }
         (Statement::CreateDatabase { name, options }, _) => {
             Box::pin(super::template::create_database(cx, statement, name, options, text)).await
