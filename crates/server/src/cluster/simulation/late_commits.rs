@@ -74,6 +74,8 @@ fn build_index(seed: u64) -> Result<(), String> {
     console.query(1, "CREATE TABLE t (id int PRIMARY KEY, k int) TABLESPACE trio")?;
     let leader = console.leader_of(1, "t")?;
     let client = if leader == 2 { 3 } else { 2 };
+    // The simulator's lock timeout would expire at the same moment as the hold.
+    console.query(leader, "SET lock_timeout = '30s'")?;
 
     HOLDS_NEXT_VOTE.store(true, Ordering::Relaxed);
     console.submit(client, "INSERT INTO t VALUES (1, 1); INSERT INTO t VALUES (2, 2)".into());
