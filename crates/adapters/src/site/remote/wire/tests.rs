@@ -254,7 +254,7 @@ fn plan_of_release_0_5_is_read_and_declined() -> Result<()> {
     }
 
     // The variant, one replica, the ID, the plan, the arguments and NOWAIT.
-    let parts: [&[u8]; 6] = [&[23], &[1, 3, 0x90, 3, 5, 0], &[9; 16], &[1, 2, 7, 8], &[1, 6], &[1, 1]];
+    let parts: [&[u8]; 6] = [&[22], &[1, 3, 0x90, 3, 5, 0], &[9; 16], &[1, 2, 7, 8], &[1, 6], &[1, 1]];
     let request = parts.concat();
     let mut rest = request.as_slice();
     let Request::RunPlan(tables, plan) = read::<Request<'static>>(&mut rest)? else { panic!("wrong variant") };
