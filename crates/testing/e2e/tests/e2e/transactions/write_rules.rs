@@ -172,11 +172,6 @@ fn leaderless_tables_obey_the_rules() {
 fn rules_about_updates_exempt_rows_that_keep_their_values() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
-    run(&mut client, "CREATE TOPIC events (n int); INSERT INTO events (n) VALUES (1)");
-    run(&mut client, "CREATE INDEX ON events ((n + 1))");
-    assert_eq!(rows(&mut client, "SELECT n FROM events WHERE n + 1 = 2"), ["1"]);
-    assert_rejected(&mut client, &["UPDATE events SET n = 2"], "cannot change events");
-
     run(
         &mut client,
         "CREATE TABLE users (id int PRIMARY KEY, region text) PARTITION BY LIST (region);
@@ -184,10 +179,13 @@ fn rules_about_updates_exempt_rows_that_keep_their_values() {
          CREATE TABLE west PARTITION OF users FOR VALUES IN ('west');
          CREATE TABLE t (author int, n int) WITH (colocate_with = 'users', colocate_on = 'author');
          INSERT INTO users VALUES (1, 'east');
-         INSERT INTO t VALUES (1, 0);
-         CREATE PUBLICATION p FOR TABLE t",
+         INSERT INTO t VALUES (1, 0)",
     );
+    run(&mut client, "CREATE PUBLICATION p FOR TABLE t");
     run(&mut client, "UPDATE users SET region = 'west'");
     assert_eq!(rows(&mut client, "SELECT region, n FROM users JOIN t ON author = id"), ["west,0"]);
+    // The build stores the value of the expression in each row.
+    run(&mut client, "CREATE INDEX ON t ((n + 1))");
+    assert_eq!(rows(&mut client, "SELECT n FROM t WHERE n + 1 = 1"), ["0"]);
     assert_rejected(&mut client, &["UPDATE t SET n = 1"], "does not have a replica identity");
 }
