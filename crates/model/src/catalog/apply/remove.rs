@@ -127,11 +127,11 @@ pub(super) fn drop_index(catalog: &mut Catalog, name: &RelationName) -> Result<(
         )
         .hint(format!("You can drop constraint {name} on table {} instead.", table.name)));
     }
-    remove_index(catalog, (*table).clone(), name, false)
+    remove_index(catalog, (*table).clone(), name)
 }
 
-/// Removes a secondary index. If foreign keys depend on it, drops them with `cascade` and fails otherwise.
-pub(super) fn remove_index(catalog: &mut Catalog, mut table: Table, name: &str, cascade: bool) -> Result<()> {
+/// Removes a secondary index. Fails if foreign keys depend on it.
+pub(super) fn remove_index(catalog: &mut Catalog, mut table: Table, name: &str) -> Result<()> {
     let Some(index) = table.take_index(name) else { return Ok(()) };
     table.partition_members.retain(|member| member.name != name);
     catalog.names.remove(&table.name.sibling(name));
@@ -147,17 +147,27 @@ pub(super) fn remove_index(catalog: &mut Catalog, mut table: Table, name: &str, 
         .filter(|(_, key)| table.keys_on(&key.parent_columns).next().is_none())
         .map(|(child, key)| (child.id, key.name.clone()))
         .collect();
-    if !orphaned.is_empty() && !cascade {
-        let lines: Vec<String> = orphaned
+    drop_foreign_keys(catalog, &format!("index {name}"), orphaned, false)
+}
+
+/// Drops the foreign keys that depend on `object` with `cascade`, and otherwise fails if there are any.
+pub(super) fn drop_foreign_keys(
+    catalog: &mut Catalog,
+    object: &str,
+    keys: Vec<(RelationId, String)>,
+    cascade: bool,
+) -> Result<()> {
+    if !keys.is_empty() && !cascade {
+        let lines: Vec<String> = keys
             .iter()
             .map(|(child, key)| {
                 let child = catalog.tables.get(child).map_or("", |t| t.name.as_str());
-                format!("constraint {key} on table {child} depends on index {name}")
+                format!("constraint {key} on table {child} depends on {object}")
             })
             .collect();
-        return Err(dependent_objects_error(&format!("index {name}"), &lines));
+        return Err(dependent_objects_error(object, &lines));
     }
-    for (child, key) in orphaned {
+    for (child, key) in keys {
         if let Some(child) = catalog.tables.get_mut(&child) {
             Arc::make_mut(child).foreign_keys.retain(|k| k.name != key);
         }

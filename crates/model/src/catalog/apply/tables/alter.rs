@@ -6,7 +6,6 @@ use super::create::add_check;
 use super::foreign_keys::is_derivation_key;
 use super::indexes::take_number;
 use super::{columns, create, foreign_keys, global_indexes, indexes, leaderless, rebuild};
-use crate::catalog::apply::dependencies::dependent_objects_error;
 use crate::catalog::apply::errors::duplicate_constraint_error;
 use crate::catalog::apply::{remove, rename, sequences};
 use crate::catalog::objects::names;
@@ -179,21 +178,7 @@ fn alter_drop_column(catalog: &mut Catalog, mut table: Table, name: &str, cascad
         .filter(|(child, key)| child.id != table.id && key.parent_columns.contains(&id))
         .map(|(child, key)| (child.id, key.name.clone()))
         .collect();
-    if !references.is_empty() && !cascade {
-        let lines: Vec<String> = references
-            .iter()
-            .map(|(child, key)| {
-                let child = catalog.tables.get(child).map_or("", |t| t.name.as_str());
-                format!("constraint {key} on table {child} depends on {object}")
-            })
-            .collect();
-        return Err(dependent_objects_error(&object, &lines));
-    }
-    for (child, key) in references {
-        if let Some(child) = catalog.tables.get_mut(&child) {
-            Arc::make_mut(child).foreign_keys.retain(|k| k.name != key);
-        }
-    }
+    remove::drop_foreign_keys(catalog, &object, references, cascade)?;
     table.remove_orders(|_, order| order.columns.iter().any(|(column, _)| *column == id));
     for index in table.indexes.extract_if(.., |i| i.columns.contains(&id)) {
         catalog.names.remove(&table.name.sibling(&index.name));
@@ -239,7 +224,7 @@ fn check_not_fragmentation_key(catalog: &Catalog, table: &Table, id: ColumnId) -
 fn drop_constraint(catalog: &mut Catalog, mut table: Table, name: &str) -> Result<()> {
     table.partition_members.retain(|member| member.name != name);
     if table.indexes.iter().any(|i| i.constraint && i.name == name) {
-        return remove::remove_index(catalog, table, name, false);
+        return remove::remove_index(catalog, table, name);
     }
     if let Some(position) = table.foreign_keys.iter().position(|k| k.name == name) {
         let key = table.foreign_keys.remove(position);
