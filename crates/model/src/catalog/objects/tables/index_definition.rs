@@ -211,31 +211,18 @@ impl<C: Clone> IndexDefinition<C> {
             };
             IndexKey { source, collation, operator_class, options, descending, nulls_first, operator, encoding }
         };
-        let IndexDefinition {
-            method,
-            unique,
-            primary,
-            without_overlaps,
-            keys,
-            include,
-            predicate,
-            nulls_not_distinct,
-            deferral,
-            options,
-        } = self.clone();
-        let keys = keys.into_iter().map(convert_key).collect();
-        let include = include.iter().map(&convert).collect();
+        let definition = self.clone();
         IndexDefinition {
-            method,
-            unique,
-            primary,
-            without_overlaps,
-            keys,
-            include,
-            predicate,
-            nulls_not_distinct,
-            deferral,
-            options,
+            method: definition.method,
+            unique: definition.unique,
+            primary: definition.primary,
+            without_overlaps: definition.without_overlaps,
+            keys: definition.keys.into_iter().map(convert_key).collect(),
+            include: definition.include.iter().map(&convert).collect(),
+            predicate: definition.predicate,
+            nulls_not_distinct: definition.nulls_not_distinct,
+            deferral: definition.deferral,
+            options: definition.options,
         }
     }
 }
