@@ -48,7 +48,7 @@ pub use error::{InternalErrorObserver, catch_library_panic, is_expected_panic, o
 pub use fragmentation::*;
 pub use ids::*;
 pub use invariants::{broken_invariant, runs_costly_checks};
-pub use output::Sink;
+pub use output::{Sink, excerpt};
 pub use persistent_map::{PersistentMap, Revision};
 pub use rounding::{round_time, round_timestamp};
 pub use size::{MAX_VALUE_BYTES, TextBudget, check_value_size};

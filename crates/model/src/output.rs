@@ -2,11 +2,11 @@
 //!
 //! Invariant: only valid UTF-8 is appended to a [`Sink`].
 
-/// The maximum number of characters of an invalid value that an error message quotes.
+/// The maximum number of characters of a value that a message quotes.
 const MAX_EXCERPT_CHARS: usize = 200;
 
-/// Truncates `text` to [`MAX_EXCERPT_CHARS`] characters.
-pub(crate) fn excerpt(text: &str) -> String {
+/// Truncates `text` to the length that a message quotes.
+pub fn excerpt(text: &str) -> String {
     match text.char_indices().nth(MAX_EXCERPT_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_string(),

@@ -19,7 +19,7 @@ use crate::sites::groups::{is_member_outage, is_uncompared};
 use crate::sites::route;
 use crate::transaction::Txn;
 use atoll_model::{
-    Error, ErrorKind, FragmentBounds, Fragmentation, ParticipantId, RelationName, Result, SiteId, Table, Value,
+    Error, ErrorKind, FragmentBounds, Fragmentation, ParticipantId, RelationName, Result, SiteId, Table, Value, excerpt,
 };
 use atoll_ports::cluster::{CatalogAccess as _, TableLock, TableLocks as _};
 use atoll_ports::digest::Digest;
@@ -37,9 +37,6 @@ use std::sync::Arc;
 
 /// Maximum number of attempts per table, if its definition changes or a site fails while snapshots are opened.
 const MAX_ATTEMPTS: u32 = 5;
-
-/// Maximum number of characters shown of a key.
-const MAX_KEY_CHARS: usize = 200;
 
 /// Verifies the given tables, or all tables if `None`.
 pub(crate) fn verify(
@@ -286,8 +283,7 @@ impl<'t> Verifier<'t> {
                     .iter()
                     .map(|position| self.table.columns[*position].id)
                     .collect();
-                let placement_values =
-                    truncate_for_display(self.table.describe(&columns, &misplaced.fragmentation_key));
+                let placement_values = excerpt(&self.table.describe(&columns, &misplaced.fragmentation_key));
                 let key = RowSample { rows: misplaced.rows, keys: vec![misplaced.key] };
                 let detail = match misplaced.rows {
                     1 => format!("does not belong to the fragment: {placement_values}"),
@@ -405,7 +401,7 @@ the key differently"
         row_sample: &RowSample,
         detail: String,
     ) {
-        let shown = |key: &Vec<Value>| truncate_for_display(self.table.describe(&self.table.key, key));
+        let shown = |key: &Vec<Value>| excerpt(&self.table.describe(&self.table.key, key));
         let mut keys: Vec<String> = row_sample.keys.iter().map(shown).collect();
         if row_sample.rows > keys.len() as u64 {
             keys.push("…".into());
@@ -462,13 +458,6 @@ fn most_common<'c>(digests: &[(&'c CheckedReplica, Digest)]) -> Option<(&'c Chec
         }
     }
     best
-}
-
-fn truncate_for_display(text: String) -> String {
-    match text.char_indices().nth(MAX_KEY_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    }
 }
 
 /// Checks that a participant is reachable.
