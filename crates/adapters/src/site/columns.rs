@@ -12,7 +12,7 @@ use arrow_array::types::{
 use arrow_array::{ArrayRef, ArrowPrimitiveType, ListArray, RecordBatch, RecordBatchOptions};
 use arrow_buffer::{NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, effort};
+use atoll_model::{Error, Result, SqlType, Table, UNCONSTRAINED_SCALE, Value, effort};
 use std::sync::Arc;
 
 /// A builder for one record batch.
@@ -75,6 +75,12 @@ pub(super) fn zero_column_batches(
 /// Builds an Arrow schema from `(name, type, nullable)` tuples.
 pub(super) fn schema<'a>(columns: impl Iterator<Item = (&'a str, &'a SqlType, bool)>) -> SchemaRef {
     Arc::new(Schema::new(columns.map(|(name, ty, nullable)| ty.field(name, nullable)).collect::<Vec<_>>()))
+}
+
+/// Returns the Arrow schema of the given columns of a table.
+pub(super) fn table_schema(table: &Table, positions: &[usize]) -> SchemaRef {
+    let columns = positions.iter().map(|position| &table.columns[*position]);
+    schema(columns.map(|column| (column.name.as_str(), &column.ty, !column.not_null)))
 }
 
 /// A builder for one Arrow column.

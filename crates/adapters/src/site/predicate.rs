@@ -134,21 +134,11 @@ impl<'a, D: Dialect> Condition<'a, D> {
         let prefix_length = lower.iter().zip(&upper).take(positions.len()).take_while(|(a, b)| a.matches(b)).count();
         let mut parts: Vec<String> =
             (0..prefix_length).map(|position| self.equals(positions[position], &lower[position])).collect();
-        if let bound @ (Bound::Included(_) | Bound::Excluded(_)) = &range.lower {
-            let is_strict = matches!(bound, Bound::Excluded(_));
-            parts.extend(self.bound_suffix(
-                &positions[prefix_length..],
-                &lower[prefix_length..],
-                BoundKind { is_upper: false, is_strict },
-            ));
-        }
-        if let bound @ (Bound::Included(_) | Bound::Excluded(_)) = &range.upper {
-            let is_strict = matches!(bound, Bound::Excluded(_));
-            parts.extend(self.bound_suffix(
-                &positions[prefix_length..],
-                &upper[prefix_length..],
-                BoundKind { is_upper: true, is_strict },
-            ));
+        for (bound, values, is_upper) in [(&range.lower, &lower, false), (&range.upper, &upper, true)] {
+            if !matches!(bound, Bound::Unbounded) {
+                let kind = BoundKind { is_upper, is_strict: matches!(bound, Bound::Excluded(_)) };
+                parts.extend(self.bound_suffix(&positions[prefix_length..], &values[prefix_length..], kind));
+            }
         }
         parts
     }

@@ -4,7 +4,7 @@
 //! `SiteUnavailable`. The caller decides what that means for a commit in progress, because that depends on what was
 //! sent.
 
-use crate::site::name::SiteName;
+use crate::site::name::{SiteName, root_cause};
 use atoll_model::{Error, ErrorKind};
 use mysql_async::{DriverError, ServerError};
 
@@ -104,14 +104,6 @@ fn error_kind(code: u16) -> Option<ErrorKind> {
         1053 | 1080 | 1152 | 1158..=1161 | 1184 | 1927 | 4031 => ErrorKind::SiteUnavailable,
         _ => return None,
     })
-}
-
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 #[cfg(test)]

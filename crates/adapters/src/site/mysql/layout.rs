@@ -8,10 +8,8 @@
 use super::numeric::is_exact_numeric;
 use super::types;
 use super::values::{self, Params};
-use crate::site::columns;
 use crate::site::index_columns;
 use crate::site::predicate::{Dialect, Unstorable};
-use arrow_schema::SchemaRef;
 use atoll_model::{Column, Error, FragmentId, IndexId, Result, SqlType, Table, Value};
 use atoll_ports::site::Replica;
 use std::fmt::Write as _;
@@ -188,14 +186,6 @@ impl Layout {
             None => self.table.primary_key.clone(),
             Some(id) => self.table.index(id).map(|i| i.name.clone()),
         }
-    }
-
-    /// Returns the Arrow schema of the given columns.
-    pub(super) fn arrow_schema(&self, positions: &[usize]) -> SchemaRef {
-        columns::schema(positions.iter().map(|position| {
-            let column = &self.table.columns[*position];
-            (column.name.as_str(), &column.ty, !column.not_null)
-        }))
     }
 
     /// Returns true if the column is text in an adopted table, so that its collation is not known without querying the

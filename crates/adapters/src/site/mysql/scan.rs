@@ -111,7 +111,7 @@ impl Plan {
         sort_columns.extend(rest);
         Ok(Plan {
             types: request.columns.iter().map(|position| layout.ty(*position).clone()).collect(),
-            schema: layout.arrow_schema(&request.columns),
+            schema: columns::table_schema(&layout.table, &request.columns),
             request,
             layout,
             sort_columns,

@@ -47,10 +47,7 @@ pub(super) async fn check(inner: &BranchInner, conn: &SiteConnection, layout: &L
 
 /// Returns the differences between the site's table and its definition.
 pub(super) async fn drift(inner: &Arc<BranchInner>, layout: &Layout) -> Result<Vec<Drift>> {
-    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
-    if needs_snapshot {
-        inner.record_snapshot(&conn).await?;
-    }
+    let conn = inner.transaction_for_read().await?;
     differences(inner, &conn, layout).await
 }
 
@@ -151,10 +148,7 @@ async fn index_drift(inner: &BranchInner, conn: &SiteConnection, layout: &Layout
 
 /// Checks that a table can be adopted and matches its definition.
 pub(super) async fn inspect(inner: &Arc<BranchInner>, layout: &Layout) -> Result<()> {
-    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
-    if needs_snapshot {
-        inner.record_snapshot(&conn).await?;
-    }
+    let conn = inner.transaction_for_read().await?;
     let sql = "SELECT relkind IN ('r', 'p') AND relpersistence <> 't' FROM pg_class WHERE oid = to_regclass($1)";
     let rows = inner.record_failure(conn.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
     let is_permanent_table = rows.first().is_none_or(|row| row.try_get(0).unwrap_or(false));
@@ -174,10 +168,7 @@ pub(super) async fn misplaced(inner: &Arc<BranchInner>, layout: &Layout) -> Resu
     let Some((bounds_condition, values)) = Condition::for_fragment(layout, layout.fragment) else {
         return Ok(PlacementCheck::Unknown);
     };
-    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
-    if needs_snapshot {
-        inner.record_snapshot(&conn).await?;
-    }
+    let conn = inner.transaction_for_read().await?;
     let fragmentation_key = layout.table.fragmentation_positions();
     let selected_columns: String =
         layout.key.iter().chain(&fragmentation_key).map(|position| format!(", {}", layout.column(*position))).collect();

@@ -91,19 +91,22 @@ pub(super) struct BranchInner {
 }
 
 impl BranchInner {
-    /// Returns the transaction in which to read. If the flag is true, the caller must record the snapshot with or
-    /// before its first read ([`BranchInner::record_snapshot`]).
-    pub(super) async fn transaction_for_read(&self) -> Result<(Arc<SiteConnection>, bool)> {
+    /// Returns the transaction in which to read. Records the snapshot if the statement may need it to detect changes.
+    pub(super) async fn transaction_for_read(&self) -> Result<Arc<SiteConnection>> {
         let conn = self.transaction_for_untracked_read().await?;
         self.record_failure(conn.flush_deferred().await)?;
-        let mut state = self.state.lock();
-        let needs_snapshot = self.options.isolation == Isolation::ReadCommitted
-            && state.phase == Phase::Writing
-            && matches!(state.reads.read_snapshot, ReadSnapshot::NotRead);
-        if needs_snapshot {
+        {
+            let mut state = self.state.lock();
+            let needs_snapshot = self.options.isolation == Isolation::ReadCommitted
+                && state.phase == Phase::Writing
+                && matches!(state.reads.read_snapshot, ReadSnapshot::NotRead);
+            if !needs_snapshot {
+                return Ok(conn);
+            }
             state.reads.read_snapshot = ReadSnapshot::Unknown;
         }
-        Ok((conn, needs_snapshot))
+        self.record_snapshot(&conn).await?;
+        Ok(conn)
     }
 
     /// Like [`BranchInner::transaction_for_read`], for rows that the statement will not lock, so that the snapshot need

@@ -27,10 +27,7 @@ pub(super) async fn range_digest(
     range: &KeyRange,
 ) -> Result<Option<Digest>> {
     let Some(canonical) = canonical_row_expression(layout) else { return Ok(None) };
-    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
-    if needs_snapshot {
-        inner.record_snapshot(&conn).await?;
-    }
+    let conn = inner.transaction_for_read().await?;
     conn.send(SET_TEXT_FORMATS);
     let (condition, values) = Condition::for_range(layout, &layout.key, range);
     let hash = format!("left(encode(sha256(convert_to({canonical}, 'UTF8')), 'hex'), {HASH_DIGITS})");

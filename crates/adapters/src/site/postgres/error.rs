@@ -4,7 +4,7 @@
 //! becomes `SiteUnavailable`. The caller decides what that means for a commit in progress, because that depends on what
 //! was sent.
 
-use crate::site::name::SiteName;
+use crate::site::name::{SiteName, root_cause};
 use atoll_model::{Cause, Error, ErrorKind, Table};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
@@ -120,14 +120,6 @@ fn is_connection_lost(error: &tokio_postgres::Error) -> bool {
                 || error.to_string().contains("communicating with the server")
         }
     }
-}
-
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 /// Rewrites a unique violation to use the user's names for the constraint and the table.

@@ -6,9 +6,7 @@
 
 use super::types;
 use crate::site::batcher::Batcher;
-use crate::site::columns;
 use crate::site::index_columns;
-use arrow_schema::SchemaRef;
 use atoll_model::{Error, FragmentId, IndexId, Result, Row, SqlType, Table, Value};
 use atoll_ports::site::Replica;
 use parking_lot::RwLock;
@@ -195,13 +193,5 @@ impl Layout {
         }
         let index = self.table.indexes.iter().find(|i| self.index_name(Some(i.id)) == site_name);
         index.map(|i| i.name.clone())
-    }
-
-    /// Returns the Arrow schema of the given columns.
-    pub(super) fn arrow_schema(&self, positions: &[usize]) -> SchemaRef {
-        columns::schema(positions.iter().map(|position| {
-            let column = &self.table.columns[*position];
-            (column.name.as_str(), &column.ty, !column.not_null)
-        }))
     }
 }

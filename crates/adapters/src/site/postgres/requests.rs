@@ -69,11 +69,11 @@ impl Branch for PostgresBranch {
 
     async fn take_snapshot(&self) -> Result<()> {
         let inner = &self.0;
-        let (conn, needs_snapshot) = inner.transaction_for_read().await?;
+        let conn = inner.transaction_for_read().await?;
         let has_snapshot_per_statement =
             inner.options.isolation == Isolation::ReadCommitted && inner.state.lock().phase == Phase::Writing;
         // The server takes the snapshot at the first statement of any kind.
-        if needs_snapshot || !has_snapshot_per_statement { inner.record_snapshot(&conn).await } else { Ok(()) }
+        if has_snapshot_per_statement { Ok(()) } else { inner.record_snapshot(&conn).await }
     }
 
     fn lock_owner(&self) -> u64 {

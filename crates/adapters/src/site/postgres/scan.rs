@@ -122,7 +122,7 @@ impl Plan {
         Ok(Plan {
             names: request.columns.iter().map(|position| layout.table.columns[*position].name.clone()).collect(),
             types: request.columns.iter().map(|position| layout.ty(*position).clone()).collect(),
-            schema: layout.arrow_schema(&request.columns),
+            schema: columns::table_schema(&layout.table, &request.columns),
             batch_size: request.batch_size.max(1),
             limit: request.limit,
             layout,
@@ -140,10 +140,7 @@ impl Plan {
 }
 
 async fn open(inner: Arc<BranchInner>, plan: Plan) -> Result<BatchStream> {
-    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
-    if needs_snapshot {
-        inner.record_snapshot(&conn).await?;
-    }
+    let conn = inner.transaction_for_read().await?;
     if plan.names.is_empty() {
         return stream_row_count(&inner, &conn, plan).await;
     }
