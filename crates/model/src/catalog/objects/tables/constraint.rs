@@ -35,25 +35,6 @@ impl ForeignKey {
     pub fn compared_parent_columns(&self) -> &[ColumnId] {
         self.options.compared.as_ref().map_or(&self.parent_columns, |[_, parent]| parent)
     }
-
-    /// Creates a foreign key without actions that is not deferrable.
-    pub fn new(
-        name: impl Into<String>,
-        columns: Vec<ColumnId>,
-        parent: RelationId,
-        parent_columns: Vec<ColumnId>,
-    ) -> Self {
-        ForeignKey {
-            name: name.into(),
-            columns,
-            parent,
-            parent_columns,
-            on_delete: ReferentialAction::NoAction,
-            on_update: ReferentialAction::NoAction,
-            options: ForeignKeyOptions::default(),
-            deferral: Deferral::Never,
-        }
-    }
 }
 
 impl ForeignKeyOptions {

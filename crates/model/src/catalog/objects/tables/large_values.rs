@@ -66,7 +66,10 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Column, ForeignKey, Fragmentation, HiddenValue, Index, IndexId, RelationId};
+    use crate::{
+        Column, Deferral, ForeignKey, ForeignKeyOptions, Fragmentation, HiddenValue, Index, IndexId, ReferentialAction,
+        RelationId,
+    };
 
     #[test]
     fn only_columns_that_no_write_examines_are_separable() {
@@ -75,10 +78,20 @@ mod tests {
         columns[4].ty = SqlType::Varchar(Some(1024));
         columns[5].ty = SqlType::Varchar(Some(1025));
         let terms = vec![(ColumnId(8), HiddenValue::Terms)];
+        let foreign_key = ForeignKey {
+            name: "f".into(),
+            columns: vec![ColumnId(3)],
+            parent: RelationId(2),
+            parent_columns: vec![ColumnId(1)],
+            on_delete: ReferentialAction::NoAction,
+            on_update: ReferentialAction::NoAction,
+            options: ForeignKeyOptions::default(),
+            deferral: Deferral::Never,
+        };
         let table = Table {
             key: vec![ColumnId(1)],
             fragmentation: Fragmentation::List(ColumnId(2)),
-            foreign_keys: vec![ForeignKey::new("f", vec![ColumnId(3)], RelationId(2), vec![ColumnId(1)])],
+            foreign_keys: vec![foreign_key],
             indexes: vec![
                 Index::new(IndexId(1), "btree", vec![ColumnId(4)]),
                 Index { hidden: terms, ..Index::new(IndexId(2), "inverted", vec![]) },
