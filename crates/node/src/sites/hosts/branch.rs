@@ -504,8 +504,11 @@ impl QueryPushdown for RoutedBranch {
 #[dyn_async]
 impl Shipping for RoutedBranch {
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
-        let _timer = self.0.write_time.start();
-        self.changing().call(|at| async move { at.branch.run_call(call).await }).await
+        // A query must neither lengthen the commit's timeout, nor keep open scans from moving to the next host.
+        let may_write = call.scope.may_write();
+        let _timer = may_write.then(|| self.0.write_time.start());
+        let shared = if may_write { self.changing() } else { &*self.0 };
+        shared.call(|at| async move { at.branch.run_call(call).await }).await
     }
 
     /// Pins the branch, so that the call is never repeated at another host.
@@ -561,16 +564,17 @@ mod tests {
     use super::super::router::Route;
     use super::*;
     use atoll_adapters::site::embedded::EmbeddedEngine;
-    use atoll_model::{NodeId, Site as Definition, SiteEngine, SiteId};
+    use atoll_model::{CatalogVersion, DatabaseId, NodeId, RelationId, Site as Definition, SiteEngine, SiteId};
+    use atoll_ports::calls::{CallScope, CallSettings, CallStatement, SequenceValues};
     use atoll_ports::site::ParticipantId;
     use atoll_storage::{Store, StoreOptions};
     use std::collections::BTreeMap;
+    use std::path::Path;
     use std::sync::Weak;
 
-    /// Prepares a write at a host that has fenced it, and returns the error. The group has `route` by then.
-    async fn rejected_prepare(route: Route) -> Result<Option<ErrorKind>> {
-        let directory = tempfile::tempdir().expect("the directory should be created");
-        let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+    /// Returns the engine of a group's host, and a router that leads to it.
+    async fn hosted_group(directory: &Path) -> Result<(Arc<EmbeddedEngine>, Arc<Router>)> {
+        let store = Store::open(directory, StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         let engine = EmbeddedEngine::new(Arc::new(store), ParticipantId(1), 1 << 20)?;
         engine.admit(1).await?;
         let group = Definition {
@@ -582,7 +586,13 @@ mod tests {
         let router = Arc::new(Router::new(&group, Weak::<GroupHosts>::new()));
         let host = Destination::new(NodeId(2), 1, engine.site_for_epoch(group.id, 1)?, None);
         router.set_route(Route::Host(Arc::new(host)), false);
+        Ok((engine, router))
+    }
 
+    /// Prepares a write at a host that has fenced it, and returns the error. The group has `route` by then.
+    async fn rejected_prepare(route: Route) -> Result<Option<ErrorKind>> {
+        let directory = tempfile::tempdir().expect("the directory should be created");
+        let (engine, router) = hosted_group(directory.path()).await?;
         let options = BranchOptions::default();
         let attempt = begin_attempt(&router, options).await?;
         attempt.branch.meta().expect("an embedded site should store metadata").put(b"key", Some(vec![1]));
@@ -598,6 +608,46 @@ mod tests {
     async fn rejected_prepare_can_be_retried_unless_this_node_has_left_its_term() -> Result<()> {
         assert_eq!(rejected_prepare(Route::Unassigned).await?, Some(ErrorKind::SerializationFailure));
         assert_eq!(rejected_prepare(Route::TermEnded).await?, Some(ErrorKind::CoordinatorChanged));
+        Ok(())
+    }
+
+    fn call_with_locks(locked: Vec<RelationId>) -> ShippedCall {
+        let statement = CallStatement {
+            sql: String::new(),
+            declared_types: vec![],
+            values: vec![],
+            types: vec![],
+            settings: CallSettings { database: DatabaseId(1), values: vec![], has_fixed_role: false },
+            process_id: 1,
+            addresses: None,
+            transaction_start: 0,
+            statement_start: 0,
+            sequences: SequenceValues::default(),
+        };
+        let scope = CallScope {
+            site: SiteId(1),
+            transaction: 1,
+            options: BranchOptions::default(),
+            catalog: CatalogVersion(1),
+            locked,
+            log: None,
+            row_version: None,
+        };
+        ShippedCall { statement, scope }
+    }
+
+    #[tokio::test]
+    async fn call_counts_as_a_change_only_if_it_may_write() -> Result<()> {
+        let directory = tempfile::tempdir().expect("the directory should be created");
+        let (_engine, router) = hosted_group(directory.path()).await?;
+        let options = BranchOptions::default();
+        let attempt = begin_attempt(&router, options).await?;
+        let branch = RoutedBranch::new(router, options, attempt);
+
+        Shipping::run_call(&branch, &call_with_locks(vec![])).await?;
+        assert_eq!(branch.0.state.lock().changes, 0);
+        Shipping::run_call(&branch, &call_with_locks(vec![RelationId(1)])).await?;
+        assert_eq!(branch.0.state.lock().changes, 1);
         Ok(())
     }
 }
