@@ -99,7 +99,7 @@ pub(super) fn filter(cx: &mut Context<'_>, mut node: Node, condition: &algebra::
     let mut nested = Vec::new();
     let mut guarded = Vec::new();
     for condition in condition.conjuncts().into_iter().cloned() {
-        if subquery::occurs_in(&condition) {
+        if condition.has_subquery() {
             nested.push(condition);
         } else if !nested.is_empty() && node.scope(cx).condition(&condition).is_some_and(|own| guards::may_fail(&own)) {
             guarded.push(condition);
@@ -189,7 +189,7 @@ fn split_condition(
     conditions.extend(condition.conjuncts().into_iter().cloned());
     let is_own = |condition: &algebra::Expr| {
         let is_outer = |column| !node.columns.contains_key(&column) && !right.columns.contains_key(&column);
-        !subquery::occurs_in(condition) && !condition.is_volatile() && !condition.reads(is_outer)
+        !condition.has_subquery() && !condition.is_volatile() && !condition.reads(is_outer)
     };
     conditions.into_iter().partition(is_own)
 }

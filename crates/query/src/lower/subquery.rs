@@ -19,10 +19,6 @@ use datafusion_common::JoinType;
 use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, Operator, lit};
 use std::sync::Arc;
 
-pub(super) fn occurs_in(expr: &algebra::Expr) -> bool {
-    expr.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))
-}
-
 /// Returns the subquery of `[NOT] EXISTS`, ANY or ALL, and whether it is negated.
 fn as_semijoin(condition: &algebra::Expr) -> Option<(&Subquery, bool)> {
     let (kind, negated) = match &condition.kind {
@@ -129,7 +125,7 @@ pub(super) fn replace_all(
     expr: &mut algebra::Expr,
     is_condition: bool,
 ) -> Option<()> {
-    if !occurs_in(expr) {
+    if !expr.has_subquery() {
         return Some(());
     }
     if let ExprKind::Subquery(subquery) = &expr.kind {

@@ -49,13 +49,7 @@ impl NeededColumns {
         if let Relation::Scan(scan) = relation {
             scan.needed = self.mask(&scan.columns);
         }
-        relation.for_each_expr_mut(&mut |root| {
-            root.walk_mut(&mut |expr| {
-                if let ExprKind::Subquery(subquery) = &mut expr.kind {
-                    self.mark_scans(&mut subquery.relation);
-                }
-            });
-        });
+        relation.for_each_subquery_mut(&mut |subquery| self.mark_scans(&mut subquery.relation));
         stack::grow(|| relation.for_each_input_mut(&mut |input| self.mark_scans(input)));
     }
 

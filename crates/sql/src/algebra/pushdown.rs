@@ -103,9 +103,7 @@ fn group_keys(operator: &Relation) -> Vec<ColumnId> {
 /// dropped, and have one result for equal values such as 1.0 and 1.00.
 fn take_comparisons(conditions: &mut Vec<Expr>, columns: &[ColumnId]) -> Vec<Expr> {
     let is_comparison = |condition: &mut Expr| {
-        is_leakproof(condition)
-            && !condition.reads(|column| !columns.contains(&column))
-            && !condition.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))
+        is_leakproof(condition) && !condition.reads(|column| !columns.contains(&column)) && !condition.has_subquery()
     };
     conditions.extract_if(.., is_comparison).collect()
 }

@@ -212,6 +212,11 @@ impl Expr {
         found
     }
 
+    /// Returns true if the expression contains a subquery.
+    pub fn has_subquery(&self) -> bool {
+        self.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))
+    }
+
     /// Calls `visit` for each column that the expression reads, including the outer columns of its subqueries.
     pub fn for_each_column(&self, visit: &mut dyn FnMut(ColumnId)) {
         self.walk(&mut |expr| match &expr.kind {
@@ -244,6 +249,17 @@ impl Relation {
                     visit(subquery);
                 }
             })
+        });
+    }
+
+    /// Like [`Relation::for_each_subquery`], with mutable access.
+    pub fn for_each_subquery_mut(&mut self, visit: &mut dyn FnMut(&mut Subquery)) {
+        self.for_each_expr_mut(&mut |root| {
+            root.walk_mut(&mut |expr| {
+                if let ExprKind::Subquery(subquery) = &mut expr.kind {
+                    visit(subquery);
+                }
+            });
         });
     }
 

@@ -25,13 +25,7 @@ enum Extent {
 
 /// Rewrites a relation and its subqueries. Its expressions must be [marked](Expr::mark_waiting).
 pub(super) fn limit_windows(relation: &mut Relation) {
-    relation.for_each_expr_mut(&mut |root| {
-        root.walk_mut(&mut |expr| {
-            if let ExprKind::Subquery(subquery) = &mut expr.kind {
-                stack::grow(|| limit_windows(&mut subquery.relation));
-            }
-        });
-    });
+    relation.for_each_subquery_mut(&mut |subquery| stack::grow(|| limit_windows(&mut subquery.relation)));
     stack::grow(|| relation.for_each_input_mut(&mut limit_windows));
     match relation {
         Relation::Limit(input, outer) => {

@@ -110,7 +110,7 @@ fn selected_expression(value: &Expr) -> Option<&Expr> {
     let Relation::Project(input, _) = &*subquery.relation else { return None };
     let Relation::Map(source, computed) = &**input else { return None };
     let (Relation::Unit, [(_, expr)]) = (&**source, computed.as_slice()) else { return None };
-    (!expr.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))).then_some(expr)
+    (!expr.has_subquery()).then_some(expr)
 }
 
 /// Returns `base` with `value` in place of the part at `path`.

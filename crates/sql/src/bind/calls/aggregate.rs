@@ -207,9 +207,8 @@ fn owning_level<'a>(
     }
     let level = innermost.unwrap_or(current);
     arguments.clone().try_for_each(|argument| check_argument(b, argument, level))?;
-    let has_subquery = |argument: &Expr| argument.any(&mut |expr| matches!(expr.kind, ExprKind::Subquery(_)));
     if (level + 1..=current).any(|inner| !b.scopes.at(inner).common_tables.is_empty())
-        && arguments.into_iter().any(has_subquery)
+        && arguments.into_iter().any(Expr::has_subquery)
     {
         return Err(error_at(position, ErrorKind::NotSupported, "outer-level aggregate cannot use a nested CTE"));
     }

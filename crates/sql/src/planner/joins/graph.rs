@@ -244,12 +244,8 @@ pub(super) fn is_movable(condition: &Expr) -> bool {
 /// Like [`is_movable`], in a part. Its errors only send the statement to the row executor, so just the conditions that
 /// a subquery guards stay behind it.
 fn is_movable_in_part(condition: &Expr) -> bool {
-    let mut guarded = condition.conjuncts().into_iter().skip_while(|own| !has_subquery(own));
-    !condition.is_volatile() && guarded.all(|own| has_subquery(own) || is_leakproof(own))
-}
-
-pub(super) fn has_subquery(condition: &Expr) -> bool {
-    condition.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))
+    let mut guarded = condition.conjuncts().into_iter().skip_while(|own| !own.has_subquery());
+    !condition.is_volatile() && guarded.all(|own| own.has_subquery() || is_leakproof(own))
 }
 
 pub(super) fn is_reorderable(join: &Join, purpose: Purpose) -> bool {
@@ -304,7 +300,7 @@ impl<'r> Builder<'r> {
         let is_above_join = matches!(input, Relation::Join(_));
         match self.graph.purpose {
             _ if !self.merges_subqueries => false,
-            Purpose::Part => (is_above_join || has_subquery(condition)) && is_movable_in_part(condition),
+            Purpose::Part => (is_above_join || condition.has_subquery()) && is_movable_in_part(condition),
             Purpose::Rows | Purpose::Candidate => is_above_join && is_movable(condition),
         }
     }
@@ -389,7 +385,7 @@ impl<'r> Builder<'r> {
         for expr in self.conditions {
             let inputs = graph.inputs_of(&expr);
             let last = inputs.checked_ilog2().unwrap_or(0) as usize;
-            if graph.purpose == Purpose::Part && has_subquery(&expr) {
+            if graph.purpose == Purpose::Part && expr.has_subquery() {
                 graph.nested.push(expr);
             } else if inputs.count_ones() <= 1 && graph.inputs[last].binding.is_none() {
                 filters[last].push(expr);

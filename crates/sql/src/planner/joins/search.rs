@@ -5,7 +5,7 @@
 //! contains further joins or subqueries is planned twice.
 
 use super::enumeration::{self, Joiner};
-use super::graph::{Graph, InputSet, has_subquery, keeps_order, only};
+use super::graph::{Graph, InputSet, keeps_order, only};
 use super::link::Link;
 use super::merge::{self, SortedBy};
 use super::small_tables::{gained_rows, is_bounded, is_small, scan_of, searches_further};
@@ -473,5 +473,5 @@ fn contains(set: InputSet, input: usize) -> bool {
 
 /// Returns true for a table whose filters have no subqueries.
 fn is_plain_scan(relation: &Relation) -> bool {
-    algebra::filtered_scan(relation).is_some_and(|(_, conditions)| !conditions.into_iter().any(has_subquery))
+    algebra::filtered_scan(relation).is_some_and(|(_, conditions)| !conditions.into_iter().any(Expr::has_subquery))
 }

@@ -4,7 +4,7 @@
 //!
 //! [`Scan::filter_only`]: crate::algebra::Scan::filter_only
 
-use crate::algebra::{self, ColumnId, ExprKind, Relation};
+use crate::algebra::{self, ColumnId, Relation};
 use crate::stack;
 use std::collections::HashSet;
 
@@ -44,12 +44,6 @@ fn mark(relation: &mut Relation, needed: &HashSet<ColumnId>) {
     if let Relation::Scan(scan) = relation {
         scan.filter_only = scan.read.iter().copied().filter(|index| !needed.contains(&scan.columns[*index])).collect();
     }
-    relation.for_each_expr_mut(&mut |root| {
-        root.walk_mut(&mut |expr| {
-            if let ExprKind::Subquery(subquery) = &mut expr.kind {
-                mark(&mut subquery.relation, needed);
-            }
-        });
-    });
+    relation.for_each_subquery_mut(&mut |subquery| mark(&mut subquery.relation, needed));
     stack::grow(|| relation.for_each_input_mut(&mut |input| mark(input, needed)));
 }
