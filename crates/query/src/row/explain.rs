@@ -2,6 +2,7 @@
 //! operator that does more than compute or select columns.
 
 use super::authorized::AuthorizedPlan;
+use super::bound::outline::{self, Reaches};
 use super::bound::plan::RowPlan;
 use super::bound::program::Program;
 use super::describe::Explained;
@@ -14,12 +15,11 @@ use super::state::context::RunContext;
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::{Error, Result};
 use atoll_ports::work::Chain;
-use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
+use atoll_sql::algebra::{Action, Reach, Relation};
 use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -114,10 +114,7 @@ fn steps(program: &Program, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, 
     if let Some(whole) = parts.get(&program.algebra.root) {
         return vec![(0, Step::Batches(whole.clone()))];
     }
-    let scans = algebra::scans(&program.algebra.root).into_iter().map(|(scan, conditions)| {
-        (std::ptr::from_ref(scan), Reach::of(&scan.table, &algebra::index_bounds(scan, &conditions, parameters)))
-    });
-    let reaches: HashMap<*const Scan, Reach> = scans.collect();
+    let reaches = outline::reaches(&program.algebra.root, parameters);
     let mut lines = vec![(0, Step::Rows("Row executor".to_owned()))];
     let mut pending = vec![(&program.algebra.root, 1, "")];
     while let Some((relation, depth, role)) = pending.pop() {
@@ -138,17 +135,12 @@ fn steps(program: &Program, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, 
     lines
 }
 
-fn describe(relation: &Relation, reaches: &HashMap<*const Scan, Reach>) -> Option<String> {
-    let name = match relation {
-        Relation::Map(..) | Relation::Project(..) => return None,
-        Relation::Scan(scan) => {
-            let access = match reaches.get(&std::ptr::from_ref(&**scan)) {
-                Some(Reach::Key) => "by unique key",
-                Some(Reach::Prefix) => "by index",
-                Some(Reach::Range) => "by index range",
-                Some(Reach::Table) | None => "all rows",
-            };
-            return Some(format!("Scan on {} ({access})", scan.table.name));
+/// Returns the line of an operator. For most operators, it is that of the plan's outline.
+fn describe(relation: &Relation, reaches: &Reaches) -> Option<String> {
+    match relation {
+        Relation::Map(..) | Relation::Project(..) => None,
+        Relation::Scan(scan) if matches!(reaches.get(&std::ptr::from_ref(&**scan)), Some(Reach::Table) | None) => {
+            Some(format!("Scan on {} (all rows)", scan.table.name))
         }
         Relation::Join(join) => {
             let method = match (join.lateral, join.lookup) {
@@ -157,7 +149,7 @@ fn describe(relation: &Relation, reaches: &HashMap<*const Scan, Reach>) -> Optio
                 _ if join.merge.is_some() => "merge",
                 _ => "hash",
             };
-            return Some(format!("{:?} join ({method})", join.kind));
+            Some(format!("{:?} join ({method})", join.kind))
         }
         Relation::Modify(_, modify) => {
             let verb = match modify.actions.as_slice() {
@@ -166,21 +158,8 @@ fn describe(relation: &Relation, reaches: &HashMap<*const Scan, Reach>) -> Optio
                 [(None, Action::Delete)] => "Delete",
                 _ => "Merge",
             };
-            return Some(format!("{verb} on {}", modify.table.name));
+            Some(format!("{verb} on {}", modify.table.name))
         }
-        Relation::SetOperation(operation) => return Some(format!("{:?}", operation.operator)),
-        Relation::Unit | Relation::Values { .. } => "Values",
-        Relation::Functions { .. } => "Function scan",
-        Relation::Filter(..) => "Filter",
-        Relation::Aggregate(..) => "Aggregate",
-        Relation::Window(..) => "Window",
-        Relation::Distinct(..) => "Distinct",
-        Relation::Sort(..) => "Sort",
-        Relation::Limit(..) => "Limit",
-        Relation::Lock(..) => "Lock rows",
-        Relation::With(..) => "With",
-        Relation::CommonTableScan { .. } => "Common table scan",
-        Relation::Recursion(_) => "Recursive union",
-    };
-    Some(name.to_owned())
+        _ => outline::label(relation, reaches),
+    }
 }

@@ -13,11 +13,7 @@ impl RowPlan {
     pub fn outline(&self, parameters: &[Datum], max_bytes: usize) -> String {
         let program = self.planning.programs.latest();
         let root = &program.as_ref().map_or(&self.algebra, |program| &program.algebra).root;
-        let mut reaches = BTreeMap::new();
-        for (scan, conditions) in algebra::scans(root) {
-            let bounds = algebra::index_bounds(scan, &conditions, parameters);
-            reaches.insert(std::ptr::from_ref(scan), Reach::of(&scan.table, &bounds));
-        }
+        let reaches = reaches(root, parameters);
         let mut outline = String::new();
         let mut pending = vec![(root, 0)];
         while outline.len() <= max_bytes
@@ -37,8 +33,20 @@ impl RowPlan {
     }
 }
 
+/// How much of its table each scan of a plan reads.
+pub(in crate::row) type Reaches = BTreeMap<*const Scan, Reach>;
+
+pub(in crate::row) fn reaches(root: &Relation, parameters: &[Datum]) -> Reaches {
+    let mut reaches = BTreeMap::new();
+    for (scan, conditions) in algebra::scans(root) {
+        let bounds = algebra::index_bounds(scan, &conditions, parameters);
+        reaches.insert(std::ptr::from_ref(scan), Reach::of(&scan.table, &bounds));
+    }
+    reaches
+}
+
 /// Returns `None` for an operator that only computes or selects columns, unless it has a subquery.
-fn label(relation: &Relation, reaches: &BTreeMap<*const Scan, Reach>) -> Option<String> {
+pub(in crate::row) fn label(relation: &Relation, reaches: &Reaches) -> Option<String> {
     Some(match relation {
         Relation::Map(..) | Relation::Project(..) => {
             let mut has_subquery = false;
