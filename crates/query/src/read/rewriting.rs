@@ -39,3 +39,8 @@ pub(super) fn expr_up(expr: Expr, rewrite: Rewrite<'_, Expr>) -> Result<Transfor
 pub(super) fn expr_down(expr: Expr, rewrite: Rewrite<'_, Expr>) -> Result<Transformed<Expr>> {
     expr.transform_down(rewrite)
 }
+
+/// Returns the expressions that select all columns of a plan.
+pub(super) fn columns(plan: &LogicalPlan) -> Vec<Expr> {
+    plan.schema().columns().into_iter().map(Expr::Column).collect()
+}

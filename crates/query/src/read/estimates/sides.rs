@@ -5,10 +5,10 @@
 
 use super::records::Estimates;
 use super::sizes::Sizes;
-use crate::read::rewriting;
+use crate::read::rewriting::{self, columns};
 use datafusion_common::Result;
 use datafusion_common::tree_node::{Transformed, TransformedResult};
-use datafusion_expr::{Expr, Join, LogicalPlan, Projection};
+use datafusion_expr::{Join, LogicalPlan, Projection};
 use std::sync::Arc;
 
 /// Swaps the inputs of the joins that build their second one.
@@ -53,8 +53,4 @@ fn rewrite<'p>(plan: &'p LogicalPlan, sizes: &mut Sizes<'p>) -> Result<LogicalPl
     let inputs = plan.inputs().into_iter().map(|input| rewrite(input, sizes));
     let mut inputs = inputs.collect::<Result<Vec<_>>>()?.into_iter();
     rewriting::inputs(plan.clone(), &mut |old| Ok(Transformed::yes(inputs.next().unwrap_or(old)))).data()
-}
-
-fn columns(plan: &LogicalPlan) -> Vec<Expr> {
-    plan.schema().columns().into_iter().map(Expr::Column).collect()
 }

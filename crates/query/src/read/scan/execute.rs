@@ -262,10 +262,6 @@ impl ExecutionPlan for FragmentScanExec {
         Ok(Arc::new(self.statistics(args.partition())))
     }
 
-    fn supports_limit_pushdown(&self) -> bool {
-        false
-    }
-
     fn with_fetch(&self, limit: Option<usize>) -> Option<Arc<dyn ExecutionPlan>> {
         // A filter could discard rows that already counted toward the limit.
         if !self.filters.is_empty() || !self.conditions.is_empty() {

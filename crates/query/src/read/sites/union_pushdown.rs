@@ -5,7 +5,7 @@
 //! branch.
 
 use super::expr::{aggregate_by_name, unaliased};
-use crate::read::rewriting;
+use crate::read::rewriting::{self, columns};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr::AggregateFunction;
@@ -190,8 +190,4 @@ fn is_count(function: &AggregateUDF) -> bool {
 fn count_or_zero(sum: Expr) -> Expr {
     let branch = (Box::new(sum.clone().is_null()), Box::new(lit(0i64)));
     Expr::Case(Case::new(None, vec![branch], Some(Box::new(sum))))
-}
-
-fn columns(plan: &LogicalPlan) -> Vec<Expr> {
-    plan.schema().columns().into_iter().map(Expr::Column).collect()
 }

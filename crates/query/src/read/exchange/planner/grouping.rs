@@ -3,10 +3,11 @@
 //! Invariant: the result for a group or a window partition is computed on one node, from all its rows or from partial
 //! results that cover each row once.
 
-use super::partitioning::{columns, hashable_type, unaliased};
+use super::partitioning::{hashable_type, unaliased};
 use super::placed::Placed;
 use super::policy::{DistributionMode, Policy};
 use crate::read::estimates::Size;
+use crate::read::rewriting::columns;
 use crate::read::sites::{aggregate_by_name, combine_partials};
 use datafusion_common::Result;
 use datafusion_expr::{Aggregate, AggregateUDF, Expr, LogicalPlan, Window};

@@ -4,6 +4,7 @@
 //! includes rows whose keys are NULL.
 
 use crate::read::join::matching_fragment_pairs;
+use crate::read::rewriting::columns;
 use arrow::datatypes::DataType;
 use atoll_model::{Fragmentation, NodeId, SqlType, Table};
 use datafusion_common::{DFSchema, JoinType, NullEquality, Result};
@@ -144,10 +145,6 @@ fn translate_all(partitionings: &[Partitioning], from: &[Expr], to: &[Expr]) -> 
 /// Returns the type of a key, unless equal values can have different representations, as NaN does.
 pub(super) fn hashable_type(key: &Expr, schema: &DFSchema) -> Option<DataType> {
     key.get_type(schema).ok().filter(|ty| !ty.is_floating() && !ty.is_nested())
-}
-
-pub(super) fn columns(plan: &LogicalPlan) -> Vec<Expr> {
-    plan.schema().columns().into_iter().map(Expr::Column).collect()
 }
 
 pub(super) fn unaliased(exprs: &[Expr]) -> Vec<Expr> {

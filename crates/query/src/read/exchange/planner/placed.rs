@@ -5,6 +5,7 @@
 
 use super::partitioning::{self, Partitioning};
 use crate::read::estimates::Size;
+use crate::read::rewriting;
 use atoll_model::NodeId;
 use datafusion_common::Result;
 use datafusion_expr::{Expr, LogicalPlan, Projection};
@@ -72,7 +73,7 @@ impl Placed {
 
     /// Divides the rows among `nodes` by the hash of `keys`.
     pub(super) fn shuffle(self, keys: Vec<Expr>, nodes: &[NodeId]) -> Result<Placed> {
-        let columns = partitioning::columns(&self.plan);
+        let columns = rewriting::columns(&self.plan);
         let mut sent = columns.clone();
         let mut positions = Vec::new();
         for key in &keys {

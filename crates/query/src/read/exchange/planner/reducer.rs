@@ -5,10 +5,11 @@
 //!
 //! Invariant: a reducer removes only rows that the join would discard, so both computations must return the same keys.
 
-use super::partitioning::{columns, unaliased};
+use super::partitioning::unaliased;
 use super::placed::Placed;
 use super::policy::{DistributionMode, Policy};
 use crate::read::estimates::{KeyReduction, Size};
+use crate::read::rewriting::columns;
 use crate::read::sites::{has_volatile_call, partial_phase};
 use datafusion_common::{JoinConstraint, JoinType, NullEquality, Result};
 use datafusion_expr::{Expr, Join, LogicalPlan};
