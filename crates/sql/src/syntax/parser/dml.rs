@@ -90,8 +90,8 @@ fn on_conflict(p: &mut Parser) -> Result<Option<OnConflict>> {
     Ok(Some(OnConflict { target, action, position }))
 }
 
-/// Parses a key of an index: a column, a function call or an expression in parentheses, with its options.
-pub(in crate::syntax) fn index_element(p: &mut Parser) -> Result<IndexElement> {
+/// Parses a column, a function call or an expression in parentheses, with its collation and operator class.
+pub(super) fn partition_key(p: &mut Parser) -> Result<IndexElement> {
     let position = p.position();
     let expr = if p.at('(') {
         p.parenthesized(expr)?
@@ -102,9 +102,15 @@ pub(in crate::syntax) fn index_element(p: &mut Parser) -> Result<IndexElement> {
     };
     let collation = p.optional(K::Collate, any_name)?;
     let operator_class = if p.at_col_id() { Some(any_name(p)?) } else { None };
-    let options = if operator_class.is_some() && p.at('(') { statement::storage_options(p)? } else { Vec::new() };
+    Ok(IndexElement { expr, collation, operator_class, options: Vec::new(), descending: None, nulls_first: None })
+}
+
+/// Parses a key of an index, which is a [`partition_key`] with options and an order.
+pub(in crate::syntax) fn index_element(p: &mut Parser) -> Result<IndexElement> {
+    let key = partition_key(p)?;
+    let options = if key.operator_class.is_some() && p.at('(') { statement::storage_options(p)? } else { Vec::new() };
     let descending = clauses::descending(p);
-    Ok(IndexElement { expr, collation, operator_class, options, descending, nulls_first: clauses::nulls_first(p) })
+    Ok(IndexElement { options, descending, nulls_first: clauses::nulls_first(p), ..key })
 }
 
 fn update(p: &mut Parser, with: Option<With>) -> Result<Dml> {

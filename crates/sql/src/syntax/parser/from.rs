@@ -178,8 +178,11 @@ fn function_alias(p: &mut Parser) -> Result<(Option<Alias>, Vec<ColumnType>)> {
     Ok((Some(Alias { name, columns: optional_column_names(p)? }), Vec::new()))
 }
 
+/// Parses a column of a function's result, or an attribute of a composite type.
+pub(super) fn column_type(p: &mut Parser) -> Result<ColumnType> {
+    Ok(ColumnType { name: p.identifier()?, ty: types::type_name(p)?, collation: p.optional(K::Collate, any_name)? })
+}
+
 fn column_types(p: &mut Parser) -> Result<Vec<ColumnType>> {
-    p.parenthesized_list(|p| {
-        Ok(ColumnType { name: p.identifier()?, ty: types::type_name(p)?, collation: p.optional(K::Collate, any_name)? })
-    })
+    p.parenthesized_list(column_type)
 }

@@ -4,10 +4,10 @@
 
 use super::constraint::{self, Attribute};
 use super::words::{self, clause, eat};
-use super::{definition, option, role, sequence, table};
+use super::{option, role, sequence, table};
 use crate::syntax::Keyword;
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::parser::{Parser, expr, names, types};
+use crate::syntax::parser::{Parser, expr, from, names, types};
 use crate::syntax::tree::{
     ColumnAction, ColumnDefinition, ColumnType, FiringMode, IdentityChange, ObjectKind, Partition, Phrase,
     SequenceOption, TableAction, TableToggle, TriggerSelection,
@@ -198,7 +198,7 @@ fn identity_change(p: &mut Parser) -> Result<Option<IdentityChange>> {
 /// Parses ADD, DROP or ALTER ATTRIBUTE.
 pub(super) fn attribute_action(p: &mut Parser) -> Result<TableAction> {
     if clause(p, "ADD ATTRIBUTE")? {
-        let ColumnType { name, ty, collation } = definition::attribute(p)?;
+        let ColumnType { name, ty, collation } = from::column_type(p)?;
         let column = Box::new(ColumnDefinition {
             name,
             ty: Some(ty),

@@ -7,8 +7,8 @@ use super::{constraint, option, setting};
 use crate::syntax::Keyword;
 use crate::syntax::parser::{Parser, dml, expr, from, names, query, types};
 use crate::syntax::tree::{
-    CheckOption, ColumnType, CreateDomain, CreateExtension, CreateIndex, CreateView, DatabaseAction, DomainAction,
-    Name, OptionValue, Persistence, Statement, StorageOption, TypeAction, TypeDefinition, UtilityOption,
+    CheckOption, CreateDomain, CreateExtension, CreateIndex, CreateView, DatabaseAction, DomainAction, Name,
+    OptionValue, Persistence, Statement, StorageOption, TypeAction, TypeDefinition, UtilityOption,
 };
 use atoll_model::{ErrorKind, Result};
 
@@ -102,20 +102,11 @@ pub(super) fn create_type(p: &mut Parser) -> Result<Statement> {
     } else if eat(p, "AS RANGE") {
         TypeDefinition::Range(option::storage_options(p)?)
     } else if p.eat(Keyword::As) {
-        TypeDefinition::Composite(words::possibly_empty_list(p, attribute)?)
+        TypeDefinition::Composite(words::possibly_empty_list(p, from::column_type)?)
     } else {
         TypeDefinition::Base(if p.at('(') { option::storage_options(p)? } else { Vec::new() })
     };
     Ok(Statement::CreateType { name, definition })
-}
-
-/// Parses an attribute of a composite type.
-pub(super) fn attribute(p: &mut Parser) -> Result<ColumnType> {
-    Ok(ColumnType {
-        name: p.identifier()?,
-        ty: types::type_name(p)?,
-        collation: p.optional(Keyword::Collate, names::any_name)?,
-    })
 }
 
 /// Parses a subcommand of ALTER TYPE, unless it is about attributes.

@@ -6,10 +6,10 @@
 use super::words::{self, clause, eat};
 use super::{constraint, option, session};
 use crate::syntax::Keyword;
-use crate::syntax::parser::{Parser, expr, from, names, query, types};
+use crate::syntax::parser::{Parser, dml, expr, names, query, types};
 use crate::syntax::tree::{
-    ColumnDefinition, CreateTable, Expr, ExprKind, IndexElement, Name, ObjectKind, Partition, PartitionBound,
-    PartitionBy, PartitionStrategy, Persistence, Phrase, RangeBound, Statement, TableElement, TableQuery, TableSource,
+    ColumnDefinition, CreateTable, Expr, ExprKind, Name, ObjectKind, Partition, PartitionBound, PartitionBy,
+    PartitionStrategy, Persistence, Phrase, RangeBound, Statement, TableElement, TableQuery, TableSource,
 };
 use atoll_model::{Error, ErrorKind, Result};
 
@@ -126,25 +126,11 @@ fn typed_elements(p: &mut Parser) -> Result<Vec<TableElement>> {
 
 pub(super) fn partition_by(p: &mut Parser) -> Result<PartitionBy> {
     let name = p.col_id()?;
-    let keys = p.parenthesized_list(partition_key)?;
+    let keys = p.parenthesized_list(dml::partition_key)?;
     match PartitionStrategy::ALL.iter().find(|strategy| strategy.keywords().eq_ignore_ascii_case(&name)) {
         Some(&strategy) => Ok(PartitionBy { strategy, keys }),
         None => Err(Error::invalid_value(format!("unrecognized partitioning strategy \"{name}\""))),
     }
-}
-
-fn partition_key(p: &mut Parser) -> Result<IndexElement> {
-    let position = p.position();
-    let expr = if p.at('(') {
-        p.parenthesized(expr::expr)?
-    } else if p.at_nth(1, '.') || from::at_function(p) {
-        expr::function_expr_windowless(p)?
-    } else {
-        Expr { kind: ExprKind::Column(vec![p.col_id()?]), position }
-    };
-    let collation = p.optional(Keyword::Collate, names::any_name)?;
-    let operator_class = if p.at_col_id() { Some(names::any_name(p)?) } else { None };
-    Ok(IndexElement { expr, collation, operator_class, options: Vec::new(), descending: None, nulls_first: None })
 }
 
 /// Parses `FOR VALUES …` or DEFAULT.
