@@ -103,7 +103,7 @@ pub(super) fn object_name_types(b: &Binder<'_>, operator: &str, actual: &[Type])
     let position = actual.iter().position(|ty| ty.id == TypeId::TEXT)?;
     let alias = actual.iter().find_map(|ty| match ty.id {
         TypeId::OID => Some(TypeId::REGCLASS),
-        id => coerce::names_object(id).then_some(id),
+        id => id.is_oid_alias().then_some(id),
     })?;
     let mut types = actual.to_vec();
     types[position] = alias.into();
@@ -114,7 +114,7 @@ pub(super) fn object_name_types(b: &Binder<'_>, operator: &str, actual: &[Type])
 fn is_object_column(b: &Binder<'_>, expr: &Expr) -> bool {
     let origin = || b.columns.info(expr.as_column()?).origin.as_ref();
     let is_stored = |table| b.schema.rules().is_some_and(|rules| rules.is_stored(table));
-    coerce::names_object(expr.ty.id) && origin().is_some_and(|(table, _)| is_stored(&**table))
+    expr.ty.id.is_oid_alias() && origin().is_some_and(|(table, _)| is_stored(&**table))
 }
 
 /// Reads an untyped value as a name if it is tested for equality with such a column. PostgreSQL accepts only a number.

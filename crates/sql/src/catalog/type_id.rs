@@ -133,6 +133,11 @@ impl TypeId {
         self.info().category == Category(b'R')
     }
 
+    /// Returns true for `regclass` and the other types whose values name an object.
+    pub(crate) fn is_oid_alias(self) -> bool {
+        self.info().category == Category::NUMERIC && self.info().name.starts_with("reg")
+    }
+
     /// Returns the element type, if this is an array type.
     pub fn element(self) -> Option<TypeId> {
         self.info().element

@@ -11,14 +11,18 @@ pub fn compare(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
 }
 
-/// Appends the comparison key, which has eight bytes.
-pub fn append_key(value: f64, out: &mut Vec<u8>) {
-    let key = match value {
+/// Returns an integer that orders floats as SQL does.
+pub(crate) fn order_key(value: f64) -> u64 {
+    match value {
         _ if value.is_nan() => u64::MAX,
         _ if value < 0.0 => !value.to_bits(),
         _ => value.to_bits() | (1 << 63),
-    };
-    out.extend_from_slice(&key.to_be_bytes());
+    }
+}
+
+/// Appends the comparison key, which has eight bytes.
+pub fn append_key(value: f64, out: &mut Vec<u8>) {
+    out.extend_from_slice(&order_key(value).to_be_bytes());
 }
 
 /// Returns the error 22012.

@@ -4,7 +4,7 @@
 
 use super::extended::vector_modifier;
 use super::{Datum, Extended, Interval, NO_MODIFIER, Numeric, RowType, Time, TimeTz, Timestamp, TimestampTz, Type};
-use crate::catalog::{Category, TypeId};
+use crate::catalog::TypeId;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use smol_str::SmolStr;
 use std::fmt;
@@ -68,7 +68,7 @@ impl Type {
             || Extended::reads(base)
             || base == TypeId::ENUM
             || base.has_ranges()
-            || is_oid_alias(base)
+            || base.is_oid_alias()
     }
 
     /// Returns the type of the elements, with this type's modifier and fields, if this is a supported array type.
@@ -126,11 +126,6 @@ fn split_array(id: TypeId) -> (TypeId, &'static str) {
         Some(element) if element.array() == Some(id) => (element, "[]"),
         _ => (id, ""),
     }
-}
-
-/// Returns true for `regclass`, `regtype` and the like.
-fn is_oid_alias(id: TypeId) -> bool {
-    id.info().category == Category::NUMERIC && id.info().name.starts_with("reg")
 }
 
 fn declared_length(arguments: &[i32], type_name: &str, max: i32) -> Result<i32> {
@@ -192,7 +187,7 @@ impl Datum {
     /// Converts a value, or the elements of an array, to a type that PostgreSQL represents in the same way. For an
     /// alias of `oid`, the result is a plain `oid`, to which the caller adds the name.
     pub fn relabel(self, target: TypeId) -> Datum {
-        let is_oid = || target == TypeId::OID || is_oid_alias(target);
+        let is_oid = || target == TypeId::OID || target.is_oid_alias();
         match (self, target) {
             (Datum::Text(text), TypeId::BPCHAR) => Datum::Bpchar(text),
             (Datum::Bpchar(text), TypeId::TEXT | TypeId::VARCHAR) => Datum::Text(text),

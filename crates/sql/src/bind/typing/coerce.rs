@@ -151,11 +151,6 @@ pub(crate) fn via_text(b: &mut Binder<'_>, mut expr: Expr, target: &Type) -> Res
     domain::validate(b, wrap(Conversion::ViaText, expr, target.clone()))
 }
 
-/// Returns true for `regclass` and the other types whose values name an object.
-pub(crate) fn names_object(ty: TypeId) -> bool {
-    ty.info().category == Category::NUMERIC && ty.info().name.starts_with("reg")
-}
-
 /// Gives an untyped literal or parameter the type `target`.
 fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
     type_name::check_supported(target)?;
@@ -170,16 +165,18 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
             ExprKind::Constant(defined.map_or_else(|| Datum::parse(name, &ty, b.settings), Ok)?)
         }
         ExprKind::Constant(Datum::Text(name))
-            if names_object(ty.id)
+            if ty.id.is_oid_alias()
                 && let Some(oid) = b.schema.stored_object(ty.id, name) =>
         {
             return find_object(b, Expr::constant(oid.to_string(), TypeId::TEXT), ty.id);
         }
-        ExprKind::Constant(Datum::Text(_)) | ExprKind::Parameter(_) if names_object(ty.id) => {
+        ExprKind::Constant(Datum::Text(_)) | ExprKind::Parameter(_) if ty.id.is_oid_alias() => {
             let name = give_type(b, expr, &TypeId::TEXT.into())?;
             return find_object(b, name, ty.id);
         }
-        ExprKind::Constant(Datum::Text(_)) | ExprKind::Parameter(_) if ty.id.element().is_some_and(names_object) => {
+        ExprKind::Constant(Datum::Text(_)) | ExprKind::Parameter(_)
+            if ty.id.element().is_some_and(TypeId::is_oid_alias) =>
+        {
             let position = expr.position;
             let mut names = give_type(b, expr, &TypeId::TEXT_ARRAY.into())?;
             if let ExprKind::Constant(Datum::Array(array)) = &mut names.kind {
@@ -242,9 +239,9 @@ fn find_object(b: &Binder<'_>, name: Expr, ty: TypeId) -> Result<Expr> {
 fn cast(b: &mut Binder<'_>, expr: Expr, target: &Type, method: CastMethod, context: CastContext) -> Result<Expr> {
     let position = expr.position;
     type_name::check_supported(target).map_err(located(position))?;
-    if names_object(target.id) {
+    if target.id.is_oid_alias() {
         // The name that `regproc` prints is not valid input for `regprocedure`.
-        let expr = if names_object(expr.ty.id) { wrap(Conversion::Relabel, expr, TypeId::OID) } else { expr };
+        let expr = if expr.ty.id.is_oid_alias() { wrap(Conversion::Relabel, expr, TypeId::OID) } else { expr };
         return find_object(b, expr, target.id);
     }
     let function = match method {

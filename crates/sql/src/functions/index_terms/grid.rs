@@ -85,12 +85,3 @@ fn point(level: u32, extents: &[Extent]) -> Vec<u8> {
     }
     term
 }
-
-/// Returns a coordinate that orders floats as SQL does.
-pub(super) fn float_coordinate(value: f64) -> u64 {
-    match value {
-        _ if value.is_nan() => u64::MAX,
-        _ if value < 0.0 => !value.to_bits(),
-        _ => value.to_bits() | (1 << 63),
-    }
-}

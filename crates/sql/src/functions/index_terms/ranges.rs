@@ -2,8 +2,9 @@
 //!
 //! Invariant: coordinates never decrease as values grow. Different values can have the same coordinate.
 
-use super::grid::{self, Extent, Limits, UNPLACED, float_coordinate};
+use super::grid::{self, Extent, Limits, UNPLACED};
 use crate::functions::terms::Terms;
+use crate::types::float::order_key;
 use crate::types::{Datum, Numeric, Ranges};
 
 pub(super) fn term(value: &Ranges) -> Vec<u8> {
@@ -31,7 +32,7 @@ fn has_own_coordinate(value: &Datum) -> bool {
 /// For most types, this is the start of the sort key.
 fn coordinate(value: &Datum) -> u64 {
     if let Datum::Numeric(number) = value {
-        return float_coordinate(nearest_float(number));
+        return order_key(nearest_float(number));
     }
     let mut key = Vec::with_capacity(24);
     // The key was computed when the range was. That of an element fails only if the operator does too.

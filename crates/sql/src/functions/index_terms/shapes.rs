@@ -3,10 +3,11 @@
 //! Invariant: a search allows for the tolerance and the rounding of the operators. Shapes for which it cannot have no
 //! place in the grid, and every search finds them.
 
-use super::grid::{self, Limits, UNPLACED, float_coordinate};
+use super::grid::{self, Limits, UNPLACED};
 use crate::functions::terms::Terms;
 use crate::types::extended::Geometry;
 use crate::types::extended::geometry::plane::TOLERANCE;
+use crate::types::float::order_key;
 use crate::types::{Datum, Extended};
 
 /// The radius up to which distances are rounded by less than the tolerance.
@@ -15,7 +16,7 @@ const MAX_RADIUS: f64 = (1 << 28) as f64;
 const ROUNDING: f64 = 1e-14;
 
 pub(super) fn term(shape: &Datum) -> Vec<u8> {
-    bounds(shape).map_or(UNPLACED.to_vec(), |bounds| grid::term(&bounds.map(|axis| axis.map(float_coordinate))))
+    bounds(shape).map_or(UNPLACED.to_vec(), |bounds| grid::term(&bounds.map(|axis| axis.map(order_key))))
 }
 
 /// Returns the least and the greatest coordinate on each axis, if all are finite.
@@ -130,8 +131,8 @@ impl Relation {
     }
 
     fn limits(self, [start, end]: [f64; 2], margin: f64) -> Limits {
-        let below = |at: f64| float_coordinate(at - margin);
-        let above = |at: f64| float_coordinate(at + margin);
+        let below = |at: f64| order_key(at - margin);
+        let above = |at: f64| order_key(at + margin);
         let any = Limits::NONE;
         match self {
             Relation::Free => any,

@@ -107,7 +107,7 @@ fn replace(text: &str, from: &str, to: &str) -> Result<String> {
 }
 
 /// A character of `from` without a counterpart in `to` is deleted. If it occurs twice, the first occurrence counts.
-fn translate(text: &str, from: &str, to: &str) -> Result<String> {
+pub(in crate::functions) fn translate(text: &str, from: &str, to: &str) -> Result<String> {
     let mut replacements = to.chars();
     let mut mapping = BTreeMap::new();
     for c in from.chars() {

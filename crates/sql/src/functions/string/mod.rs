@@ -7,7 +7,7 @@ mod cast;
 mod compare;
 mod concat;
 pub(super) mod ctype;
-mod edit;
+pub(super) mod edit;
 mod format;
 mod quote;
 mod slice;

@@ -6,13 +6,14 @@
 use super::syntax::{self, Expr, Step, invalid};
 use super::tree::{Kind, Tree, XML_NAMESPACE, escape};
 use crate::catalog::TypeId;
-use crate::functions::string::build::{append, collect};
+use crate::functions::string::build::append;
+use crate::functions::string::edit::translate;
 use crate::functions::{Call, Environment};
 use crate::stack::grow;
 use crate::types::{Array, Datum};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use std::cell::Cell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 const MAX_HELD_BYTES: usize = 512 << 20;
 
@@ -346,16 +347,6 @@ impl<'a> Evaluator<'a> {
 
 fn normalize_space(text: &str) -> String {
     text.split_ascii_whitespace().flat_map(|word| [" ", word]).skip(1).collect()
-}
-
-fn translate(text: &str, from: &str, to: &str) -> Result<String> {
-    let mut mapping = HashMap::<char, Option<char>>::new();
-    let mut replacements = to.chars();
-    for character in from.chars() {
-        let replacement = replacements.next();
-        mapping.entry(character).or_insert(replacement);
-    }
-    collect(text.len(), text.chars().filter_map(|own| mapping.get(&own).copied().unwrap_or(Some(own))))
 }
 
 /// Rounds halves up.
