@@ -142,6 +142,13 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Wraps the cursor in an operator that returns the same rows in the same order.
+    pub fn wrapped<O: Operator<'a> + 'a>(self, wrap: impl FnOnce(Self) -> O) -> Self {
+        let Cursor { sorted_keys, is_approximate, .. } = self;
+        let exact_path = self.exact_path.clone();
+        Cursor::new(wrap(self)).sorted_by(sorted_keys).approximate(is_approximate).following(exact_path)
+    }
+
     /// Creates a cursor that writes the given rows to `columns`.
     pub fn over(columns: Vec<ColumnId>, rows: Vec<Vec<Datum>>) -> Self {
         Cursor::new(Rows { columns, rows: rows.into_iter() })

@@ -21,13 +21,7 @@ pub(super) fn open<'a, 'm>(
         meter.resume();
         let input = operators::open_unmeasured(m, relation, hints).await?;
         meter.pause(false);
-        let sorted_keys = input.sorted_keys;
-        let is_approximate = input.is_approximate;
-        let exact_path = input.exact_path.clone();
-        Ok(Cursor::new(Measured { input, meter })
-            .sorted_by(sorted_keys)
-            .approximate(is_approximate)
-            .following(exact_path))
+        Ok(input.wrapped(|input| Measured { input, meter }))
     }))
 }
 

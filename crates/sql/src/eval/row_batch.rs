@@ -104,11 +104,7 @@ pub(super) trait Preparation<'a>: Send {
 
 /// Returns the rows of `input`, after it has prepared each batch of them.
 pub(super) fn prepared<'a>(input: Cursor<'a>, batch: RowBatch, preparation: impl Preparation<'a> + 'a) -> Cursor<'a> {
-    let sorted_keys = input.sorted_keys;
-    let is_approximate = input.is_approximate;
-    let exact_path = input.exact_path.clone();
-    let operator = Prepared { input, batch, preparation: Box::new(preparation) };
-    Cursor::new(operator).sorted_by(sorted_keys).approximate(is_approximate).following(exact_path)
+    input.wrapped(|input| Prepared { input, batch, preparation: Box::new(preparation) })
 }
 
 struct Prepared<'a> {
