@@ -4,8 +4,8 @@
 
 use super::large_objects;
 use super::table::{Context, Declaration, RowGenerator};
-use crate::system::addresses::{Address, class};
-use atoll_model::{AccessEntry, BOOTSTRAP_ROLE, Catalog, ObjectId, Result, SchemaId, Securable};
+use crate::system::addresses::{Address, class, object_of};
+use atoll_model::{AccessEntry, BOOTSTRAP_ROLE, Catalog, Result, SchemaId, Securable};
 use atoll_sql::types::Datum;
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ async fn rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
         }
     };
     for object in securables(catalog) {
-        let Some(address) = address(catalog, object) else { continue };
+        let Some(address) = Address::of(catalog, &object_of(catalog, object)) else { continue };
         let database = if address.class == class::DATABASE { 0 } else { catalog.objects().location_of(object).0.0 };
         add(database, address, mentioned(catalog.security().owner(object), &catalog.security().effective_acl(object)));
     }
@@ -69,20 +69,4 @@ fn securables(catalog: &Catalog) -> Vec<Securable> {
     let ids: BTreeSet<_> = access.owners.keys().chain(access.lists.keys()).chain(catalog.sequences().keys()).collect();
     let objects = ids.into_iter().filter_map(|id| catalog.objects().securable(*id)).filter(|own| *own != public);
     objects.chain([public]).chain(access.columns.keys().flat_map(|id| catalog.access().granted_columns(*id))).collect()
-}
-
-fn address(catalog: &Catalog, object: Securable) -> Option<Address> {
-    let object = match object {
-        Securable::Database(id) => ObjectId::Database(id),
-        Securable::Schema(id) => ObjectId::Schema(id),
-        Securable::Column(id, column) => ObjectId::Column(id, column),
-        Securable::Relation(id) if catalog.types().contains_key(&id) => ObjectId::Type(id),
-        Securable::Relation(id) if catalog.routines().contains_key(&id) => ObjectId::Routine(id),
-        Securable::Relation(id) if catalog.collations().contains_key(&id) => ObjectId::Collation(id),
-        Securable::Relation(id) if catalog.extensions().contains_key(&id) => ObjectId::Extension(id),
-        Securable::Relation(id) if catalog.publications().contains_key(&id) => ObjectId::Publication(id),
-        Securable::Relation(id) if catalog.auxiliaries().contains_key(&id) => ObjectId::Auxiliary(id),
-        Securable::Relation(id) => ObjectId::Relation(id),
-    };
-    Address::of(catalog, &object)
 }

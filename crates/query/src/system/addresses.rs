@@ -5,8 +5,8 @@
 use super::definitions::{column_number, role_by_oid, role_oid};
 use super::members::{ConstraintEntry, IndexEntry, TableEntry};
 use atoll_model::{
-    AuxiliaryKind, Catalog, DatabaseId, DomainCheck, ObjectId, PUBLIC_SCHEMA, RelationId, RoutineKind, SchemaId, Tag,
-    Trigger, TypeKind, UserType,
+    AuxiliaryKind, Catalog, DatabaseId, DomainCheck, ObjectId, PUBLIC_SCHEMA, RelationId, RoutineKind, SchemaId,
+    Securable, Tag, Trigger, TypeKind, UserType,
 };
 
 /// The OIDs of the system tables that list objects.
@@ -191,5 +191,21 @@ pub(crate) fn initial_comment(catalog: &Catalog, object: &ObjectId) -> Option<&'
             Some(atoll_sql::catalog::extension_named(&catalog.extensions().get(id)?.name)?.description)
         }
         _ => None,
+    }
+}
+
+/// Returns the object to which an owner or an access list belongs.
+pub fn object_of(catalog: &Catalog, object: Securable) -> ObjectId {
+    match object {
+        Securable::Database(id) => ObjectId::Database(id),
+        Securable::Schema(id) => ObjectId::Schema(id),
+        Securable::Column(id, column) => ObjectId::Column(id, column),
+        Securable::Relation(id) if catalog.types().contains_key(&id) => ObjectId::Type(id),
+        Securable::Relation(id) if catalog.routines().contains_key(&id) => ObjectId::Routine(id),
+        Securable::Relation(id) if catalog.collations().contains_key(&id) => ObjectId::Collation(id),
+        Securable::Relation(id) if catalog.extensions().contains_key(&id) => ObjectId::Extension(id),
+        Securable::Relation(id) if catalog.publications().contains_key(&id) => ObjectId::Publication(id),
+        Securable::Relation(id) if catalog.auxiliaries().contains_key(&id) => ObjectId::Auxiliary(id),
+        Securable::Relation(id) => ObjectId::Relation(id),
     }
 }

@@ -27,6 +27,7 @@ pub(crate) mod settings;
 pub(crate) mod signatures;
 pub(crate) mod texts;
 
+pub use addresses::object_of;
 pub use members::{index_oids, is_partitioned};
 pub use operator_classes::check_operator_class;
 pub use publications::stored_index_name;

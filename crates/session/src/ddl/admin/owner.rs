@@ -6,6 +6,7 @@ use super::cascade;
 use super::roles::role_name;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectId, Result, Securable};
+use atoll_query::system::object_of;
 use atoll_sql::syntax::tree::{RoleName, Statement};
 
 /// Binds one of these statements. Returns `None` for any other.
@@ -44,18 +45,11 @@ fn drop_owned(binder: &Binder<'_>, roles: &[RoleName], cascades: bool) -> Result
 fn droppable(catalog: &Catalog, object: Securable) -> Option<ObjectId> {
     Some(match object {
         Securable::Database(_) | Securable::Column(..) => return None,
-        Securable::Schema(id) => ObjectId::Schema(id),
-        Securable::Relation(id) if catalog.types().contains_key(&id) => ObjectId::Type(id),
-        Securable::Relation(id) if catalog.routines().contains_key(&id) => ObjectId::Routine(id),
-        Securable::Relation(id) if catalog.collations().contains_key(&id) => ObjectId::Collation(id),
-        Securable::Relation(id) if catalog.extensions().contains_key(&id) => ObjectId::Extension(id),
-        Securable::Relation(id) if catalog.publications().contains_key(&id) => ObjectId::Publication(id),
-        Securable::Relation(id) if catalog.auxiliaries().contains_key(&id) => ObjectId::Auxiliary(id),
         // A consumer has the owner of its queue table.
         Securable::Relation(id) if catalog.relation_name(id).is_some_and(|name| name.system_name().is_some()) => {
             ObjectId::Consumer(catalog.consumers().values().find(|consumer| consumer.queue_table == id)?.id)
         }
         Securable::Relation(id) if catalog.sequences().get(&id).is_some_and(|s| s.owned_by.is_some()) => return None,
-        Securable::Relation(id) => ObjectId::Relation(id),
+        _ => object_of(catalog, object),
     })
 }
