@@ -6,7 +6,7 @@ mod bits;
 mod bytes;
 mod character_set;
 mod encoding;
-mod position;
+pub(super) mod position;
 
 pub(super) use encoding::encode_base64;
 

@@ -43,7 +43,7 @@ pub(super) fn new_bit(value: i32) -> Result<bool> {
     }
 }
 
-pub(super) fn out_of_range(type_name: &str) -> Error {
+pub(in crate::functions) fn out_of_range(type_name: &str) -> Error {
     Error::new(ErrorKind::NumericOutOfRange, format!("{type_name} out of range"))
 }
 
@@ -52,7 +52,7 @@ fn offset(length: usize, position: i64) -> usize {
     usize::try_from(position - 1).unwrap_or(0).min(length)
 }
 
-fn negative_length() -> Error {
+pub(in crate::functions) fn negative_length() -> Error {
     Error::new(ErrorKind::Substring, "negative substring length not allowed")
 }
 

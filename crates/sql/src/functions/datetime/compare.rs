@@ -4,10 +4,11 @@
 
 use super::arithmetic::{add, as_instant, subtract};
 use crate::functions::Call;
+use crate::functions::number::range::{check_offset, in_range};
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::datetime::calendar::{DAY, SECOND};
 use crate::types::{Date, Datum, Interval, TimeZone, Timestamp, TimestampTz};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::Result;
 use std::cmp::Ordering;
 
 pub(super) fn register(registry: &mut Registry) {
@@ -51,7 +52,7 @@ pub(super) fn register(registry: &mut Registry) {
         "in_range_date_interval" | "in_range_time_interval" | "in_range_timetz_interval"
             | "in_range_timestamp_interval" | "in_range_timestamptz_interval" | "in_range_interval_interval"
             (value: &Datum, base: &Datum, offset: Interval, precedes: bool, less: bool) =>
-            is_within(compare_with_bound(value, base, offset, precedes, &call.settings().zone)?, less);
+            in_range(compare_with_bound(value, base, offset, precedes, &call.settings().zone)?, less);
     }
 }
 
@@ -117,10 +118,6 @@ fn overlaps(call: &Call<'_>) -> Result<Option<bool>> {
     Ok(if later.start.compare(end)?.is_lt() { Some(true) } else { later.end.is_some().then_some(false) })
 }
 
-fn is_within(order: Ordering, less: bool) -> bool {
-    if less { order.is_le() } else { order.is_ge() }
-}
-
 /// Compares `value` with the bound of a window frame, which is `offset` before or after `base`.
 fn compare_with_bound(
     value: &Datum,
@@ -131,12 +128,7 @@ fn compare_with_bound(
 ) -> Result<Ordering> {
     let is_time = matches!(value, Datum::Time(_) | Datum::TimeTz(_));
     let length = if is_time { i128::from(offset.micros) } else { offset.length() };
-    if length < 0 {
-        return Err(Error::new(
-            ErrorKind::InvalidFrameOffset,
-            "invalid preceding or following size in window function",
-        ));
-    }
+    check_offset(length < 0)?;
     // Unlike the addition of times, a frame does not wrap around at midnight.
     let distance = if precedes { -length } else { length };
     match (value, base) {

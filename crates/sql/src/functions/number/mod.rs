@@ -13,7 +13,7 @@ mod moments;
 mod money;
 mod numeric;
 mod percentile;
-mod range;
+pub(super) mod range;
 mod size;
 mod transition;
 mod trigonometry;

@@ -109,11 +109,11 @@ fn numeric_bucket(value: &Numeric, first: &Numeric, last: &Numeric, count: i32) 
 }
 
 /// Returns true if a value with the given order relative to a frame's bound is inside the frame.
-fn in_range(order: Ordering, less: bool) -> bool {
+pub(in crate::functions) fn in_range(order: Ordering, less: bool) -> bool {
     if less { order.is_le() } else { order.is_ge() }
 }
 
-fn check_offset(is_invalid: bool) -> Result<()> {
+pub(in crate::functions) fn check_offset(is_invalid: bool) -> Result<()> {
     if is_invalid {
         return Err(Error::new(
             ErrorKind::InvalidFrameOffset,

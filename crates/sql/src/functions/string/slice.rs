@@ -4,9 +4,10 @@
 
 use super::concat::concatenate;
 use super::unpadded;
+use crate::functions::binary::position::{negative_length, out_of_range};
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Datum;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::Result;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -45,16 +46,8 @@ fn split_before_last(text: &str, count: usize) -> (&str, &str) {
     text.split_at(text.char_indices().rev().take(count).last().map_or(text.len(), |(offset, _)| offset))
 }
 
-fn integer_out_of_range() -> Error {
-    Error::new(ErrorKind::NumericOutOfRange, "integer out of range")
-}
-
-fn negative_length() -> Error {
-    Error::new(ErrorKind::Substring, "negative substring length not allowed")
-}
-
 fn integer(value: usize) -> Result<i32> {
-    i32::try_from(value).map_err(|_| integer_out_of_range())
+    i32::try_from(value).map_err(|_| out_of_range("integer"))
 }
 
 fn length(text: &str) -> Result<i32> {
@@ -80,7 +73,7 @@ fn overlay(text: &str, new: &str, start: i32, count: Option<i32>) -> Result<Stri
         return Err(negative_length());
     }
     let count = count.map_or_else(|| length(new), Ok)?;
-    let end = start.checked_add(count).ok_or_else(integer_out_of_range)?;
+    let end = start.checked_add(count).ok_or_else(|| out_of_range("integer"))?;
     concatenate(&[substring(text, 1, Some(start - 1))?, new, substring(text, end, None)?])
 }
 
