@@ -34,11 +34,6 @@ pub struct SqlEngine {
 }
 
 impl SqlEngine {
-    /// Creates an engine for a node, without external services.
-    pub fn new(cluster: Arc<dyn Cluster>, workspace: Workspace, options: EngineOptions) -> Self {
-        Self::with_services(cluster, workspace, options, None)
-    }
-
     /// Creates an engine for a node, with the external services that store blobs, topics and cached results.
     pub fn with_services(
         cluster: Arc<dyn Cluster>,

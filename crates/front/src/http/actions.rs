@@ -4,12 +4,12 @@
 //! Invariant: the response contains the executed statement and the table's resulting fragments, each with the number
 //! that identifies it in the next request.
 
-use super::caller::{Caller, Parameters, missing_parameter, not_allowed, quote_identifier};
+use super::caller::{Caller, Parameters, missing_parameter, not_allowed};
 use super::error::{ErrorAnswer, HttpError};
 use super::query::ExecutionOptions;
 use super::{body, idempotency};
 use atoll_model::FragmentBounds::{self, Hash, Range};
-use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, compare_bounds, text};
+use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, compare_bounds, quote, text};
 use axum::Json;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
@@ -100,7 +100,7 @@ fn check_hot_partitions<'a>(
 ) -> Result<ActionStatement<'a>, HttpError> {
     let target_table = parameters.optional::<String>("table")?.map(|name| caller.table(Some(&name))).transpose()?;
     let of_clause =
-        target_table.map(|target_table| format!(" OF {}", quote_identifier(&target_table.name))).unwrap_or_default();
+        target_table.map(|target_table| format!(" OF {}", quote::identifier(&target_table.name))).unwrap_or_default();
     Ok(ActionStatement { sql: format!("SPLIT HOT FRAGMENTS{of_clause}"), target_table })
 }
 
@@ -132,7 +132,7 @@ fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Resu
     let key = sql_tuple(parameters.take_all("key"))?.ok_or_else(|| missing_parameter("key"))?;
     let buckets: u32 = parameters.required("buckets")?;
     Ok(ActionStatement {
-        sql: format!("ALTER TABLE {} SALT KEY {key} INTO {buckets} BUCKETS", quote_identifier(&table.name)),
+        sql: format!("ALTER TABLE {} SALT KEY {key} INTO {buckets} BUCKETS", quote::identifier(&table.name)),
         target_table: Some(table),
     })
 }
@@ -154,7 +154,7 @@ fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> R
     let fragment = quoted_fragment_name(table, parameters.required("pid")?)?;
     let at_clause = sql_tuple(parameters.take_all("split_key"))?.map(|key| format!(" AT {key}")).unwrap_or_default();
     Ok(ActionStatement {
-        sql: format!("SPLIT FRAGMENT {fragment} OF {}{at_clause}", quote_identifier(&table.name)),
+        sql: format!("SPLIT FRAGMENT {fragment} OF {}{at_clause}", quote::identifier(&table.name)),
         target_table: Some(table),
     })
 }
@@ -176,7 +176,7 @@ fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> 
     let first = quoted_fragment_name(table, parameters.required("pid1")?)?;
     let second = quoted_fragment_name(table, parameters.required("pid2")?)?;
     Ok(ActionStatement {
-        sql: format!("MERGE FRAGMENTS {first}, {second} OF {}", quote_identifier(&table.name)),
+        sql: format!("MERGE FRAGMENTS {first}, {second} OF {}", quote::identifier(&table.name)),
         target_table: Some(table),
     })
 }
@@ -208,7 +208,7 @@ fn quoted_fragment_name(table: &Table, pid: String) -> Result<String, HttpError>
         Ok(position) => fragments.get(position),
         Err(_) => fragments.iter().find(|fragment| fragment.name == pid),
     };
-    found.map(|fragment| quote_identifier(&fragment.name)).ok_or_else(|| {
+    found.map(|fragment| quote::identifier(&fragment.name)).ok_or_else(|| {
         let error = Error::new(ErrorKind::UndefinedObject, format!("table \"{}\" has no fragment {pid}", table.name));
         HttpError::with_status(
             StatusCode::NOT_FOUND,

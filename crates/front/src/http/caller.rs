@@ -126,11 +126,6 @@ pub(super) fn missing_parameter(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedParameter, format!("missing required parameter \"{name}\""))
 }
 
-/// Quotes an SQL identifier.
-pub(super) fn quote_identifier(name: &str) -> String {
-    atoll_model::quote::identifier(name)
-}
-
 /// Builds a 405 response that lists the `allowed` methods.
 pub(super) fn not_allowed(method: &Method, uri: &Uri, allowed: &str) -> Response {
     let error = Error::unsupported(format!("path \"{}\" does not support method {method}", uri.path()))

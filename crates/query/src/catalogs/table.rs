@@ -6,7 +6,7 @@
 //! Invariant: [`SystemTable::rows`] returns values of the declared types.
 
 use super::keys::{self, KEYS, Key};
-use super::rows::Rows;
+use super::rows::{Cell, Rows};
 use super::scope::Scope;
 use crate::access::SessionAccess;
 use crate::datums;
@@ -22,7 +22,7 @@ use atoll_sql::algebra;
 use atoll_sql::catalog::{TypeId, functions, type_named};
 use atoll_sql::eval::ScanRequest;
 use atoll_sql::functions::Environment;
-use atoll_sql::types::{Array, Datum, Interval, Settings, Type};
+use atoll_sql::types::{Datum, Interval, Settings, Type};
 use futures::future::BoxFuture;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -346,11 +346,7 @@ fn convert(value: Value, ty: TypeId) -> Result<Datum> {
         (Value::Text(text), TypeId::PG_LSN) => Datum::parse(&text, &Type::from(ty), &Settings::with_zone(&Zone::UTC))?,
         (Value::Array(values), _) => {
             let element = ty.element().ok_or_else(mismatch)?;
-            let elements = values.into_iter().map(|value| convert(value, element)).collect::<Result<_>>()?;
-            match ty {
-                TypeId::INT2VECTOR | TypeId::OIDVECTOR => Array::vector(element, elements).into(),
-                _ => Array::from_elements(element, elements).into(),
-            }
+            values.into_iter().map(|value| convert(value, element)).collect::<Result<Vec<_>>>()?.datum(ty)
         }
         (value, TypeId::JSONB) => datums::from_stored(value, &SqlType::Jsonb)?,
         (value, TypeId::INET) => datums::from_stored(value, &SqlType::Inet)?,

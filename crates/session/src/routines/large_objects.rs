@@ -61,15 +61,11 @@ fn with_descriptors<T>(cx: &StatementContext, action: impl FnOnce(&mut Descripto
     action(&mut cx.view.session.cursors.lock().descriptors)
 }
 
-fn invalid(message: String) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
-}
-
 fn checked_target(operation: &str, position: i64) -> Result<i64> {
     if (0..=MAX_OBJECT_BYTES).contains(&position) {
         return Ok(position);
     }
-    Err(invalid(format!("invalid large object {operation} target: {position}")))
+    Err(Error::invalid_value(format!("invalid large object {operation} target: {position}")))
 }
 
 async fn create(store: LargeObjectStore<'_>, requested: u32) -> Result<LargeObject> {
@@ -95,7 +91,7 @@ async fn get(store: LargeObjectStore<'_>, id: u32, start: i64, length: i64) -> R
     let found = store.find(id).await?;
     store.authorize(&found, Privileges::SELECT).await?;
     if length < 0 {
-        return Err(invalid("requested length cannot be negative".to_owned()));
+        return Err(Error::invalid_value("requested length cannot be negative"));
     }
     let (object, bytes) = store.read(id, checked_target("seek", start)?, length).await?;
     // The object may have been replaced in the meantime.
@@ -107,7 +103,7 @@ async fn get(store: LargeObjectStore<'_>, id: u32, start: i64, length: i64) -> R
 
 async fn open(store: LargeObjectStore<'_>, id: u32, mode: i32) -> Result<i32> {
     if mode & (INV_READ | INV_WRITE) == 0 {
-        return Err(invalid(format!("invalid flags for opening a large object: {mode}")));
+        return Err(Error::invalid_value(format!("invalid flags for opening a large object: {mode}")));
     }
     let object = store.find(id).await?;
     let writes = mode & INV_WRITE != 0;
@@ -164,7 +160,7 @@ async fn seek(store: LargeObjectStore<'_>, descriptor: Descriptor, distance: i64
             check_unchanged(descriptor, &object)?;
             object.size
         }
-        _ => return Err(invalid(format!("invalid whence setting: {whence}"))),
+        _ => return Err(Error::invalid_value(format!("invalid whence setting: {whence}"))),
     };
     checked_target("seek", origin.saturating_add(distance))
 }

@@ -52,7 +52,7 @@ impl TestServer {
             result_cache_bytes: 1 << 20,
         };
         let workspace = Workspace::new(WorkspaceOptions { parallelism: 2, ..workspace })?;
-        Ok(TestServer { _dir: dir, engine: SqlEngine::new(node, workspace, options) })
+        Ok(TestServer { _dir: dir, engine: SqlEngine::with_services(node, workspace, options, None) })
     }
 
     pub async fn session(&self, user: &str) -> Result<Client> {

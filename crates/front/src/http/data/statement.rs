@@ -2,10 +2,9 @@
 //!
 //! Invariant: the SQL text contains only catalog identifiers and parameter placeholders, never text from the request.
 
-use crate::http::caller::quote_identifier;
 use crate::http::error::HttpError;
 use crate::http::json::RawParam;
-use atoll_model::{Catalog, Column, DatabaseId, Error, ErrorKind, Result, Table, TypeKind, TypeRef};
+use atoll_model::{Catalog, Column, DatabaseId, Error, ErrorKind, Result, Table, TypeKind, TypeRef, quote};
 use atoll_sql::catalog::{TypeId, extension_of};
 use axum::http::StatusCode;
 
@@ -57,7 +56,7 @@ impl<'a> Statement<'a> {
 
     /// Returns a comparison that uses the type's own operator, whatever overloads other roles have created.
     fn comparison(&self, column: &Column, operator: &str, value: &str) -> String {
-        let name = quote_identifier(&column.name);
+        let name = quote::identifier(&column.name);
         match column.declared.and_then(|declared| self.extension_type(declared.ty)) {
             Some((schema, ty)) => format!("{name}::{schema}.{ty} OPERATOR({schema}.{operator}) {value}"),
             None => format!("{name} OPERATOR(pg_catalog.{operator}) {value}"),
@@ -74,7 +73,7 @@ impl<'a> Statement<'a> {
         }
         let extension = self.catalog.extension(DatabaseId::DEFAULT, extension_of(ty.oid)?.name)?;
         Some((
-            quote_identifier(self.catalog.schemas().name_of(extension.name.schema())),
+            quote::identifier(self.catalog.schemas().name_of(extension.name.schema())),
             TypeId::from_oid(ty.oid)?.info().name,
         ))
     }
@@ -117,11 +116,11 @@ impl<'a> Statement<'a> {
 
     /// Returns the schema-qualified table name, so that a system table cannot shadow it.
     pub(super) fn table_name(&self) -> String {
-        format!("public.{}", quote_identifier(&self.table.name))
+        format!("public.{}", quote::identifier(&self.table.name))
     }
 
     pub(super) fn key_names(&self) -> String {
-        self.key.iter().map(|column| quote_identifier(&column.name)).collect::<Vec<_>>().join(", ")
+        self.key.iter().map(|column| quote::identifier(&column.name)).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the WHERE clause with a leading space, or an empty string if there are no conditions.

@@ -3,14 +3,14 @@
 //! Invariant: a request with an `Idempotency-Key` is applied at most once or is rejected. The header is never ignored.
 
 use super::statement::Statement;
-use crate::http::caller::{Caller, Parameters, quote_identifier};
+use crate::http::caller::{Caller, Parameters};
 use crate::http::error::{ErrorAnswer, HttpError};
 use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
 use crate::http::session_context::{Achieved, SessionContext};
 use crate::http::{body, idempotency};
 use atoll_model::leaderless::REQUEST_CONSTRAINT;
-use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table};
+use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table, quote};
 use axum::Json;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
@@ -79,7 +79,7 @@ pub(super) async fn insert(write_request: WriteRequest<'_>, request: Request) ->
     let column_values = collect_column_values(&statement, vec![], body::required(request).await?)?;
     let (names, values): (Vec<_>, Vec<_>) = column_values
         .into_iter()
-        .map(|(column, value)| (quote_identifier(&column.name), statement.parameter(value)))
+        .map(|(column, value)| (quote::identifier(&column.name), statement.parameter(value)))
         .unzip();
     let mut sql = match names.is_empty() {
         true => format!("INSERT INTO {} DEFAULT VALUES", statement.table_name()),
@@ -119,7 +119,7 @@ pub(super) async fn update(write_request: WriteRequest<'_>, request: Request) ->
         collect_column_values(&statement, parameters.into_remaining(), body::optional(request).await?)?
     {
         let Some(key_position) = statement.key.iter().position(|key| key.id == column.id) else {
-            assignments.push(format!("{} = {}", quote_identifier(&column.name), statement.parameter(value)));
+            assignments.push(format!("{} = {}", quote::identifier(&column.name), statement.parameter(value)));
             continue;
         };
         // Accept unchanged key columns, so that a client can send back a row that it has read.
