@@ -484,8 +484,6 @@ pub enum Execution {
         /// The rows.
         stream: BatchStream,
     },
-    /// An empty statement.
-    Empty,
 }
 
 /// The reply to a replication command.

@@ -316,7 +316,6 @@ async fn collect(
     limits: &Limits,
 ) -> Result<(StatementKind, QueryAnswer)> {
     match execution {
-        Execution::Empty => Ok((StatementKind::Other, JsonRowCollector::default().finish("", None)?)),
         Execution::Done { tag, rows } => {
             Ok((StatementKind::from_tag(tag), JsonRowCollector::default().finish(tag, rows)?))
         }

@@ -307,10 +307,6 @@ impl Connection {
     ) -> Result<StatementKind, Stop> {
         use crate::wire::cursor::Cursor;
         match execution {
-            Execution::Empty => {
-                backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
-                Ok(StatementKind::Other)
-            }
             Execution::Done { tag, rows } => {
                 self.channel.complete(tag, rows);
                 Ok(StatementKind::from_tag(tag))

@@ -200,10 +200,6 @@ impl Connection {
                 let expects_sync = self.channel.is_sync_next()
                     && columns.all(|(index, column)| encode::cannot_fail(column, formats.of(index)));
                 match self.execute(prepared, values, expects_sync).await? {
-                    Execution::Empty => {
-                        backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
-                        (StatementKind::Other, None)
-                    }
                     Execution::Done { tag, rows } => {
                         self.channel.complete(tag, rows);
                         (StatementKind::from_tag(tag), None)

@@ -197,7 +197,7 @@ async fn run(session: &mut dyn Session, sql: &str, reply: &mut Reply) -> Result<
                 reply.tag = tag;
                 changed_rows = rows;
             }
-            Execution::CopyIn(_) | Execution::CopyOut { .. } | Execution::Empty => {}
+            Execution::CopyIn(_) | Execution::CopyOut { .. } => {}
         }
         reply.count = changed_rows.unwrap_or((reply.rows.len() - earlier_rows) as u64);
     }
