@@ -458,7 +458,7 @@ pub fn atoll_command() -> io::Result<Command> {
 /// If the binary does not exist.
 pub(crate) fn command_of(program: PathBuf) -> io::Result<Command> {
     if !program.exists() {
-        let message = format!("{} is not built: run `cargo build`", program.display());
+        let message = format!("{} is not built: run `cargo build --profile test`", program.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, message));
     }
     let mut command = Command::new(program);
