@@ -3,13 +3,10 @@
 //! Invariant: a support function is never an aggregate, so the translation recurses at most once.
 
 use crate::user_types;
-use atoll_model::{
-    AggregateDefinition, CastUse, Catalog, DatabaseId, Error, Result, RoutineBody, RoutineVolatility, SupportFunction,
-    TypeRef,
-};
+use atoll_model::{AggregateDefinition, Catalog, DatabaseId, Error, Result, RoutineBody, SupportFunction, TypeRef};
 use atoll_sql::algebra::{AggregateSupport, Callee, Routine, RoutineParameter};
 use atoll_sql::bind::{UserCast, UserOperator, UserOperators};
-use atoll_sql::catalog::{self, CastContext, Volatility};
+use atoll_sql::catalog;
 use atoll_sql::syntax::parse_expression;
 use atoll_sql::types::Type;
 use std::sync::Arc;
@@ -31,11 +28,6 @@ pub(crate) fn translate(
         RoutineBody::Aggregate(definition) => Some(aggregate_support(catalog, definition, type_of)?),
         _ => None,
     };
-    let declared = match routine.volatility {
-        RoutineVolatility::Immutable => Volatility::Immutable,
-        RoutineVolatility::Stable => Volatility::Stable,
-        RoutineVolatility::Volatile => Volatility::Volatile,
-    };
     let modes = aggregate.iter().flat_map(|plain| std::iter::once(plain).chain(plain.moving.as_deref()));
     let support = modes.flat_map(|own| own.finish.iter().chain(&own.inverse).chain([&own.transition]));
     let signature = Routine {
@@ -47,7 +39,7 @@ pub(crate) fn translate(
         returns_set: routine.returns_set,
         strict: routine.strict,
         collation: None,
-        volatility: support.map(|callee| callee.function().volatility).max().unwrap_or(declared),
+        volatility: support.map(|callee| callee.function().volatility).max().unwrap_or(routine.volatility),
         aggregate,
     };
     Ok(Arc::new(signature.with_output_row()))
@@ -90,12 +82,7 @@ pub(crate) fn user_operators(catalog: &Catalog, database: DatabaseId) -> UserOpe
         let oid = own.id.0;
         let types = own.inputs().map(|input| type_of(input.ty)).collect::<Result<Vec<_>>>();
         match (&own.body, types, own.implementation().map(|function| callee(catalog, function, &type_of)).transpose()) {
-            (RoutineBody::Cast(_, usage), Ok(types), Ok(function)) => {
-                let context = match usage {
-                    CastUse::Implicit => CastContext::Implicit,
-                    CastUse::Assignment => CastContext::Assignment,
-                    CastUse::Explicit => CastContext::Explicit,
-                };
+            (&RoutineBody::Cast(_, context), Ok(types), Ok(function)) => {
                 all.casts.push(UserCast { oid, types: (types[0].oid(), types[1].oid()), context, function });
             }
             (_, Ok(operands), Ok(Some(function))) => {

@@ -6,8 +6,8 @@ use super::declare::{declare, list};
 use super::table::{Context, Declaration};
 use crate::system::reader::type_oid;
 use crate::system::{definitions as def, lookup};
-use atoll_model::{CastUse, RelationId, Routine, RoutineBody, RoutineKind, SupportFunction};
-use atoll_sql::catalog::{self, CastContext, CastMethod, TypeId};
+use atoll_model::{CastContext, RelationId, Routine, RoutineBody, RoutineKind, SupportFunction};
+use atoll_sql::catalog::{self, CastMethod, TypeId};
 use atoll_sql::syntax::quote_identifier;
 
 struct Operator<'a> {
@@ -118,9 +118,9 @@ pub(super) fn definition(cx: &Context<'_>, own: &Routine) -> String {
     };
     let method = function(TypeId::REGPROCEDURE).map_or_else(|| "INOUT".to_owned(), |name| format!("FUNCTION {name}"));
     let usage = match usage {
-        CastUse::Implicit => " AS IMPLICIT",
-        CastUse::Assignment => " AS ASSIGNMENT",
-        CastUse::Explicit => "",
+        CastContext::Implicit => " AS IMPLICIT",
+        CastContext::Assignment => " AS ASSIGNMENT",
+        CastContext::Explicit => "",
     };
     format!("CREATE CAST {} WITH {method}{usage}", kind_and_name(cx, own).1)
 }

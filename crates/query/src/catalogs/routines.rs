@@ -8,8 +8,8 @@ use super::table::{Context, Declaration};
 use crate::system::reader::type_oid;
 use crate::system::{definitions as def, lookup, print, signatures};
 use atoll_model::{
-    AggregateDefinition, ParallelSafety, ParameterMode, RelationId, Routine, RoutineBody, RoutineKind,
-    RoutineVolatility, SchemaId, Securable, SupportFunction,
+    AggregateDefinition, ParallelSafety, ParameterMode, RelationId, Routine, RoutineBody, RoutineKind, SchemaId,
+    Securable, SupportFunction, Volatility,
 };
 use atoll_sql::catalog::reference::{BuiltInRows, uncallable_functions};
 use atoll_sql::catalog::{self, FunctionKind, TypeId};
@@ -51,9 +51,9 @@ fn procedures() -> Declaration {
         proleakproof: bool = routine.leakproof, proisstrict: bool = routine.strict,
         proretset: bool = routine.returns_set,
         provolatile: char = match routine.volatility {
-            RoutineVolatility::Immutable => 'i',
-            RoutineVolatility::Stable => 's',
-            RoutineVolatility::Volatile => 'v',
+            Volatility::Immutable => 'i',
+            Volatility::Stable => 's',
+            Volatility::Volatile => 'v',
         },
         proparallel: char = match routine.parallel {
             ParallelSafety::Unsafe => 'u',

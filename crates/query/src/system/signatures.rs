@@ -6,7 +6,7 @@ use super::{Reader, texts};
 use atoll_model::quote::split_identifiers;
 use atoll_model::{
     Catalog, ObjectId, ParallelSafety, ParameterMode, RelationId, RelationName, Routine, RoutineBody, RoutineKind,
-    RoutineParameter, RoutineVolatility, SchemaId, quote,
+    RoutineParameter, SchemaId, quote,
 };
 use atoll_sql::catalog::reference::{self, UncallableFunction};
 use atoll_sql::catalog::{self, Function, FunctionKind, TypeId, Volatility};
@@ -48,11 +48,7 @@ pub(crate) fn built_in(function: &Function, schema: SchemaId) -> Routine {
         returns_set: function.returns_set,
         strict: function.strict,
         parallel: ParallelSafety::Safe,
-        volatility: match function.volatility {
-            Volatility::Immutable => RoutineVolatility::Immutable,
-            Volatility::Stable => RoutineVolatility::Stable,
-            Volatility::Volatile => RoutineVolatility::Volatile,
-        },
+        volatility: function.volatility,
         ..Routine::new(name, kind, type_ref(function.result.oid()), body)
     }
 }
@@ -69,9 +65,9 @@ pub(crate) fn uncallable(function: &UncallableFunction) -> Routine {
         strict: function.is_strict,
         parallel: ParallelSafety::Safe,
         volatility: match function.volatility {
-            "i" => RoutineVolatility::Immutable,
-            "s" => RoutineVolatility::Stable,
-            _ => RoutineVolatility::Volatile,
+            "i" => Volatility::Immutable,
+            "s" => Volatility::Stable,
+            _ => Volatility::Volatile,
         },
         ..Routine::new(name, RoutineKind::Function, type_ref(function.result), body)
     }
@@ -152,8 +148,8 @@ pub(crate) fn result(reader: &Reader<'_>, routine: &Routine) -> Option<String> {
 /// Implements `pg_get_functiondef` for a function or procedure.
 pub(crate) fn definition(reader: &Reader<'_>, routine: &Routine) -> String {
     let attributes = [
-        when(routine.volatility == RoutineVolatility::Immutable, " IMMUTABLE"),
-        when(routine.volatility == RoutineVolatility::Stable, " STABLE"),
+        when(routine.volatility == Volatility::Immutable, " IMMUTABLE"),
+        when(routine.volatility == Volatility::Stable, " STABLE"),
         when(routine.parallel == ParallelSafety::Safe, " PARALLEL SAFE"),
         when(routine.parallel == ParallelSafety::Restricted, " PARALLEL RESTRICTED"),
         when(routine.strict, " STRICT"),

@@ -23,7 +23,7 @@ pub(crate) use results::{client_columns, client_rows};
 use crate::ddl;
 use crate::statement::routines::{Compiled, PlanSlot, RoutineKey};
 use crate::statement::{RoutineRunner, SessionView, StatementContext};
-use atoll_model::{Error, ErrorKind, RelationId, Result, RoutineBody, RoutineKind, RoutineVolatility, TypeRef};
+use atoll_model::{Error, ErrorKind, RelationId, Result, RoutineBody, RoutineKind, TypeRef, Volatility};
 use atoll_ports::session::Execution;
 use atoll_query::access::{InlineFunction, TriggerCall};
 use atoll_query::authorization;
@@ -69,10 +69,7 @@ impl RoutineRunner for Routines {
         let cx = StatementContext::new(view);
         let definition = cx.catalog().routines().get(&RelationId(routine.oid)).cloned()?;
         let has_own_settings = definition.security_definer || !definition.settings.is_empty();
-        if has_own_settings
-            || definition.volatility != RoutineVolatility::Immutable
-            || cx.settings().tracks_functions(false)
-        {
+        if has_own_settings || definition.volatility != Volatility::Immutable || cx.settings().tracks_functions(false) {
             return None;
         }
         check_execute(&cx, &definition).ok()?;
@@ -186,7 +183,7 @@ fn invoke<'a>(
             check_execute(&cx, &definition)?;
         }
         let mut frame = Frame::new(&cx, control)?;
-        frame.is_volatile = definition.volatility == RoutineVolatility::Volatile;
+        frame.is_volatile = definition.volatility == Volatility::Volatile;
         frame.run.transition_tables = trigger.map(|call| call.transition_tables.clone()).unwrap_or_default();
         let pending = &cx.view.session.pending_settings;
         let before = has_own_settings.then(|| (pending.lock().clone(), cx.txn.options().lock_timeout));

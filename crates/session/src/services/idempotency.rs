@@ -8,7 +8,7 @@
 
 use super::changes_rows;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, RoutineVolatility, Table, Value, clock,
+    Catalog, CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, Table, Value, Volatility, clock,
 };
 use atoll_ports::cluster::{TableLock, Transaction, WriteMode};
 use atoll_ports::session::{RequestKey, StoredResponse};
@@ -104,7 +104,7 @@ impl Visitor for VolatileCalls<'_> {
     fn name(&mut self, kind: NameKind, name: &mut QualifiedName) {
         let mut named = self.catalog.routines().values().filter(|routine| name.name == routine.name.as_str());
         self.found |= kind == NameKind::Function
-            && (named.any(|routine| routine.volatility == RoutineVolatility::Volatile)
+            && (named.any(|routine| routine.volatility == Volatility::Volatile)
                 || functions_named(&name.name).iter().copied().any(uses_large_objects));
     }
 }

@@ -2,17 +2,7 @@
 
 use super::function::Function;
 use super::type_id::TypeId;
-
-/// Where a cast is applied without being written. Each context includes those before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum CastContext {
-    /// In any expression.
-    Implicit,
-    /// When a value is stored in a column.
-    Assignment,
-    /// Only with CAST.
-    Explicit,
-}
+use atoll_model::CastContext;
 
 /// How a cast converts its operand.
 #[derive(Clone, Copy, PartialEq, Debug)]

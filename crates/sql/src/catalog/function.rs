@@ -1,6 +1,7 @@
 //! The signatures and properties of functions and operators.
 
 use super::TypeId;
+use atoll_model::Volatility;
 use std::fmt;
 
 /// An entry of `pg_proc`.
@@ -78,17 +79,6 @@ pub enum FunctionKind {
     Hypothetical,
     /// A function that requires OVER.
     Window,
-}
-
-/// When the result of a function can change for the same arguments, from never to always.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Volatility {
-    /// Never.
-    Immutable,
-    /// Between statements.
-    Stable,
-    /// With each call.
-    Volatile,
 }
 
 /// An entry of `pg_operator`.

@@ -2,10 +2,10 @@
 //!
 //! Invariant: the files are well-formed, because the catalog's tests read all of them. A malformed file panics.
 
-use super::cast::{Cast, CastContext, CastMethod};
+use super::cast::{Cast, CastMethod};
 use super::tsv::{list, number, rows};
 use super::type_id::type_with_oid;
-use super::{Function, FunctionKind, Operator, TypeId, Volatility};
+use super::{CastContext, Function, FunctionKind, Operator, TypeId, Volatility};
 
 /// Looks up a function by its OID.
 type FindFunction = fn(u32) -> Option<&'static Function>;

@@ -15,9 +15,10 @@ mod setting;
 mod tsv;
 mod type_id;
 
-pub use cast::{Cast, CastContext, CastMethod};
+pub use atoll_model::{CastContext, Volatility};
+pub use cast::{Cast, CastMethod};
 pub use extension::{Extension, available_extensions, extension_named, extension_of, extensions, is_always_installed};
-pub use function::{Function, FunctionKind, Operator, Volatility};
+pub use function::{Function, FunctionKind, Operator};
 pub use setting::{SettingDefinition, setting_named, settings};
 use tsv::FIRST_OID;
 use type_id::TYPES;

@@ -24,7 +24,7 @@ pub struct Routine {
     /// The code.
     pub body: RoutineBody,
     /// When the result can change for the same arguments.
-    pub volatility: RoutineVolatility,
+    pub volatility: Volatility,
     /// True if the routine is not called when an argument is NULL.
     pub strict: bool,
     /// True if the routine runs with the privileges of its owner.
@@ -128,12 +128,12 @@ pub enum RoutineBody {
     /// The function of an operator.
     Operator(SupportFunction),
     /// The function of a cast, unless it converts through text, and where the cast applies.
-    Cast(Option<SupportFunction>, CastUse),
+    Cast(Option<SupportFunction>, CastContext),
 }
 
-/// Where a cast applies.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum CastUse {
+/// Where a cast is applied without being written. Each context includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum CastContext {
     /// In any expression.
     Implicit,
     /// With CAST, and when a value is stored in a column.
@@ -172,9 +172,9 @@ pub enum SupportFunction {
     Defined(RelationId),
 }
 
-/// When the result of a routine can change for the same arguments.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum RoutineVolatility {
+/// When the result of a function can change for the same arguments, from never to always.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Volatility {
     /// Never.
     Immutable,
     /// Between statements.
@@ -205,7 +205,7 @@ impl Routine {
             result,
             returns_set: false,
             body,
-            volatility: RoutineVolatility::Volatile,
+            volatility: Volatility::Volatile,
             strict: false,
             security_definer: false,
             leakproof: false,

@@ -6,7 +6,7 @@ use crate::catalogs::rules;
 use crate::catalogs::table::{Context, Declaration};
 use crate::system::members::TriggerEntry;
 use crate::system::{print, signatures};
-use atoll_model::{Routine, RoutineKind, RoutineVolatility, TriggerEvent};
+use atoll_model::{Routine, RoutineKind, TriggerEvent, Volatility};
 use std::collections::BTreeMap;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -27,7 +27,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         routine_body: text = if signatures::language(own) == "sql" { "SQL" } else { "EXTERNAL" },
         routine_definition: text = signatures::source(own), external_name: text,
         external_language: text = signatures::language(own).to_uppercase(), parameter_style: text = "GENERAL",
-        is_deterministic: text = own.volatility == RoutineVolatility::Immutable, sql_data_access: text = "MODIFIES",
+        is_deterministic: text = own.volatility == Volatility::Immutable, sql_data_access: text = "MODIFIES",
         is_null_call: text = result(cx, own).map(|_| own.strict), sql_path: text, schema_level_routine: text = true,
         max_dynamic_result_sets: int4 = 0, is_user_defined_cast: text, is_implicitly_invocable: text,
         security_type: text = if own.security_definer { "DEFINER" } else { "INVOKER" }, to_sql_specific_catalog: text,

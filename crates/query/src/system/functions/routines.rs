@@ -2,8 +2,8 @@
 //!
 //! Invariant: none of them is behind an operator or a cast, because only a call by name is bound as a routine.
 
-use atoll_model::{RelationId, Routine, RoutineBody, RoutineKind, RoutineVolatility, TypeRef};
-use atoll_sql::catalog::{self, Function, Volatility};
+use atoll_model::{RelationId, Routine, RoutineBody, RoutineKind, TypeRef, Volatility};
+use atoll_sql::catalog::{self, Function};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
@@ -29,7 +29,7 @@ impl Source {
         let is_volatile = function.volatility == Volatility::Volatile;
         Arc::new(Routine {
             id: RelationId(function.oid),
-            volatility: if is_volatile { RoutineVolatility::Volatile } else { RoutineVolatility::Stable },
+            volatility: if is_volatile { Volatility::Volatile } else { Volatility::Stable },
             settings: if self.has_callers_path { Vec::new() } else { vec![path] },
             ..Routine::new(function.name.into(), RoutineKind::Function, TypeRef::new(function.result.oid()), body)
         })

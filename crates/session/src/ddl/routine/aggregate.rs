@@ -6,7 +6,7 @@ use super::errors::{invalid, with_context};
 use super::{options, signature};
 use crate::ddl::Binder;
 use atoll_model::{
-    AggregateDefinition, Error, ErrorKind, Result, Routine, RoutineBody, RoutineKind, RoutineVolatility, TypeRef,
+    AggregateDefinition, Error, ErrorKind, Result, Routine, RoutineBody, RoutineKind, TypeRef, Volatility,
 };
 use atoll_query::schema::DEFINITION_SETTINGS;
 use atoll_sql::algebra::Callee;
@@ -81,7 +81,7 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateAggregate) -> Result<Ro
     let state = definition.state;
     let body = RoutineBody::Aggregate(definition);
     let mut routine = Routine::new(name, RoutineKind::Aggregate, result, body);
-    routine.volatility = RoutineVolatility::Immutable;
+    routine.volatility = Volatility::Immutable;
     if let Some(mode) = get(create, "parallel") {
         routine.parallel = options::parallel_safety(&options::text(mode))?;
     }

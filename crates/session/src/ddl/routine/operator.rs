@@ -7,7 +7,7 @@ use super::errors::{invalid, with_context};
 use super::signature;
 use crate::ddl::{Binder, ownership};
 use atoll_model::{
-    CastUse, Error, ErrorKind, ParameterMode, RelationId, RelationName, Result, Routine, RoutineBody, RoutineKind,
+    CastContext, Error, ErrorKind, ParameterMode, RelationId, RelationName, Result, Routine, RoutineBody, RoutineKind,
     RoutineParameter, Securable, SupportFunction,
 };
 use atoll_query::user_types;
@@ -82,9 +82,9 @@ pub(super) fn create_cast(binder: &Binder<'_>, create: &CreateCast) -> Result<Ro
         return Err(Error::new(ErrorKind::DuplicateObject, format!("{} already exists", describe_cast(&types))));
     }
     let usage = match create.context {
-        Some(AutomaticCast::Implicit) => CastUse::Implicit,
-        Some(AutomaticCast::Assignment) => CastUse::Assignment,
-        None => CastUse::Explicit,
+        Some(AutomaticCast::Implicit) => CastContext::Implicit,
+        Some(AutomaticCast::Assignment) => CastContext::Assignment,
+        None => CastContext::Explicit,
     };
     let body = RoutineBody::Cast(cast_function(binder, create, source, target)?, usage);
     // Every entry of the catalog is in a schema.

@@ -5,7 +5,7 @@
 use super::errors::invalid;
 use crate::ddl::Binder;
 use crate::settings::{self, Settings};
-use atoll_model::{Error, ErrorKind, ParallelSafety, Result, Routine, RoutineKind, RoutineVolatility};
+use atoll_model::{Error, ErrorKind, ParallelSafety, Result, Routine, RoutineKind, Volatility};
 use atoll_query::access::SessionAccess;
 use atoll_sql::syntax::tree::{FunctionOption, FunctionVolatility, OptionValue, Setting, SettingChange};
 use std::collections::HashSet;
@@ -28,9 +28,9 @@ pub(super) fn apply(binder: &Binder<'_>, routine: &mut Routine, options: &[Funct
             }
             O::Window => return Err(Error::unsupported("user-defined window functions are not supported")),
             O::Support(_) => return Err(Error::unsupported("SUPPORT functions are not supported")),
-            O::Volatility(FunctionVolatility::Immutable) => routine.volatility = RoutineVolatility::Immutable,
-            O::Volatility(FunctionVolatility::Stable) => routine.volatility = RoutineVolatility::Stable,
-            O::Volatility(FunctionVolatility::Volatile) => routine.volatility = RoutineVolatility::Volatile,
+            O::Volatility(FunctionVolatility::Immutable) => routine.volatility = Volatility::Immutable,
+            O::Volatility(FunctionVolatility::Stable) => routine.volatility = Volatility::Stable,
+            O::Volatility(FunctionVolatility::Volatile) => routine.volatility = Volatility::Volatile,
             O::Strict(is_strict) => routine.strict = *is_strict,
             O::Leakproof(true) if !binder.catalog.roles().is_superuser(&binder.identity.current_user) => {
                 return Err(Error::new(
