@@ -1,7 +1,7 @@
 //! Tests that every way of changing rows obeys the rules in `node/transaction/entrance`.
 //!
 //! No single rule covers all ways. That for request IDs rejects any change of a session, and that for replica
-//! identities rejects the updates and deletions of one table, whoever makes them.
+//! identities rejects the updates and deletions of one table, also indirect ones.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
