@@ -32,4 +32,5 @@ mod round_trips;
 mod scale;
 mod search;
 mod tails;
+mod unlogged_outcomes;
 mod world;

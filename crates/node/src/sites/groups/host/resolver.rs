@@ -14,6 +14,7 @@ use crate::sites::groups::transactions::leader::Leader;
 use atoll_model::{CommitId, ErrorKind, ParticipantId, Result, VoteStatus};
 use atoll_ports::join::join_all;
 use atoll_ports::site::FinishOutcome;
+use atoll_ports::task::delay_point;
 use atoll_ports::ticks;
 use atoll_protocol::Gid;
 use atoll_protocol::parallel::{Tally, Verdict};
@@ -133,6 +134,7 @@ impl Leader {
             Verdict::Commit(at) => (Resolution::Commit(Some(at)), VoteStatus::Committed(at)),
             Verdict::Abort => (Resolution::Abort, VoteStatus::Aborted),
         };
+        delay_point("groups: before a recovered verdict is logged").await;
         if self.clone().finish(name.clone(), resolution).await? == FinishOutcome::Missing {
             return Ok(VoteStatus::Pending);
         }

@@ -9,7 +9,7 @@ use atoll_ports::site::Replica;
 /// Returns each member's digest of a replica, at the same log index.
 pub(crate) async fn member_digests(site: &GroupSite, replica: &Replica) -> Result<Vec<(SiteId, Result<Digest>)>> {
     let leader = site.leader_after_drain().await?;
-    let snapshots = MemberSnapshots::take(&leader.handle).await;
+    let snapshots = MemberSnapshots::take(&leader.handle).await?;
     let digests = snapshots.digests(replica).await;
     Ok(snapshots.members().zip(digests).collect())
 }

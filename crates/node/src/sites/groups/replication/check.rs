@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - This module commits nothing. Test: `comparison_of_members_commits_nothing`.
-//! - Members are compared at the same log index. Checked in `take`.
+//! - Members are compared at the same log index. Checked in `take_at_one_index`.
+//! - None of them is ahead of the log then. Test: `members_are_compared_only_after_an_inherited_commit_is_logged`.
 
 use super::driver::{Driver, DriverState};
 use super::member::Member;
@@ -111,8 +112,19 @@ impl Drop for CommitPause<'_> {
 }
 
 impl MemberSnapshots {
+    /// # Errors
+    /// If the group cannot resolve a commit of an earlier leader in time, or this node no longer serves the group.
+    pub(crate) async fn take(handle: &MemberHandle) -> Result<MemberSnapshots> {
+        let driver = &*handle.driver;
+        let recovered = driver.wait_until(|state| (!state.may_former_leader_be_ahead()).then_some(()));
+        let in_time = handle.call(async { Ok(timeout(CATCH_UP_TIMEOUT, recovered).await) }).await?;
+        in_time.map_err(|_| driver.unavailable("a transaction is in doubt"))?;
+        // A pause does not stop the commits of another node that has taken over the group.
+        handle.call(async { Ok(Self::take_at_one_index(handle).await) }).await
+    }
+
     /// Waits for the members to catch up, and then briefly pauses commits to take the snapshots.
-    pub(crate) async fn take(handle: &MemberHandle) -> MemberSnapshots {
+    async fn take_at_one_index(handle: &MemberHandle) -> MemberSnapshots {
         let driver = &*handle.driver;
         let members_and_commit_index = |state: &DriverState| {
             (

@@ -13,7 +13,9 @@
 use super::continuation::CommitWaiter;
 use super::member::Member;
 use super::outcome_log::OutcomeLog;
-use crate::sites::groups::log::entry::{Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork};
+use crate::sites::groups::log::entry::{
+    Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork, parallel_commit,
+};
 use crate::sites::groups::log::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, Result, SiteId, costly_invariant, invariant, probes};
@@ -170,6 +172,12 @@ impl DriverState {
     /// Returns true if the leader may have applied an outcome that is not committed in the log.
     pub(crate) fn is_leader_ahead(&self) -> bool {
         self.last_outcome_batch > self.log.committed() || self.has_queued_outcomes()
+    }
+
+    /// Returns true if an earlier leader may have applied an outcome that the log has yet to recover.
+    pub(crate) fn may_former_leader_be_ahead(&self) -> bool {
+        let barrier = self.leader_state.as_ref().and_then(|leadership| leadership.barrier).unwrap_or(Index::MAX);
+        self.in_doubt.iter().any(|(name, (index, _))| *index <= barrier && parallel_commit(name).is_some())
     }
 
     /// Pauses the creation of batches, after those that the leader has already applied.

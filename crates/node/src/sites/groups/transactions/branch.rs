@@ -479,7 +479,7 @@ impl Branch for GroupBranch {
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
         let mut drift = self.handle.call(self.branch.drift(&self.readable(replica).await?)).await?;
         if drift.iter().all(|drift| drift.readable) {
-            let snapshots = self.snapshots.get_or_init(|| MemberSnapshots::take(&self.handle)).await;
+            let snapshots = self.snapshots.get_or_try_init(|| MemberSnapshots::take(&self.handle)).await?;
             drift.extend(snapshots.differences(replica).await);
         }
         Ok(drift)
