@@ -44,7 +44,10 @@ pub(crate) fn is_member_outage(drift: &Drift) -> bool {
 
 /// Describes a member that could not be read. One whose disk is full or failing is out of its group, but has no drift.
 fn uncompared_detail(error: &Error) -> String {
-    let is_outage = error.kind().is_outage() || matches!(error.kind(), ErrorKind::DiskFull | ErrorKind::Io);
+    let kind = error.kind();
+    // The first write that such a disk rejects has an unknown outcome.
+    let is_disk_fault = matches!(kind, ErrorKind::DiskFull | ErrorKind::Io | ErrorKind::StatementCompletionUnknown);
+    let is_outage = kind.is_outage() || kind.is_conflict() || is_disk_fault;
     format!("{}: {}", if is_outage { NOT_COMPARED_IN_OUTAGE } else { NOT_COMPARED }, error.message())
 }
 
@@ -192,8 +195,13 @@ mod tests {
 
     #[test]
     fn member_with_a_full_or_failing_disk_is_unavailable() {
-        for (kind, expected) in [(ErrorKind::DiskFull, true), (ErrorKind::Io, true), (ErrorKind::DataCorrupted, false)]
-        {
+        for (kind, expected) in [
+            (ErrorKind::DiskFull, true),
+            (ErrorKind::Io, true),
+            (ErrorKind::StatementCompletionUnknown, true),
+            (ErrorKind::SerializationFailure, true),
+            (ErrorKind::DataCorrupted, false),
+        ] {
             let detail = uncompared_detail(&Error::new(kind, "failed"));
             assert_eq!(is_member_outage(&Drift { object: "member m".into(), detail, readable: true }), expected);
         }
