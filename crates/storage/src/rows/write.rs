@@ -7,6 +7,9 @@
 //!
 //! Invariant: a row is deleted, or one of its unique keys is changed, only under an `Exclusive` lock.
 //! [`TableCodec::apply`] upgrades the caller's lock if necessary.
+//!
+//! Invariant: in a serializable transaction, a check of a key passes only if it would also pass in the snapshot
+//! ([`check_unchanged`]).
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
 use super::context::WriteContext;
@@ -110,31 +113,37 @@ impl TableCodec {
         needed: ColumnMask,
     ) -> Result<Option<Row>> {
         let WriteContext { txn, space, fragment, .. } = context;
-        let row_key = if index == 0 {
+        let is_shared = matches!(mode, LockMode::KeyShared | LockMode::Shared);
+        let read_locked_key = |key: &[u8]| -> Result<_> {
+            let latest = txn.latest(space, key)?;
+            // In the exclusive modes, a row is a duplicate. The caller reports it, or locks it and thus checks it.
+            if is_shared || latest.is_none() {
+                check_unchanged(context, key)?;
+            }
+            Ok(latest)
+        };
+        let stored = if index == 0 {
             if values.iter().any(Value::is_null) {
                 return Ok(None);
             }
             let key = self.row_key(fragment, values)?;
             self.lock_key(context, 0, &key, mode).await?;
-            key
+            read_locked_key(&key)?
         } else {
             let codec = self.index(index)?;
             let Some(key) = self.unique_entry_key(codec, fragment, values)? else { return Ok(None) };
-            if matches!(mode, LockMode::KeyShared | LockMode::Shared)
-                && let Some(entry) = txn.latest(space, &key)?
-            {
+            if is_shared && let Some(entry) = txn.latest(space, &key)? {
                 // A writer locks the row first. It would deadlock with a transaction that has only the value, and then
                 // changes the row.
                 let row_key = self.row_key_of_entry(codec, fragment, &key, entry.payload())?;
                 self.lock_key(context, 0, &row_key, mode).await?;
             }
             self.lock_key(context, index, &key, mode).await?;
-            match txn.latest(space, &key)? {
-                None => return Ok(None),
-                Some(entry) => self.row_key_of_entry(codec, fragment, &key, entry.payload())?,
-            }
+            let Some(entry) = read_locked_key(&key)? else { return Ok(None) };
+            let row_key = self.row_key_of_entry(codec, fragment, &key, entry.payload())?;
+            txn.latest(space, &row_key)?
         };
-        match self.read_row(txn.latest(space, &row_key)?, needed, || txn.newest_view(space))? {
+        match self.read_row(stored, needed, || txn.newest_view(space))? {
             Some(row) => Ok(Some(row)),
             None if index == 0 => Ok(None),
             None => Err(self.with_table_name(corrupt("index entry without row"))),
@@ -159,7 +168,8 @@ impl TableCodec {
     ///
     /// # Errors
     /// Returns `UniqueViolation` for a duplicate key, `LockTimeout` or `Deadlock` on a lock conflict, and `OutOfMemory`
-    /// if the transaction grows too large.
+    /// if the transaction grows too large. A serializable transaction gets `SerializationFailure` for a key that was
+    /// freed after its snapshot.
     pub async fn apply(&self, context: WriteContext<'_>, changes: &[Change]) -> Result<()> {
         let WriteContext { txn, space, fragment, .. } = context;
         let mut encoder = RowEncoder::default();
@@ -435,6 +445,19 @@ fn find_existing_key(context: WriteContext<'_>, new_keys: &[(&[u8], &Row)], sort
         if context.txn.latest(context.space, new_keys[*i].0)?.is_some() {
             return Ok(Some(*i));
         }
+        check_unchanged(context, new_keys[*i].0)?;
     }
     Ok(None)
+}
+
+/// Fails a serializable transaction if another has changed a locked key since its snapshot.
+///
+/// Checks of keys read the latest state. The validation at commit does not cover them, because it skips a transaction
+/// that has rolled back all its writes to a savepoint.
+fn check_unchanged(context: WriteContext<'_>, key: &[u8]) -> Result<()> {
+    if context.txn.options().isolation == Isolation::Serializable {
+        // At this level, a change is an error.
+        context.txn.changed(context.space, key)?;
+    }
+    Ok(())
 }
