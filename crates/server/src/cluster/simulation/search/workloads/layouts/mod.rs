@@ -190,9 +190,24 @@ pub(super) async fn rearrange(cx: &mut Context, planned: &Catalog, statement: &s
         UndefinedTable | UndefinedObject | InvalidParameterValue | InvalidTableDefinition | NotSupported => {
             placement::catalog(cx).await?.version() != planned.version()
         }
+        // As in PostgreSQL, a rewrite also builds the invalid indexes, whose columns may have duplicates.
+        UniqueViolation if statement.contains(" TYPE ") => {
+            let current = placement::catalog(cx).await?;
+            // An index that is valid only now may have been invalid during the rewrite.
+            error
+                .constraint_name()
+                .is_some_and(|name| !has_valid_index(planned, name) || !has_valid_index(&current, name))
+        }
         _ => false,
     };
     Err(if is_excused { Failure::Pending(format!("{statement}: {error}")) } else { error.into() })
+}
+
+/// Returns true if a primary key or a valid index has this name.
+fn has_valid_index(catalog: &Catalog, name: &str) -> bool {
+    catalog.tables().values().any(|table| {
+        table.primary_key.as_deref() == Some(name) || table.valid_indexes().any(|index| index.name == name)
+    })
 }
 
 fn mark_success(action: Action) {
