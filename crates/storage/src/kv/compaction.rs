@@ -22,8 +22,9 @@ use std::time::{Duration, Instant, SystemTime};
 /// The time for which a compaction works between two pauses.
 const STEP: Duration = Duration::from_millis(10);
 
-/// The number of level-0 runs above which compactions run at full speed. Loads wait only at a higher number.
-const MAX_PACED_L0_RUNS: usize = 6;
+/// The number of level-0 runs above which compactions run at full speed, and purges wait for them. Loads wait only at a
+/// higher number.
+pub(super) const MAX_PACED_L0_RUNS: usize = 6;
 
 /// The largest tree that is compacted as a whole.
 const MAX_WHOLE_ENTRIES: usize = 8_000_000;

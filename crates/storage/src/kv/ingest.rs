@@ -16,7 +16,7 @@ use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The maximum number of threads for one load.
 const MAX_THREADS: usize = 4;
@@ -36,6 +36,9 @@ const MAX_L0_RUNS_FOR_COMMITS: usize = 18;
 /// in 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects
 /// that failure.
 const MAX_SEALED_MEMTABLES: usize = 2;
+
+/// The shortest wait of the committer that is logged.
+const MIN_LOGGED_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns true if a tree has more than `runs` overlapping runs in level 0, so that the caller must wait and call again.
 ///
@@ -191,11 +194,22 @@ impl Drop for Ingestion {
 /// # Errors
 /// Fails if a flush or a compaction has failed.
 pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
+    let sealed_memtables = keyspace.sealed_memtable_count();
+    let level_0_runs = keyspace.tree.l0_run_count();
+    if sealed_memtables <= MAX_SEALED_MEMTABLES && level_0_runs <= MAX_L0_RUNS_FOR_COMMITS {
+        return Ok(());
+    }
+    let started_at = Instant::now();
     while keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES
         || relieve_level_0(db, keyspace, MAX_L0_RUNS_FOR_COMMITS)?
     {
         db.persist(PersistMode::Buffer)?;
         thread::sleep(Duration::from_millis(1));
+    }
+    let waited = started_at.elapsed();
+    if waited >= MIN_LOGGED_WAIT {
+        let tree = keyspace.name();
+        tracing::warn!(%tree, ?waited, sealed_memtables, level_0_runs, "commits waited for a flush or a compaction");
     }
     Ok(())
 }

@@ -9,9 +9,12 @@
 //!   Test: `large_fragment_is_purged_by_file_and_stays_purged`.
 //! - Compactions discard only keys that were written before the purge ended.
 //!   Test: `keys_in_shared_files_are_purged_by_compaction`.
+//! - A purge waits for compaction long before its tombstones would make the committer wait, which stops all commits.
+//!   Test: `purge_continues_only_once_level_0_has_room`.
 
-use super::compaction::can_compact_whole;
+use super::compaction::{MAX_PACED_L0_RUNS, can_compact_whole};
 use super::error::lsm_error;
+use super::ingest::relieve_level_0;
 use super::keys::KeyBounds;
 use super::priority::{Priority, Yielder};
 use super::shared::Shared;
@@ -217,7 +220,28 @@ impl<'a> Purge<'a> {
             txn.discard_versions(self.space, u32::from_be_bytes(fragment));
         }
         txn.commit().await?;
+        // Its snapshot would keep the inputs of the compaction on disk.
+        drop(txn);
+        if self.deleted - before == chunk_keys() as u64 {
+            self.wait_for_compaction().await?;
+        }
         Ok(self.deleted > before)
+    }
+
+    /// Waits while the tree has many runs in level 0, unless the store rejects writes.
+    async fn wait_for_compaction(&self) -> Result<()> {
+        let keyspace = &self.space.keyspace;
+        while keyspace.tree.l0_run_count() > MAX_PACED_L0_RUNS && self.store.shared.write_error.get().is_none() {
+            let shared = self.store.shared.clone();
+            let space = self.space.clone();
+            let task = tokio::task::spawn_blocking(move || {
+                relieve_level_0(&shared.db, &space.keyspace, MAX_PACED_L0_RUNS)
+                    .map_err(|error| shared.damage.report(lsm_error("compacting", space.keyspace.path(), &error)))
+            });
+            task.await.map_err(|error| task_error("could not wait for a compaction", &error))??;
+            tokio::time::sleep(SETTLE_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Drops the SSTables that lie between the deleted keys and `end`.
@@ -364,6 +388,29 @@ mod tests {
         let store = open()?;
         let space = store.space("main")?;
         assert_eq!(keys(&store.begin(TxnOptions::default()), &space)?, [key(4, 0), key(5, 4000), key(6, 0)]);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn purge_continues_only_once_level_0_has_room() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        let tree = &space.keyspace.tree;
+        // Unlike the keyspace, the tree does not ask the engine's workers for a compaction.
+        for _ in 0..=MAX_PACED_L0_RUNS {
+            let mut run = tree.ingestion()?;
+            run.write(key(4, 0), "value")?;
+            run.finish()?;
+        }
+        write(&store, &space, (0..=CHUNK_KEYS as u32).map(|row| key(5, row)).chain([key(6, 0)])).await?;
+
+        assert_eq!(store.purge(&space, &6_u32.to_be_bytes(), 0).await?, 1);
+        assert_eq!(tree.l0_run_count(), MAX_PACED_L0_RUNS + 1, "a small purge does not wait");
+
+        assert_eq!(store.purge(&space, &5_u32.to_be_bytes(), 0).await?, CHUNK_KEYS as u64 + 1);
+        assert_eq!(tree.l0_run_count(), 0);
+        assert_eq!(keys(&store.begin(TxnOptions::default()), &space)?, [key(4, 0)]);
         Ok(())
     }
 
