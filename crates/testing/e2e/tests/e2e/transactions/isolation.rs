@@ -7,7 +7,7 @@ use atoll_e2e::bank::{ACCOUNTS, TOTAL_BALANCE, Teller, is_transient, setup};
 use atoll_e2e::budget;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
-use atoll_e2e::sql_helpers::run;
+use atoll_e2e::sql_helpers::{expect_sql_error, run};
 use atoll_e2e::wire::{Client, Error};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -249,6 +249,19 @@ fn predicates_are_protected_when_serializable(fixture: &Fixture) {
     assert!(committed != [true, true], "both transactions committed, which is not serializable");
 }
 
+/// The statement itself must fail: after a rollback to a savepoint, the transaction could commit as a reader.
+fn serializable_cannot_reference_a_newer_row(fixture: &Fixture) {
+    let mut a = fixture.create_counters("parents", 1, 0);
+    run(&mut a, "CREATE TABLE children (id int PRIMARY KEY, parent int REFERENCES parents)");
+    run(&mut a, "BEGIN ISOLATION LEVEL SERIALIZABLE");
+    assert_eq!(query_number(&mut a, "SELECT count(*) FROM parents"), 1);
+    run(&mut fixture.connect(), "INSERT INTO parents VALUES (2, 0)");
+
+    run(&mut a, "INSERT INTO children VALUES (1, 1)");
+    let (sqlstate, message) = expect_sql_error(&mut a, "INSERT INTO children VALUES (2, 2)");
+    assert!(sqlstate == "40001" || sqlstate == "23503", "{sqlstate}: {message}");
+}
+
 /// Runs concurrent withdrawals from pairs of accounts whose combined balance must not become negative.
 fn no_pair_is_overdrawn_when_serializable(fixture: &Fixture) {
     let mut client = fixture.create_counters("pairs", 10, 100);
@@ -452,6 +465,7 @@ on_both!(
     read_repeatability_matches_isolation_level,
     serializable_prevents_write_skew,
     predicates_are_protected_when_serializable,
+    serializable_cannot_reference_a_newer_row,
     no_pair_is_overdrawn_when_serializable,
     deadlock_aborts_one_transaction,
     locks_wait_and_time_out,
