@@ -25,6 +25,7 @@ use atoll_ports::cluster::{CatalogAccess as _, TableLock, TableLocks as _};
 use atoll_ports::digest::Digest;
 use atoll_ports::join::join_all;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange};
+use atoll_ports::task::delay_point;
 use atoll_ports::verify::{Finding, FindingKind, Summary, VerifyEvent};
 use checked_replica::{CheckedReplica, SnapshotBranch};
 use differences::differences;
@@ -148,6 +149,7 @@ impl<'t> Verifier<'t> {
 
     async fn run(mut self) -> Vec<VerifyEvent> {
         for fragment_index in 0..self.table.fragments.len() {
+            delay_point("verify: before a fragment is checked").await;
             let mut replicas = vec![];
             for checked_replica in self.reachable_replicas(fragment_index) {
                 if self.check_replica(&checked_replica, fragment_index).await {

@@ -80,6 +80,12 @@ impl Console {
         mailbox.submitted.notify_waiters();
     }
 
+    /// Waits for the queued statements of one node. `finish` returns their results.
+    pub fn await_statements(&mut self, node: u16) -> Result<(), String> {
+        let mailbox = &self.mailboxes[usize::from(node) - 1];
+        self.cluster.run_until("a node's statements have ended", TIMEOUT, || mailbox.statements.lock().is_empty())
+    }
+
     /// Waits for all queued statements. Returns their results, or the first error.
     pub fn finish(&mut self) -> Result<Vec<Vec<Row>>, String> {
         let unfinished = || self.mailboxes.iter().find_map(|mailbox| mailbox.statements.lock().front().cloned());
