@@ -22,6 +22,9 @@ pub struct BenchArgs {
     /// Duration of each pgbench or sysbench round in seconds [default: 2]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: Option<u32>,
+    /// The longest wait for background work in `oltp`, `large` and `neighbors`, in seconds
+    #[arg(long, default_value_t = 60, value_name = "N")]
+    pub(crate) settle_seconds: u32,
     /// The pgbench scale factor: 100,000 accounts per unit
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) pgbench_scale: u32,
@@ -81,10 +84,20 @@ impl BenchArgs {
         self.seconds.unwrap_or(2)
     }
 
+    /// Returns the longest wait for background work.
+    pub(crate) fn settle_timeout(&self) -> Duration {
+        Duration::from_secs(self.settle_seconds.into())
+    }
+
     /// Returns the duration from which other measurements derive theirs.
     pub(crate) fn base_seconds(&self) -> u32 {
         self.seconds.unwrap_or(10)
     }
+}
+
+/// Returns the chosen values in the order of their declaration, or all values if none is chosen.
+pub(crate) fn selected<T: ValueEnum + PartialEq>(chosen: &[T]) -> Vec<T> {
+    T::value_variants().iter().filter(|value| chosen.is_empty() || chosen.contains(value)).cloned().collect()
 }
 
 /// A benchmark.
@@ -197,9 +210,6 @@ pub struct OltpArgs {
     /// The number of TPC-C warehouses
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) warehouses: u32,
-    /// The longest wait for background work after a load, in seconds
-    #[arg(long, default_value_t = 60, value_name = "N")]
-    pub(crate) settle_seconds: u32,
     /// The sysbench executable; without it, only the pgbench workloads run
     #[arg(long, default_value = "sysbench", value_name = "PROGRAM")]
     pub(crate) sysbench: PathBuf,

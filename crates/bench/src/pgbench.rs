@@ -8,8 +8,8 @@ use atoll_cli::term;
 use super::report::{Table, geometric_mean};
 use super::servers::{Baseline, Server};
 use crate::comparison::{Comparison, StoppingRule};
-use crate::error::BenchError;
-use crate::local_cluster::describe_postgres;
+use crate::error::{BenchError, unexpected};
+use crate::local_cluster::{check_count, describe_postgres, query_values};
 use crate::ratio::INTERVAL;
 
 /// The tables of `pgbench -i`. Its `char(n)` columns are declared as text on both servers, with values of the same
@@ -23,8 +23,13 @@ const OTHER_TABLES: [&str; 3] = [
 
 const DROP_TABLES: &str = "DROP TABLE IF EXISTS pgbench_branches, pgbench_tellers, pgbench_accounts, pgbench_history";
 
-const TELLERS: u32 = 10;
-const ACCOUNTS: u32 = 100_000;
+/// The tellers and the accounts of one branch.
+pub const TELLERS: u32 = 10;
+pub const ACCOUNTS: u32 = 100_000;
+
+/// The labels of the committed and of the rolled back transactions in pgbench's output.
+pub const PROCESSED: &str = "number of transactions actually processed:";
+pub const FAILED: &str = "number of failed transactions:";
 
 /// The duration of the unmeasured run that precedes the rounds of a workload.
 pub const WARM_UP_SECONDS: u32 = 1;
@@ -226,6 +231,19 @@ pub async fn vacuum_and_checkpoint(server: &Server) -> Result<(), BenchError> {
         }
     }
     client.close().await;
+    Ok(())
+}
+
+/// Fails unless the history has a row for each of the `transfers`, and each query in `sums` returns their total amount.
+pub async fn check_transfers(server: &Server, transfers: usize, sums: &[&str]) -> Result<(), BenchError> {
+    check_count(server, "SELECT count(*) FROM pgbench_history", transfers).await?;
+    let expected = query_values(server, "SELECT coalesce(sum(delta), 0) FROM pgbench_history").await?.concat();
+    for sql in sums {
+        let actual = query_values(server, sql).await?.concat();
+        if actual != expected {
+            return Err(unexpected(format!("{sql}: expected {expected}, found {actual}")));
+        }
+    }
     Ok(())
 }
 

@@ -80,19 +80,24 @@ pub struct Process {
     child: Child,
     /// The signal that stops the process.
     signal: &'static str,
-    _data: TempDir,
+    data: TempDir,
 }
 
 impl Process {
     /// Spawns the process.
     pub fn start(mut command: Command, signal: &'static str, data: TempDir) -> io::Result<Self> {
         let child = command.stdin(Stdio::null()).spawn()?;
-        Ok(Self { command, child, signal, _data: data })
+        Ok(Self { command, child, signal, data })
     }
 
     /// Returns the process ID.
     pub fn id(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Returns the temporary directory of the process.
+    pub fn directory(&self) -> &Path {
+        self.data.path()
     }
 
     /// Kills the process with SIGKILL.
@@ -204,11 +209,10 @@ impl Server {
         directory.map(postgres_user).transpose()?;
         let cluster = directory.unwrap_or(data.path()).join("data");
         if !cluster.exists() {
-            let init = as_user(init_program)
-                .args(["-D".as_ref(), cluster.as_os_str()])
-                .args(["-U", "atoll"])
-                .args(init_arguments)
-                .output()?;
+            // A base backup can take minutes, in which the caller has other work.
+            let mut command = tokio::process::Command::from(as_user(init_program));
+            command.arg("-D").arg(&cluster).args(["-U", "atoll"]).args(init_arguments);
+            let init = command.kill_on_drop(true).output().await?;
             if !init.status.success() {
                 let output = String::from_utf8_lossy(&init.stderr).into_owned();
                 return Err(ServerError::Program { program: init_program.into(), output });

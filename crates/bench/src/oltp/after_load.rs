@@ -2,16 +2,13 @@
 //!
 //! Invariant: the data is loaded again for this, after all other measurements, so the reads prolong no reported time.
 
-use std::time::Duration;
-
 use atoll_cli::term;
 
 use super::dataset::Dataset;
-use super::deployment::Deployment;
 use super::results::ReadsAfterLoad;
 use super::tools::Tools;
-use super::usage;
 use crate::args::{BenchArgs, Workload};
+use crate::deployment::Deployment;
 use crate::error::BenchError;
 
 /// The longest run. A longer one would mostly measure the time after the background work.
@@ -28,8 +25,7 @@ pub(super) async fn measure(
     let seconds = args.base_seconds().min(MAX_SECONDS);
     tools.load(Dataset::Pgbench, server)?;
     let at_once = tools.run(Workload::Select, server, seconds)?.tps;
-    let timeout = Duration::from_secs(args.oltp.settle_seconds.into());
-    let when_quiet = match usage::wait_until_quiet(deployment, idle_cores, timeout).await {
+    let when_quiet = match deployment.wait_until_quiet(idle_cores, args.settle_timeout()).await {
         Some(_) => tools.run(Workload::Select, server, seconds)?.tps,
         None => f64::NAN,
     };

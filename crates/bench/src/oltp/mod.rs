@@ -15,16 +15,15 @@ mod workload;
 use std::time::{Duration, Instant};
 
 use atoll_cli::term;
-use clap::ValueEnum;
 
-use crate::args::{BenchArgs, Target, Workload};
+use crate::args::{BenchArgs, Target, Workload, selected};
 use crate::comparison::Comparison;
+use crate::deployment::{Deployment, System};
 use crate::error::BenchError;
 use crate::local_cluster::describe_postgres;
 use crate::pgbench::{WARM_UP_SECONDS, vacuum_and_checkpoint};
 use crate::servers::Baseline;
 use dataset::Dataset;
-use deployment::{Deployment, System};
 use results::{Load, Report, Round, SystemResults};
 use tools::Tools;
 use usage::Meter;
@@ -54,11 +53,6 @@ pub async fn run(args: &BenchArgs, baseline: Baseline<'_>, memory: u64) -> Resul
         Harness { args, tools: &tools, baseline, memory }.measure(&targets, &workloads, &mut report).await;
     }
     Ok((report.markdown(args, &workloads), report.is_success()))
-}
-
-/// Returns the chosen values in the order of their declaration, or all values if none is chosen.
-fn selected<T: ValueEnum + PartialEq>(chosen: &[T]) -> Vec<T> {
-    T::value_variants().iter().filter(|value| chosen.is_empty() || chosen.contains(value)).cloned().collect()
 }
 
 /// A running system, and what is known about it.
@@ -232,8 +226,7 @@ async fn load(
     tools.load(dataset, deployment.first())?;
     let duration = started.elapsed();
     vacuum_and_checkpoint(deployment.first()).await?;
-    let timeout = Duration::from_secs(args.oltp.settle_seconds.into());
-    let quiet_since = usage::wait_until_quiet(deployment, idle_cores, timeout).await;
+    let quiet_since = deployment.wait_until_quiet(idle_cores, args.settle_timeout()).await;
     let background = quiet_since.map(|since| since.duration_since(started + duration));
     deployment.await_shard_keys(dataset).await?;
     Ok(Load { dataset, duration, background, layout: deployment.layout(dataset).await? })

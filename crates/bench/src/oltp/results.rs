@@ -9,10 +9,10 @@ use clap::ValueEnum;
 
 use super::dataset::Dataset;
 use super::ddl::{Latencies, STATEMENTS};
-use super::deployment::System;
 use super::tools::Outcome;
 use super::usage::Usage;
 use crate::args::{BenchArgs, Target, Workload};
+use crate::deployment::System;
 use crate::error::BenchError;
 use crate::ratio::Ratio;
 use crate::report::{Table, geometric_mean, median, ratio};
@@ -199,7 +199,7 @@ impl Report {
                     results.system.title().to_owned(),
                     load.dataset.title().to_owned(),
                     seconds(load.duration),
-                    load.background.map_or_else(|| format!("over {}", args.oltp.settle_seconds), seconds),
+                    load.background.map_or_else(|| format!("over {}", args.settle_seconds), seconds),
                     load.layout.as_deref().unwrap_or("-").to_owned(),
                 ]);
             }

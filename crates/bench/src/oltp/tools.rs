@@ -2,21 +2,21 @@
 //!
 //! Invariant: every system gets the same arguments, apart from its address and the random seed.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::str::FromStr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
 use tempfile::TempDir;
 
 use super::dataset::{Dataset, SYSBENCH_TABLES};
-use super::deployment::System;
 use crate::args::{BenchArgs, Workload};
+use crate::deployment::System;
 use crate::error::{BenchError, unexpected};
-use crate::pgbench;
+use crate::latency_log::LatencyLog;
+use crate::pgbench::{self, FAILED, PROCESSED};
+use crate::program::number_after;
 use crate::servers::{Server, postgres_bin};
 
 const TPCC_WRAPPER: &str = "wrapper.lua";
@@ -144,21 +144,21 @@ impl<'a> Tools<'a> {
     }
 
     fn run_pgbench(&self, script: &str, server: &Server, clients: u32, seconds: u32) -> Result<Outcome, BenchError> {
-        let logs = TempDir::with_prefix("atoll-bench-pgbench-")?;
-        let prefix = format!("--log-prefix={}", logs.path().join("log").display());
+        let log = LatencyLog::new()?;
+        let prefix = log.prefix_argument();
         let threads = clients.div_ceil(CLIENTS_PER_THREAD).to_string();
         let clients = clients.to_string();
         let seconds = seconds.to_string();
         let arguments =
             ["-n", "-b", script, "-M", "prepared", "-c", &clients, "-j", &threads, "-T", &seconds, "-l", &prefix];
         let text = stdout(&mut pgbench::command(server, &self.postgres_bin()?, &arguments))?;
-        let transactions = number_after(&text, "number of transactions actually processed:")?;
+        let transactions = number_after(&text, PROCESSED)?;
         Ok(Outcome {
             transactions,
             // Before version 15, pgbench exits after a failure instead of counting it.
-            rollbacks: number_after(&text, "number of failed transactions:").unwrap_or(0),
+            rollbacks: number_after(&text, FAILED).unwrap_or(0),
             tps: if transactions == 0 { 0.0 } else { number_after(&text, "tps =")? },
-            p99_ms: logged_p99_ms(logs.path())?,
+            p99_ms: log.percentiles_ms([99])?[0],
         })
     }
 
@@ -223,27 +223,6 @@ fn stdout(command: &mut Command) -> Result<String, BenchError> {
     })
 }
 
-/// Returns the number that follows a label at the start of a line.
-fn number_after<T: FromStr>(text: &str, label: &str) -> Result<T, BenchError> {
-    let rest = text.lines().find_map(|line| line.trim_start().strip_prefix(label)).unwrap_or_default();
-    let number = rest.trim_start().split(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default();
-    number.parse().map_err(|_| unexpected(format!("could not find \"{label}\" in this output: {text}")))
-}
-
-/// Returns the 99th percentile of the latencies in a directory of pgbench logs, or NaN if there are none.
-fn logged_p99_ms(directory: &Path) -> Result<f64, BenchError> {
-    let mut micros: Vec<u32> = vec![];
-    for entry in fs::read_dir(directory)? {
-        for line in BufReader::new(File::open(entry?.path())?).lines() {
-            // The field is a word if the transaction failed.
-            micros.extend(line?.split(' ').nth(2).and_then(|field| field.parse::<u32>().ok()));
-        }
-    }
-    micros.sort_unstable();
-    let index = (micros.len() * 99).div_ceil(100).checked_sub(1);
-    Ok(index.map_or(f64::NAN, |index| f64::from(micros[index]) / 1e3))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -262,15 +241,5 @@ mod tests {
         assert_eq!(divide(8, 1), [8]);
         assert_eq!(divide(8, 3), [3, 3, 2]);
         assert_eq!(divide(4, 3), [2, 1, 1]);
-    }
-
-    #[test]
-    fn percentile_covers_the_logs_of_all_threads() -> Result<(), BenchError> {
-        let logs = TempDir::new()?;
-        assert!(logged_p99_ms(logs.path())?.is_nan());
-        fs::write(logs.path().join("log.1"), "0 1 1000 0 1 1\n".repeat(98))?;
-        fs::write(logs.path().join("log.1.1"), "1 1 9000 0 1 1\n1 2 failed 0 1 1\n1 3 2500 0 1 1\n")?;
-        assert_eq!(logged_p99_ms(logs.path())?, 2.5);
-        Ok(())
     }
 }

@@ -2,22 +2,19 @@
 //!
 //! Invariant: a quantity that a system does not report is NaN, never zero.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use atoll_cli::client::ClientError;
 
-use super::deployment::Deployment;
+use crate::deployment::Deployment;
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{REQUESTS, query_values, sum_metrics};
-use crate::servers::{Server, process_tree_cpu_seconds};
+use crate::servers::Server;
 
 const FLUSHES: &str = "atoll_storage_flushes_total";
 const COMMITS: &str = "atoll_commits_total";
 const DISTRIBUTED_COMMITS: &str = "atoll_distributed_commits_total";
 
-/// A deployment is quiet if it uses at most `QUIET_CORES` more than when idle, for `QUIET_PERIOD`.
-const QUIET_PERIOD: Duration = Duration::from_secs(1);
-const QUIET_CORES: f64 = 0.15;
 /// Time for PostgreSQL's backends to exit, which publishes their statistics.
 const BACKEND_EXIT_DELAY: Duration = Duration::from_millis(100);
 
@@ -54,14 +51,14 @@ pub(super) struct Meter<'a> {
 impl<'a> Meter<'a> {
     pub(super) async fn start(deployment: &'a Deployment) -> Result<Self, BenchError> {
         let counted = counters(deployment).await?;
-        let before = Usage { cpu_seconds: cpu_seconds(deployment), ..counted };
+        let before = Usage { cpu_seconds: deployment.cpu_seconds(), ..counted };
         Ok(Self { deployment, before })
     }
 
     /// Returns the usage since the start.
     pub(super) async fn stop(self) -> Result<Usage, BenchError> {
         let Self { deployment, before } = self;
-        let cpu_seconds = cpu_seconds(deployment);
+        let cpu_seconds = deployment.cpu_seconds();
         let after = Usage { cpu_seconds, ..counters(deployment).await? };
         Ok(after.zip(before, |after, before| after - before))
     }
@@ -75,24 +72,6 @@ pub(super) async fn idle_rate(deployment: &Deployment, duration: Duration) -> Re
     tokio::time::sleep(duration).await;
     let used = meter.stop().await?;
     Ok(used.zip(used, |amount, _| amount / duration.as_secs_f64()))
-}
-
-/// Waits for background work to end. Returns the time at which it did, or `None` after the timeout.
-pub(super) async fn wait_until_quiet(deployment: &Deployment, idle_cores: f64, timeout: Duration) -> Option<Instant> {
-    let started = Instant::now();
-    while started.elapsed() < timeout {
-        let since = Instant::now();
-        let before = cpu_seconds(deployment);
-        tokio::time::sleep(QUIET_PERIOD).await;
-        if (cpu_seconds(deployment) - before) / since.elapsed().as_secs_f64() <= idle_cores + QUIET_CORES {
-            return Some(since);
-        }
-    }
-    None
-}
-
-fn cpu_seconds(deployment: &Deployment) -> f64 {
-    deployment.servers.iter().map(|server| process_tree_cpu_seconds(server.process())).sum()
 }
 
 /// Returns the usage so far, except for the CPU time.
