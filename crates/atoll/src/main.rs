@@ -20,6 +20,7 @@ use std::process::ExitCode;
 
 use atoll_cli::term;
 use atoll_ports::session::STACK_BYTES;
+use atoll_server::units::ByteSize;
 use atoll_server::{config, memory};
 use atoll_tools::{application, dump, load, migrate, sql, status, txn, verify};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -238,7 +239,7 @@ fn main() -> ExitCode {
             Command::Restore(args) => atoll_tools::backup::restore(*args).await,
             Command::Bench(args) => {
                 let total = memory::share(1);
-                let caches = memory::default_caches(total).0;
+                let caches = |bytes: u64| memory::default_caches(ByteSize(bytes)).0;
                 let host = atoll_bench::Host { is_optimized: build_info::IS_OPTIMIZED, memory: total.0, caches };
                 atoll_bench::run(*args, host).await
             }

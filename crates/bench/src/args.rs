@@ -61,12 +61,19 @@ pub struct BenchArgs {
     /// Duration of the node outage in `leaderless`, in seconds
     #[arg(long, default_value_t = 60, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) outage_seconds: u32,
+    /// Run `large` or `neighbors` on three nodes, beside PostgreSQL with two standbys
+    #[arg(long)]
+    pub(crate) cluster: bool,
     #[command(flatten)]
     pub(crate) statements: StatementsArgs,
     #[command(flatten)]
     pub(crate) analytics: AnalyticsArgs,
     #[command(flatten)]
     pub(crate) oltp: OltpArgs,
+    #[command(flatten)]
+    pub(crate) large: LargeArgs,
+    #[command(flatten)]
+    pub(crate) neighbors: NeighborsArgs,
 }
 
 impl BenchArgs {
@@ -103,7 +110,7 @@ pub(crate) fn selected<T: ValueEnum + PartialEq>(chosen: &[T]) -> Vec<T> {
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Benchmark {
-    /// All benchmarks except `oltp`, `tpcds`, `vectors` and `control`
+    /// All benchmarks except `oltp`, `tpcds`, `vectors`, `large`, `neighbors` and `control`
     All,
     /// Point reads and TPC-B with PostgreSQL's own pgbench
     Pgbench,
@@ -143,8 +150,18 @@ pub(crate) enum Benchmark {
     Quorum,
     /// Leaderless tables: writes compared with ordinary tables and Garage, YCSB, and catch-up after an outage
     Leaderless,
+    /// Tables that exceed the memory: reads, TPC-B, backups, rebuilds, crash recovery and disk use
+    Large,
+    /// The latency of short transactions beside reports, loads, index builds and other heavy work
+    Neighbors,
     /// pgbench on two equal PostgreSQL servers, which checks the method on this machine
     Control,
+}
+
+impl Benchmark {
+    pub(crate) fn is_part_of_all(self) -> bool {
+        !matches!(self, Self::Oltp | Self::Tpcds | Self::Vectors | Self::Large | Self::Neighbors | Self::Control)
+    }
 }
 
 /// The options of `statements`.
@@ -250,4 +267,88 @@ pub(crate) enum Workload {
     ReadWrite,
     /// sysbench-tpcc
     Tpcc,
+}
+
+/// The options of `large`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Options of large")]
+pub struct LargeArgs {
+    /// The approximate size of the tables and indexes in PostgreSQL, in GB
+    #[arg(long, default_value_t = 2.0, value_name = "GB", value_parser = parse_gigabytes)]
+    pub(crate) size: f64,
+    /// The memory of each server in MiB, including its part of the operating system's cache
+    #[arg(long, default_value_t = 2048, value_name = "MIB", value_parser = clap::value_parser!(u32).range(512..))]
+    pub(crate) memory: u32,
+    /// The phases to run after the load [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAMES")]
+    pub(crate) phases: Vec<Phase>,
+    /// The duration of the phase `sustained` on each system
+    #[arg(long, default_value_t = 1800, value_name = "N", value_parser = clap::value_parser!(u32).range(3..))]
+    pub(crate) sustained_seconds: u32,
+    /// Run one system after the other, which needs less disk space but gives no intervals
+    #[arg(long)]
+    pub(crate) sequential: bool,
+    /// Limit the memory with new cgroups below this one, instead of by evicting files from the cache
+    #[arg(long, value_name = "DIR")]
+    pub(crate) cgroup: Option<PathBuf>,
+}
+
+/// The keys of larger tables would not fit in an `int`.
+fn parse_gigabytes(text: &str) -> Result<f64, &'static str> {
+    text.parse::<f64>().ok().filter(|size| (0.01..=300.0).contains(size)).ok_or("expected a number from 0.01 to 300")
+}
+
+/// A phase of `large`. They run in this order, so that the final check of the tables follows the crashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Phase {
+    /// Point reads by the primary key and by a secondary index
+    Reads,
+    /// TPC-B in short rounds
+    Tpcb,
+    /// TPC-B without a pause, with its last third compared with its first
+    Sustained,
+    /// A full backup, and incremental ones
+    Backup,
+    /// The rebuild of a member, or a new standby; needs --cluster
+    Rebuild,
+    /// The time until the first commit after kill -9 of all servers
+    Crash,
+}
+
+/// The options of `neighbors`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Options of neighbors")]
+pub struct NeighborsArgs {
+    /// The neighbors to run [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAMES")]
+    pub(crate) neighbors: Vec<Neighbor>,
+    /// The short transactions in each second
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) rate: u32,
+    /// The rows in the table of the neighbors
+    #[arg(long, default_value_t = 1_000_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1000..=100_000_000))]
+    pub(crate) neighbor_rows: u32,
+}
+
+/// The work beside the short transactions of `neighbors`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Neighbor {
+    /// None, which is always measured
+    Alone,
+    /// 16 sessions that join and aggregate the table
+    Reports,
+    /// 16 sessions that compute in a PL/pgSQL loop
+    Loops,
+    /// CREATE INDEX and DROP INDEX
+    Indexes,
+    /// 2 sessions that copy a quarter of the rows into an indexed table
+    Loads,
+    /// An update of a third of the rows
+    Updates,
+    /// A full backup
+    Backup,
+    /// The rebuild of a member, or a new standby; needs --cluster
+    Rebuild,
+    /// A change to four fragments and back, only on Atoll
+    Layout,
 }

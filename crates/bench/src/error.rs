@@ -23,6 +23,16 @@ pub enum BenchError {
         /// The program's output.
         output: String,
     },
+    /// The disk has too little space.
+    #[error("{directory} has {free_mb} MB free, but needs {needed_mb} MB; choose a smaller size, or set TMPDIR")]
+    NoSpace {
+        /// The directory of the servers.
+        directory: String,
+        /// The free megabytes.
+        free_mb: u64,
+        /// The megabytes that must be free.
+        needed_mb: u64,
+    },
     /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -8,9 +8,11 @@
 mod analytics;
 mod args;
 mod backup;
+mod backup_series;
 mod comparison;
 mod copy;
 mod deployment;
+mod disk;
 mod driver;
 mod endpoints;
 mod error;
@@ -19,10 +21,12 @@ mod everyday;
 mod halves;
 mod http;
 mod kafka;
+mod large;
 mod latency_log;
 mod leaderless;
 mod local_cluster;
 mod monitoring;
+mod neighbors;
 mod nodes;
 mod oltp;
 mod pgbench;
@@ -61,8 +65,8 @@ pub struct Host {
     pub is_optimized: bool,
     /// The memory in bytes that the nodes of a cluster share.
     pub memory: u64,
-    /// The size in bytes of the caches of a standalone server with that memory.
-    pub caches: u64,
+    /// Returns the size in bytes of the caches of a server with the given memory.
+    pub caches: fn(u64) -> u64,
 }
 
 /// The warning for unoptimized builds. It goes to standard error, and into the report so that it stays with the
@@ -97,7 +101,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     writeln!(out, "Machine: {}.", report::describe_machine())?;
     let command: Vec<String> = std::env::args().skip(1).collect();
     writeln!(out, "Command: `atoll {}`.", command.join(" "))?;
-    let baseline = Baseline { bin: args.pg_bin.as_deref(), shared_buffers: host.caches };
+    let baseline = Baseline { bin: args.pg_bin.as_deref(), shared_buffers: (host.caches)(host.memory) };
     if args.what == Benchmark::Oltp {
         let (markdown, is_success) = Box::pin(oltp::run(args, baseline, host.memory)).await?;
         write!(out, "\n{markdown}")?;
@@ -118,6 +122,18 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
         write!(out, "\n{}", pgbench::control(&pgbench).await?.markdown())?;
         return Ok(true);
     }
+    if matches!(args.what, Benchmark::Large | Benchmark::Neighbors) {
+        let (mut table, outcome) = if args.what == Benchmark::Large {
+            large::run(args, &bin, host.caches).await
+        } else {
+            neighbors::run(args, &pgbench).await
+        };
+        if let Err(error) = &outcome {
+            table.note(format!("**Failed:** {error}"));
+        }
+        write!(out, "\n{}", table.markdown())?;
+        return outcome.map(|()| true);
+    }
     let atoll = Server::atoll().await?;
     let idle_memory = atoll.resident_bytes();
     let postgres = baseline.start(&[]).await?;
@@ -131,10 +147,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     // Continue after a failure, so that the other benchmarks still produce results.
     let mut all_ok = true;
     for benchmark in Benchmark::value_variants().iter().copied().filter(|benchmark| *benchmark != Benchmark::All) {
-        if args.what != benchmark
-            && (args.what != Benchmark::All
-                || matches!(benchmark, Benchmark::Oltp | Benchmark::Tpcds | Benchmark::Vectors | Benchmark::Control))
-        {
+        if args.what != benchmark && (args.what != Benchmark::All || !benchmark.is_part_of_all()) {
             continue;
         }
         let tables = match benchmark {

@@ -69,6 +69,14 @@ pub fn geometric_mean(values: &[f64]) -> f64 {
     (values.iter().map(|value| value.ln()).sum::<f64>() / values.len() as f64).exp()
 }
 
+/// Formats a measurement, with two decimal places if it is small.
+pub fn number(value: f64) -> String {
+    if !value.is_finite() {
+        return "-".into();
+    }
+    if value < 100.0 { format!("{value:.2}") } else { format!("{value:.0}") }
+}
+
 /// Formats a ratio with two decimal places.
 pub fn ratio(a: f64, b: f64) -> String {
     if b > 0.0 && a.is_finite() { format!("{:.2}x", a / b) } else { "-".into() }

@@ -2,7 +2,9 @@
 
 use atoll_e2e::require;
 use atoll_e2e::server::{atoll_command, postgres_programs};
+use std::fs::Permissions;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -65,6 +67,93 @@ fn statements_have_the_results_of_postgres() -> io::Result<()> {
     assert_eq!(rows.len(), 56, "{report}");
     assert!(rows.iter().all(|row| row[3].ends_with('x')), "{report}");
     Ok(())
+}
+
+/// Runs `large` or `neighbors` at the smallest size, and checks that it leaves no files. Returns whether it succeeded,
+/// and its report.
+fn small_bench(bin: &Path, arguments: &[&str]) -> io::Result<(bool, String)> {
+    let directory = tempfile::tempdir()?;
+    // Under root, PostgreSQL runs as another user.
+    std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755))?;
+    let output = atoll_command()?
+        .arg("bench")
+        .args(arguments)
+        .args(["--rounds=1", "--seconds=1", "--settle-seconds=0", "--sustained-seconds=3", "--memory=512"])
+        .args(["--pgbench-scale=1", "--neighbor-rows=3000", "--pg-bin"])
+        .arg(bin)
+        .env("TMPDIR", directory.path())
+        .output()?;
+    println!("{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(directory.path().read_dir()?.count(), 0, "the benchmark has left files");
+    Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))
+}
+
+/// Checks that `large` has measured both systems, and that these measurements are among its results.
+fn check_large(arguments: &[&str], measurements: &[&str]) -> io::Result<()> {
+    let bin = require!(postgres_programs(), "PostgreSQL");
+    let (succeeded, report) = small_bench(&bin, &[&["large", "--size=0.01"][..], arguments].concat())?;
+    assert!(succeeded && report.contains("Each server had 512 MiB"), "{report}");
+    let rows = table(&report, "Large tables: 0.01 GB, 100,000 accounts");
+    for measurement in measurements.iter().chain(&["peak memory, MiB", "peak disk, MB"]) {
+        assert!(rows.iter().any(|row| row[0] == *measurement && row[3].ends_with('x')), "{measurement}: {report}");
+    }
+    Ok(())
+}
+
+#[test]
+fn large_measures_both_systems() -> io::Result<()> {
+    let measurements =
+        ["point reads by secondary index, tps", "backup after 1,000 transactions, MB", "ready after kill -9, s"];
+    check_large(&["--phases=reads,backup,crash"], &measurements)
+}
+
+#[test]
+#[ignore = "long tier: runs every phase on six servers"]
+fn large_measures_a_cluster() -> io::Result<()> {
+    let measurements =
+        ["TPC-B, tps", "sustained TPC-B, last third / first third", "rebuild of a member, s", "ready after kill -9, s"];
+    check_large(&["--cluster", "--sequential"], &measurements)
+}
+
+#[test]
+fn large_fails_instead_of_reporting_wrong_results() -> io::Result<()> {
+    // This pgbench reports transactions that the server does not have. Atoll goes first, so PostgreSQL is not needed.
+    let bin = tempfile::tempdir()?;
+    let pgbench = bin.path().join("pgbench");
+    std::fs::write(&pgbench, "#!/bin/sh\necho 'number of transactions actually processed: 1'\necho 'tps = 1'\n")?;
+    std::fs::set_permissions(&pgbench, Permissions::from_mode(0o755))?;
+    let not_a_cgroup = format!("--cgroup={}", bin.path().display());
+    for (arguments, error) in [
+        (["--size=0.01", "--phases=tpcb"], "pgbench_history: expected 2, found 0"),
+        (["--size=0.01", not_a_cgroup.as_str()], "could not create a cgroup"),
+        (["--size=300", "--cluster"], "MB free, but needs"),
+    ] {
+        let (succeeded, report) = small_bench(bin.path(), &["large", "--sequential", arguments[0], arguments[1]])?;
+        assert!(!succeeded && report.contains("**Failed:**") && report.contains(error), "{report}");
+    }
+    Ok(())
+}
+
+/// Checks that `neighbors` has this many rows, and that each neighbor has completed a round.
+fn check_neighbors(argument: &str, expected_rows: usize) -> io::Result<()> {
+    let bin = require!(postgres_programs(), "PostgreSQL");
+    let (succeeded, report) = small_bench(&bin, &["neighbors", argument])?;
+    assert!(succeeded, "{report}");
+    let rows = table(&report, "Short transactions");
+    assert_eq!(rows.len(), expected_rows, "{report}");
+    assert!(rows.iter().all(|row| row[5].ends_with('x') && row[6] != "0.00"), "{report}");
+    Ok(())
+}
+
+#[test]
+fn neighbors_run_beside_short_transactions() -> io::Result<()> {
+    check_neighbors("--neighbors=updates,layout", 5)
+}
+
+#[test]
+#[ignore = "long tier: runs every neighbor on six servers"]
+fn every_neighbor_runs_on_a_cluster() -> io::Result<()> {
+    check_neighbors("--cluster", 17)
 }
 
 #[test]
