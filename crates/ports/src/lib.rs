@@ -57,6 +57,7 @@ pub mod task;
 pub mod ticks;
 pub mod transport;
 pub mod verify;
+pub mod waits;
 pub mod work;
 
 pub use cluster::slots;
