@@ -5,10 +5,11 @@
 //!
 //! Invariant: the modules form layers, and each imports only from those before it.
 //! 1. `ddl`, `privileges` and `batch_plan` analyze statements, and perform no I/O.
-//! 2. `job_state`, `settings`, `stats` and `shared` hold state, on which `backups` works.
+//! 2. `admission`, `job_state`, `settings`, `stats` and `shared` hold state, on which `backups` works.
 //! 3. `statement` is the context in which `services`, `commands` and `routines` run.
 //! 4. `session` runs statements in order, `jobs` uses internal sessions, and `engine` opens those of clients.
 
+mod admission;
 mod backups;
 mod batch_plan;
 mod commands;

@@ -1,7 +1,7 @@
 //! Accepts wire protocol connections and handles cancel requests.
 //!
-//! Invariant: authenticated sessions are limited to `max_connections`. Total connections are limited to that number
-//! plus a margin for logins and cancel requests. Connections beyond that are closed immediately.
+//! Invariant: authenticated sessions are limited to `max_connections`, and a few more for operators. Total connections
+//! are limited to that number plus a margin for logins and cancel requests. Any others are closed immediately.
 
 use super::threads::{ConnectionThreads, ThreadPlacement};
 use super::workers::Workers;
@@ -9,18 +9,22 @@ use crate::access::DatabaseAccess;
 use crate::config::{FrontConfig, Limits, Tls};
 use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind};
-use atoll_ports::session::Canceller;
+use atoll_ports::session::{Canceller, Database};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Connections allowed beyond `max_connections`, for logins in progress and cancel requests.
 const CONNECTION_MARGIN: usize = 128;
+
+/// Sessions that operators can open beyond `max_connections`, as long as they add at most this fraction to it.
+const RESERVED_SESSIONS: usize = 3;
+const SESSIONS_PER_RESERVED: usize = 32;
 
 /// State shared by all wire protocol connections.
 pub(crate) struct Server {
@@ -34,7 +38,8 @@ pub(crate) struct Server {
     /// The runtime for long-running statements.
     pub(super) workers: Workers,
     /// Limits the number of sessions. Each holds one permit.
-    pub(super) session_permits: Arc<Semaphore>,
+    session_permits: Arc<Semaphore>,
+    reserved_permits: Arc<Semaphore>,
     pub(super) access: DatabaseAccess,
     /// Limits the number of connections. Each holds one permit.
     connection_permits: Arc<Semaphore>,
@@ -57,8 +62,10 @@ impl Server {
     ) -> io::Result<Self> {
         let limits = config.limits.clone();
         let connections = limits.max_connections.saturating_add(CONNECTION_MARGIN).min(Semaphore::MAX_PERMITS);
+        let reserved_sessions = RESERVED_SESSIONS.min(limits.max_connections / SESSIONS_PER_RESERVED);
         Ok(Server {
             session_permits: Arc::new(Semaphore::new(limits.max_connections)),
+            reserved_permits: Arc::new(Semaphore::new(reserved_sessions)),
             limits: Arc::new(limits),
             tls: config.tls.clone(),
             requires_tls: config.requires_tls,
@@ -73,6 +80,18 @@ impl Server {
             process_ids: ProcessIds::for_wire(config.node_id),
             cancellers: Mutex::default(),
         })
+    }
+
+    /// Returns the permit for a new session of `user`.
+    ///
+    /// # Errors
+    /// `TooManyConnections` if the limit has been reached.
+    pub(super) fn session_permit(&self, database: &dyn Database, user: &str) -> Result<OwnedSemaphorePermit, Error> {
+        let reserved = || {
+            let is_operator = database.catalog().security().has_privileges_of_role(user, "pg_use_reserved_connections");
+            if is_operator { self.reserved_permits.clone().try_acquire_owned().ok() } else { None }
+        };
+        self.session_permits.clone().try_acquire_owned().ok().or_else(reserved).ok_or_else(too_many_clients_error)
     }
 
     /// Returns a process ID that no open session uses.
@@ -126,7 +145,7 @@ impl Server {
 }
 
 /// Counts a rejected connection and returns its error.
-pub(super) fn too_many_clients_error() -> Error {
+fn too_many_clients_error() -> Error {
     metrics::counter!("atoll_connections_refused_total", "reason" => "too_many").increment(1);
     Error::new(ErrorKind::TooManyConnections, "sorry, too many clients already")
 }

@@ -9,7 +9,7 @@ use super::connection::Connection;
 use super::frontend::{Fields, protocol_violation, startup_packet};
 use super::portal::Named;
 use super::scram::{BOUND_MECHANISM, Binding, Exchange, MECHANISM, ScramError, mock_verifier};
-use super::server::{Server, too_many_clients_error};
+use super::server::Server;
 use super::stop::Stop;
 use super::stream::ClientStream;
 use crate::client::Client;
@@ -200,8 +200,7 @@ async fn negotiate(
         return Err(authentication_failed(&startup.user));
     }
     // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
-    let permit =
-        server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many_clients_error()))?;
+    let permit = server.session_permit(database, &startup.user).map_err(Stop::Fatal)?;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
     startup.client = Some(connection);

@@ -14,9 +14,10 @@ use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::routing::Client;
 use super::{call, control, shipping, utility};
+use crate::admission;
 use crate::commands::{concurrent, large_load, row_versions};
 use crate::statement::{StatementContext, cancelled_error, execute};
-use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
+use atoll_model::{Catalog, Error, ErrorKind, FIRST_USER_OID, Outcome, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::{OnlyStatement, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
@@ -62,6 +63,9 @@ impl Runner<'_> {
         {
             return Ok(execution);
         }
+        if !self.block.current.is_used() && admission::must_wait() && self.needs_admission(portal) {
+            Box::pin(admission::wait_for_turn()).await?;
+        }
         if !self.cursors.is_empty() {
             Box::pin(self.cursors.materialize()).await?;
         }
@@ -73,6 +77,14 @@ impl Runner<'_> {
             Some(execute) => Box::pin(self.run_named(execute, portal, is_first)).await,
             None => self.run_with_retries(portal, is_first, RouteSet::default()).await,
         }
+    }
+
+    /// Returns false for the statements of jobs, and for those with which an operator watches and cancels others.
+    fn needs_admission(&self, portal: Portal<'_>) -> bool {
+        let uses_only_system = |plan: &Arc<RowPlan>| {
+            !plan.may_call_routines() && plan.accesses().iter().all(|access| access.table.oid < FIRST_USER_OID)
+        };
+        self.block.state.process_id >= 0 && !portal.bound.dml_plan().is_some_and(uses_only_system)
     }
 
     /// Runs a statement with EXECUTE.
