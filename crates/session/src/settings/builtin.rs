@@ -1,6 +1,7 @@
 //! The names and defaults of the built-in settings, and which of them are reported or read-only.
 
 use super::clock::{LAST_WRITE, SESSION_CLOCK};
+use atoll_model::RoleLimit;
 
 pub(crate) const ISOLATION: &str = "transaction_isolation";
 pub(crate) const READ_ONLY: &str = "transaction_read_only";
@@ -35,6 +36,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.check_ctid_ranges", "on"),
+    (RoleLimit::CpuShare.name(), "100"),
     (DISABLED_ROUTES, ""),
     ("atoll.distribute", "auto"),
     ("atoll.executor", "auto"),
@@ -42,12 +44,15 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("atoll.forwarding", "on"),
     (LAST_WRITE, ""),
     ("atoll.local_reads", "auto"),
+    (RoleLimit::BulkStatements.name(), "-1"),
+    (RoleLimit::Memory.name(), "-1"),
     ("atoll.read_consistency", "cluster"),
     ("atoll.relay", "auto"),
     ("atoll.report_writes", "off"),
     ("atoll.request_id", ""),
     (SESSION_CLOCK, ""),
     ("atoll.small_plans", "on"),
+    (RoleLimit::Spill.name(), "-1"),
     ("block_size", "8192"),
     ("bytea_output", "hex"),
     ("check_function_bodies", "on"),

@@ -5,6 +5,7 @@
 use super::builtin::{READ_ONLY_SETTINGS, SUPERUSER_SETTINGS};
 use super::values::{choices, vector_range};
 use super::{BUILTIN, Settings, units, unlisted};
+use atoll_model::RoleLimit;
 use atoll_query::access::SettingDescription;
 use atoll_sql::catalog::{SettingDefinition, setting_named};
 
@@ -81,7 +82,7 @@ fn context(name: &str, definition: Option<&SettingDefinition>) -> &'static str {
     match definition {
         Some(own) if READ_ONLY_SETTINGS.contains(&name) || !BUILTIN.values.contains_key(name) => own.context,
         _ if READ_ONLY_SETTINGS.contains(&name) => "internal",
-        _ if SUPERUSER_SETTINGS.contains(&name) => "superuser",
+        _ if SUPERUSER_SETTINGS.contains(&name) || RoleLimit::named(name).is_some() => "superuser",
         _ => "user",
     }
 }

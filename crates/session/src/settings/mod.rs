@@ -8,6 +8,7 @@ mod clock;
 mod describe;
 pub(crate) mod modes;
 mod parsed;
+mod role_limits;
 #[cfg(test)]
 mod tests;
 mod text_search;
@@ -17,12 +18,13 @@ mod values;
 
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
+pub(crate) use role_limits::{check_role_limit, role_limit_setting};
 pub(crate) use text_search::qualified;
 pub(crate) use units::switch;
 pub(crate) use values::{Forwarding, Relay, isolation, text_of, warning};
 
 use atoll_model::text::DateStyle;
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result, RoleLimit};
 use atoll_ports::calls::CallSettings;
 use atoll_ports::cluster::{Cluster, Release};
 use atoll_ports::site::{BranchOptions, ReadConsistency};
@@ -165,6 +167,9 @@ impl Settings {
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
             SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
+            SettingName::Builtin(name) if RoleLimit::named(name).is_some() => {
+                return Err(role_limits::not_settable(name, self.is_superuser()));
+            }
             SettingName::Builtin(name) if SUPERUSER_SETTINGS.contains(&name) && !self.is_superuser() => {
                 return Err(unlisted::permission_denied(name));
             }
@@ -450,6 +455,7 @@ impl Settings {
         defaults.retain(|default| {
             default.database.is_none_or(|database| database == self.identity.database)
                 && default.role.as_deref().is_none_or(|role| role == &*self.identity.session_user)
+                && RoleLimit::named(&default.name).is_none()
         });
         defaults.sort_by_key(|default| (default.role.is_some(), default.database.is_some()));
         // The role that stored a value was allowed to set it.

@@ -481,6 +481,8 @@ impl SessionView {
     fn effective_setting(&self, name: &str, value: &str) -> String {
         let clock_value = settings::clock_setting(name, &self.session.clock, &*self.shared().cluster);
         let local_value = clock_value.or_else(|| self.shared().server_setting(name));
+        let user = self.settings.authenticated_user();
+        let local_value = local_value.or_else(|| settings::role_limit_setting(name, user, &*self.shared().cluster));
         // A shipped call does not carry these values, and is declined when it ends.
         let local_value = local_value.filter(|_| self.txn.require_own_node().is_ok());
         local_value.unwrap_or_else(|| self.settings.mode(&self.txn.options(), name).unwrap_or(value).to_owned())

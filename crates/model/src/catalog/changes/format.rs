@@ -8,7 +8,7 @@ use crate::catalog::objects::stored_settings::is_new_in_format_12;
 use crate::catalog::queries::tags::newest;
 use crate::{
     BLOBS_TABLE, CATALOG_FORMAT, CLUSTER_SETTINGS_FORMAT, Catalog, DatabaseId, PRELOADED_EXTENSIONS, Privileges,
-    RelationName, SchemaId, Securable, Tag,
+    RelationName, RoleLimit, SchemaId, Securable, Tag,
 };
 
 impl Catalog {
@@ -17,6 +17,7 @@ impl Catalog {
     pub fn written_format(&self) -> u32 {
         let mut defaults = self.session_defaults.iter().map(|default| default.name.as_str());
         let minimum = newest(&[
+            (13, self.session_defaults.iter().any(|default| RoleLimit::named(&default.name).is_some())),
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),

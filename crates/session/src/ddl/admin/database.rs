@@ -10,7 +10,7 @@ use crate::settings::{self, Settings};
 use atoll_model::text::parse_bool;
 use atoll_model::{
     Catalog, CatalogCommand, Database, DatabaseId, Error, ErrorKind, NamespaceCommand, ObjectId, Privileges,
-    RelationId, Result, Securable, SessionDefault, check_role_is_alterable,
+    RelationId, Result, RoleLimit, Securable, SessionDefault, check_role_is_alterable,
 };
 use atoll_query::access::Identity;
 use atoll_query::names::is_system_schema;
@@ -340,7 +340,13 @@ fn change_default(
     // As in PostgreSQL, the configuration need not exist: it may belong to another database.
     let catalog = || binder.definitions.catalog().clone();
     let value = settings::qualified(name, value.as_deref(), binder.identity, catalog).ok().flatten().or(value);
-    probe.set(name, value.as_deref())?;
+    let value = match RoleLimit::named(name) {
+        Some(limit) => settings::check_role_limit(limit, value.as_deref(), probe.is_superuser(), database.is_some())?,
+        None => {
+            probe.set(name, value.as_deref())?;
+            value
+        }
+    };
     let name = Settings::display_name(name);
     let command = match value {
         Some(value) => NamespaceCommand::SetDefault(SessionDefault { database, role, name, value }),
