@@ -52,6 +52,7 @@ pub fn uninterruptible<F: Future + Unpin>(mut work: F) -> impl Future<Output = F
         let result = Pin::new(&mut work).poll(cx);
         if result.is_pending() {
             IS_PROTECTED.set(true);
+            atoll_scheduler::mark_committing();
         }
         result
     })

@@ -60,4 +60,5 @@ pub mod verify;
 pub mod waits;
 pub mod work;
 
+pub use atoll_scheduler as scheduler;
 pub use cluster::slots;

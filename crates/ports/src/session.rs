@@ -15,6 +15,7 @@ use crate::objects::ObjectStore;
 use crate::progress::{Progress, ProgressState};
 use crate::replication::OutputStream;
 pub use crate::scan::BatchStream;
+use crate::scheduler::Owner;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use atoll_macros::dyn_async;
@@ -300,6 +301,9 @@ pub trait Session: Send {
 
     /// Returns a handle with which another connection can cancel the running statement.
     fn canceller(&self) -> Arc<Canceller>;
+
+    /// Returns the owner of the session's statements, for [`Work::statement`](crate::scheduler::Work::statement).
+    fn owner(&self) -> Arc<dyn Owner>;
 
     /// Returns the session's asynchronous messages.
     fn mailbox(&self) -> Arc<Mailbox>;

@@ -15,6 +15,13 @@ pub(crate) fn counters() -> Option<CpuCounters> {
     counters_below(Path::new(&root))
 }
 
+/// Returns the smallest quota, in cores, if it is less than the processors on which this process may run.
+pub(crate) fn binding_quota() -> Option<f64> {
+    let limits = counters_below(Path::new("/"))?.limits;
+    let (processors, quotas) = limits.split_first()?;
+    quotas.iter().map(|quota| quota.cores).filter(|cores| *cores < processors.cores).min_by(f64::total_cmp)
+}
+
 fn counters_below(root: &Path) -> Option<CpuCounters> {
     let clock = field(&read(&root.join("proc/uptime")), 0)?;
     let process = read(&root.join("proc/self/stat"));

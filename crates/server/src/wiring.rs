@@ -2,6 +2,7 @@
 
 use nix::sys::stat::Mode;
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,11 +10,13 @@ use atoll_adapters::site::Owner;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_front::{Availability, FrontConfig, FrontHandle, Process, TableMetrics};
 use atoll_macros::dyn_async;
-use atoll_model::{ClusterId, NodeId, Site as SiteDefinition, SiteEngine, Timestamp};
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Site as SiteDefinition, SiteEngine, Timestamp};
 use atoll_node::{Environment, Node, Replicator};
 use atoll_peers::disks::DiskProbe;
 use atoll_ports::cluster::Cluster as _;
 use atoll_ports::group::{GroupElection, GroupInfo};
+use atoll_ports::scheduler;
+use atoll_ports::session::STACK_BYTES;
 use atoll_ports::site::{ParticipantId, Site};
 use atoll_storage::Store;
 use tokio::sync::watch;
@@ -231,6 +234,9 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     atoll_front::init_metrics();
     process::watch();
     atoll_ports::cpu::set_source(crate::cpu::counters);
+    let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
+    scheduler::start(cores, crate::cpu::binding_quota(), STACK_BYTES)
+        .map_err(|error| Error::new(ErrorKind::Io, format!("could not start the threads for bulk work: {error}")))?;
     let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
     tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
     resources::lock().memory_total_bytes = Some(total.0);

@@ -17,6 +17,7 @@ use crate::config::Limits;
 use crate::process_ids::ProcessIds;
 use crate::statement_metrics::{Entrance, StatementKind, record_error};
 use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
+use atoll_ports::scheduler::Work;
 use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
 use atoll_ports::task;
 use axum::Json;
@@ -166,7 +167,8 @@ impl QueryRunner {
         let http_timeout = self.limits.http_timeout;
         // Run in a separate task. This future is dropped if the client disconnects, and the engine's future must not be
         // dropped mid-statement.
-        let mut task = task::spawn_unboxed(run(self, session, canceller, steps, options));
+        let work = Work::statement(session.owner());
+        let mut task = task::spawn_unboxed(work.run(Box::pin(run(self, session, canceller, steps, options))));
         let result = tokio::select! {
             biased;
             joined = &mut task => joined,

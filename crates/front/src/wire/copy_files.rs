@@ -123,12 +123,13 @@ impl Connection {
         let bytes = counted(bytes, progress.clone());
         let report = move |_: &Bytes| progress.update(|state| state.rows = encoded.load(Ordering::Relaxed));
         let bytes: ObjectBytes = bytes.inspect_ok(report).boxed();
+        let workers = self.session.statement_workers();
         if let Some((store, name)) = file {
-            let upload = self.workers.run(async move { store.write(&name, bytes).await });
+            let upload = workers.run(async move { store.write(&name, bytes).await });
             self.channel.drive(&self.canceller, upload).await??;
         } else {
             backend::copy_response(&mut self.channel.out, b'H', columns.len(), CopyFormat::Binary);
-            let mut bytes = self.workers.offload_stream(bytes);
+            let mut bytes = workers.offload_stream(bytes);
             while let Some(chunk) = self.channel.drive(&self.canceller, bytes.next()).await?.transpose()? {
                 for part in chunk.chunks(MESSAGE_BYTES) {
                     backend::copy_data(&mut self.channel.out, |out| {

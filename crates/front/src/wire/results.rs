@@ -204,7 +204,7 @@ impl Connection {
             self.channel.send_due().await?;
         }
         let restart_after = spread_after.map(|(_, bytes)| bytes);
-        let mut pipeline = CopyPipeline::new(sink, self.workers.clone(), restart_after, progress);
+        let mut pipeline = CopyPipeline::new(sink, self.session.statement_workers(), restart_after, progress);
         let read = match source {
             Some(source) => Box::pin(self.import(source, format, decoder, &mut pipeline)).await,
             None => self.copy_data(decoder, &mut pipeline).await,

@@ -1,11 +1,12 @@
 //! Offloads longer statements from the connection's thread. They are planned and executed on the work-stealing query
-//! runtime.
+//! runtime, until the [scheduler](atoll_ports::scheduler) finds that they are bulk work.
 //!
 //! Invariants: the session is owned by either its connection or one task, never both. A task is aborted when its result
 //! is no longer awaited. Batches pass through a channel of capacity one, which bounds read-ahead. A panic in a task
 //! propagates to the connection.
 
-use atoll_model::{Error, Result, Value, Zone};
+use atoll_model::{Error, Result, Value, Zone, effort};
+use atoll_ports::scheduler::{Owner, Work};
 use atoll_ports::session::{
     Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, ResultColumn, RowSink, Session,
     TransactionStatus,
@@ -14,29 +15,43 @@ use atoll_ports::task::{Task, TaskError, TaskScope};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use std::future::Future;
+use std::future::{Future, pending, poll_fn};
 use std::sync::Arc;
+use std::task::Poll;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio_util::sync::ReusableBoxFuture;
+
+/// The work after which a statement that was expected to be short leaves the connection's thread.
+const MAX_INLINE_STEPS: u64 = 2 * effort::MILLISECOND;
 
 /// A handle to the runtime that executes offloaded statements.
 #[derive(Clone)]
-pub(super) struct Workers(TaskScope);
+pub(super) struct Workers {
+    scope: TaskScope,
+    /// The statement for which the tasks count, if any.
+    statement: Option<Work>,
+}
 
 impl Workers {
     /// Returns a handle to the current runtime.
     pub(super) fn current() -> Self {
-        Workers(TaskScope::current())
+        Workers { scope: TaskScope::current(), statement: None }
     }
 
     /// Returns the runtime, for a thread that blocks on futures.
     pub(super) fn runtime(&self) -> Handle {
-        self.0.runtime()
+        self.scope.runtime()
     }
 
     /// Spawns `work` on the workers. Dropping the handle aborts it.
     pub(super) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Task<T> {
-        self.0.spawn_unboxed(work).abort_on_drop()
+        let work: BoxFuture<'static, T> = Box::pin(work);
+        let task = match &self.statement {
+            Some(statement) => self.scope.spawn_unboxed(statement.run(work)),
+            None => self.scope.spawn_unboxed(work),
+        };
+        task.abort_on_drop()
     }
 
     /// Runs `work` on the workers and returns its result.
@@ -49,7 +64,8 @@ impl Workers {
 
     /// Wraps a session so that its longer statements run on the workers.
     pub(super) fn wrap_session(&self, session: Box<dyn Session>) -> OffloadingSession {
-        OffloadingSession { workers: self.clone(), session: Some(session) }
+        let inline_run = ReusableBoxFuture::new(pending());
+        OffloadingSession { workers: self.clone(), owner: session.owner(), session: Some(session), inline_run }
     }
 
     fn offload_execution(&self, execution: Execution) -> Execution {
@@ -95,13 +111,16 @@ impl Workers {
 /// this waits for the current runtime to stop too.
 async fn handle_join_error<T>(error: TaskError) -> T {
     error.resume_panic();
-    std::future::pending().await
+    pending().await
 }
 
 /// Moves a session to the workers for longer statements. The methods are those of [`Session`].
 pub(super) struct OffloadingSession {
     workers: Workers,
+    owner: Arc<dyn Owner>,
     session: Option<Box<dyn Session>>,
+    /// Owns the session while a statement runs on the connection's thread, so that the statement can still move.
+    inline_run: ReusableBoxFuture<'static, (Box<dyn Session>, Result<Execution>)>,
 }
 
 /// Builds the error for using a session after an offloaded call was dropped.
@@ -114,14 +133,20 @@ impl OffloadingSession {
         self.session.as_mut().ok_or_else(session_lost_error)
     }
 
-    /// Moves the session to the workers, runs `work` on it, and takes it back.
+    /// Returns the workers for the tasks of one new statement.
+    pub(super) fn statement_workers(&self) -> Workers {
+        Workers { scope: self.workers.scope.clone(), statement: Some(Work::statement(self.owner.clone())) }
+    }
+
+    /// Moves the session to `workers`, runs `work` on it, and takes it back.
     fn offload<T: Send + 'static>(
         &mut self,
+        workers: Workers,
         work: impl for<'s> FnOnce(&'s mut dyn Session) -> BoxFuture<'s, Result<T>> + Send + 'static,
     ) -> BoxFuture<'_, Result<T>> {
         Box::pin(async move {
             let mut session = self.session.take().ok_or_else(session_lost_error)?;
-            let done = self.workers.run(async move {
+            let done = workers.run(async move {
                 let outcome = work(&mut *session).await;
                 (session, outcome)
             });
@@ -148,7 +173,9 @@ impl OffloadingSession {
             return session.prepare(statement, param_types).await;
         }
         let param_types = param_types.to_vec();
-        self.offload(move |session| Box::pin(async move { session.prepare(statement, &param_types).await })).await
+        let workers = self.workers.clone();
+        self.offload(workers, move |session| Box::pin(async move { session.prepare(statement, &param_types).await }))
+            .await
     }
 
     pub(super) fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
@@ -184,27 +211,59 @@ impl OffloadingSession {
     }
 
     pub(super) async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
-        let session = self.inner_mut()?;
-        if session.can_execute_inline(prepared) {
-            let execution = session.execute(prepared, params).await?;
-            // The query's result may turn out to be larger than on its previous execution. If so, produce its batches
-            // on the workers.
-            let has_grown = matches!(execution, Execution::Batches { .. }) && !session.can_execute_inline(prepared);
-            return Ok(if has_grown { self.workers.offload_execution(execution) } else { execution });
+        if !self.inner_mut()?.can_execute_inline(prepared) {
+            let workers = self.statement_workers();
+            let prepared = prepared.clone();
+            let execution = self.offload(workers.clone(), move |session| {
+                Box::pin(async move { session.execute(&prepared, params).await })
+            });
+            return Ok(workers.offload_execution(execution.await?));
         }
-        let prepared = prepared.clone();
-        let execution = self.offload(move |session| Box::pin(async move { session.execute(&prepared, params).await }));
-        let execution = execution.await?;
-        Ok(self.workers.offload_execution(execution))
+        let mut session = self.session.take().ok_or_else(session_lost_error)?;
+        let statement = prepared.clone();
+        self.inline_run.set(async move {
+            let result = session.execute(&statement, params).await;
+            (session, result)
+        });
+        let Some((session, result)) = self.run_inline().await else { return Box::pin(self.finish_on_workers()).await };
+        let session = self.session.insert(session);
+        let execution = result?;
+        // The query's result may turn out to be larger than on its previous execution. If so, produce its batches on
+        // the workers.
+        let has_grown = matches!(execution, Execution::Batches { .. }) && !session.can_execute_inline(prepared);
+        Ok(if has_grown { self.statement_workers().offload_execution(execution) } else { execution })
+    }
+
+    /// Polls the statement that has started inline. Returns `None` if it turns out to be long.
+    fn run_inline(&mut self) -> impl Future<Output = Option<(Box<dyn Session>, Result<Execution>)>> {
+        let mut steps = 0;
+        poll_fn(move |context| {
+            let before = effort::steps();
+            let poll = self.inline_run.poll(context);
+            steps += effort::steps().wrapping_sub(before);
+            if poll.is_pending() && steps > MAX_INLINE_STEPS { Poll::Ready(None) } else { poll.map(Some) }
+        })
+    }
+
+    /// Moves the statement that has started inline to the workers.
+    async fn finish_on_workers(&mut self) -> Result<Execution> {
+        let workers = self.statement_workers();
+        let run = std::mem::replace(&mut self.inline_run, ReusableBoxFuture::new(pending()));
+        let (session, result) = workers.run(run).await;
+        self.session = Some(session);
+        Ok(workers.offload_execution(result?))
     }
 
     pub(super) async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
-        self.offload(|session| Box::pin(async move { session.restart_copy().await })).await
+        let workers = self.workers.clone();
+        self.offload(workers, |session| Box::pin(async move { session.restart_copy().await })).await
     }
 
     pub(super) async fn replicate(&mut self, text: &str) -> Result<Option<ReplicationReply>> {
         let text = text.to_owned();
-        let reply = self.offload(move |session| Box::pin(async move { session.replicate(&text).await })).await?;
+        let workers = self.workers.clone();
+        let reply =
+            self.offload(workers, move |session| Box::pin(async move { session.replicate(&text).await })).await?;
         Ok(reply.map(|reply| match reply {
             ReplicationReply::Stream(mut stream) => {
                 stream.batches = self.workers.offload_stream(stream.batches);

@@ -99,6 +99,15 @@ impl DeadlockDetector<'_> {
         active.iter().map(waits).collect()
     }
 
+    /// Returns true if a transaction of this node waits for a row lock or a table lock of `txn`.
+    pub(crate) fn is_blocking(&self, txn: u64) -> bool {
+        let waits = self.local_waits();
+        let Some(holder) = waits.iter().find(|waits| waits.txn.1 == txn) else { return false };
+        waits.iter().filter(|waiter| waiter.txn != holder.txn).any(|waiter| {
+            waiter.table_blockers.contains(&txn) || waiter.blocked_by.iter().any(|owner| holder.owners.contains(owner))
+        })
+    }
+
     /// Returns the cluster-wide locks that this node's transactions hold and wait for.
     pub(crate) fn local_cluster_locks(&self) -> Vec<TxnClusterLocks> {
         let me = self.coordinator.me();

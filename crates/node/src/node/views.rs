@@ -50,6 +50,10 @@ impl ClusterViews for Views {
         }
     }
 
+    fn is_blocking(&self, transaction: u64) -> bool {
+        self.node.deadlocks().is_blocking(transaction)
+    }
+
     async fn damage(&self) -> Vec<Damage> {
         let mut findings = scrub::list_damage(&self.node).await.unwrap_or_default();
         findings.extend(self.node.role.term.iter().flat_map(|term| scrub::list_resets(&term.links().resets())));

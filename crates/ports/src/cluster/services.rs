@@ -320,6 +320,9 @@ pub trait ClusterViews: Send + Sync {
     /// Returns the transactions that are open, or decided but not yet applied on every site, for `atoll.transactions`.
     async fn transactions(&self) -> Vec<TransactionInfo>;
 
+    /// Returns true if a transaction of this node waits for a row lock or a table lock of the one with this ID.
+    fn is_blocking(&self, transaction: u64) -> bool;
+
     /// Returns the findings of the scrub and the resets of damaged nodes, newest first, for `atoll.damage`.
     async fn damage(&self) -> Vec<Damage>;
 

@@ -1,12 +1,13 @@
 //! Keeps a long computation from taking a worker of the runtime, or the node's memory, from other statements.
 //!
-//! An expression cannot suspend its task, and one batch of rows can take minutes. A thread that does not return to the
-//! runtime therefore hands its other tasks to a new thread, and the operating system schedules both.
+//! An expression cannot suspend its task, and one batch of rows can take minutes. A statement may thus never reach the
+//! [scheduler]'s pool. A worker that does not return to the runtime hands its other tasks to a new thread instead.
 //!
 //! Invariant: within a time slice, a check only reads the clock.
 
 use super::resident_memory::GrowthMonitor;
 use atoll_model::Result;
+use atoll_ports::scheduler;
 use atoll_ports::task::{self, Task};
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -43,12 +44,13 @@ pub(crate) fn run_blocking<T>(compute: impl FnOnce() -> T) -> T {
 /// # Errors
 /// 53200 if the statement must stop because the node is running out of memory.
 pub(super) fn check_time_slice(now: Instant) -> Result<()> {
+    scheduler::checkpoint(now);
     SLICE.with_borrow_mut(|slice| {
         if slice.ends_at.is_some_and(|end| now < end) {
             return slice.memory.check();
         }
         slice.ends_at = Some(now + TIME_SLICE);
-        if has_workers() {
+        if has_workers() && !scheduler::is_pool_thread() {
             if slice.probe.as_ref().is_some_and(|probe| !probe.is_finished()) {
                 block_in_place(|| std::thread::sleep(HANDOVER_DELAY));
             }

@@ -46,6 +46,7 @@ mod scan;
 mod site_query;
 mod sites;
 mod size;
+mod spawning;
 mod speculation;
 mod table;
 mod transport;

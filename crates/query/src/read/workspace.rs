@@ -94,6 +94,7 @@ impl Workspace {
     /// # Errors
     /// `Io` if the spill directory cannot be used.
     pub fn new(options: WorkspaceOptions) -> Result<Self> {
+        super::spawning::schedule_tasks();
         let spill_dir = options.spill_dir.clone().unwrap_or_else(std::env::temp_dir);
         let mode = match options.spill_dir {
             Some(dir) => DiskManagerMode::Directories(vec![dir]),

@@ -13,6 +13,7 @@ use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, Result, Row, Value}
 use atoll_ports::cluster::Transaction;
 use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::interrupt::uninterruptible;
+use atoll_ports::scheduler::GroupId;
 use atoll_ports::session::{Notice, Prepared};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::access::Identity;
@@ -60,8 +61,9 @@ pub(super) struct TransactionBlock {
 }
 
 impl TransactionBlock {
-    pub(super) fn new(state: SessionState, settings: Arc<Settings>) -> Self {
+    pub(super) fn new(mut state: SessionState, settings: Arc<Settings>) -> Self {
         let catalog = state.shared.cluster.catalog();
+        state.group = GroupId::of_role(catalog.roles().key_of(settings.authenticated_user()));
         state.roles.record(catalog.roles(), settings.role_names());
         TransactionBlock {
             followed: (catalog.version(), settings.identity().current_user.clone()),

@@ -44,6 +44,7 @@ use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::Event;
 use atoll_ports::interrupt::interruptible;
 use atoll_ports::mailbox::Mailbox;
+use atoll_ports::scheduler::Owner;
 use atoll_ports::session::{
     Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, RequestKey, ResultColumn, RowSink,
     Session, StoredResponse, TransactionStatus, Usage,
@@ -516,6 +517,10 @@ impl Session for SqlSession {
 
     fn mailbox(&self) -> Arc<Mailbox> {
         self.state.mailbox.clone()
+    }
+
+    fn owner(&self) -> Arc<dyn Owner> {
+        self.state.clone()
     }
 
     fn canceller(&self) -> Arc<Canceller> {

@@ -17,6 +17,7 @@ pub(crate) mod large_objects;
 mod locate;
 pub(crate) mod named;
 pub(crate) mod new_graphs;
+mod owner;
 mod pending;
 pub(crate) mod routine_rows;
 pub(crate) mod routines;

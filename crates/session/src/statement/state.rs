@@ -24,13 +24,14 @@ use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::progress::RunningCommands;
 use atoll_ports::rare_mutex::RareMutex;
+use atoll_ports::scheduler::GroupId;
 use atoll_ports::session::{Canceller, Notice};
 use atoll_ports::site::BranchOptions;
 use atoll_query::access::{RandomGenerator, ShortAddresses};
 use atoll_query::interrupt::Interrupt;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The maximum number of allocations that a shipped call reports. Further ones leave a gap if it is declined.
 const MAX_DRAWS: usize = 1 << 16;
@@ -40,6 +41,10 @@ pub(crate) struct SessionState {
     pub(crate) shared: Arc<EngineShared>,
     /// Negative for an internal session.
     pub(crate) process_id: i32,
+    /// The scheduler's group for the role that has logged in.
+    pub(crate) group: GroupId,
+    /// The ID of the latest transaction.
+    pub(super) transaction_id: AtomicU64,
     /// Present for a wire protocol client.
     pub(crate) addresses: Mutex<Option<Addresses>>,
     pub(crate) canceller: Arc<Canceller>,
@@ -83,6 +88,8 @@ impl SessionState {
         SessionState {
             shared: shared.clone(),
             process_id,
+            group: GroupId::Remote,
+            transaction_id: AtomicU64::new(0),
             addresses: Mutex::default(),
             interrupt: Interrupt::new(canceller.clone()),
             canceller,
@@ -156,6 +163,7 @@ impl SessionState {
     /// Begins a transaction that can use the session's private objects.
     pub(crate) fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {
         let txn = self.shared.cluster.begin(options);
+        self.transaction_id.store(txn.id(), Ordering::Relaxed);
         if let Some(schema) = self.temporary.get() {
             txn.attach_private(&schema.objects);
         }

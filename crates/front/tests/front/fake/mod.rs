@@ -13,6 +13,7 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::progress::ProgressState;
+use atoll_ports::scheduler::{Group, Owner, Work};
 use atoll_ports::scram;
 use atoll_ports::session::{
     Canceller, ConsumerMetrics, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice,
@@ -454,6 +455,10 @@ impl Session for FakeSession {
 
     fn notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices)
+    }
+
+    fn owner(&self) -> Arc<dyn Owner> {
+        Work::anonymous(Group::BACKGROUND).owner().clone()
     }
 
     fn canceller(&self) -> Arc<Canceller> {

@@ -14,6 +14,7 @@ use crate::read::transport::wire::{self, Request};
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
 use atoll_ports::exchange::ExchangeLinks;
+use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::session::{BatchStream, Canceller};
 use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
@@ -87,6 +88,7 @@ impl RpcHandler for ExchangeHandler {
         let canceller = Arc::new(Canceller::default());
         let peer = stream.outgoing.clone();
         let serving = self.clone().serve(from, opening, stream, Interrupt::new(canceller.clone()));
+        let serving = Work::anonymous(Group::REMOTE).run(Box::pin(serving));
         let statements = TaskScope::on(self.registry.links.statements.clone());
         // The peer is also watched here, because functions that do not yield can occupy all threads for statements.
         let outcome = tokio::select! {

@@ -14,6 +14,7 @@ use crate::read::transport::wire::{self, Route, TaskId, TaskProfile};
 use crate::read::{Workspace, map_error, profile};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler::{self, Group, Work};
 use atoll_ports::task::{TaskError, TaskScope, TaskSet};
 use datafusion_execution::TaskContext;
 use datafusion_expr::LogicalPlan;
@@ -74,7 +75,8 @@ impl LocalTasks {
                 }
                 inputs.close_unread(sources).await;
             };
-            local.running.insert(TaskScope::on(registry.links.statements.clone()).spawn(run));
+            let work = Work::current().unwrap_or_else(|| Work::anonymous(Group::REMOTE));
+            local.running.insert(TaskScope::on(registry.links.statements.clone()).spawn(work.run(Box::pin(run))));
         }
         Ok(local)
     }
@@ -105,7 +107,8 @@ async fn produce(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>, outbox
     outbox.wait_for_demand().await;
     let mut partitions = TaskSet::default();
     for partition in 0..plan.output_partitioning().partition_count() {
-        partitions.spawn(produce_partition(plan.clone(), partition, context.clone(), outbox.clone()));
+        let producing = produce_partition(plan.clone(), partition, context.clone(), outbox.clone());
+        partitions.spawn(scheduler::inherit(Box::pin(producing)));
     }
     while let Some(outcome) = partitions.join_next().await {
         outcome.map_err(join_error)??;

@@ -1,0 +1,189 @@
+//! What the tasks of one statement or job have in common: their owner, the time that they have used, and their admission.
+//!
+//! Invariant: the owner is first asked when the work leaves its runtime or becomes bulk, so short work pays nothing.
+
+use crate::fair_queue::Group;
+use atoll_model::probes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use std::any::Any;
+use std::cell::{Cell, RefCell};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// The time for which the tasks of a statement run before it is bulk work.
+const BULK_AFTER: Duration = Duration::from_millis(10);
+
+thread_local! {
+    static CURRENT: RefCell<Option<Work>> = const { RefCell::new(None) };
+    /// True if the current poll has ended inside a commit.
+    static IS_COMMITTING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// What a bulk statement holds until its last task has ended.
+pub type Ticket = Arc<dyn Send + Sync>;
+
+/// The session for which a statement runs. Its methods are called on any thread, between two polls of the statement.
+pub trait Owner: Any + Send + Sync {
+    /// Returns the group whose share the statement uses. It is called at most once for a statement.
+    fn group(&self) -> Group;
+
+    /// Is called once, when the statement becomes bulk work. Returns `None` if it can simply continue.
+    ///
+    /// Otherwise its tasks are suspended until the future completes, unless they are committing. They keep their locks
+    /// and notice nothing meanwhile. The future must therefore also complete if the statement is cancelled, times out
+    /// or blocks others. A session can have several tickets at once, for example while a portal is suspended.
+    fn admit(self: Arc<Self>) -> Option<BoxFuture<'static, Ticket>>;
+
+    /// Returns true if another transaction waits for a lock of the statement's transaction.
+    fn blocks_others(&self) -> bool;
+}
+
+/// The owner of work without a session.
+struct Anonymous(Group);
+
+impl Owner for Anonymous {
+    fn group(&self) -> Group {
+        self.0
+    }
+
+    fn admit(self: Arc<Self>) -> Option<BoxFuture<'static, Ticket>> {
+        None
+    }
+
+    fn blocks_others(&self) -> bool {
+        false
+    }
+}
+
+pub(crate) type Admission = Shared<BoxFuture<'static, Ticket>>;
+
+/// A statement or a job. Clones are the same work.
+#[derive(Clone)]
+pub struct Work(Arc<State>);
+
+struct State {
+    owner: Arc<dyn Owner>,
+    group: OnceLock<Group>,
+    /// False for a job, which uses any amount of time over its life without being heavy.
+    is_judged_by_time: bool,
+    /// The time for which the tasks have run, in nanoseconds.
+    used: AtomicU64,
+    /// True once the tasks belong in the pool.
+    must_move: AtomicBool,
+    /// Is set when the work becomes bulk. It keeps the ticket.
+    admission: OnceLock<Option<Admission>>,
+    /// See [`crate::fair_queue`].
+    position: AtomicU64,
+}
+
+impl Work {
+    /// Returns the work of a statement. It becomes bulk once it has run for a few milliseconds.
+    pub fn statement(owner: Arc<dyn Owner>) -> Work {
+        Work::new(owner, true)
+    }
+
+    /// Like [`Work::statement`], for work without a session.
+    pub fn anonymous(group: Group) -> Work {
+        Work::statement(Arc::new(Anonymous(group)))
+    }
+
+    /// Returns the work of a background job. It becomes bulk when it first calls [`pace`](crate::pace), so a light job
+    /// never waits for a turn.
+    pub fn job() -> Work {
+        Work::new(Arc::new(Anonymous(Group::BACKGROUND)), false)
+    }
+
+    fn new(owner: Arc<dyn Owner>, is_judged_by_time: bool) -> Work {
+        Work(Arc::new(State {
+            owner,
+            group: OnceLock::new(),
+            is_judged_by_time,
+            used: AtomicU64::new(0),
+            must_move: AtomicBool::new(false),
+            admission: OnceLock::new(),
+            position: AtomicU64::new(0),
+        }))
+    }
+
+    /// Returns the work whose task is being polled.
+    pub fn current() -> Option<Work> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    /// Returns the owner, which the caller can downcast.
+    pub fn owner(&self) -> &Arc<dyn Owner> {
+        &self.0.owner
+    }
+
+    /// Calls `poll` as a part of this work. Also returns true if it has ended inside a commit.
+    pub(crate) fn enter<T>(&self, poll: impl FnOnce() -> T) -> (T, bool) {
+        let _guard = RestoreCurrent(CURRENT.replace(Some(self.clone())));
+        IS_COMMITTING.set(false);
+        let output = poll();
+        (output, IS_COMMITTING.get())
+    }
+
+    /// Records the time of a poll. Returns the time of all polls, or zero for a job.
+    pub(crate) fn record_poll(&self, time: Duration) -> Duration {
+        if !self.0.is_judged_by_time {
+            return Duration::ZERO;
+        }
+        Duration::from_nanos(self.0.used.fetch_add(time.as_nanos() as u64, Relaxed)) + time
+    }
+
+    /// Makes the work bulk if it has used enough time. Returns the admission that its tasks must await from then on.
+    pub(crate) fn admission(&self) -> Option<&Admission> {
+        let used = Duration::from_nanos(self.0.used.load(Relaxed));
+        if used < probes::threshold("scheduler: time until a statement is bulk", Duration::ZERO, BULK_AFTER) {
+            return None;
+        }
+        let admit = || {
+            self.request_move();
+            self.0.owner.clone().admit().map(|admission| admission.shared())
+        };
+        self.0.admission.get_or_init(admit).as_ref()
+    }
+
+    pub(crate) fn request_move(&self) {
+        self.0.must_move.store(true, Relaxed);
+    }
+
+    pub(crate) fn must_move(&self) -> bool {
+        self.0.must_move.load(Relaxed)
+    }
+
+    pub(crate) fn group(&self) -> Group {
+        *self.0.group.get_or_init(|| self.0.owner.group())
+    }
+
+    pub(crate) fn blocks_others(&self) -> bool {
+        self.0.owner.blocks_others()
+    }
+
+    pub(crate) fn position(&self) -> &AtomicU64 {
+        &self.0.position
+    }
+}
+
+/// Drop guard that restores the outer work, also after a panic.
+struct RestoreCurrent(Option<Work>);
+
+impl Drop for RestoreCurrent {
+    fn drop(&mut self) {
+        drop(CURRENT.replace(self.0.take()));
+    }
+}
+
+/// Declares that the current poll ends inside a commit. The task then continues without waiting for its admission, and
+/// before other bulk work.
+#[inline]
+pub fn mark_committing() {
+    IS_COMMITTING.set(true);
+}
+
+/// Returns true if the last poll of any work on this thread has ended inside a commit.
+pub(crate) fn was_committing() -> bool {
+    IS_COMMITTING.get()
+}
