@@ -16,7 +16,7 @@ use crate::store::RepositoryStore;
 use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Table, clock};
 use atoll_ports::backup::{BackupSnapshot, has_backed_up_rows};
 use atoll_ports::join::join_all;
-use atoll_ports::pacing::Pacer;
+use atoll_ports::scheduler;
 use atoll_ports::task::TaskSet;
 use chrono::{DateTime, TimeDelta, Utc};
 use futures::TryStreamExt as _;
@@ -232,13 +232,12 @@ impl BackupWriter<'_> {
         let catalog = &self.snapshot.moment().catalog;
         let mut tables: BTreeMap<RelationId, Vec<Chunk>> = BTreeMap::new();
         self.progress.set_total(self.snapshot.estimated_rows());
-        let mut pacer = Pacer::default();
         for table in catalog.tables().values() {
             if has_backed_up_rows(catalog, table) {
                 self.progress.set_phase(format!("copying {}", table.name));
                 tables.insert(table.id, vec![]);
                 for fragment in &table.fragments {
-                    self.write_fragment(table, fragment.id, &mut pacer).await?;
+                    self.write_fragment(table, fragment.id).await?;
                 }
             }
         }
@@ -249,7 +248,7 @@ impl BackupWriter<'_> {
         Ok(tables)
     }
 
-    async fn write_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId, pacer: &mut Pacer) -> Result<()> {
+    async fn write_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId) -> Result<()> {
         let mut batches = self.snapshot.scan(table, fragment).await?;
         let mut encoder = ChunkEncoder::new(table);
         let mut next = batches.try_next().await?;
@@ -261,7 +260,7 @@ impl BackupWriter<'_> {
             for chunk in complete {
                 self.start_upload(table.id, fragment, chunk).await?;
             }
-            pacer.pause_after(started_at.elapsed()).await;
+            scheduler::pace(started_at.elapsed()).await;
         }
         match encoder.finish() {
             Some(chunk) => self.start_upload(table.id, fragment, chunk).await,

@@ -3,6 +3,7 @@
 //! Invariant: compression, hashing and decoding run through [`blocking`], never on a runtime's worker thread.
 
 use atoll_model::{Error, Result};
+use atoll_ports::scheduler::BulkThread;
 use atoll_ports::task::TaskError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,11 @@ use serde::{Deserialize, Serialize};
 /// # Errors
 /// Those of `work`, or `AdminShutdown`.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| task_error(error.into()))?
+    let as_bulk_work = move || {
+        let _thread = BulkThread::enter();
+        work()
+    };
+    tokio::task::spawn_blocking(as_bulk_work).await.map_err(|error| task_error(error.into()))?
 }
 
 pub(crate) fn task_error(error: TaskError) -> Error {

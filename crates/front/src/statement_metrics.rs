@@ -70,7 +70,7 @@ impl Entrance {
     /// Records a successful statement and its duration.
     pub(crate) fn record_statement(self, kind: StatementKind, elapsed: Duration) {
         OWN_COUNTS.with(|own| own.latencies[self as usize][kind as usize].record(elapsed.as_secs_f64()));
-        atoll_ports::pacing::record_statement(elapsed);
+        atoll_ports::scheduler::record_statement(elapsed);
     }
 
     /// Records result rows sent to a client.

@@ -12,7 +12,6 @@
 //! Invariant: an engine that computes a digest in its own SQL gets the same result as this module. Accidental
 //! collisions have a probability of 2^-60. The digest does not protect against deliberate collisions.
 
-use crate::pacing::Pacer;
 use crate::replica::Replica;
 use crate::rows::value_at;
 use crate::scan::{BatchStream, KeyRange, ScanRequest};
@@ -107,7 +106,6 @@ pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Dige
     let types: Vec<&SqlType> = replica.table.columns.iter().map(|column| &column.ty).collect();
     let mut digest = Digest::default();
     let mut canonical = vec![];
-    let mut pacer = Pacer::default();
     let mut resumed_at = Instant::now();
     while let Some(batch) = batches.try_next().await? {
         for row in 0..batch.num_rows() {
@@ -118,8 +116,7 @@ pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Dige
             digest.add(&canonical);
         }
         // The scan of an embedded site never waits, and a fragment can have gigabytes.
-        tokio::task::yield_now().await;
-        pacer.pause_after(resumed_at.elapsed()).await;
+        atoll_scheduler::pace(resumed_at.elapsed()).await;
         resumed_at = Instant::now();
     }
     Ok(digest)

@@ -32,7 +32,6 @@ pub mod leaderless;
 pub mod mailbox;
 pub mod monitor;
 pub mod objects;
-pub mod pacing;
 mod prepared_name;
 pub mod progress;
 pub mod publisher;

@@ -7,6 +7,7 @@
 
 use crate::task;
 use atoll_model::{Error, RelationId, Result};
+use atoll_scheduler::Work;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use metrics::{Gauge, counter, describe_counter, describe_gauge, gauge};
@@ -212,7 +213,11 @@ pub fn supervise<F>(id: JobId, mut start: impl FnMut(JobHandle) -> F + Send + 's
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    restart_on_panic(id, Box::new(move |job| start(job).boxed())).boxed()
+    run_as_job(id, Box::new(move |job| start(job).boxed()))
+}
+
+fn run_as_job(id: JobId, start: StartJob) -> BoxFuture<'static, ()> {
+    Work::job().run(restart_on_panic(id, start).boxed()).boxed()
 }
 
 type StartJob = Box<dyn FnMut(JobHandle) -> BoxFuture<'static, ()> + Send>;

@@ -104,7 +104,7 @@ impl<T> FairQueue<T> {
     /// Removes the entry that gets the next turn.
     pub(crate) fn pop(&mut self) -> Option<T> {
         let has_others = self.len > self.urgent.len();
-        self.was_last_urgent = if has_others { !self.was_last_urgent && !self.urgent.is_empty() } else { true };
+        self.was_last_urgent = !has_others || (!self.was_last_urgent && !self.urgent.is_empty());
         let entry = if self.was_last_urgent { self.urgent.pop_front() } else { self.pop_by_share() };
         assert_eq!(entry.is_some(), self.len > 0, "every entry is in one queue");
         self.len -= usize::from(entry.is_some());

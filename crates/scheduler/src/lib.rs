@@ -8,7 +8,7 @@
 //! | computes for long, and cannot await | [`checkpoint`] |
 //! | does bulk work on a thread of its own | [`BulkThread`] |
 //!
-//! Invariant: until [`start`] is called, every task stays on its runtime and nothing rests. Simulated nodes rely on it.
+//! Invariant: until [`start`] is called, no task moves, and no thread yields or rests. Simulated nodes rely on that.
 
 mod fair_queue;
 mod load;
@@ -22,7 +22,7 @@ mod work;
 mod yielding;
 
 pub use fair_queue::{Group, GroupId};
-pub use load::{record_flush, record_statement};
+pub use load::{has_short_work, record_flush, record_statement};
 pub use pool::{checkpoint, is_pool_thread, start};
 pub use task::{inherit, pace};
 pub use thread::{BulkThread, Priority};

@@ -93,7 +93,7 @@ pub fn record_statement(elapsed: Duration) {
     }
 }
 
-/// Records that the flush of a small commit, which began at `started_at`, has ended.
+/// Records that small commits have waited for a flush since `started_at`. A large flush is slow by itself.
 pub fn record_flush(started_at: Instant) {
     record_short_work();
     // A commit does not wait for a bulk thread, which may have been preempted.
@@ -112,7 +112,7 @@ fn record_short_work() {
 }
 
 /// Returns true if short work has run lately.
-pub(crate) fn has_short_work(now: Instant) -> bool {
+pub fn has_short_work(now: Instant) -> bool {
     let Some(load) = LOAD.get() else { return false };
     let micros = now.saturating_duration_since(load.started_at).as_micros() as u64;
     let age = Duration::from_micros(micros.saturating_sub(load.short_work_seen_at.load(Relaxed)));

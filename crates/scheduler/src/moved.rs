@@ -1,7 +1,7 @@
 //! A future that has moved from its task to the [pool](crate::pool). The task stays behind and awaits the result.
 //!
-//! The future is polled in the context of the task's runtime. That runtime still drives its timers and sockets, and runs
-//! the tasks that it spawns, so none of those wait behind bulk work.
+//! The future is polled in the context of the task's runtime. That runtime still drives its timers and sockets, and
+//! runs the tasks that it spawns, so none of those wait behind bulk work.
 //!
 //! Invariant: when the task is dropped, so is the future, after any poll in progress.
 
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -50,7 +50,10 @@ pub(crate) fn start<T: Send + 'static>(
     let output = Arc::new(Mutex::new(None));
     let slot = output.clone();
     let (report, outcome) = oneshot::channel();
+    let group = work.group();
+    let position = work.position();
     let body = Body {
+        work,
         future: future.map(move |value| *slot.lock() = Some(value)).boxed(),
         report,
         budget: FIRST_BUDGET,
@@ -60,11 +63,12 @@ pub(crate) fn start<T: Send + 'static>(
     let owner = AbandonOnDrop(Arc::new(Moved {
         pool: pool.clone(),
         runtime,
-        group: work.group(),
-        work: Mutex::new(Some(work)),
+        group,
+        position,
         body: Mutex::new(Some(body)),
         flags: AtomicU8::new(0),
         is_urgent: AtomicBool::new(false),
+        is_abandoned: AtomicBool::new(false),
     }));
     owner.0.wake_by_ref();
     Box::pin(async move {
@@ -82,15 +86,17 @@ struct Moved {
     pool: Arc<Pool>,
     runtime: Handle,
     group: Group,
-    /// `None` once the task is gone. Wakers can last much longer, and must not keep the work's ticket.
-    work: Mutex<Option<Work>>,
+    position: Arc<AtomicU64>,
     /// `None` once the future has ended.
     body: Mutex<Option<Body>>,
     flags: AtomicU8,
     is_urgent: AtomicBool,
+    is_abandoned: AtomicBool,
 }
 
+/// What ends with the future. Its wakers can last much longer.
 struct Body {
+    work: Work,
     future: BoxFuture<'static, ()>,
     report: oneshot::Sender<thread::Result<()>>,
     budget: u8,
@@ -113,7 +119,7 @@ impl Body {
     }
 
     /// Adapts the budget so that a poll fits into a turn, and finds out whether others wait for the work.
-    fn record_poll(&mut self, time: Duration, work: &Work) {
+    fn record_poll(&mut self, time: Duration) {
         if time > TURN {
             self.budget = (self.budget / 4).max(MIN_BUDGET);
         } else if time < TURN / 4 {
@@ -122,37 +128,33 @@ impl Body {
         self.since_blocking_check += time;
         if self.since_blocking_check >= BLOCKING_CHECK_INTERVAL {
             self.since_blocking_check = Duration::ZERO;
-            self.blocks_others = work.blocks_others();
+            self.blocks_others = self.work.blocks_others();
         }
     }
 }
 
 impl Moved {
-    /// Returns `None` if the task is gone.
-    fn claim(&self) -> Option<Claim> {
-        let work = self.work.lock().clone()?;
-        Some(Claim { work, group: self.group, is_urgent: self.is_urgent.load(Ordering::Relaxed) })
-    }
-
     /// Polls the future once. Returns the time at which the poll has ended, or `None` if the future has ended.
     fn poll(&self, waker: &Waker) -> Option<Instant> {
-        let work = self.work.lock().clone()?;
+        if self.is_abandoned.load(Ordering::Relaxed) {
+            return None;
+        }
         let mut slot = self.body.lock();
         let body = slot.as_mut()?;
         let started_at = Instant::now();
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let poll = body.poll(&self.runtime, waker);
             let now = Instant::now();
-            body.record_poll(now - started_at, &work);
+            body.record_poll(now - started_at);
             poll.is_pending().then_some(now)
         }));
         if let Ok(Some(now)) = outcome {
             self.is_urgent.store(body.blocks_others || work::was_committing(), Ordering::Relaxed);
             return Some(now);
         }
-        let Body { future, report, .. } = slot.take()?;
+        let Body { work, future, report, .. } = slot.take()?;
         let _runtime = self.runtime.enter();
-        let dropped = catch_unwind(AssertUnwindSafe(|| drop(future)));
+        let dropped = catch_unwind(AssertUnwindSafe(|| drop((future, work))));
         drop(slot);
         let _ = report.send(outcome.and(dropped));
         None
@@ -160,17 +162,21 @@ impl Moved {
 }
 
 impl Runnable for Moved {
-    fn run(self: Arc<Self>) -> Option<Claim> {
+    fn claim(&self) -> Claim {
+        Claim { group: self.group, position: self.position.clone(), is_urgent: self.is_urgent.load(Ordering::Relaxed) }
+    }
+
+    fn run(self: Arc<Self>) -> bool {
         let waker = Waker::from(self.clone());
         loop {
             self.flags.swap(ACTIVE, Ordering::AcqRel);
-            let now = self.poll(&waker)?;
+            let Some(now) = self.poll(&waker) else { return false };
             let is_turn_over = pool::end_poll(now);
             if self.flags.compare_exchange(ACTIVE, 0, Ordering::AcqRel, Ordering::Acquire).is_ok() {
-                return None;
+                return false;
             }
             if is_turn_over {
-                return self.claim();
+                return true;
             }
         }
     }
@@ -183,8 +189,8 @@ impl Wake for Moved {
 
     fn wake_by_ref(self: &Arc<Self>) {
         let was_active = self.flags.fetch_or(ACTIVE | WOKEN, Ordering::AcqRel) & ACTIVE != 0;
-        if !was_active && let Some(claim) = self.claim() {
-            self.pool.submit(self.clone(), &claim);
+        if !was_active {
+            self.pool.submit(self.clone());
         }
     }
 }
@@ -194,8 +200,7 @@ struct AbandonOnDrop(Arc<Moved>);
 
 impl Drop for AbandonOnDrop {
     fn drop(&mut self) {
-        // Without its work, the future is not polled again.
-        let _work = self.0.work.lock().take();
+        self.0.is_abandoned.store(true, Ordering::Relaxed);
         let take_after_poll = || self.0.body.lock().take();
         let body = match self.0.body.try_lock() {
             Some(mut body) => body.take(),

@@ -5,19 +5,19 @@
 //!
 //! Invariants:
 //! - While an entry waits, an idle thread is about to give it a turn or watches for turns that expire.
-//! - No code of a task runs under the pool's lock, not even a destructor, because it may wake other tasks.
+//! - No future is polled or dropped under the pool's lock, because it may wake other tasks.
 
 use crate::fair_queue::{FairQueue, Group};
 use crate::load;
 use crate::system::LongSlices;
 use crate::work::Work;
-use crate::yielding::Yields;
+use crate::yielding::{QUANTUM, Yields};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
@@ -91,21 +91,24 @@ pub(crate) fn yield_to_short_work(worked: Duration, now: Instant) -> Instant {
 
 /// A task that the pool can run.
 pub(crate) trait Runnable: Send + Sync {
-    /// Works for one turn. Returns the task's next claim if it can continue at once.
-    fn run(self: Arc<Self>) -> Option<Claim>;
+    /// Returns the terms of the next turn. It is called under the pool's lock.
+    fn claim(&self) -> Claim;
+
+    /// Works for one turn. Returns true if the task can continue at once.
+    fn run(self: Arc<Self>) -> bool;
 }
 
 /// The terms on which a task waits for a turn.
-#[derive(Clone)]
 pub(crate) struct Claim {
-    pub(crate) work: Work,
     pub(crate) group: Group,
+    /// See [`crate::fair_queue`].
+    pub(crate) position: Arc<AtomicU64>,
     /// True if others wait for the task. Its turn then does not count against its group.
     pub(crate) is_urgent: bool,
 }
 
 enum Waiter {
-    Task(Arc<dyn Runnable>, Claim),
+    Task(Arc<dyn Runnable>),
     /// A thread at a checkpoint, which receives its turn.
     Thread(mpsc::SyncSender<Turn>),
 }
@@ -142,8 +145,8 @@ impl State {
         if claim.is_urgent {
             self.queue.push_urgent(waiter);
         } else {
-            let position = claim.work.position();
-            position.store(self.queue.push(claim.group.id, position.load(Relaxed), waiter), Relaxed);
+            let position = self.queue.push(claim.group.id, claim.position.load(Relaxed), waiter);
+            claim.position.store(position, Relaxed);
         }
     }
 
@@ -159,7 +162,7 @@ impl State {
         self.turns.retain(|other| *other != turn);
         if !claim.is_urgent {
             let time = now.saturating_duration_since(turn.started_at).min(MAX_TURN);
-            claim.work.position().fetch_add(time.as_nanos() as u64, Relaxed);
+            claim.position.fetch_add(time.as_nanos() as u64, Relaxed);
             self.queue.charge(claim.group, time);
         }
     }
@@ -181,9 +184,9 @@ impl Pool {
     }
 
     /// Queues a task that is neither queued nor running.
-    pub(crate) fn submit(self: &Arc<Self>, task: Arc<dyn Runnable>, claim: &Claim) {
+    pub(crate) fn submit(self: &Arc<Self>, task: Arc<dyn Runnable>) {
         let mut state = self.state.lock();
-        state.push(claim, Waiter::Task(task, claim.clone()));
+        state.push(&task.claim(), Waiter::Task(task));
         self.attend_to_queue(&mut state);
     }
 
@@ -215,8 +218,6 @@ impl Pool {
     fn serve(self: Arc<Self>) {
         let _slices = LongSlices::request();
         let mut state = self.state.lock();
-        // The last references to a task, which must be dropped without the lock.
-        let mut previous: Option<(Arc<dyn Runnable>, Claim, Option<Claim>)> = None;
         loop {
             let now = Instant::now();
             state.turns.retain(|turn| now < turn.started_at + MAX_TURN);
@@ -227,22 +228,17 @@ impl Pool {
                     // The channel has room, and its thread is waiting.
                     let _ = thread.send(turn);
                 }
-                Some(Waiter::Task(task, claim)) => {
+                Some(Waiter::Task(task)) => {
                     let turn = state.begin_turn(now);
                     state.idle_threads -= 1;
                     self.attend_to_queue(&mut state);
-                    drop(state);
-                    drop(previous.take());
-                    let (running, next_claim) = self.run(task.clone(), claim, turn);
-                    state = self.state.lock();
+                    let (running, unfinished) = MutexGuard::unlocked(&mut state, || self.run(task, turn));
                     state.idle_threads += 1;
                     state.end_turn(running.turn, &running.claim, Instant::now());
-                    if let Some(claim) = &next_claim {
-                        state.push(claim, Waiter::Task(task.clone(), claim.clone()));
+                    if let Some(task) = unfinished {
+                        state.push(&task.claim(), Waiter::Task(task));
                     }
-                    previous = Some((task, running.claim, next_claim));
                 }
-                None if previous.is_some() => MutexGuard::unlocked(&mut state, || drop(previous.take())),
                 None if self.wait(&mut state) => {}
                 None => break,
             }
@@ -251,12 +247,12 @@ impl Pool {
         state.idle_threads -= 1;
     }
 
-    fn run(self: &Arc<Self>, task: Arc<dyn Runnable>, claim: Claim, turn: Turn) -> (Running, Option<Claim>) {
-        let resumed_at = turn.started_at;
-        RUNNING.set(Some(Running { pool: self.clone(), claim, turn, resumed_at }));
-        let next_claim = task.run();
+    /// Returns the task's last turn, and the task itself if it can continue at once.
+    fn run(self: &Arc<Self>, task: Arc<dyn Runnable>, turn: Turn) -> (Running, Option<Arc<dyn Runnable>>) {
+        RUNNING.set(Some(Running { pool: self.clone(), claim: task.claim(), turn, resumed_at: turn.started_at }));
+        let can_continue = task.clone().run();
         let running = RUNNING.take().expect("only this function removes the running task");
-        (running, next_claim)
+        (running, can_continue.then_some(task))
     }
 
     /// Waits until there may be something to do. Returns false if the thread must end.
@@ -266,6 +262,10 @@ impl Pool {
             state.has_watcher = true;
             self.changed.wait_until(state, expiry);
             state.has_watcher = false;
+            return true;
+        }
+        if state.idle_threads == 1 {
+            self.changed.wait(state);
             return true;
         }
         let is_unneeded = self.changed.wait_for(state, MAX_IDLE_TIME).timed_out();
@@ -300,8 +300,8 @@ struct Running {
 
 impl Running {
     fn checkpoint(&mut self, now: Instant) {
-        if self.give_way(now) >= LONG_TURN {
-            self.claim.is_urgent = self.claim.work.blocks_others();
+        if now.saturating_duration_since(self.resumed_at) >= QUANTUM && self.give_way(now) >= LONG_TURN {
+            self.claim.is_urgent = Work::current().is_some_and(|work| work.blocks_others());
             self.turn = self.pool.renew(self.turn, &self.claim, Instant::now());
             self.resumed_at = Instant::now();
         }

@@ -19,8 +19,8 @@ pub(crate) fn process_time() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }
 
-/// Gives the calling thread long time slices until it is dropped. Since Linux 6.12, a waking thread with a shorter slice
-/// need not wait for the end of such a slice. The thread's share of the processor stays the same.
+/// Gives the calling thread long time slices until it is dropped. Since Linux 6.12, a waking thread with a shorter
+/// slice need not wait for the end of such a slice. The thread's share of the processor stays the same.
 pub(crate) struct LongSlices(());
 
 impl LongSlices {

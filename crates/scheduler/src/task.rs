@@ -48,8 +48,8 @@ async fn run_with<T: Send + 'static>(pool: Option<&Arc<Pool>>, mut task: Tracked
     moved::start(pool, runtime, task.work.clone(), task.boxed()).await
 }
 
-/// Starts `future` in the pool, as a further task of the caller's work. All tasks of that work then belong there, because
-/// one poll of a parallel plan can be long. Spawn the result.
+/// Starts `future` in the pool, as a further task of the caller's work. All tasks of that work then belong there,
+/// because one poll of a parallel plan can be long. Spawn the result.
 pub fn inherit<T: Send + 'static>(future: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
     let work = Work::current().unwrap_or_else(|| Work::anonymous(Group::BACKGROUND));
     work.request_move();
@@ -121,5 +121,153 @@ impl<T> Future for Tracked<T> {
             pool::yield_to_short_work(now - started_at, now);
         }
         poll
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::work::{Owner, Ticket, mark_committing};
+    use parking_lot::Mutex;
+    use std::future::pending;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::mpsc;
+    use tokio::sync::oneshot;
+    use tokio::task::{JoinHandle, yield_now};
+
+    type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+    fn pool_with_one_turn() -> std::io::Result<Arc<Pool>> {
+        Pool::start(1, 1 << 20)
+    }
+
+    fn spawn<T: Send + 'static>(
+        pool: &Arc<Pool>,
+        work: Work,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        let pool = pool.clone();
+        tokio::spawn(async move { run_with(Some(&pool), Tracked::new(work, future.boxed())).await })
+    }
+
+    /// Makes the current poll long enough for a statement to become bulk.
+    fn work_long() {
+        std::thread::sleep(Duration::from_millis(11));
+    }
+
+    /// An owner whose ticket comes from the test.
+    struct Gate(Mutex<Option<oneshot::Receiver<Ticket>>>);
+
+    impl Owner for Gate {
+        fn group(&self) -> Group {
+            Group::BACKGROUND
+        }
+
+        fn admit(self: Arc<Self>) -> Option<BoxFuture<'static, Ticket>> {
+            let ticket = self.0.lock().take().expect("a statement is admitted once");
+            Some(ticket.map(|ticket| ticket.expect("the test sends a ticket")).boxed())
+        }
+
+        fn blocks_others(&self) -> bool {
+            false
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn statement_moves_by_its_time_and_job_at_its_first_step() -> TestResult {
+        let pool = pool_with_one_turn()?;
+        for (work, expected) in
+            [(Work::anonymous(Group::REMOTE), [false, true, true]), (Work::job(), [false, false, true])]
+        {
+            let places = spawn(&pool, work, async {
+                let at_first = pool::is_pool_thread();
+                work_long();
+                yield_now().await;
+                let after_long_poll = pool::is_pool_thread();
+                pace(Duration::ZERO).await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                [at_first, after_long_poll, pool::is_pool_thread()]
+            });
+            assert_eq!(places.await?, expected);
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn statement_waits_for_its_ticket_except_in_a_commit() {
+        let (admit, admission) = oneshot::channel::<Ticket>();
+        let steps = Arc::new(AtomicUsize::new(0));
+        let counted = steps.clone();
+        let statement = async move {
+            work_long();
+            mark_committing();
+            for _ in 0..2 {
+                yield_now().await;
+                counted.fetch_add(1, Ordering::Relaxed);
+            }
+        };
+        let owner = Arc::new(Gate(Mutex::new(Some(admission))));
+        let mut running = Box::pin(Work::statement(owner).run(statement.boxed()));
+        for _ in 0..5 {
+            assert!(running.as_mut().now_or_never().is_none());
+        }
+        assert_eq!(steps.load(Ordering::Relaxed), 1);
+
+        let ticket = Arc::new(());
+        assert!(admit.send(ticket.clone()).is_ok());
+        running.await;
+        assert_eq!([steps.load(Ordering::Relaxed), Arc::strong_count(&ticket)], [2, 1]);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn moved_future_ends_with_its_task_and_reports_its_panic() -> TestResult {
+        let pool = pool_with_one_turn()?;
+        let resource = Arc::new(());
+        let held = resource.clone();
+        let (report, has_moved) = oneshot::channel();
+        let task = spawn(&pool, Work::job(), async move {
+            let _held = held;
+            pace(Duration::ZERO).await;
+            assert!(report.send(()).is_ok());
+            work_long();
+            pending::<()>().await;
+        });
+        has_moved.await?;
+        task.abort();
+        assert!(task.await.is_err_and(|error| error.is_cancelled()));
+        assert_eq!(Arc::strong_count(&resource), 1);
+
+        let task = spawn(&pool, Work::job(), async {
+            pace(Duration::ZERO).await;
+            assert!(!pool::is_pool_thread(), "broken");
+        });
+        assert!(task.await.is_err_and(|error| error.is_panic()));
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn task_that_never_awaits_holds_up_neither_the_runtime_nor_the_pool() -> TestResult {
+        let pool = pool_with_one_turn()?;
+        for has_checkpoints in [true, false] {
+            let (release, released) = mpsc::channel::<()>();
+            let (report, has_started) = oneshot::channel();
+            let first = spawn(&pool, Work::job(), async move {
+                pace(Duration::ZERO).await;
+                assert!(report.send(()).is_ok());
+                while released.recv_timeout(Duration::from_millis(1)).is_err() {
+                    if has_checkpoints {
+                        pool::checkpoint(Instant::now());
+                    }
+                }
+            });
+            has_started.await?;
+            let second = spawn(&pool, Work::job(), async move {
+                pace(Duration::ZERO).await;
+                release.send(())
+            });
+            second.await??;
+            first.await?;
+        }
+        Ok(())
     }
 }

@@ -87,6 +87,9 @@ impl BulkThread {
     /// Like [`BulkThread::give_way`], but returns the rest. The caller takes it, and then calls [`BulkThread::resume`].
     #[must_use]
     pub fn yield_and_plan_rest(&mut self) -> Duration {
+        if !load::is_started() {
+            return Duration::ZERO;
+        }
         let now = Instant::now();
         let worked = now - self.resumed_at;
         self.resumed_at = self.yields.yield_after(worked, now);

@@ -1,4 +1,4 @@
-//! What the tasks of one statement or job have in common: their owner, the time that they have used, and their admission.
+//! What the tasks of one statement or job have in common: their owner, their time and their admission.
 //!
 //! Invariant: the owner is first asked when the work leaves its runtime or becomes bulk, so short work pays nothing.
 
@@ -75,7 +75,7 @@ struct State {
     /// Is set when the work becomes bulk. It keeps the ticket.
     admission: OnceLock<Option<Admission>>,
     /// See [`crate::fair_queue`].
-    position: AtomicU64,
+    position: Arc<AtomicU64>,
 }
 
 impl Work {
@@ -103,7 +103,7 @@ impl Work {
             used: AtomicU64::new(0),
             must_move: AtomicBool::new(false),
             admission: OnceLock::new(),
-            position: AtomicU64::new(0),
+            position: Arc::default(),
         }))
     }
 
@@ -162,8 +162,8 @@ impl Work {
         self.0.owner.blocks_others()
     }
 
-    pub(crate) fn position(&self) -> &AtomicU64 {
-        &self.0.position
+    pub(crate) fn position(&self) -> Arc<AtomicU64> {
+        self.0.position.clone()
     }
 }
 

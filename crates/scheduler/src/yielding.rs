@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 /// The time for which a thread runs before it yields. It must be well below a time slice of the operating system.
-const QUANTUM: Duration = Duration::from_micros(100);
+pub(crate) const QUANTUM: Duration = Duration::from_micros(100);
 
 /// The limit on the waiting time that a thread can save up, or owe.
 const MAX_BALANCE: Duration = Duration::from_millis(50);

@@ -6,14 +6,14 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, clock};
 use atoll_node::Node;
 use atoll_ports::cluster::Cluster as _;
-use atoll_ports::pacing::Pacer;
+use atoll_ports::scheduler::BulkThread;
 use atoll_ports::scrub::{Damage, DamageState, StoreFiles};
 use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::task::join_error;
 use atoll_ports::ticks;
 use metrics::{describe_gauge, gauge};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The bounds on the time between two checks for work that is due.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -99,11 +99,9 @@ impl StoreFiles for Scrubber {
 }
 
 fn read_files(engine: &EmbeddedEngine, me: Option<NodeId>, is_wanted: &Weak<()>) -> Result<Vec<Damage>> {
-    let mut pacer = Pacer::unattended();
-    let mut resumed_at = Instant::now();
+    let mut thread = BulkThread::enter();
     let mut pace = |_bytes: u64| {
-        std::thread::sleep(pacer.record_step(resumed_at.elapsed()));
-        resumed_at = Instant::now();
+        thread.give_way();
         is_wanted.strong_count() > 0
     };
     let mut findings = vec![];

@@ -650,7 +650,7 @@ async fn finds_indexes_that_do_not_match_their_rows() -> TestResult {
         (0, Change::Delete(row(1)), "unique plain"),
     ] {
         with_indexes(maintained).apply(write_context(&txn, &space), &[change]).await?;
-        let found = complete.find_damaged_indexes(&txn.view(&space), FRAGMENT, |worked| worked).await?;
+        let found = complete.find_damaged_indexes(&txn.view(&space), FRAGMENT).await?;
         assert_eq!(found.join(" "), damaged);
     }
     Ok(())
@@ -685,7 +685,7 @@ async fn term_searches_return_each_matching_row_once() -> TestResult {
     let updates: Vec<Change> = (0..ROWS).step_by(10).map(update).collect();
     codec.apply(write_context(&txn, &space), &updates).await?;
     let view = txn.view(&space);
-    assert_eq!(codec.find_damaged_indexes(&view, FRAGMENT, |worked| worked).await?, [""; 0]);
+    assert_eq!(codec.find_damaged_indexes(&view, FRAGMENT).await?, [""; 0]);
 
     let one = |first: u8, second: u8| TermSet::One(vec![first, second]);
     let range = |start: [u8; 2], end: [u8; 2]| TermSet::Range(start.to_vec(), end.to_vec());
@@ -759,7 +759,7 @@ async fn collated_scans_agree_with_sorting() -> TestResult {
     let txn = store.begin(TxnOptions::default());
     codec.apply(write_context(&txn, &space), &[Change::Delete(row(0)), Change::Delete(row(3))]).await?;
     let view = txn.view(&space);
-    assert_eq!(codec.find_damaged_indexes(&view, FRAGMENT, |_| Duration::ZERO).await?, Vec::<String>::new());
+    assert_eq!(codec.find_damaged_indexes(&view, FRAGMENT).await?, Vec::<String>::new());
     for range in [
         (Bound::Unbounded, Bound::Unbounded),
         (Bound::Excluded((0, 0)), Bound::Excluded((0, 5))),
@@ -794,6 +794,6 @@ async fn sort_keys_of_another_version_disable_only_the_collated_order() -> TestR
     assert_eq!(int4_column(&scan(&outdated, &txn, &space, &plan(1))?, 0), [Some(1), Some(2)]);
     assert!(scan(&outdated, &txn, &space, &plan(2)).is_err());
     assert_eq!(outdated.table().collated_orders().count(), 0);
-    assert!(outdated.find_damaged_indexes(&txn.view(&space), FRAGMENT, |worked| worked).await?.is_empty());
+    assert!(outdated.find_damaged_indexes(&txn.view(&space), FRAGMENT).await?.is_empty());
     Ok(())
 }

@@ -37,7 +37,6 @@ use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::{
     LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, MemberWatch, PhysicalRequest, PhysicalResponse, RESTORE_COUNT,
 };
-use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, CommitTiming, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation,
@@ -104,10 +103,6 @@ impl EmbeddedEngine {
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(storage::stored_stale_mark(&store, &meta)?);
         let segments = Segments::open(store.clone(), column_cache);
-        let mut pacer = Pacer::unattended();
-        segments.set_pacer(move |worked| pacer.record_step(worked));
-        let mut pacer = Pacer::unattended();
-        store.set_compaction_pacer(move |worked| pacer.record_step(worked));
         let vectors = vectors::open(store.clone());
         let storage = Arc::new(SiteStorage {
             store,
@@ -427,21 +422,14 @@ impl LocalStore for EmbeddedSite {
 
     async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()> {
         let space = self.engine.storage.space(self.id)?;
-        let mut pacer = Pacer::default();
         let prefix = atoll_storage::rows::key_prefix(fragment.0, index.0);
-        self.engine
-            .storage
-            .store
-            .purge_index(&space, &prefix, self.epoch, move |worked| pacer.record_step(worked))
-            .await
+        self.engine.storage.store.purge_index(&space, &prefix, self.epoch).await.map(drop)
     }
 
     async fn purge_column(&self, fragment: FragmentId, column: ColumnId) -> Result<()> {
         let storage = &self.engine.storage;
         let space = storage.space(self.id)?;
-        let mut pacer = Pacer::default();
-        let pause = move |worked: Duration| pacer.record_step(worked);
-        large::purge_column(&storage.store, &space, fragment.0, column, self.epoch, pause).await
+        large::purge_column(&storage.store, &space, fragment.0, column, self.epoch).await
     }
 
     fn check_free_space(&self, bytes: u64) -> Result<()> {
@@ -669,9 +657,7 @@ impl Branch for EmbeddedBranch {
 
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
         let (space, codec) = self.space_and_codec(replica)?;
-        let mut pacer = Pacer::default();
-        let mut pause = move |worked: Duration| pacer.record_step(worked);
-        let damage = codec.find_damaged_values(&self.txn.view(&space), replica.fragment.0, &mut pause).await?;
+        let damage = codec.find_damaged_values(&self.txn.view(&space), replica.fragment.0).await?;
         let mut drift: Vec<Drift> = damage.into_iter().flat_map(value_drift).collect();
         // The other checks would fail on a missing value.
         if drift.iter().any(|found| !found.readable) {
@@ -679,7 +665,7 @@ impl Branch for EmbeddedBranch {
         }
         drift.extend(ReplicaSegments::new(&self.engine.storage, replica)?.verify().await?);
         if replica.table.leaderless().is_none() {
-            for name in codec.find_damaged_indexes(&self.txn.view(&space), replica.fragment.0, pause).await? {
+            for name in codec.find_damaged_indexes(&self.txn.view(&space), replica.fragment.0).await? {
                 let detail = "its entries do not match the rows".to_owned();
                 drift.push(Drift { object: format!("index {name}"), detail, readable: true });
             }

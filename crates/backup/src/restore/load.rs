@@ -12,6 +12,7 @@ use crate::job::task_error;
 use crate::{Chunk, blobs, blocking};
 use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value, probes};
 use atoll_ports::cluster::{TableLock, Transaction, WriteMode};
+use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::site::RowChange;
 use atoll_ports::task::{TaskScope, TaskSet};
 use std::collections::BTreeMap;
@@ -174,7 +175,8 @@ impl Tasks {
     async fn start(&mut self, batch: Batch) -> Result<()> {
         self.wait_until(WRITERS - 1).await?;
         let workers = TaskScope::on(self.loader.target.workers.clone());
-        self.running.insert(workers.spawn(self.loader.clone().load(batch)));
+        let loading = Work::anonymous(Group::BACKGROUND).run(Box::pin(self.loader.clone().load(batch)));
+        self.running.insert(workers.spawn(loading));
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use arrow_array::RecordBatch;
 use atoll_model::{Error, ErrorKind, Result, SqlType};
 use atoll_ports::copy::{CopyFile, Spool};
 use atoll_ports::objects::ObjectBytes;
+use atoll_ports::scheduler::BulkThread;
 use atoll_ports::session::{ResultColumn, STACK_BYTES};
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
@@ -64,6 +65,7 @@ impl Importer {
     }
 
     fn run(mut self, files: Vec<CopyFile>) {
+        let _thread = BulkThread::enter();
         let result = files.into_iter().try_for_each(|file| self.import(file));
         let last = match result {
             Ok(()) => Imported::Done(self.decoder.into_notices()),

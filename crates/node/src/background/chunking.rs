@@ -4,7 +4,7 @@
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, probes};
-use atoll_ports::pacing::Pacer;
+use atoll_ports::scheduler;
 use atoll_ports::supervisor::JobHandle;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -46,14 +46,13 @@ pub(super) enum StepOutcome {
 /// Runs a backfill until it ends or its manager is dropped. `wake` cuts short the delay before a retry.
 pub(super) async fn run<M>(mut task: impl Backfill<M>, manager: Weak<M>, wake: Arc<Notify>, job: JobHandle) {
     let mut sizer = BatchSizer::default();
-    let mut pacer = Pacer::default();
     while let Some(manager) = manager.upgrade() {
         let started_at = Instant::now();
         let mut retry_delay = None;
         match task.step(&manager, sizer).await {
             Ok(StepOutcome::Chunk(duration)) => {
                 sizer.record_duration(duration);
-                pacer.pause_after(started_at.elapsed()).await;
+                scheduler::pace(started_at.elapsed()).await;
             }
             Ok(StepOutcome::Locked) => sizer.shrink_to_one(),
             Ok(StepOutcome::Continue) => {}

@@ -14,7 +14,7 @@ use crate::shared::context::NodeContext;
 use crate::snapshots::layouts;
 use atoll_model::{CatalogVersion, Result, costly_invariant, probes};
 use atoll_ports::join::try_join_all;
-use atoll_ports::pacing::Pacer;
+use atoll_ports::scheduler;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::task::{self, delay_point};
 use atoll_ports::ticks;
@@ -70,7 +70,6 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
     }
     let mut purged_replicas = vec![];
     let mut outcome = Ok(());
-    let mut pacer = Pacer::default();
     for (site, fragment) in ready.into_iter().map(|pending| pending.purge) {
         costly_invariant!(
             !catalog_checks::has_replica(&node.catalog.latest(), (site, fragment)),
@@ -82,7 +81,7 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
             Ok(()) => {
                 purged_replicas.push((site, fragment));
                 // A pause within a fragment would keep the followers of a group from applying its log.
-                pacer.pause_after(started_at.elapsed()).await;
+                scheduler::pace(started_at.elapsed()).await;
             }
             Err(_) if !node.catalog.latest().sites().contains_key(&site) && node.sites.is_on_removed_node(site) => {
                 purged_replicas.push((site, fragment));

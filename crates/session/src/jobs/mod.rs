@@ -24,6 +24,7 @@ use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId, clock};
 use atoll_ports::counters;
 use atoll_ports::monitor::LocalMonitor as _;
+use atoll_ports::scheduler;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
 use atoll_ports::task::{self, Task};
 use atoll_ports::ticks;
@@ -52,7 +53,14 @@ impl RunningJobs {
         F: Future<Output = ()> + Send + 'static,
     {
         let engine = self.engine.clone();
-        let start = move |job| run(engine.clone(), job);
+        let start = move |job| {
+            let running = run(engine.clone(), job);
+            async move {
+                // These jobs run users' statements, which can take any time.
+                scheduler::pace(Duration::ZERO).await;
+                running.await;
+            }
+        };
         self.tasks.entry(id).or_insert_with_key(|id| task::spawn(supervisor::supervise(id.clone(), start)));
     }
 

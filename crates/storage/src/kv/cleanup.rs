@@ -76,7 +76,7 @@ impl Cleaner {
         let mut state = self.0.lock();
         state.is_stopped = true;
         if let Some(thread) = state.thread.take() {
-            shared.compactions.pacer.lock().take();
+            shared.compactions.hurry();
             // A panic has already been logged.
             let _ = thread.join();
         }

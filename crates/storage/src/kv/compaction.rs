@@ -1,13 +1,13 @@
-//! Makes compactions yield to statements. The LSM engine has no rate limit, so a compaction filter pauses its thread.
-//! Between pauses it [yields](super::priority), which also favors loads that are still running. The filter keeps every
-//! entry, except those of a fragment that is being [purged](super::purge).
+//! Makes compactions yield to statements. The LSM engine has no rate limit, so a compaction filter makes its thread a
+//! [`BulkThread`], which also favors loads that are still running. The filter keeps every entry, except those of a
+//! fragment that is being [purged](super::purge).
 //!
 //! Invariant: a compaction pauses only while nothing is about to wait for it: its tree has few runs in level 0, a
 //! worker is free, and no urgent purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
 
 use super::keys::KeyBounds;
-use super::priority::{ENTRIES_PER_CHECK, Priority, Yielder};
 use atoll_model::clock;
+use atoll_scheduler::{BulkThread, Priority};
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 use fjall::{AbstractTree as _, AnyTree, Keyspace};
 use parking_lot::Mutex;
@@ -16,10 +16,14 @@ use std::fs::{self, File};
 use std::ops::RangeBounds as _;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The time for which a compaction works between two pauses.
+/// The number of entries between two readings of the clock.
+const ENTRIES_PER_CHECK: u64 = 64;
+
+/// The time after which a compaction looks again whether it may pause, and which keys are purged.
 const STEP: Duration = Duration::from_millis(10);
 
 /// The number of level-0 runs above which compactions run at full speed, and purges wait for them. Loads wait only at a
@@ -30,7 +34,6 @@ pub(super) const MAX_PACED_L0_RUNS: usize = 6;
 const MAX_WHOLE_ENTRIES: usize = 8_000_000;
 const MAX_WHOLE_BYTES: u64 = 1 << 30;
 
-type PauseFn = Box<dyn FnMut(Duration) -> Duration + Send>;
 type FactoryFn = Arc<dyn Fn(&str) -> Option<Arc<dyn Factory>> + Send + Sync>;
 
 /// Returns true if a tree may be compacted as a whole. Its other compactions wait meanwhile.
@@ -56,7 +59,7 @@ pub(crate) struct Compactions {
     workers: usize,
     /// The trees of the sites and their directories, by keyspace name.
     trees: Mutex<BTreeMap<String, (AnyTree, PathBuf)>>,
-    pub(super) pacer: Mutex<Option<PauseFn>>,
+    must_hurry: AtomicBool,
     /// Has a weak reference for each running compaction.
     running: Arc<()>,
     purged: Mutex<Vec<Weak<PurgedRange>>>,
@@ -106,14 +109,18 @@ impl Compactions {
         self.trees.lock().get(keyspace).cloned()
     }
 
-    /// Records a step of a compaction, and returns the pause that must follow it, or `None` if it must hurry.
-    fn record_step(&self, keyspace: &str, worked: Duration) -> Option<Duration> {
-        let pause = self.pacer.lock().as_mut().map(|pacer| pacer(worked));
+    /// Makes all compactions run at full speed from now on.
+    pub(super) fn hurry(&self) {
+        self.must_hurry.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if nothing is about to wait for a compaction of this tree.
+    fn may_pause(&self, keyspace: &str) -> bool {
         // The first worker does not compact, and spins while no other one is free.
-        let may_pause = Arc::weak_count(&self.running) + 1 < self.workers
+        Arc::weak_count(&self.running) + 1 < self.workers
+            && !self.must_hurry.load(Ordering::Relaxed)
             && !self.map_purged(keyspace, |range| range.priority.is_low()).contains(&false)
-            && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= MAX_PACED_L0_RUNS);
-        pause.filter(|_| may_pause)
+            && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= MAX_PACED_L0_RUNS)
     }
 }
 
@@ -134,8 +141,9 @@ impl Factory for FilterFactory {
             keyspace: self.keyspace.clone(),
             entries: 0,
             started_at: SystemTime::UNIX_EPOCH + clock::since_epoch(),
-            resumed_at: Instant::now(),
-            yielder: None,
+            checked_at: Instant::now(),
+            may_pause: false,
+            thread: BulkThread::enter(),
             discarded: Vec::new(),
             _running: self.all.0.upgrade().map(|all| Arc::downgrade(&all.running)),
         });
@@ -150,9 +158,9 @@ struct Compaction {
     keyspace: String,
     entries: u64,
     started_at: SystemTime,
-    resumed_at: Instant,
-    /// Absent during a step that must hurry.
-    yielder: Option<Yielder>,
+    checked_at: Instant,
+    may_pause: bool,
+    thread: BulkThread,
     /// A range may stay here after its purge, because the compaction's input has no later writes.
     discarded: Vec<KeyBounds>,
     _running: Option<Weak<()>>,
@@ -173,14 +181,15 @@ impl CompactionFilter for Compaction {
         if !self.entries.is_multiple_of(ENTRIES_PER_CHECK) {
             return Ok(verdict);
         }
-        // Waiting for the processor does not count as work.
-        self.resumed_at += self.yielder.as_mut().map_or(Duration::ZERO, Yielder::yield_if_due);
-        if self.resumed_at.elapsed() >= STEP {
-            let pause = self.all.upgrade().and_then(|all| all.record_step(&self.keyspace, self.resumed_at.elapsed()));
-            std::thread::sleep(pause.unwrap_or_default());
-            self.resumed_at = Instant::now();
-            self.yielder = pause.map(|_| Yielder::start());
+        if self.checked_at.elapsed() >= STEP {
+            self.checked_at = Instant::now();
+            self.may_pause = self.all.upgrade().is_some_and(|all| all.may_pause(&self.keyspace));
             self.update_discarded();
+        }
+        if self.may_pause {
+            self.thread.give_way();
+        } else {
+            self.thread.resume();
         }
         Ok(verdict)
     }
@@ -205,11 +214,8 @@ fn sync_files_written_since(directory: &Path, since: SystemTime) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::StoreOptions;
-    use crate::kv::store::Store;
     use fjall::{Database, KeyspaceCreateOptions};
     use std::ops::Bound;
-    use std::sync::mpsc;
 
     type TestResult = Result<(), Box<dyn std::error::Error>>;
 
@@ -226,13 +232,11 @@ mod tests {
         let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
         let keyspace = db.keyspace("site", KeyspaceCreateOptions::default)?;
         all.register(&keyspace);
-        *all.pacer.lock() = Some(Box::new(|worked| worked));
-        let pauses = || all.record_step("site", STEP) == Some(STEP);
+        let pauses = || all.may_pause("site");
 
-        let priority = Priority::low();
-        let purge = all.discard(&keyspace, (Bound::Unbounded, Bound::Unbounded), priority.clone());
+        let _low_purge = all.discard(&keyspace, (Bound::Unbounded, Bound::Unbounded), Priority::low());
         assert!(pauses());
-        priority.raise();
+        let purge = all.discard(&keyspace, (Bound::Unbounded, Bound::Unbounded), Priority::default());
         assert!(!pauses());
         drop(purge);
         let mut running = Vec::from([&all.running; 3].map(Arc::downgrade));
@@ -243,24 +247,6 @@ mod tests {
             add_run(&keyspace, 2)?;
         }
         assert!(!pauses());
-        Ok(())
-    }
-
-    #[test]
-    fn compactions_of_a_site_report_their_steps_and_keep_all_entries() -> TestResult {
-        let dir = tempfile::tempdir()?;
-        let (steps, reported) = mpsc::channel();
-        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
-        store.set_compaction_pacer(move |worked| steps.send(()).map_or(Duration::ZERO, |()| worked));
-        let space = store.space("site")?;
-        let mut keys = 10_000;
-        while reported.try_recv().is_err() {
-            keys *= 2;
-            assert!(keys < 5_000_000, "no compaction has reported a step");
-            add_run(&space.keyspace, keys)?;
-            space.keyspace.major_compact()?;
-        }
-        assert_eq!(space.keyspace.len()?, keys as usize);
         Ok(())
     }
 }

@@ -5,9 +5,9 @@
 //! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `killed_loads_are_atomic`.
 
 use super::load::Chunk;
-use super::priority::{Priority, Yielder};
 use super::site_writes::SiteWriteSet;
 use super::value::stamped;
+use atoll_scheduler::{BulkThread, Priority};
 use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, PersistMode, Slice};
 use parking_lot::Mutex;
 use std::io;
@@ -93,9 +93,9 @@ impl Job {
             let lower = range.from.as_deref().map_or(Bound::Unbounded, Bound::Included);
             let upper = range.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             let mut writer = space.keyspace.start_ingestion()?;
-            let mut yielder = Yielder::start();
+            let mut bulk = BulkThread::enter();
             let mut write = |key: Slice, payload: Option<&[u8]>| -> fjall::Result<()> {
-                yielder.step(&self.priority);
+                bulk.step(&self.priority);
                 // The keys have no committed version, so a delete only cancels the transaction's own insert.
                 let Some(payload) = payload else { return Ok(()) };
                 writer.write(key, stamped(self.stamp, payload, &mut scratch))

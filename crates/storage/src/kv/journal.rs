@@ -16,6 +16,10 @@ use parking_lot::Mutex;
 use std::fs::File;
 use std::path::Path;
 use std::sync::OnceLock;
+use std::time::Instant;
+
+/// The largest batch whose flush shows the latency of the disk.
+const MAX_SMALL_BATCH_ENTRIES: usize = 512;
 
 /// The journal of an open store. Only the committer writes to it.
 pub(super) struct Journal {
@@ -63,7 +67,11 @@ impl Journal {
         }
         drop(state);
         let start = self.db.seqno();
+        let small_flush_start = (durable && batch.len() <= MAX_SMALL_BATCH_ENTRIES).then(Instant::now);
         batch.commit()?;
+        if let Some(started_at) = small_flush_start {
+            atoll_scheduler::record_flush(started_at);
+        }
         let mut state = self.state.lock();
         state.unsynced = Some(start..self.db.seqno());
         state.written += 1;

@@ -16,13 +16,13 @@ use super::compaction::{MAX_PACED_L0_RUNS, can_compact_whole};
 use super::error::lsm_error;
 use super::ingest::relieve_level_0;
 use super::keys::KeyBounds;
-use super::priority::{Priority, Yielder};
 use super::shared::Shared;
 use super::space::Space;
 use super::store::Store;
 use super::txn::{Txn, TxnOptions};
 use super::undo::fragment_of;
 use atoll_model::{Error, ErrorKind, Result, probes};
+use atoll_scheduler::{BulkThread, Priority};
 use fjall::util::prefix_to_range;
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Readable as _, Slice};
 use std::ops::Bound;
@@ -70,18 +70,12 @@ impl Store {
         Purge::new(self, space, prefix, epoch).finish().await
     }
 
-    /// Deletes the entries of a dropped index, by whole files if it is large. `pause` returns the time to rest after
-    /// deleting some of the other entries, given the time that this took.
+    /// Deletes the entries of a dropped index, by whole files if it is large. Returns the number of entries that it has
+    /// deleted one by one.
     ///
     /// # Errors
     /// Any read or commit error.
-    pub async fn purge_index(
-        &self,
-        space: &Arc<Space>,
-        prefix: &[u8],
-        epoch: u64,
-        mut pause: impl FnMut(Duration) -> Duration + Send,
-    ) -> Result<()> {
+    pub async fn purge_index(&self, space: &Arc<Space>, prefix: &[u8], epoch: u64) -> Result<u64> {
         let mut purge = Purge::new(self, space, prefix, epoch);
         let rows = fragment_of(prefix).map_or(0, |fragment| self.fragment_size(space, fragment).rows);
         if rows >= min_large_rows()
@@ -93,9 +87,9 @@ impl Store {
         loop {
             let started_at = tokio::time::Instant::now();
             if !purge.delete_chunk().await? {
-                return Ok(());
+                return Ok(purge.deleted);
             }
-            tokio::time::sleep(pause(started_at.elapsed())).await;
+            atoll_scheduler::pace(started_at.elapsed()).await;
         }
     }
 
@@ -184,7 +178,7 @@ impl<'a> Purge<'a> {
         let priority = self.priority.clone();
         let read = move || -> Result<Vec<Slice>> {
             let mut keys = Vec::new();
-            let mut yielder = Yielder::start();
+            let mut bulk = BulkThread::enter();
             for key in txn.keys_from(&space, from).take(chunk_keys()) {
                 let key = key?;
                 if !key.starts_with(&prefix) {
@@ -192,7 +186,7 @@ impl<'a> Purge<'a> {
                 }
                 // The original would keep its whole block in memory.
                 keys.push(Slice::new(&key));
-                yielder.step(&priority);
+                bulk.step(&priority);
             }
             Ok(keys)
         };
@@ -338,10 +332,10 @@ impl FilePurge {
         }
         let entries = self.keyspace.approximate_len();
         let published = self.shared.published.load_full();
-        let mut yielder = Yielder::start();
+        let mut bulk = BulkThread::enter();
         let remaining = published.snapshot.range(&self.keyspace, self.keys.clone());
         let min_keys = probes::threshold("store: keys for which a purge compacts", 4, MIN_COMPACTED_KEYS);
-        remaining.inspect(|_| yielder.step(&self.priority)).nth(min_keys.max(entries / DELETE_COST)).is_some()
+        remaining.inspect(|_| bulk.step(&self.priority)).nth(min_keys.max(entries / DELETE_COST)).is_some()
     }
 }
 
@@ -442,13 +436,7 @@ mod tests {
             entries.chain(neighbors.clone()).try_for_each(|key| txn.put(&space, &key, b"x"))?;
             txn.record_size_change(&space, 5, MIN_LARGE_ROWS as i64, 0);
             txn.commit().await?;
-            let mut deleted_chunks = 0;
-            let count_chunk = |_: Duration| {
-                deleted_chunks += 1;
-                Duration::ZERO
-            };
-            store.purge_index(&space, &[0, 0, 0, 5, 0, 1], 0, count_chunk).await?;
-            assert_eq!(deleted_chunks, 0);
+            assert_eq!(store.purge_index(&space, &[0, 0, 0, 5, 0, 1], 0).await?, 0);
         }
         let store = open()?;
         let space = store.space("main")?;

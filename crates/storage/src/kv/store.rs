@@ -452,11 +452,6 @@ impl Store {
         View { space, snapshot, past: None, own_writes: None, reads: None, uses_range_cache: true }
     }
 
-    /// Makes compactions pause between their steps. `pacer` gets a step's duration and returns the pause.
-    pub fn set_compaction_pacer(&self, pacer: impl FnMut(Duration) -> Duration + Send + 'static) {
-        *self.shared.compactions.pacer.lock() = Some(Box::new(pacer));
-    }
-
     /// Allows the store to discard the versions that only reads before `horizon` need, and the oldest ones beyond
     /// `disk_limit` bytes. A later call may lower the horizon.
     pub fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {

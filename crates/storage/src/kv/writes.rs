@@ -11,7 +11,6 @@ use super::ingest::Ingestion;
 use super::keys::MAX_KEY;
 use super::load::BulkLoadBuffer;
 use super::options::StoreOptions;
-use super::priority::Priority;
 use super::site_writes::SiteWriteSet;
 use super::sorted::{MAX_PAYLOAD, NewEntry};
 use super::space::Space;
@@ -22,6 +21,7 @@ use crate::disk_space::available_space;
 use crate::error::io_error;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, ErrorKind, Result, invariant, probes};
+use atoll_scheduler::{BulkThread, Priority};
 use fjall::Slice;
 use std::io;
 use std::panic::resume_unwind;
@@ -304,7 +304,10 @@ impl WriteSet {
             part.bulk_load.freeze();
             buffers.push(part.bulk_load.clone());
         }
-        let spill = move || buffers.iter().map(|buffer| buffer.spill(&dir)).collect::<io::Result<Vec<_>>>();
+        let spill = move || {
+            let _thread = BulkThread::enter();
+            buffers.iter().map(|buffer| buffer.spill(&dir)).collect::<io::Result<Vec<_>>>()
+        };
         self.spilling = Some(thread::Builder::new().name("atoll-spill".into()).spawn(spill)?);
         Ok(())
     }

@@ -14,6 +14,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+/// The largest frame whose flush shows the latency of the disk.
+const MAX_SMALL_FRAME_BYTES: usize = 64 << 10;
 
 /// The name of a new file until its first frame is durable.
 pub(super) const NEW_FILE: &str = "next.tmp";
@@ -121,7 +125,11 @@ impl ActiveFile {
             });
         }
         delay_point("log: between a write and its flush");
+        let started_at = Instant::now();
         flush(&self.file).map_err(|e| WriteFailure::Unknown(io_error("flushing", &self.path, &e)))?;
+        if length <= MAX_SMALL_FRAME_BYTES {
+            atoll_scheduler::record_flush(started_at);
+        }
         self.position = Position { offset: next_offset, frame: self.position.frame + 1, ..self.position };
         Ok(())
     }

@@ -8,8 +8,7 @@ use super::large::whole_size;
 use crate::kv::{Scan, View};
 use atoll_model::{ColumnMask, Result};
 use std::ops::Bound;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The number of entries between two pauses.
@@ -19,15 +18,14 @@ const STEP_ENTRIES: usize = 4096;
 const BYTES_PER_ENTRY: usize = 4096;
 
 /// Divides a check into steps, and pauses between them.
-pub(super) struct Steps<F> {
-    pause: F,
+pub(super) struct Steps {
     resumed_at: Instant,
     entries: usize,
 }
 
-impl<F: FnMut(Duration) -> Duration> Steps<F> {
-    pub(super) fn new(pause: F) -> Self {
-        Steps { pause, resumed_at: Instant::now(), entries: 0 }
+impl Steps {
+    pub(super) fn new() -> Self {
+        Steps { resumed_at: Instant::now(), entries: 0 }
     }
 
     /// Counts an entry of this size.
@@ -37,34 +35,24 @@ impl<F: FnMut(Duration) -> Duration> Steps<F> {
             return;
         }
         self.entries = 0;
-        let pause = (self.pause)(self.resumed_at.elapsed());
-        if pause.is_zero() {
-            tokio::task::yield_now().await;
-        } else {
-            sleep(pause).await;
-        }
+        atoll_scheduler::pace(self.resumed_at.elapsed()).await;
         self.resumed_at = Instant::now();
     }
 }
 
 impl TableCodec {
     /// Returns the names of the indexes that have missing or extra entries. Skips invalid indexes, which may be
-    /// incomplete. `pause` returns the time to rest after a step of the given duration.
+    /// incomplete.
     ///
     /// # Errors
     /// `DataCorrupted`, `Io`.
-    pub async fn find_damaged_indexes(
-        &self,
-        view: &View,
-        fragment: u32,
-        pause: impl FnMut(Duration) -> Duration + Send,
-    ) -> Result<Vec<String>> {
+    pub async fn find_damaged_indexes(&self, view: &View, fragment: u32) -> Result<Vec<String>> {
         let mut expected: Vec<(&IndexCodec, u64)> =
             self.indexes.iter().filter(|index| index.invalid.is_none()).map(|index| (index, 0)).collect();
         if expected.is_empty() {
             return Ok(vec![]);
         }
-        let mut steps = Steps::new(pause);
+        let mut steps = Steps::new();
         let terms = ColumnMask::of(self.indexes.iter().filter_map(|index| index.terms));
         let mut hashes = Vec::<u64>::new();
         let mut damaged = vec![];

@@ -7,7 +7,6 @@ use super::index_check::Steps;
 use super::large::{LargeValues, SplitRow, column_prefix, parse_chunk_key};
 use crate::kv::View;
 use atoll_model::Result;
-use std::time::Duration;
 
 /// What is wrong with the large values of one column.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,21 +20,15 @@ pub struct ValueDamage {
 }
 
 impl TableCodec {
-    /// Returns the live columns that have missing or orphaned values. `pause` returns the time to rest after a step of
-    /// the given duration.
+    /// Returns the live columns that have missing or orphaned values.
     ///
     /// # Errors
     /// `DataCorrupted`, `Io`.
-    pub async fn find_damaged_values(
-        &self,
-        view: &View,
-        fragment: u32,
-        pause: impl FnMut(Duration) -> Duration + Send,
-    ) -> Result<Vec<ValueDamage>> {
+    pub async fn find_damaged_values(&self, view: &View, fragment: u32) -> Result<Vec<ValueDamage>> {
         if self.large.is_empty() {
             return Ok(Vec::new());
         }
-        let mut steps = Steps::new(pause);
+        let mut steps = Steps::new();
         let mut values = LargeValues::new(view);
         let mut missing = vec![0_u64; self.slots.len()];
         for stored in self.scan_whole_index(view, fragment, 0)? {

@@ -18,10 +18,11 @@ use crate::columns::{ColumnScan, SegmentWriter};
 use crate::error::io_error;
 use crate::kv::{KeySpan, Slice, Store, TrackedRange, TxnOptions, View};
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_scheduler::BulkThread;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The size of the stored rows at which a segment ends, in bytes.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -99,14 +100,15 @@ impl Builder {
     fn build_replica(&self, demand: &Demand) -> Result<bool> {
         let replica = &demand.replica;
         let planned_at = self.store.timestamp();
+        let mut thread = BulkThread::enter();
         for run in self.runs(replica)? {
             let mut remaining = self.occupied_span(replica, &run)?;
             while let Some(span) = remaining {
-                let started = Instant::now();
+                thread.resume();
                 remaining = self.build_segment(replica, &span)?.map(|lower| KeySpan { lower, upper: span.upper });
                 self.directory.sweep();
                 let is_awaited = demand.waiters.iter().any(|waiter| !waiter.is_closed());
-                if !is_awaited && !self.directory.scheduler.pause_after(started.elapsed()) {
+                if !is_awaited && !self.directory.scheduler.pause(thread.yield_and_plan_rest()) {
                     return Ok(false);
                 }
             }

@@ -36,7 +36,6 @@ use replica::Replica;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 /// The description of one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,11 +93,6 @@ impl Segments {
             directory.scheduler.stop();
         }
         Segments { store, directory, builder }
-    }
-
-    /// Makes automatic builds pause after each segment. `pacer` gets the segment's build time and returns the pause.
-    pub fn set_pacer(&self, pacer: impl FnMut(Duration) -> Duration + Send + 'static) {
-        *self.directory.scheduler.pacer.lock() = Some(Box::new(pacer));
     }
 
     /// Returns the rows of [`TableCodec::scan`](crate::rows::TableCodec::scan) that pass all `filters`, in the same

@@ -72,19 +72,15 @@ impl State {
     }
 }
 
-/// Returns the pause that follows work of a given duration.
-type PauseFn = Box<dyn FnMut(Duration) -> Duration + Send>;
-
 pub(super) struct Scheduler {
     options: SegmentOptions,
     state: Mutex<State>,
     changed: Condvar,
-    pub(super) pacer: Mutex<Option<PauseFn>>,
 }
 
 impl Scheduler {
     pub(super) fn new(options: SegmentOptions) -> Scheduler {
-        Scheduler { options, state: Mutex::default(), changed: Condvar::new(), pacer: Mutex::default() }
+        Scheduler { options, state: Mutex::default(), changed: Condvar::new() }
     }
 
     /// Records that rows were scanned without a current segment, or loaded.
@@ -166,8 +162,7 @@ impl Scheduler {
     }
 
     /// Pauses an automatic build. Returns false if it must give way to a waiting statement or to a stop.
-    pub(super) fn pause_after(&self, worked: Duration) -> bool {
-        let duration = self.pacer.lock().as_mut().map_or(Duration::ZERO, |pacer| pacer(worked));
+    pub(super) fn pause(&self, duration: Duration) -> bool {
         let may_continue = |state: &mut State| !state.is_stopped && state.awaited().is_none();
         let mut state = self.state.lock();
         self.changed.wait_while_for(&mut state, may_continue, duration);

@@ -5,23 +5,19 @@ use super::replica_graph::ReplicaGraph;
 use super::source::GraphKey;
 use super::upkeep::{StepContext, Upkeep};
 use crate::kv::Store;
+use atoll_scheduler::{BulkThread, has_short_work};
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// Statements count as rare while the pauses are below this fraction of the work (1/10).
-const RARE_PAUSE_DIVISOR: u32 = 10;
+use std::time::Instant;
 
 /// What the graphs of a store may use.
 pub struct GraphLimits {
     /// Returns the memory for all graphs, in bytes.
     pub memory: fn() -> usize,
-    /// The number of threads that link nodes while statements are rare. Otherwise one does.
+    /// The number of threads that link nodes while no short work runs. Otherwise one does.
     pub threads: usize,
-    /// Returns the pause that follows work of a given duration.
-    pub pacer: Box<dyn FnMut(Duration) -> Duration + Send>,
 }
 
 pub(super) struct Builder {
@@ -39,17 +35,15 @@ impl Builder {
 
     /// Works until the registry is stopped.
     pub(super) fn run(mut self) {
-        let mut threads = 1;
+        let mut thread = BulkThread::enter();
         while !self.registry.is_stopped() {
             if let Some(graphs) = self.registry.take_new() {
                 self.adopt(graphs);
             }
-            let started = Instant::now();
+            thread.resume();
+            let threads = if has_short_work(Instant::now()) { 1 } else { self.limits.threads };
             let is_busy = self.step_all(threads);
-            let worked = started.elapsed();
-            let pause = (self.limits.pacer)(worked);
-            threads = if pause < worked / RARE_PAUSE_DIVISOR { self.limits.threads } else { 1 };
-            self.registry.pause(pause);
+            self.registry.pause(thread.yield_and_plan_rest());
             if !is_busy {
                 self.registry.wait_for_work();
             }

@@ -72,7 +72,7 @@ impl Fixture {
 
     fn open_with(dir: &Path, segments: SegmentOptions, memory: fn() -> usize) -> TestResult<Fixture> {
         let store = Arc::new(Store::open(dir, StoreOptions { segments, disk_reserve: 0, ..StoreOptions::default() })?);
-        let limits = GraphLimits { memory, threads: 2, pacer: Box::new(|_| Duration::ZERO) };
+        let limits = GraphLimits { memory, threads: 2 };
         let indexes = VectorIndexes::new(store.clone(), limits);
         Ok(Fixture {
             indexes,

@@ -10,7 +10,6 @@ use rand::{Rng as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::path::Path;
-use std::time::Duration;
 
 /// The lengths around the limits of a row and of a chunk.
 const LENGTHS: [usize; 7] = [10, 4096, 4097, 9000, 32_768, 32_769, 70_000];
@@ -44,10 +43,6 @@ fn random_text(rng: &mut StdRng) -> Value {
 
 fn row(id: i64, bytes: usize) -> Row {
     vec![Value::Int8(id), Value::Int8(0), text(1, bytes), Value::Null]
-}
-
-fn no_pause(_: Duration) -> Duration {
-    Duration::ZERO
 }
 
 impl Fixture {
@@ -101,7 +96,7 @@ impl Fixture {
     }
 
     async fn damage(&self, view: &View) -> TestResult<Vec<ValueDamage>> {
-        Ok(self.codec.find_damaged_values(view, self.fragment, no_pause).await?)
+        Ok(self.codec.find_damaged_values(view, self.fragment).await?)
     }
 
     /// Makes one random change in a transaction and in its model.
@@ -339,7 +334,7 @@ async fn purge_of_a_dropped_column_keeps_the_others() -> TestResult {
     narrow.columns.remove(2);
     row.remove(2);
     fixture.define(narrow)?;
-    large::purge_column(&fixture.store, &fixture.space, fixture.fragment, ColumnId(3), 0, no_pause).await?;
+    large::purge_column(&fixture.store, &fixture.space, fixture.fragment, ColumnId(3), 0).await?;
 
     let size = || fixture.store.fragment_size(&fixture.space, fixture.fragment).bytes;
     assert_eq!(fixture.chunk_keys()?.len(), 1);

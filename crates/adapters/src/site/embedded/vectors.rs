@@ -6,7 +6,6 @@ use super::segments::scan_plan;
 use super::storage::SiteStorage;
 use atoll_model::memory::BUDGET;
 use atoll_model::{Error, FragmentId, IndexId, Result, SiteId, Value, VectorIndex};
-use atoll_ports::pacing::Pacer;
 use atoll_ports::site::{RangeScan, Replica, RowChunk, RowStream, ScanRequest};
 use atoll_storage::rows::TableCodec;
 use atoll_storage::segments::ReplicaRef;
@@ -14,7 +13,6 @@ use atoll_storage::vectors::{GraphLimits, NearestRows, VectorIndexes};
 use atoll_storage::{Store, View};
 use futures::{StreamExt as _, stream};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// All graphs together get this fraction of the node's memory (1/3).
 const MEMORY_DIVISOR: usize = 3;
@@ -23,10 +21,8 @@ const MEMORY_DIVISOR: usize = 3;
 const MAX_THREADS: usize = 4;
 
 pub(super) fn open(store: Arc<Store>) -> VectorIndexes {
-    let mut pacer = Pacer::unattended();
-    let pacer = Box::new(move |worked: Duration| pacer.record_step(worked));
     let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
-    VectorIndexes::new(store, GraphLimits { memory: || BUDGET.total() / MEMORY_DIVISOR, threads, pacer })
+    VectorIndexes::new(store, GraphLimits { memory: || BUDGET.total() / MEMORY_DIVISOR, threads })
 }
 
 /// See [`LocalStore::keep_graphs`](atoll_ports::site::LocalStore::keep_graphs).

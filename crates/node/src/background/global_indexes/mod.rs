@@ -15,7 +15,7 @@ use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{EntryTable, RelationId, Result, SiteId, Table, probes};
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _};
-use atoll_ports::pacing::Pacer;
+use atoll_ports::scheduler;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
 use build::Build;
@@ -41,7 +41,6 @@ pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
 
 /// Lets the builds take turns until each has ended or failed. A failed one keeps its progress.
 async fn advance_all(node: &Arc<NodeContext>, builds: &mut BTreeMap<RelationId, Build>) -> Result<()> {
-    let mut pacer = Pacer::default();
     let mut failed = BTreeSet::new();
     let mut outcome = Ok(());
     loop {
@@ -68,7 +67,7 @@ async fn advance_all(node: &Arc<NodeContext>, builds: &mut BTreeMap<RelationId, 
                 failed.insert(*id);
                 outcome = Err(error);
             }
-            pacer.pause_after(started_at.elapsed()).await;
+            scheduler::pace(started_at.elapsed()).await;
         }
     }
 }

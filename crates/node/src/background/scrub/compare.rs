@@ -12,14 +12,10 @@ use crate::transaction::Txn;
 use atoll_model::{Catalog, Fragment, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_ports::cluster::{CatalogAccess as _, TableLock, TableLocks as _};
 use atoll_ports::digest::Digest;
-use atoll_ports::pacing::{Pacer, UNPACED_WORK};
+use atoll_ports::scheduler;
 use atoll_ports::site::{BranchOptions, Isolation};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// The share of a long comparison for which one pause makes up, because the length of a pause is limited.
-const PACING_STEP: Duration = Duration::from_millis(500);
 
 /// A confirmed fault in a fragment.
 pub(super) struct Difference {
@@ -52,7 +48,6 @@ pub(super) async fn write_all_replicas(node: &Arc<NodeContext>) -> Result<Vec<Di
 type Selection<'a> = &'a (dyn Fn(&Catalog, &Table, &Fragment) -> bool + Sync);
 
 async fn compare_all(node: &Arc<NodeContext>, selection: Selection<'_>) -> Result<Vec<Difference>> {
-    let mut pacer = Pacer::unattended();
     let mut differences = vec![];
     for (table, fragment) in select(&node.catalog.latest(), selection) {
         let started = Instant::now();
@@ -61,7 +56,7 @@ async fn compare_all(node: &Arc<NodeContext>, selection: Selection<'_>) -> Resul
             differences.extend(comparison.run(Some(TableLock::Write)).await?);
         }
         // The sites pace the rest of a long comparison themselves.
-        pause_after(&mut pacer, started.elapsed().min(UNPACED_WORK)).await;
+        scheduler::pace(started.elapsed()).await;
     }
     Ok(differences)
 }
@@ -73,13 +68,6 @@ fn select(catalog: &Catalog, selection: Selection<'_>) -> Vec<(RelationId, Fragm
         selected.extend(fragments.map(|fragment| (table.id, fragment.id)));
     }
     selected
-}
-
-async fn pause_after(pacer: &mut Pacer, mut worked: Duration) {
-    while !worked.is_zero() {
-        pacer.pause_after(worked.min(PACING_STEP)).await;
-        worked = worked.saturating_sub(PACING_STEP);
-    }
 }
 
 /// The comparison of one fragment.

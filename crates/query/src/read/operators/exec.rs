@@ -33,7 +33,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 /// The time for which an operator may compute before it lets other tasks run and its statement be cancelled.
-const TIME_SLICE: Duration = Duration::from_millis(10);
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 pub(super) type Plan = Arc<dyn ExecutionPlan>;
 

@@ -37,8 +37,8 @@ use std::time::{Duration, Instant};
 /// The number of rows starts at 1 and doubles, so that a LIMIT gets its first rows early.
 const MIN_BATCH_ROWS: usize = 1024;
 const MIN_BATCH_BYTES: usize = 1 << 20;
-/// How long a scan runs before it yields, so that it can be cancelled even if it rejects all rows.
-const YIELD_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a scan runs before it yields, so that other work runs even if it rejects all rows.
+const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 

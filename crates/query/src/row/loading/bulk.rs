@@ -22,6 +22,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Generated, Result, Row, SiteEngine, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::progress::ProgressState;
+use atoll_ports::scheduler::BulkThread;
 use atoll_ports::session::{BatchStream, RowSink};
 use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
 use atoll_ports::task::join_error;
@@ -184,6 +185,7 @@ impl BulkInsert {
         self.positions.iter().enumerate().for_each(|(input, position)| inputs[*position] = Some(input));
         // An ordinary task would wait in this thread's LIFO slot, from which no other thread can steal it.
         tokio::task::spawn_blocking(move || {
+            let _thread = BulkThread::enter();
             let columns = inputs.into_iter().map(|input| input.map(|input| (batch.column(input), &types[input])));
             rows::from_columns(columns, batch.num_rows())
         })
@@ -276,6 +278,7 @@ async fn read_group(mut scan: BatchStream) -> Result<BatchGroup> {
 async fn start_on_another_thread<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Result<T> {
     let mut task = task.boxed();
     let started = tokio::task::spawn_blocking(move || {
+        let _thread = BulkThread::enter();
         let output = task.as_mut().now_or_never();
         output.ok_or(task)
     });

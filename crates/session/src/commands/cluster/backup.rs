@@ -9,6 +9,7 @@ use crate::backups::views::{backup_columns, backup_row};
 use crate::backups::{BackupFlags, Job, access, back_up};
 use atoll_backup::{Progress, Verified, backups_to_verify, verify_backups};
 use atoll_model::{Error, Repository, Result, Row, SqlType, Value, text};
+use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
 use atoll_ports::task;
 use atoll_query::interrupt::Interrupt;
@@ -60,7 +61,7 @@ pub(super) async fn run(
     // The job must not stop with a later statement of the session.
     let mut ddl = cx.ddl.clone();
     ddl.interrupt = Interrupt::new(Arc::default());
-    task::spawn(async move {
+    task::spawn(Work::anonymous(Group::BACKGROUND).run(Box::pin(async move {
         let cx = ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None, ddl };
         let mut notices = vec![];
         let result = request.execute(&cx, &job.progress, &mut notices).await.map(drop);
@@ -68,7 +69,7 @@ pub(super) async fn run(
         if let Err(error) = job.finish(result).await {
             tracing::warn!(kind, %error, "job failed");
         }
-    });
+    })));
     Ok(execution(action, vec![]))
 }
 

@@ -6,7 +6,6 @@ use crate::rows::key::after_prefix;
 use atoll_model::{ColumnId, Result};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The number of chunks to measure before other tasks may run.
 const STEP_CHUNKS: usize = 64;
@@ -21,7 +20,6 @@ pub async fn purge_column(
     fragment: u32,
     column: ColumnId,
     epoch: u64,
-    pause: impl FnMut(Duration) -> Duration + Send,
 ) -> Result<()> {
     let prefix = column_prefix(fragment, column.0);
     let end = after_prefix(prefix.clone());
@@ -35,7 +33,7 @@ pub async fn purge_column(
         }
     }
     if bytes > 0 {
-        store.purge_index(space, &prefix, epoch, pause).await?;
+        store.purge_index(space, &prefix, epoch).await?;
         store.reduce_size(space, fragment, bytes);
     }
     Ok(())

@@ -12,13 +12,13 @@ use super::step::Step;
 use super::{Applier, Member, blocking, mismatch_error};
 use atoll_model::{CommitTime, Error, ErrorKind, Result, costly_invariant, invariant, probes};
 use atoll_ports::group::{Applied, Blob, LogHeader, LoggedCommit, Pieces};
+use atoll_ports::scheduler::BulkThread;
 use atoll_ports::task::delay_point;
 use atoll_storage::Txn;
 use atoll_storage::kv::{Priority, Timing};
 use atoll_storage::log::{LogChange, StoredLog};
-use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch::Receiver;
 use tokio::time::{sleep, timeout};
 
@@ -76,9 +76,7 @@ impl Applier {
         costly_invariant!(from.epoch <= end.epoch, "the epochs of a log ascend, from {from:?} to {end:?}");
         delay_point("member: before batches are applied").await;
         if let Some(fragment) = purge {
-            let priority = Priority::low();
-            let work = Box::pin(member.purge_rows(fragment.0, priority.clone()));
-            raise_when_urgent(member, end.index, &priority, MAX_PURGE_DELAY, work).await?;
+            Box::pin(member.purge_rows(fragment.0, priority_of(member, end.index, MAX_PURGE_DELAY))).await?;
         }
         let is_large = commits.iter().any(|(_, pieces)| !pieces.parts.is_empty());
         let txn = Arc::new(member.begin());
@@ -105,12 +103,10 @@ impl Applier {
         }
         keys.set_applied(&txn, Some(end))?;
         delay_point("member: before a step commits").await;
-        if !is_large {
-            return txn.commit().await.map(|_| end);
+        if is_large {
+            txn.set_load_priority(priority_of(member, end.index, MAX_LOAD_DELAY));
         }
-        let priority = Priority::low();
-        txn.set_load_priority(priority.clone());
-        raise_when_urgent(member, end.index, &priority, MAX_LOAD_DELAY, txn.commit()).await.map(|_| end)
+        txn.commit().await.map(|_| end)
     }
 
     /// Adds one commit, or several without parts, to the transaction of a step.
@@ -138,25 +134,11 @@ impl Applier {
     }
 }
 
-/// Runs the `work` of the batch `index`, and raises its priority after `limit` or once it is urgent.
-async fn raise_when_urgent<F: Future>(
-    member: &Member,
-    index: u64,
-    priority: &Priority,
-    limit: Duration,
-    work: F,
-) -> F::Output {
-    let mut work = pin!(work);
-    let mut receiver = member.progress.subscribe();
-    let urgency = async {
-        let _ = timeout(limit, receiver.wait_for(|progress| progress.is_urgent(index))).await;
-    };
-    tokio::select! {
-        biased;
-        () = urgency => priority.raise(),
-        output = &mut work => return output,
-    }
-    work.await
+/// Returns the priority for the work of the batch `index`. It is low until `limit`, or until the batch is urgent.
+fn priority_of(member: &Member, index: u64, limit: Duration) -> Priority {
+    let progress = member.progress.subscribe();
+    let deadline = Instant::now() + limit;
+    Priority::low_unless(move || Instant::now() >= deadline || progress.borrow().is_urgent(index))
 }
 
 /// Gives each commit its own transaction, because a load cannot share one with other timestamps. Each leaves its marker,
@@ -202,6 +184,7 @@ async fn import(
     let member = member.clone();
     let txn = txn.clone();
     blocking(move || {
+        let _thread = part.map(|_| BulkThread::enter());
         if let Some(index) = part {
             pieces.push((LogHeader::piece(&member.read(index, index)?[0])?, None));
         }

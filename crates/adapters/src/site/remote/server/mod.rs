@@ -26,6 +26,7 @@ use super::wire::{self, SenderHeader};
 use crate::per_event_loop::current_event_loop;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
+use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::task::{self, TaskScope};
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
@@ -145,7 +146,13 @@ impl RpcHandler for SiteServer {
         {
             return outcome;
         }
-        self.0.workers.spawn_unboxed(serving).await.unwrap_or_else(|error| {
+        // A shared stream carries the short requests of many statements.
+        let task = if is_shared {
+            self.0.workers.spawn_unboxed(serving)
+        } else {
+            self.0.workers.spawn_unboxed(Work::anonymous(Group::REMOTE).run(serving))
+        };
+        task.await.unwrap_or_else(|error| {
             error.resume_panic();
             // The runtime is shutting down.
             Err(closed())

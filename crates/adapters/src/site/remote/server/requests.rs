@@ -7,7 +7,7 @@ use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, Row, Site
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse, ResolveResponse};
-use atoll_ports::pacing;
+use atoll_ports::scheduler::{self, Group, Work};
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck, PreparedBranch, Site,
     Step, StepResult, perform_steps,
@@ -204,11 +204,11 @@ pub(super) async fn handle_site_request(
 
 /// Runs a purge on the workers, where it continues if its stream ends.
 async fn run_purge(server: &SharedState, purge: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
-    let purging = server.workers.spawn(async move {
+    let purging = Work::anonymous(Group::BACKGROUND).run(Box::pin(async move {
         delay_point("remote site: before a purge").await;
         purge.await
-    });
-    purging.result().await
+    }));
+    server.workers.spawn(purging).result().await
 }
 
 /// How long, in microseconds, point reads may run on the event loop that received them. Longer reads would delay other
@@ -264,7 +264,7 @@ async fn read_rows(
         results.extend(reading.await.map_err(TaskError::into_error)?);
     }
     // Each of these reads is a statement of another node's client.
-    pacing::record_statement(Duration::from_micros(server.now().saturating_sub(start_micros)));
+    scheduler::record_statement(Duration::from_micros(server.now().saturating_sub(start_micros)));
     Ok(results)
 }
 

@@ -8,6 +8,7 @@ use crate::site::remote::wire::{self, Notification, SCAN_WINDOW, ScanFrameKind};
 use arrow_array::RecordBatch;
 use arrow_ipc::writer::StreamEncoder;
 use atoll_model::{Error, Result, Row};
+use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{RowChunk, RowStream};
 use atoll_ports::task::{Task, TaskScope};
@@ -36,7 +37,9 @@ impl ScanTask {
     ) -> ScanTask {
         let has_started = credit < SCAN_WINDOW;
         let credit = Arc::new(Semaphore::new(credit as usize));
-        let task = workers.spawn_unboxed(stream_batches(batches, credit.clone(), batch_sender.clone()));
+        let streaming = stream_batches(batches, credit.clone(), batch_sender.clone());
+        let work = Work::current().unwrap_or_else(|| Work::anonymous(Group::REMOTE));
+        let task = workers.spawn_unboxed(work.run(Box::pin(streaming)));
         ScanTask { credit, _task: task.abort_on_drop(), has_started, demand: None }
     }
 

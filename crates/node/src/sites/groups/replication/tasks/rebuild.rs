@@ -21,7 +21,7 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value, probes};
 use atoll_ports::cluster::Release;
 use atoll_ports::digest::whole_rows;
 use atoll_ports::group::{LogCommand, PhysicalRequest};
-use atoll_ports::pacing::Pacer;
+use atoll_ports::scheduler;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
 use atoll_ports::task::delay_point;
 use atoll_protocol::group::{History, MemberRole};
@@ -150,7 +150,6 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
     let target_replicas = MemberReplicas::from_definitions(member, &definitions)?;
     let store = &member.store;
     let epoch = driver.epoch;
-    let mut pacer = Pacer::default();
     for (fragment, table) in &definitions {
         let replica = &target_replicas.0[fragment];
         let branch = store.begin().await?;
@@ -161,10 +160,10 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
         }
         store.set_definition(&*branch, *fragment, Some(table)).await?;
         store.update_promise_and_commit(&*branch, epoch, |_| ()).await?;
-        copy_rows(driver, donor, (&*snapshot, &donor_replicas.0[fragment]), (member, replica), &mut pacer).await?;
+        copy_rows(driver, donor, (&*snapshot, &donor_replicas.0[fragment]), (member, replica)).await?;
     }
     if let Some((from, to)) = donor.decision_replica().zip(member.decision_replica()) {
-        copy_rows(driver, donor, (&*snapshot, &from), (member, &to), &mut pacer).await?;
+        copy_rows(driver, donor, (&*snapshot, &from), (member, &to)).await?;
     }
     drop(snapshot);
     // On an external database, a snapshot does not prevent concurrent DDL.
@@ -190,7 +189,6 @@ async fn copy_keys(
 ) -> Result<()> {
     let applied = check_donor(driver, donor, from.applied_in(snapshot).await)?;
     delay_point("groups: after the snapshot of a donor").await;
-    let mut pacer = Pacer::default();
     loop {
         let started_at = Instant::now();
         let (piece, is_last) = check_donor(driver, donor, from.piece(snapshot, PhysicalRequest::Copy).await)?;
@@ -202,7 +200,7 @@ async fn copy_keys(
             return to.finish_rebuild(driver.epoch, applied, history.clone()).await;
         }
         probes::rare("groups: a rebuild copies several pieces");
-        pacer.pause_after(started_at.elapsed()).await;
+        scheduler::pace(started_at.elapsed()).await;
     }
 }
 
@@ -219,7 +217,6 @@ async fn copy_rows(
     donor: &Member,
     (snapshot, from): (&dyn Branch, &Replica),
     (member, to): (&Member, &Replica),
-    pacer: &mut Pacer,
 ) -> Result<()> {
     let types: Vec<&SqlType> = from.table.columns.iter().map(|column| &column.ty).collect();
     let mut batches =
@@ -241,6 +238,6 @@ async fn copy_rows(
         if bytes < MAX_TRANSFER_BYTES {
             return Ok(());
         }
-        pacer.pause_after(started_at.elapsed()).await;
+        scheduler::pace(started_at.elapsed()).await;
     }
 }
