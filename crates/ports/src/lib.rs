@@ -56,8 +56,8 @@ pub mod task;
 pub mod ticks;
 pub mod transport;
 pub mod verify;
-pub mod waits;
 pub mod work;
 
 pub use atoll_scheduler as scheduler;
+pub use atoll_scheduler::waits;
 pub use cluster::slots;

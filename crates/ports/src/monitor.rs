@@ -7,7 +7,9 @@ use crate::connection::ClientConnection;
 use crate::counters::{CounterReport, ResetTarget};
 use crate::progress::{Command, ProgressState};
 use crate::replication::SenderState;
+use crate::scheduler::RoleUsage;
 use crate::supervisor::JobStatus;
+use crate::waits::WaitEvent;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, NodeId, RelationId, Result};
 use serde::{Deserialize, Serialize};
@@ -22,10 +24,10 @@ pub trait Monitor: Send + Sync {
     /// Registers the source of this node's reports, which also serves later terms.
     fn attach(&self, local: Weak<dyn LocalMonitor>);
 
-    /// Returns all sessions, without [`SessionInfo::blocked_by`] and [`SessionInfo::commit_wait_sites`].
+    /// Returns all sessions, without [`SessionInfo::blocked_by`] and the fields after it.
     async fn sessions(&self) -> Vec<SessionInfo>;
 
-    /// Returns all sessions with their blockers. This also queries external databases.
+    /// Returns all sessions with their blockers and waits. This also queries external databases.
     async fn sessions_with_blockers(&self) -> Vec<SessionInfo>;
 
     /// Returns the connections and the progress of each node's sessions.
@@ -48,6 +50,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns each node's current resource usage.
     async fn resources(&self) -> Vec<(Option<NodeId>, Resources)>;
+
+    /// Returns what each role uses on each node.
+    async fn role_usage(&self) -> Vec<(Option<NodeId>, Vec<RoleUsage>)>;
 
     /// Returns each node's recent activity.
     async fn history(&self) -> Vec<(Option<NodeId>, Vec<HistoryPeriod>)>;
@@ -78,6 +83,9 @@ pub trait LocalMonitor: Send + Sync {
 
     /// Returns the sessions that are sending the changes of a slot, by process ID.
     fn senders(&self) -> BTreeMap<i32, SenderState>;
+
+    /// Returns the waits that sessions have reported, by process ID.
+    fn waits(&self) -> BTreeMap<i32, WaitEvent>;
 
     /// Signals a session. Its start time distinguishes it from a later session with the same process ID.
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool;
@@ -165,6 +173,9 @@ pub struct SessionInfo {
     /// The names of the participants at which the session waits for the outcome of another transaction's commit.
     #[serde(skip)]
     pub commit_wait_sites: Vec<String>,
+    /// The wait that the session's statement has [reported](crate::waits).
+    #[serde(skip)]
+    pub wait: Option<WaitEvent>,
 }
 
 impl SessionInfo {

@@ -6,24 +6,34 @@
 //! | starts a further task for the same work | [`inherit`] |
 //! | has finished a step of a background job | [`pace`] |
 //! | computes for long, and cannot await | [`checkpoint`] |
+//! | makes a statement wait for a resource | [`waits::during`] |
+//! | counts a resource against the limits of a role | [`current_account`] |
 //! | does bulk work on a thread of its own | [`BulkThread`] |
 //!
 //! Invariant: until [`start`] is called, no task moves, and no thread yields or rests. Simulated nodes rely on that.
 
+mod account;
 mod fair_queue;
 mod load;
 mod moved;
 mod pool;
 mod pressure;
+mod roles;
+mod slots;
 mod system;
 mod task;
 mod thread;
+mod wait_events;
+pub mod waits;
 mod work;
 mod yielding;
 
+pub use account::{RoleAccount, RoleTerms, RoleUsage};
 pub use fair_queue::{Group, GroupId};
 pub use load::{has_short_work, record_flush, record_statement};
 pub use pool::{checkpoint, is_pool_thread, start};
+pub use roles::{account_for, current_account, role_usage};
+pub use slots::{Slot, Slots};
 pub use task::{inherit, pace};
 pub use thread::{BulkThread, Priority};
-pub use work::{Owner, Ticket, Work, mark_committing};
+pub use work::{Owner, OwnerHandle, Ticket, Work, current_owner, mark_committing};

@@ -6,7 +6,8 @@ use crate::fair_queue::Group;
 use crate::load;
 use crate::moved;
 use crate::pool::{self, Pool};
-use crate::work::{Admission, Work};
+use crate::waits::{self, WaitEvent};
+use crate::work::{Admission, Work, current_owner};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::future::poll_fn;
@@ -51,7 +52,8 @@ async fn run_with<T: Send + 'static>(pool: Option<&Arc<Pool>>, mut task: Tracked
 /// Starts `future` in the pool, as a further task of the caller's work. All tasks of that work then belong there,
 /// because one poll of a parallel plan can be long. Spawn the result.
 pub fn inherit<T: Send + 'static>(future: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
-    let work = Work::current().unwrap_or_else(|| Work::anonymous(Group::BACKGROUND));
+    let work = Work::current().or_else(|| current_owner().map(Work::statement));
+    let work = work.unwrap_or_else(|| Work::anonymous(Group::BACKGROUND));
     work.request_move();
     let task = Tracked::new(work.clone(), future).boxed();
     match (pool::global(), moved::movable_runtime()) {
@@ -67,7 +69,11 @@ pub async fn pace(step: Duration) {
         work.request_move();
     }
     let rest = load::disk_rest(Instant::now(), step.min(MAX_STEP));
-    if rest.is_zero() { tokio::task::yield_now().await } else { tokio::time::sleep(rest).await }
+    if rest.is_zero() {
+        tokio::task::yield_now().await
+    } else {
+        waits::during(WaitEvent::DiskBudget, tokio::time::sleep(rest)).await
+    }
 }
 
 /// A future whose polls count for its work.

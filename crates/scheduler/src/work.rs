@@ -2,12 +2,15 @@
 //!
 //! Invariant: the owner is first asked when the work leaves its runtime or becomes bulk, so short work pays nothing.
 
+use crate::account::RoleAccount;
 use crate::fair_queue::Group;
+use crate::wait_events::Waits;
 use atoll_model::probes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,6 +20,8 @@ const BULK_AFTER: Duration = Duration::from_millis(10);
 
 thread_local! {
     static CURRENT: RefCell<Option<Work>> = const { RefCell::new(None) };
+    /// The owner that an [`OwnerHandle`] has lent for the current poll.
+    static LENT_OWNER: RefCell<Option<Arc<dyn Owner>>> = const { RefCell::new(None) };
     /// True if the current poll has ended inside a commit.
     static IS_COMMITTING: Cell<bool> = const { Cell::new(false) };
 }
@@ -38,14 +43,64 @@ pub trait Owner: Any + Send + Sync {
 
     /// Returns true if another transaction waits for a lock of the statement's transaction.
     fn blocks_others(&self) -> bool;
+
+    /// Returns the account of the role for which the statement runs.
+    fn account(&self) -> Option<&Arc<RoleAccount>>;
+
+    /// Returns where the statement's waits are shown.
+    fn waits(&self) -> Option<&Arc<Waits>>;
+}
+
+/// Returns the owner for which the calling code works.
+pub fn current_owner() -> Option<Arc<dyn Owner>> {
+    let of_work = || CURRENT.with_borrow(|work| work.as_ref().map(|work| work.owner().clone()));
+    LENT_OWNER.with_borrow(Clone::clone).or_else(of_work)
+}
+
+/// Makes an owner current for a statement that may have no [`Work`]. The reference moves to the thread and back, so a
+/// short statement needs no atomic operation for that.
+pub struct OwnerHandle(Option<Arc<dyn Owner>>);
+
+impl OwnerHandle {
+    /// Creates the handle of an owner.
+    pub fn new(owner: Arc<dyn Owner>) -> OwnerHandle {
+        OwnerHandle(Some(owner))
+    }
+
+    /// Polls `future` on behalf of the owner.
+    pub fn run<F: Future + Unpin>(&mut self, mut future: F) -> impl Future<Output = F::Output> {
+        poll_fn(move |context| {
+            self.swap();
+            let _loan = Loan(&mut *self);
+            future.poll_unpin(context)
+        })
+    }
+
+    #[inline]
+    fn swap(&mut self) {
+        self.0 = LENT_OWNER.replace(self.0.take());
+    }
+}
+
+/// Drop guard that takes a lent owner back, also after a panic.
+struct Loan<'a>(&'a mut OwnerHandle);
+
+impl Drop for Loan<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.swap();
+    }
 }
 
 /// The owner of work without a session.
-struct Anonymous(Group);
+struct Anonymous {
+    group: Group,
+    account: Option<Arc<RoleAccount>>,
+}
 
 impl Owner for Anonymous {
     fn group(&self) -> Group {
-        self.0
+        self.group
     }
 
     fn admit(self: Arc<Self>) -> Option<BoxFuture<'static, Ticket>> {
@@ -54,6 +109,14 @@ impl Owner for Anonymous {
 
     fn blocks_others(&self) -> bool {
         false
+    }
+
+    fn account(&self) -> Option<&Arc<RoleAccount>> {
+        self.account.as_ref()
+    }
+
+    fn waits(&self) -> Option<&Arc<Waits>> {
+        None
     }
 }
 
@@ -86,13 +149,19 @@ impl Work {
 
     /// Like [`Work::statement`], for work without a session.
     pub fn anonymous(group: Group) -> Work {
-        Work::statement(Arc::new(Anonymous(group)))
+        Work::statement(Arc::new(Anonymous { group, account: None }))
+    }
+
+    /// Returns the work of a part of another node's statement. It needs no slot, because that statement has one.
+    pub fn remote(account: Option<Arc<RoleAccount>>) -> Work {
+        let group = account.as_ref().map_or(Group::REMOTE, |account| account.group());
+        Work::statement(Arc::new(Anonymous { group, account }))
     }
 
     /// Returns the work of a background job. It becomes bulk when it first calls [`pace`](crate::pace), so a light job
     /// never waits for a turn.
     pub fn job() -> Work {
-        Work::new(Arc::new(Anonymous(Group::BACKGROUND)), false)
+        Work::new(Arc::new(Anonymous { group: Group::BACKGROUND, account: None }), false)
     }
 
     fn new(owner: Arc<dyn Owner>, is_judged_by_time: bool) -> Work {

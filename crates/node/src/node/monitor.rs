@@ -18,6 +18,7 @@ use atoll_ports::monitor::{
     SessionInfo, Signal, StatementHistory,
 };
 use atoll_ports::replication::SenderState;
+use atoll_ports::scheduler::{self, RoleUsage};
 use atoll_ports::supervisor::{self, JobStatus};
 use atoll_protocol::locks::Mode;
 use bytes::Bytes;
@@ -62,6 +63,8 @@ impl ClusterMonitor {
             }
             MonitorRequest::SessionDetails => wire::encode(epoch, &local.session_details()),
             MonitorRequest::Senders => wire::encode(epoch, &local.senders()),
+            MonitorRequest::Waits => wire::encode(epoch, &local.waits()),
+            MonitorRequest::RoleUsage => wire::encode(epoch, &scheduler::role_usage()),
             MonitorRequest::Resources => wire::encode(epoch, &local.resources()),
             MonitorRequest::History => wire::encode(epoch, &local.history()),
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
@@ -157,7 +160,12 @@ impl Monitor for ClusterMonitor {
 
     async fn sessions_with_blockers(&self) -> Vec<SessionInfo> {
         let detector = self.node.deadlocks();
-        let (mut sessions, waits) = futures::join!(self.sessions(), detector.all_waits());
+        let reported = self.gather_all(self.local().map(|local| local.waits()), MonitorRequest::Waits);
+        let (mut sessions, waits, reported) = futures::join!(self.sessions(), detector.all_waits(), reported);
+        for session in &mut sessions {
+            let of_node = reported.get(&session.node).and_then(|report| report.as_ref().ok());
+            session.wait = of_node.and_then(|waits| waits.get(&session.process_id)).copied();
+        }
         let by_transaction: HashMap<_, _> = sessions
             .iter()
             .enumerate()
@@ -216,6 +224,10 @@ impl Monitor for ClusterMonitor {
     async fn resources(&self) -> Vec<(Option<NodeId>, Resources)> {
         let own = self.local().map(|local| local.resources());
         self.gather(own, MonitorRequest::Resources).await.reports
+    }
+
+    async fn role_usage(&self) -> Vec<(Option<NodeId>, Vec<RoleUsage>)> {
+        self.gather(Some(scheduler::role_usage()), MonitorRequest::RoleUsage).await.reports
     }
 
     async fn history(&self) -> Vec<(Option<NodeId>, Vec<HistoryPeriod>)> {

@@ -41,6 +41,7 @@ mod relations;
 mod replication;
 mod resources;
 mod role_dependencies;
+mod role_usage;
 mod roles;
 mod routines;
 mod rows;
@@ -176,6 +177,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, vec![global_indexes::definition()]),
         (ATOLL, vec![layout_advice::definition()]),
         (ATOLL, vec![vector_indexes::definition()]),
+        (ATOLL, vec![role_usage::definition()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

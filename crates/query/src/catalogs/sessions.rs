@@ -8,6 +8,7 @@ use crate::rows::number;
 use atoll_model::{DROPPED_ROLE, Row, Value};
 use atoll_ports::advisory::AdvisoryKey;
 use atoll_ports::monitor::{LockInfo, LockTarget, SessionInfo};
+use atoll_ports::waits::WaitEvent;
 use atoll_sql::syntax::may_contain_password;
 use futures::FutureExt as _;
 use std::collections::HashMap;
@@ -178,7 +179,8 @@ fn wait_event(session: &SessionInfo) -> Option<(&'static str, &'static str)> {
     match session.awaited_lock() {
         Some(lock) => Some(("Lock", lock_type(lock.target))),
         None if session.state != SessionInfo::ACTIVE => Some(("Client", "ClientRead")),
-        None => (!session.commit_wait_sites.is_empty()).then_some(("IPC", "CommitOutcome")),
+        None if !session.commit_wait_sites.is_empty() => Some(("IPC", "CommitOutcome")),
+        None => session.wait.map(WaitEvent::names),
     }
 }
 

@@ -7,6 +7,7 @@
 
 use atoll_model::Result;
 use atoll_model::memory::BUDGET;
+use atoll_ports::waits::{self, WaitEvent};
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -41,6 +42,7 @@ fn page_faults() -> Option<u64> {
 
 /// Blocks until the process has at most `bytes`. Returns false if it stays larger.
 fn wait_until_within(bytes: usize) -> bool {
+    let _wait = waits::begin(WaitEvent::Memory);
     let started_at = Instant::now();
     while resident_bytes().is_some_and(|resident| resident > bytes) {
         if started_at.elapsed() > MAX_WAIT {

@@ -3,18 +3,20 @@
 //! Invariant: they count toward the same limit as those of the batch operators, and their I/O delays no other task.
 
 use super::error::map_error;
-use super::operators::spill::{SpillFile, blocking};
+use super::operators::spill::{SpillFile, file_io};
 use crate::interrupt::run_blocking;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler;
 use atoll_sql::eval;
 use datafusion_execution::disk_manager::DiskManager;
 use datafusion_physical_plan::metrics::Count;
 use std::sync::Arc;
 
 pub(super) async fn create(disk: Arc<DiskManager>, database: Subject) -> Result<Arc<dyn eval::SpillFile>> {
-    let file = blocking(move || SpillFile::create(&disk, database, Count::new())).await.map_err(map_error)?;
+    let account = scheduler::current_account();
+    let file = file_io(move || SpillFile::create(&disk, database, account, Count::new())).await.map_err(map_error)?;
     Ok(Arc::new(RowFile(Some(file))))
 }
 
@@ -31,12 +33,12 @@ impl RowFile {
 impl eval::SpillFile for RowFile {
     async fn append(&self, bytes: Vec<u8>) -> Result<u64> {
         let file = self.file();
-        blocking(move || file.append_bytes(&bytes)).await.map_err(map_error)
+        file_io(move || file.append_bytes(&bytes)).await.map_err(map_error)
     }
 
     async fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let file = self.file();
-        blocking(move || file.read_bytes(offset, length)).await.map_err(map_error)
+        file_io(move || file.read_bytes(offset, length)).await.map_err(map_error)
     }
 }
 

@@ -11,6 +11,7 @@ use arrow::datatypes::DataType;
 use atoll_model::Result;
 use atoll_model::memory::Reservation;
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler;
 use atoll_ports::session::BatchStream;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_execution::disk_manager::DiskManager;
@@ -95,7 +96,8 @@ impl SpilledRows {
         disk: &Arc<DiskManager>,
         database: Subject,
     ) -> datafusion_common::Result<()> {
-        let file = self.file.take().map_or_else(|| SpillFile::create(disk, database, Count::new()), Ok)?;
+        let create = || SpillFile::create(disk, database, scheduler::current_account(), Count::new());
+        let file = self.file.take().map_or_else(create, Ok)?;
         self.pages.extend(file.write(batch).await?);
         self.file = Some(file);
         Ok(())

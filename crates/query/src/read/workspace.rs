@@ -4,13 +4,14 @@
 //! [`super::operators`] and most of the row evaluator's spill to disk, and the others fail with SQLSTATE 53200.
 
 use super::error::map_error;
-use super::operators::{self, QueryPool};
+use super::operators::{self, QueryPool, RolePool};
 use super::physical;
 use super::plan_work::PlanWork;
 use super::size::reads_few_rows;
 use super::transport::registry::TaskRegistry;
 use atoll_model::{Result, effort};
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler::{self, RoleAccount};
 use atoll_ports::session::BatchStream;
 use atoll_ports::work;
 use atoll_sql::eval::MemoryPool;
@@ -189,9 +190,13 @@ impl Workspace {
         })
     }
 
-    /// Returns the configuration with which a plan runs. Its spill files count for `database`.
+    /// Returns the configuration with which a plan runs. Its spill files count for `database`, and its resources for
+    /// the role for which the caller works.
     pub(super) fn config(&self, plan: &Arc<dyn ExecutionPlan>, database: Subject) -> SessionConfig {
         let mut config = SessionConfig::clone(&self.config).with_extension(Arc::new(database));
+        if let Some(account) = scheduler::current_account() {
+            config.set_extension(account);
+        }
         let stops_early = plan.properties().emission_type != EmissionType::Final;
         if stops_early && plan_limit(plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);
@@ -203,6 +208,7 @@ impl Workspace {
     }
 
     pub(super) fn context(&self, config: SessionConfig) -> Arc<TaskContext> {
+        let runtime = for_role(&self.runtime, config.get_extension::<RoleAccount>());
         // Functions are already resolved, so the context needs no function registry.
         Arc::new(TaskContext::new(
             None,
@@ -212,9 +218,17 @@ impl Workspace {
             HashMap::new(),
             HashMap::new(),
             HashMap::new(),
-            self.runtime.clone(),
+            runtime,
         ))
     }
+}
+
+/// Returns a runtime whose memory also counts in a role's account.
+fn for_role(runtime: &Arc<RuntimeEnv>, account: Option<Arc<RoleAccount>>) -> Arc<RuntimeEnv> {
+    let Some(account) = account else { return runtime.clone() };
+    let mut own = RuntimeEnv::clone(runtime);
+    own.memory_pool = Arc::new(RolePool { node: runtime.memory_pool.clone(), quota: account.memory.clone() });
+    Arc::new(own)
 }
 
 /// A share of the pool. Most statements never need one, so it is registered on its first use.
@@ -225,7 +239,10 @@ struct Reservation {
 
 impl MemoryPool for Reservation {
     fn resize(&self, bytes: usize) -> Result<()> {
-        let register = || MemoryConsumer::new("row evaluator").register(&self.runtime.memory_pool);
+        let register = || {
+            let runtime = for_role(&self.runtime, scheduler::current_account());
+            MemoryConsumer::new("row evaluator").register(&runtime.memory_pool)
+        };
         self.registered.get_or_init(register).try_resize(bytes).map_err(map_error)
     }
 }

@@ -95,15 +95,16 @@ pub(crate) async fn wait_for_turn() -> Result<()> {
     let ticket = gate.queue.lock().join(sender, Instant::now());
     let ticket = ticket.ok_or_else(|| reject("Too many transactions are waiting to start.".to_owned()))?;
     let place = Place { gate, ticket };
-    let mut wait = None;
+    let mut is_first_poll = true;
+    let mut _wait = None;
     let verdict = poll_fn(|context| {
         // Listen before the release. Even a waiter that is released at once then goes behind the tasks that are ready.
         let poll = receiver.poll_unpin(context);
-        if poll.is_pending() && wait.is_none() {
+        if poll.is_pending() && std::mem::take(&mut is_first_poll) {
             place.gate.advance();
             if place.gate.queue.lock().is_waiting(ticket) {
                 record("queued");
-                wait = Some(waits::begin(WaitEvent::Admission));
+                _wait = waits::begin(WaitEvent::Admission);
             }
         }
         poll

@@ -13,9 +13,10 @@ use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, Result, Row, Value}
 use atoll_ports::cluster::Transaction;
 use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::interrupt::uninterruptible;
-use atoll_ports::scheduler::GroupId;
+use atoll_ports::scheduler::{self, RoleTerms};
 use atoll_ports::session::{Notice, Prepared};
 use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_ports::waits::Waits;
 use atoll_query::access::Identity;
 use atoll_query::authorization::AuthorizationContext;
 use atoll_query::broker::OutgoingEvents;
@@ -63,17 +64,21 @@ pub(super) struct TransactionBlock {
 impl TransactionBlock {
     pub(super) fn new(mut state: SessionState, settings: Arc<Settings>) -> Self {
         let catalog = state.shared.cluster.catalog();
-        state.group = GroupId::of_role(catalog.roles().key_of(settings.authenticated_user()));
+        let user = catalog.roles().key_of(settings.authenticated_user());
+        let waits = Arc::new(Waits::default());
+        state.account = RoleTerms::of(&catalog, user).map(scheduler::account_for);
+        state.waits = Some(waits.clone());
         state.roles.record(catalog.roles(), settings.role_names());
         TransactionBlock {
             followed: (catalog.version(), settings.identity().current_user.clone()),
             activity: state.shared.sessions.register(
                 state.process_id,
-                catalog.roles().key_of(settings.authenticated_user()),
+                user,
                 &settings,
                 &state.canceller,
                 &state.mailbox,
                 &state.commands,
+                waits,
                 Box::new(state.advisory.lister()),
             ),
             replay: None,
@@ -125,12 +130,15 @@ impl TransactionBlock {
         }
     }
 
-    /// Updates the settings if the session's roles have been renamed, dropped or altered.
+    /// Updates the settings and the limits if the session's roles have been renamed, dropped or altered.
     pub(super) fn follow_roles(&mut self) {
         let version = self.shared().cluster.catalog_version();
         // Each change of the session user or the role, also by a rollback, replaces this pointer.
         if self.followed.0 == version && Arc::ptr_eq(&self.followed.1, &self.identity().current_user) {
             return;
+        }
+        if let Some(account) = &self.state.account {
+            account.follow(&self.shared().cluster.catalog());
         }
         let catalog = self.latest_catalog();
         let settings = self.settings.clone();

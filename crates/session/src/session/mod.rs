@@ -44,7 +44,7 @@ use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::Event;
 use atoll_ports::interrupt::interruptible;
 use atoll_ports::mailbox::Mailbox;
-use atoll_ports::scheduler::Owner;
+use atoll_ports::scheduler::{Owner, OwnerHandle};
 use atoll_ports::session::{
     Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, RequestKey, ResultColumn, RowSink,
     Session, StoredResponse, TransactionStatus, Usage,
@@ -66,6 +66,8 @@ use std::time::{Duration, Instant};
 /// One client's session.
 pub(crate) struct SqlSession {
     state: Arc<SessionState>,
+    /// Makes `state` the current owner while a statement or a commit runs.
+    owner: OwnerHandle,
     block: TransactionBlock,
     cursors: Cursors,
     superuser_cache: SuperuserCache,
@@ -87,6 +89,7 @@ impl SqlSession {
         let block = TransactionBlock::new(SessionState::new(shared, process_id, notices), settings);
         SqlSession {
             state: block.state.clone(),
+            owner: OwnerHandle::new(block.state.clone()),
             cursors: Cursors::new(block.state.clone()),
             block,
             superuser_cache: SuperuserCache::default(),
@@ -348,7 +351,7 @@ impl Session for SqlSession {
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let portal = Portal::new(prepared, &params)?;
         let started_at = Instant::now();
-        let SqlSession { state, block, cursors, superuser_cache, .. } = &mut *self;
+        let SqlSession { state, owner, block, cursors, superuser_cache, .. } = &mut *self;
         let timeout = block.settings().statement_timeout();
         state.canceller.set_timeout(timeout);
         let now = clock::now();
@@ -364,7 +367,8 @@ impl Session for SqlSession {
         // Discard the waits of statements that were not counted.
         state.lock_waits.take();
         let mut runner = Runner { block, cursors, superuser_cache, rebound: None };
-        let result = interruptible(pin!(runner.run(portal)), interrupted(&state.canceller, timeout)).await;
+        let interrupt = interrupted(&state.canceller, timeout);
+        let result = interruptible(pin!(owner.run(pin!(runner.run(portal)))), interrupt).await;
         // The statistics need the role and the plan with which a query or a change has run.
         let rebound = runner.rebound.filter(|_| portal.bound.dml_plan().is_some());
         let portal = Portal { bound: rebound.as_deref().unwrap_or(portal.bound), ..portal };
@@ -431,7 +435,8 @@ impl Session for SqlSession {
             let committed = Box::pin(replay.commit(Runner { block, cursors, superuser_cache, rebound: None })).await;
             control::end_transaction(block, cursors, committed.is_ok()).await.and(committed)
         } else {
-            control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)
+            let ending = pin!(control::end_transaction(&mut self.block, &mut self.cursors, !failed));
+            self.owner.run(ending).await.map(drop)
         };
         if self.state.new_graphs.has_any() && !self.block.current.is_explicit() {
             Box::pin(self.wait_for_graphs()).await;

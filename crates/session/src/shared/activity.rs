@@ -12,6 +12,7 @@ use atoll_ports::monitor::{LockInfo, LockTarget, SessionDetails, SessionInfo, Si
 use atoll_ports::progress::RunningCommands;
 use atoll_ports::replication::SenderState;
 use atoll_ports::session::{Canceller, TransactionStatus};
+use atoll_ports::waits::{WaitEvent, Waits};
 use atoll_sql::syntax::RedactedText;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -42,6 +43,7 @@ struct SessionEntry {
     canceller: Arc<Canceller>,
     mailbox: Arc<Mailbox>,
     commands: Arc<RunningCommands>,
+    waits: Arc<Waits>,
     locks: LockLister,
     activity: Mutex<Activity>,
     /// The ID of the current or most recent transaction.
@@ -84,6 +86,7 @@ impl Sessions {
         canceller: &Arc<Canceller>,
         mailbox: &Arc<Mailbox>,
         commands: &Arc<RunningCommands>,
+        waits: Arc<Waits>,
         locks: LockLister,
     ) -> ActivityHandle {
         let now = clock::now();
@@ -106,6 +109,7 @@ impl Sessions {
             started_at: now,
             mailbox: mailbox.clone(),
             commands: commands.clone(),
+            waits,
             locks,
             canceller: canceller.clone(),
             activity: Mutex::new(activity),
@@ -165,6 +169,11 @@ impl Sessions {
         senders.map(|(process_id, state)| (process_id, *state.lock())).collect()
     }
 
+    /// Returns the waits that the sessions' statements have reported.
+    pub(super) fn waits(&self) -> BTreeMap<i32, WaitEvent> {
+        self.0.lock().values().filter_map(|entry| Some((entry.process_id, entry.waits.shown()?))).collect()
+    }
+
     /// Describes one session or all, in the order of their process IDs.
     pub(super) fn list(&self, roles: &Roles, process_id: Option<i32>) -> Vec<SessionInfo> {
         let mut entries: Vec<Arc<SessionEntry>> = match process_id {
@@ -202,6 +211,7 @@ impl SessionEntry {
             locks: id_lock.into_iter().chain((self.locks)()).collect(),
             blocked_by: vec![],
             commit_wait_sites: vec![],
+            wait: None,
         }
     }
 

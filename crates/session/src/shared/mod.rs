@@ -4,6 +4,7 @@
 
 mod activity;
 mod blob_file;
+mod blockers;
 pub(crate) mod forecast;
 mod monitor;
 mod plans;
@@ -31,6 +32,7 @@ use atoll_query::broker::ExternalServices;
 use atoll_query::cache::Cache;
 use atoll_query::read::{Engine, PartialAggregateCache, Workspace};
 use atoll_query::schema::Definitions;
+use blockers::Blockers;
 use results::ResultCache;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -78,6 +80,7 @@ pub(crate) struct EngineShared {
     pub(crate) forecasts: forecast::Forecasts,
     pub(crate) result_cache: ResultCache,
     pub(crate) sessions: Sessions,
+    pub(crate) blockers: Blockers,
     pub(crate) temporary_schemas: Arc<temporary::TemporarySchemas>,
     pub(crate) statement_stats: Arc<StatementStats>,
     options: EngineOptions,
@@ -102,6 +105,7 @@ impl EngineShared {
             plans: PlanCache::new(options.plan_cache_size),
             result_cache: ResultCache::new(options.result_cache_bytes),
             sessions: Sessions::default(),
+            blockers: Blockers::default(),
             forecasts: forecast::Forecasts::default(),
             temporary_schemas: Arc::default(),
             statement_stats: StatementStats::new(options.statistics),

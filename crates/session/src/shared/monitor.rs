@@ -9,6 +9,7 @@ use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
 };
 use atoll_ports::replication::SenderState;
+use atoll_ports::waits::WaitEvent;
 use atoll_query::subscriptions;
 use std::collections::BTreeMap;
 
@@ -23,6 +24,10 @@ impl LocalMonitor for EngineShared {
 
     fn senders(&self) -> BTreeMap<i32, SenderState> {
         self.sessions.senders()
+    }
+
+    fn waits(&self) -> BTreeMap<i32, WaitEvent> {
+        self.sessions.waits()
     }
 
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {

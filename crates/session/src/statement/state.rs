@@ -24,14 +24,15 @@ use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::progress::RunningCommands;
 use atoll_ports::rare_mutex::RareMutex;
-use atoll_ports::scheduler::GroupId;
+use atoll_ports::scheduler::{RoleAccount, Slot};
 use atoll_ports::session::{Canceller, Notice};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::waits::Waits;
 use atoll_query::access::{RandomGenerator, ShortAddresses};
 use atoll_query::interrupt::Interrupt;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 /// The maximum number of allocations that a shipped call reports. Further ones leave a gap if it is declined.
 const MAX_DRAWS: usize = 1 << 16;
@@ -41,8 +42,11 @@ pub(crate) struct SessionState {
     pub(crate) shared: Arc<EngineShared>,
     /// Negative for an internal session.
     pub(crate) process_id: i32,
-    /// The scheduler's group for the role that has logged in.
-    pub(crate) group: GroupId,
+    /// The account of the role that has logged in. The guest of a shipped call has neither this nor `waits`.
+    pub(crate) account: Option<Arc<RoleAccount>>,
+    pub(crate) waits: Option<Arc<Waits>>,
+    /// The role's slot that the session's bulk statements hold or wait for.
+    pub(super) slot: Mutex<Weak<Slot>>,
     /// The ID of the latest transaction.
     pub(super) transaction_id: AtomicU64,
     /// Present for a wire protocol client.
@@ -88,7 +92,9 @@ impl SessionState {
         SessionState {
             shared: shared.clone(),
             process_id,
-            group: GroupId::Remote,
+            account: None,
+            waits: None,
+            slot: Mutex::default(),
             transaction_id: AtomicU64::new(0),
             addresses: Mutex::default(),
             interrupt: Interrupt::new(canceller.clone()),

@@ -19,7 +19,7 @@ use super::stats::Deltas;
 use super::versioning::Versioning;
 use crate::disk_space::available_space;
 use crate::error::io_error;
-use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
+use atoll_model::memory::{Reservation, SMALL_BYTES};
 use atoll_model::{Error, ErrorKind, Result, invariant, probes};
 use atoll_scheduler::{BulkThread, Priority};
 use fjall::Slice;
@@ -119,7 +119,7 @@ impl WriteSet {
 
     /// Returns the memory by which a load sizes its buffers. It shrinks as other work takes more of the node's memory.
     pub(crate) fn share(&self, limits: &WriteLimits) -> usize {
-        ((BUDGET.available() + self.memory.bytes()) / 8).max(MIN_SHARE_BYTES).min(limits.max_share_bytes)
+        ((self.memory.available() + self.memory.bytes()) / 8).max(MIN_SHARE_BYTES).min(limits.max_share_bytes)
     }
 
     /// Reserves the node's memory for the writes and `additional` bytes.

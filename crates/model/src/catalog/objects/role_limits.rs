@@ -4,6 +4,7 @@
 
 use super::namespace::SessionDefault;
 use crate::{Error, Result};
+use serde::{Deserialize, Serialize};
 
 /// The value that means no limit, as for PostgreSQL's `temp_file_limit`.
 const UNLIMITED: &str = "-1";
@@ -100,8 +101,8 @@ impl RoleLimit {
     }
 }
 
-/// The values of all settings for one role. `None` means no limit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The values of all settings for one role. `None` means no limit. Nodes exchange it, so its fields never change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RoleLimits {
     /// See [`RoleLimit::CpuShare`].
     pub cpu_share: u32,
@@ -123,12 +124,6 @@ impl RoleLimits {
             memory_bytes: number(RoleLimit::Memory),
             spill_bytes: number(RoleLimit::Spill),
         }
-    }
-}
-
-impl Default for RoleLimits {
-    fn default() -> Self {
-        RoleLimits::of(&[], "")
     }
 }
 

@@ -337,6 +337,10 @@ pub(crate) enum MonitorRequest {
     SessionDetails,
     /// Response: `BTreeMap<i32, SenderState>`.
     Senders,
+    /// Response: `BTreeMap<i32, WaitEvent>`.
+    Waits,
+    /// Response: `Vec<RoleUsage>`.
+    RoleUsage,
 }
 
 impl NodeRequest {
@@ -358,6 +362,7 @@ impl NodeRequest {
                 | MonitorRequest::ResetCounters(_),
             ) => 12,
             NodeRequest::Monitor(MonitorRequest::Senders) => 13,
+            NodeRequest::Monitor(MonitorRequest::Waits | MonitorRequest::RoleUsage) => 14,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,

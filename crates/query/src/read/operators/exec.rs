@@ -11,6 +11,7 @@ use arrow::datatypes::SchemaRef;
 use atoll_macros::dyn_async;
 use atoll_model::DatabaseId;
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler::RoleAccount;
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{DataFusionError, Result, Statistics};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext, TryEmitter, async_try_stream};
@@ -82,7 +83,8 @@ impl Task {
     pub fn spill_file(&self) -> Result<Arc<SpillFile>> {
         let database = self.context.session_config().get_extension::<Subject>();
         let database = database.map_or(Subject::Database(DatabaseId::DEFAULT), |database| *database);
-        SpillFile::create(&self.context.runtime_env().disk_manager, database, self.spilled_bytes.clone())
+        let account = self.context.session_config().get_extension::<RoleAccount>();
+        SpillFile::create(&self.context.runtime_env().disk_manager, database, account, self.spilled_bytes.clone())
     }
 }
 

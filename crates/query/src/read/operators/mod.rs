@@ -19,7 +19,7 @@ mod top_k;
 mod window;
 
 pub(crate) use groups::DistinctRows;
-pub(super) use pool::{QueryPool, spill_threshold};
+pub(super) use pool::{QueryPool, RolePool, spill_threshold};
 
 use aggregate::Aggregate;
 use datafusion_common::Result;

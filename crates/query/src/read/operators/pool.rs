@@ -3,12 +3,14 @@
 //! An operator that can spill may hold as much memory as remains free. A single one thus gets half of the pool, `n` of
 //! them get `1 / (n + 1)` each, and operators that hold nothing take no share.
 //!
-//! The pool is part of the node's budget, and shrinks while other work leaves less than its limit.
+//! The pool is part of the node's budget, and shrinks while other work leaves less than its limit. The queries
+//! of a role use it through a [`RolePool`], which applies the same rules to the role's limit.
 //!
 //! Invariant: the total exceeds the limit only by the working memory that each operator needs to make progress, and by
 //! one reserve that all streaming operators share.
 
-use atoll_model::memory::BUDGET;
+use atoll_model::memory::{BUDGET, Quota};
+use atoll_ports::scheduler;
 use datafusion_common::{DataFusionError, Result, human_readable_size};
 use datafusion_execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use metrics::Gauge;
@@ -44,7 +46,19 @@ fn working_bytes(limit: usize) -> usize {
 
 /// Returns the most that an operator outside of DataFusion should hold now, in a pool of `limit` bytes.
 pub(in crate::read) fn spill_threshold(pool: &dyn MemoryPool, limit: usize) -> usize {
-    limit.saturating_sub(pool.reserved()).min(BUDGET.available()).max(working_bytes(limit))
+    let of_node = limit.saturating_sub(pool.reserved()).min(BUDGET.available()).max(working_bytes(limit));
+    let of_role = |quota: &Quota| quota.available().max(working_bytes(quota.limit()));
+    scheduler::current_account().map_or(of_node, |account| of_node.min(of_role(&account.memory)))
+}
+
+/// Returns true if an operator may take `bytes` more from a pool of `limit` bytes, of which `used` are taken.
+/// `available` is the most that the pool can still get.
+fn may_grow(reservation: &MemoryReservation, bytes: usize, used: usize, limit: usize, available: usize) -> bool {
+    let size = reservation.size() + bytes;
+    let must_stay_free = if reservation.consumer().can_spill() { size } else { 0 };
+    let is_streaming = || STREAMING_OPERATORS.iter().any(|name| reservation.consumer().name().contains(name));
+    let excess = (used + bytes + must_stay_free).saturating_sub(limit.min(used.saturating_add(available)));
+    excess == 0 || (excess <= RESERVE_BYTES && is_streaming()) || size <= working_bytes(limit)
 }
 
 fn exhausted(reservation: &MemoryReservation, bytes: usize) -> DataFusionError {
@@ -77,17 +91,11 @@ impl MemoryPool for QueryPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
-        let size = reservation.size() + bytes;
-        let must_stay_free = if reservation.consumer().can_spill() { size } else { 0 };
-        let is_streaming = || STREAMING_OPERATORS.iter().any(|name| reservation.consumer().name().contains(name));
-        let grant = |used: usize| {
-            let excess = (used + bytes + must_stay_free).saturating_sub(self.limit.min(used + BUDGET.available()));
-            let fits = excess == 0 || (excess <= RESERVE_BYTES && is_streaming());
-            (fits || size <= working_bytes(self.limit)).then_some(used + bytes)
-        };
+        let grant =
+            |used: usize| may_grow(reservation, bytes, used, self.limit, BUDGET.available()).then_some(used + bytes);
         self.used
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grant)
-            .map_err(|_| exhausted(reservation, size))?;
+            .map_err(|_| exhausted(reservation, reservation.size() + bytes))?;
         BUDGET.add(bytes);
         self.gauge.increment(bytes as f64);
         Ok(())
@@ -102,6 +110,55 @@ impl MemoryPool for QueryPool {
     }
 }
 
+/// One role's view of the node's pool.
+#[derive(Debug)]
+pub(in crate::read) struct RolePool {
+    pub node: Arc<dyn MemoryPool>,
+    pub quota: Arc<Quota>,
+}
+
+impl fmt::Display for RolePool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl MemoryPool for RolePool {
+    fn name(&self) -> &str {
+        "query memory of a role"
+    }
+
+    fn grow(&self, reservation: &MemoryReservation, bytes: usize) {
+        self.quota.add(bytes);
+        self.node.grow(reservation, bytes);
+    }
+
+    fn shrink(&self, reservation: &MemoryReservation, bytes: usize) {
+        self.quota.subtract(bytes);
+        self.node.shrink(reservation, bytes);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
+        if !self.quota.add_if(bytes, |used| may_grow(reservation, bytes, used, self.quota.limit(), usize::MAX)) {
+            // DataFusion's operators spill only after an error of this variant.
+            return Err(DataFusionError::ResourcesExhausted(self.quota.shortage().message().to_owned()));
+        }
+        self.node.try_grow(reservation, bytes).inspect_err(|_| self.quota.subtract(bytes))
+    }
+
+    fn reserved(&self) -> usize {
+        self.node.reserved()
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        MemoryLimit::Finite(limit_of(&*self.node).min(self.quota.limit()))
+    }
+}
+
+fn limit_of(pool: &dyn MemoryPool) -> usize {
+    if let MemoryLimit::Finite(limit) = pool.memory_limit() { limit } else { usize::MAX }
+}
+
 /// The memory of an operator that can spill.
 pub(super) struct Budget {
     reservation: MemoryReservation,
@@ -110,7 +167,7 @@ pub(super) struct Budget {
 
 impl Budget {
     pub fn new(operator: &str, pool: &Arc<dyn MemoryPool>) -> Self {
-        let limit = if let MemoryLimit::Finite(limit) = pool.memory_limit() { limit } else { usize::MAX };
+        let limit = limit_of(&**pool);
         Budget { reservation: MemoryConsumer::new(operator).with_can_spill(true).register(pool), limit }
     }
 
@@ -155,6 +212,25 @@ mod tests {
         assert!(merge.try_grow(1).is_err() && aggregate.try_grow(1).is_err());
         drop(aggregate);
         assert!(merge.try_grow(RESERVE_BYTES / 2).is_ok());
+    }
+
+    #[test]
+    fn queries_of_a_role_share_its_limit_and_leave_the_rest_to_others() {
+        let node: Arc<dyn MemoryPool> = Arc::new(QueryPool::new(256 << 20));
+        let quota = Arc::new(Quota::default());
+        quota.set_limit(Some(32 << 20));
+        let [first, second] = ["first", "second"].map(|name| {
+            let pool: Arc<dyn MemoryPool> = Arc::new(RolePool { node: node.clone(), quota: quota.clone() });
+            Budget::new(name, &pool)
+        });
+        assert!(first.try_grow(16 << 20).is_ok() && first.try_grow(1).is_err());
+        assert!(second.try_grow(8 << 20).is_ok() && second.try_grow(1).is_err());
+        assert!(Budget::new("other", &node).try_grow(100 << 20).is_ok());
+        quota.set_limit(None);
+        assert!(first.try_grow(200 << 20).is_err());
+        assert_eq!((quota.used(), node.reserved()), (24 << 20, 24 << 20));
+        drop((first, second));
+        assert_eq!((quota.used(), node.reserved()), (0, 0));
     }
 
     #[test]

@@ -9,8 +9,11 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
-use atoll_model::{Error, ErrorKind};
+use atoll_model::memory::Quota;
+use atoll_model::{Error, ErrorKind, RoleLimit};
 use atoll_ports::counters::{self, Event, Subject};
+use atoll_ports::scheduler::RoleAccount;
+use atoll_ports::waits::{self, WaitEvent};
 use datafusion_common::{DataFusionError, Result, internal_datafusion_err};
 use datafusion_execution::disk_manager::DiskManager;
 use datafusion_execution::spill_file;
@@ -36,6 +39,13 @@ pub(in crate::read) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
 }
 
+/// Like [`blocking`], for the I/O of a spill file.
+pub(in crate::read) async fn file_io<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    waits::during(WaitEvent::Spill, blocking(work)).await
+}
+
 pub(in crate::read) struct SpillFile {
     reader: File,
     /// The writer, and the length of the file.
@@ -43,6 +53,8 @@ pub(in crate::read) struct SpillFile {
     spilled_bytes: Count,
     /// The database in whose statistics the file counts.
     database: Subject,
+    /// The quota of the role, in which the length of the file counts.
+    quota: Option<Arc<Quota>>,
     /// Counts the file toward the limit on spill space.
     _space: Arc<dyn spill_file::SpillFile>,
 }
@@ -57,19 +69,32 @@ pub(in crate::read) struct Page {
 }
 
 impl SpillFile {
-    pub fn create(disk: &Arc<DiskManager>, database: Subject, spilled_bytes: Count) -> Result<Arc<Self>> {
+    pub fn create(
+        disk: &Arc<DiskManager>,
+        database: Subject,
+        account: Option<Arc<RoleAccount>>,
+        spilled_bytes: Count,
+    ) -> Result<Arc<Self>> {
         let space = disk.create_tmp_file("spilling")?;
         let path = space.path().ok_or_else(|| internal_datafusion_err!("a spill file has no path"))?;
         let reader = File::open(path)?;
         let writer = space.open_writer()?;
         fs::remove_file(path)?;
         counters::record(database, Event::TempFile);
-        Ok(Arc::new(SpillFile { reader, writer: Mutex::new((writer, 0)), spilled_bytes, database, _space: space }))
+        let quota = account.map(|account| account.spill.clone());
+        Ok(Arc::new(SpillFile {
+            reader,
+            writer: Mutex::new((writer, 0)),
+            spilled_bytes,
+            database,
+            quota,
+            _space: space,
+        }))
     }
 
     pub async fn write(self: &Arc<Self>, batch: RecordBatch) -> Result<Vec<Page>> {
         let file = self.clone();
-        blocking(move || file.append(&batch)).await
+        file_io(move || file.append(&batch)).await
     }
 
     fn append(self: &Arc<Self>, batch: &RecordBatch) -> Result<Vec<Page>> {
@@ -88,7 +113,13 @@ impl SpillFile {
     /// Appends bytes and returns their offset. Blocks meanwhile.
     pub fn append_bytes(&self, bytes: &[u8]) -> Result<u64> {
         let mut writer = self.writer.lock();
-        writer.0.write_all(bytes).map_err(write_error)?;
+        if let Some(quota) = self.quota.as_ref().filter(|quota| !quota.try_add(bytes.len())) {
+            return Err(quota_error(quota));
+        }
+        if let Err(error) = writer.0.write_all(bytes) {
+            self.quota.iter().for_each(|quota| quota.subtract(bytes.len()));
+            return Err(write_error(error));
+        }
         let offset = writer.1;
         writer.1 += bytes.len() as u64;
         self.spilled_bytes.add(bytes.len());
@@ -103,6 +134,23 @@ impl SpillFile {
         self.reader.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
+}
+
+impl Drop for SpillFile {
+    fn drop(&mut self) {
+        if let Some(quota) = &self.quota {
+            quota.subtract(self.writer.get_mut().1 as usize);
+        }
+    }
+}
+
+fn quota_error(quota: &Quota) -> DataFusionError {
+    let message = format!("spill files of the role exceed \"{}\" ({}kB)", RoleLimit::Spill.name(), quota.limit() >> 10);
+    external(
+        Error::new(ErrorKind::ConfigurationLimit, message)
+            .detail("The limit applies to the sum of the role's statements on a node.")
+            .hint("Run fewer or smaller statements at a time, or ask a superuser to raise the limit."),
+    )
 }
 
 fn write_error(error: std::io::Error) -> DataFusionError {
@@ -131,7 +179,7 @@ impl Page {
 /// Returns one batch for each page. Small pages are read together.
 pub(in crate::read) fn read(pages: Vec<Page>) -> batches::Stream {
     let largest = pages.iter().map(|page| page.bytes).max().unwrap_or(PAGE_BYTES);
-    let load = |pages: Vec<Page>| blocking(move || Ok(stream::iter(pages.iter().map(Page::load).collect::<Vec<_>>())));
+    let load = |pages: Vec<Page>| file_io(move || Ok(stream::iter(pages.iter().map(Page::load).collect::<Vec<_>>())));
     stream::iter(pages).chunks((PAGE_BYTES / largest).max(1)).then(load).try_flatten().boxed()
 }
 

@@ -14,6 +14,7 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler;
 use atoll_ports::session::BatchStream;
 use datafusion_common::Result;
 use datafusion_execution::disk_manager::DiskManager;
@@ -221,7 +222,8 @@ impl Outbox {
 
     fn spill_file(&self) -> Result<Arc<SpillFile>> {
         let mut current = self.file.lock();
-        let file = current.upgrade().map_or_else(|| SpillFile::create(&self.disk, self.database, Count::new()), Ok)?;
+        let create = || SpillFile::create(&self.disk, self.database, scheduler::current_account(), Count::new());
+        let file = current.upgrade().map_or_else(create, Ok)?;
         *current = Arc::downgrade(&file);
         Ok(file)
     }

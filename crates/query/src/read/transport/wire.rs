@@ -14,6 +14,7 @@ use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::writer::StreamWriter;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler::RoleTerms;
 use atoll_ports::transport::{Incoming, Outgoing};
 use atoll_ports::work::{Position, WorkCounts};
 use bytes::Bytes;
@@ -48,7 +49,14 @@ pub(in crate::read) struct Route {
 pub(in crate::read) enum Request {
     /// Plans one task for each of the given stages, and keeps them until the stream ends. An empty message confirms
     /// it. Each further message has an optional `Naming`, and asks for the list of their [`TaskProfile`]s.
-    Prepare { query: u128, database: Subject, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)>, counts_work: bool },
+    Prepare {
+        query: u128,
+        database: Subject,
+        routes: Vec<Route>,
+        plans: Vec<(usize, Vec<u8>)>,
+        counts_work: bool,
+        role: Option<RoleTerms>,
+    },
     /// Asks for the sender's share of a task's rows.
     Read(TaskId),
 }

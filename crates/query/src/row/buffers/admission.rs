@@ -3,6 +3,7 @@
 //! Invariant: every wait ends. The memory may belong to the waiting transaction, or to one that needs its locks.
 
 use atoll_model::memory::BUDGET;
+use atoll_ports::waits::{self, WaitEvent};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -22,7 +23,7 @@ pub(crate) async fn wait_for_memory(bytes: usize) -> bool {
         if bytes > BUDGET.limit() || !wait.continues(BUDGET.reserved(), BUDGET.progress()) {
             return false;
         }
-        sleep(POLL_INTERVAL).await;
+        waits::during(WaitEvent::Memory, sleep(POLL_INTERVAL)).await;
     }
     true
 }

@@ -159,7 +159,8 @@ impl TableChanges {
             // Take all the memory at once, so that statements do not each hold a part and wait for the rest.
             let expected = average * total_rows;
             if is_first && expected > SMALL_BYTES && wait_for_memory(expected + BUDGET.limit() / 8).await {
-                self.memory.resize(expected);
+                // The estimate may exceed the limit of the role although the rows do not.
+                let _ = self.memory.try_resize(expected);
             }
             self.memory.try_resize(bytes.max(self.memory.bytes()))?;
             if expected > SMALL_BYTES {

@@ -11,6 +11,7 @@ use crate::read::transport::registry::TaskRegistry;
 use crate::read::transport::wire::{self, Request, Route, TaskProfile};
 use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::counters::Subject;
+use atoll_ports::scheduler;
 use atoll_ports::session::BatchStream;
 use atoll_ports::transport::RpcStream;
 use atoll_ports::work::{self, try_join_all};
@@ -95,11 +96,10 @@ impl Execution {
         let routes = Arc::<[Route]>::from(routes);
         let mut requests = Vec::new();
         for (node, plans) in others {
-            requests.push(prepare_on(
-                registry,
-                node,
-                Request::Prepare { query, database, routes: routes.to_vec(), plans, counts_work: work::is_counted() },
-            ));
+            let counts_work = work::is_counted();
+            let role = scheduler::current_account().map(|account| account.terms());
+            let request = Request::Prepare { query, database, routes: routes.to_vec(), plans, counts_work, role };
+            requests.push(prepare_on(registry, node, request));
         }
         let local = async {
             // Let the requests leave first, so that all nodes plan at the same time.

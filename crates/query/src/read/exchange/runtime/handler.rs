@@ -14,7 +14,7 @@ use crate::read::transport::wire::{self, Request};
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
 use atoll_ports::exchange::ExchangeLinks;
-use atoll_ports::scheduler::{Group, Work};
+use atoll_ports::scheduler::{self, Work};
 use atoll_ports::session::{BatchStream, Canceller};
 use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
@@ -36,10 +36,10 @@ impl ExchangeHandler {
         ExchangeHandler { workspace, registry }
     }
 
-    async fn serve(self, from: NodeId, opening: Bytes, stream: RpcStream, interrupt: Interrupt) -> Result<()> {
+    async fn serve(self, from: NodeId, request: Request, stream: RpcStream, interrupt: Interrupt) -> Result<()> {
         let RpcStream { outgoing, mut incoming } = stream;
-        match wire::decode::<Request>(&opening)? {
-            Request::Prepare { query, database, routes, plans, counts_work } => {
+        match request {
+            Request::Prepare { query, database, routes, plans, counts_work, .. } => {
                 let plans = plans.into_iter().map(|(stage, plan)| (stage, TaskPlan::Encoded(plan))).collect();
                 let routes = routes.into();
                 let prepare =
@@ -87,8 +87,10 @@ impl RpcHandler for ExchangeHandler {
     async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
         let canceller = Arc::new(Canceller::default());
         let peer = stream.outgoing.clone();
-        let serving = self.clone().serve(from, opening, stream, Interrupt::new(canceller.clone()));
-        let serving = Work::anonymous(Group::REMOTE).run(Box::pin(serving));
+        let request = wire::decode::<Request>(&opening)?;
+        let role = if let Request::Prepare { role, .. } = &request { role.clone() } else { None };
+        let serving = self.clone().serve(from, request, stream, Interrupt::new(canceller.clone()));
+        let serving = Work::remote(role.map(scheduler::account_for)).run(Box::pin(serving));
         let statements = TaskScope::on(self.registry.links.statements.clone());
         // The peer is also watched here, because functions that do not yield can occupy all threads for statements.
         let outcome = tokio::select! {

@@ -14,7 +14,7 @@ use crate::read::transport::wire::{self, Route, TaskId, TaskProfile};
 use crate::read::{Workspace, map_error, profile};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::counters::Subject;
-use atoll_ports::scheduler::{self, Group, Work};
+use atoll_ports::scheduler::{self, Work};
 use atoll_ports::task::{TaskError, TaskScope, TaskSet};
 use datafusion_execution::TaskContext;
 use datafusion_expr::LogicalPlan;
@@ -75,7 +75,7 @@ impl LocalTasks {
                 }
                 inputs.close_unread(sources).await;
             };
-            let work = Work::current().unwrap_or_else(|| Work::anonymous(Group::REMOTE));
+            let work = Work::current().unwrap_or_else(|| Work::remote(scheduler::current_account()));
             local.running.insert(TaskScope::on(registry.links.statements.clone()).spawn(work.run(Box::pin(run))));
         }
         Ok(local)

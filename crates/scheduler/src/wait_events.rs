@@ -1,20 +1,10 @@
-//! Lets any layer report what a statement waits for, which `pg_stat_activity` then shows.
-//!
-//! A session's [`Waits`] are current while its statement is polled, so the code that waits needs no argument for them.
-//! Outside a statement, a report has no effect. Waits for locks are not reported here, but found in the wait-for graph.
+//! The events for which statements wait, and the record of one session's waits.
 //!
 //! Invariant: a wait is shown until its guard is dropped, so it also ends when its statement is cancelled.
 
 use serde::{Deserialize, Serialize};
-use std::cell::RefCell;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-
-thread_local! {
-    static CURRENT: RefCell<Option<Arc<Waits>>> = const { RefCell::new(None) };
-}
 
 /// What a statement can wait for. Nodes exchange it, so add new events at the end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -29,17 +19,15 @@ pub enum WaitEvent {
     Compaction,
     /// A member of a replica group must catch up with the writes.
     Follower,
-    /// Bulk work has used its part of the disk's bandwidth.
+    /// Bulk work rests, because commits wait for the disk.
     DiskBudget,
     /// A spill file is being written or read.
     Spill,
-    /// Bulk work waits for a processor.
-    Cpu,
 }
 
 impl WaitEvent {
     /// All events. If the tasks of a statement wait for several, the first is shown.
-    const ALL: [WaitEvent; 8] = [
+    const ALL: [WaitEvent; 7] = [
         WaitEvent::Admission,
         WaitEvent::BulkSlot,
         WaitEvent::Memory,
@@ -47,7 +35,6 @@ impl WaitEvent {
         WaitEvent::Follower,
         WaitEvent::DiskBudget,
         WaitEvent::Spill,
-        WaitEvent::Cpu,
     ];
 
     /// Returns the values of `wait_event_type` and `wait_event`.
@@ -60,7 +47,6 @@ impl WaitEvent {
             WaitEvent::Follower => ("IPC", "Follower"),
             WaitEvent::DiskBudget => ("IO", "DiskBudget"),
             WaitEvent::Spill => ("IO", "SpillFile"),
-            WaitEvent::Cpu => ("Resource", "Cpu"),
         }
     }
 }
@@ -75,19 +61,10 @@ impl Waits {
         WaitEvent::ALL.into_iter().find(|event| self.0[*event as usize].load(Ordering::Relaxed) > 0)
     }
 
-    /// Makes these the waits of the code that `function` runs.
-    pub fn enter<T>(self: &Arc<Self>, function: impl FnOnce() -> T) -> T {
-        let _entered = Entered(CURRENT.replace(Some(self.clone())));
-        function()
-    }
-}
-
-/// Restores the outer waits, also after a panic.
-struct Entered(Option<Arc<Waits>>);
-
-impl Drop for Entered {
-    fn drop(&mut self) {
-        CURRENT.set(self.0.take());
+    /// Begins a wait.
+    pub fn begin(self: &Arc<Self>, event: WaitEvent) -> Wait {
+        self.0[event as usize].fetch_add(1, Ordering::Relaxed);
+        Wait { waits: self.clone(), event }
     }
 }
 
@@ -95,57 +72,29 @@ impl Drop for Entered {
 #[derive(Debug)]
 #[must_use = "the wait ends when this is dropped"]
 pub struct Wait {
-    waits: Option<Arc<Waits>>,
+    waits: Arc<Waits>,
     event: WaitEvent,
 }
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        if let Some(waits) = &self.waits {
-            waits.0[self.event as usize].fetch_sub(1, Ordering::Relaxed);
-        }
+        self.waits.0[self.event as usize].fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-/// Reports that the current statement begins to wait.
-pub fn begin(event: WaitEvent) -> Wait {
-    let waits = CURRENT.with_borrow(Clone::clone);
-    if let Some(waits) = &waits {
-        waits.0[event as usize].fetch_add(1, Ordering::Relaxed);
-    }
-    Wait { waits, event }
-}
-
-/// Awaits `future`, and reports a wait unless it is ready at once.
-pub async fn during<F: Future>(event: WaitEvent, future: F) -> F::Output {
-    let mut future = pin!(future);
-    let mut wait = None;
-    poll_fn(|context| {
-        let poll = future.as_mut().poll(context);
-        if poll.is_pending() {
-            wait.get_or_insert_with(|| begin(event));
-        }
-        poll
-    })
-    .await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt as _;
 
     #[test]
-    fn wait_is_shown_until_its_future_is_dropped() {
+    fn event_is_shown_while_any_task_waits_for_it() {
         let waits = Arc::new(Waits::default());
-        let mut spilling = Box::pin(during(WaitEvent::Spill, std::future::pending::<()>()));
-        assert_eq!(waits.enter(|| spilling.as_mut().now_or_never()), None);
-        let memory = waits.enter(|| begin(WaitEvent::Memory));
-        let _of_other_code = begin(WaitEvent::Admission);
+        let events = [WaitEvent::Spill, WaitEvent::Memory, WaitEvent::Spill];
+        let [first, memory, second] = events.map(|event| waits.begin(event));
         assert_eq!(waits.shown(), Some(WaitEvent::Memory));
-        drop(memory);
+        drop((memory, first));
         assert_eq!(waits.shown(), Some(WaitEvent::Spill));
-        drop(spilling);
+        drop(second);
         assert_eq!(waits.shown(), None);
     }
 }
