@@ -6,6 +6,8 @@ use std::cell::Cell;
 
 /// The steps that take about a millisecond.
 pub const MILLISECOND: u64 = 8192;
+/// The steps after which a statement that was expected to be short leaves its connection's thread.
+pub const MAX_INLINE: u64 = 2 * MILLISECOND;
 /// The steps for parsing and binding a statement.
 pub const BINDING: u64 = 1024;
 /// The steps for planning a statement.

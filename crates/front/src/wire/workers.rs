@@ -22,9 +22,6 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::ReusableBoxFuture;
 
-/// The work after which a statement that was expected to be short leaves the connection's thread.
-const MAX_INLINE_STEPS: u64 = 2 * effort::MILLISECOND;
-
 /// A handle to the runtime that executes offloaded statements.
 #[derive(Clone)]
 pub(super) struct Workers {
@@ -241,7 +238,7 @@ impl OffloadingSession {
             let before = effort::steps();
             let poll = self.inline_run.poll(context);
             steps += effort::steps().wrapping_sub(before);
-            if poll.is_pending() && steps > MAX_INLINE_STEPS { Poll::Ready(None) } else { poll.map(Some) }
+            if poll.is_pending() && steps >= effort::MAX_INLINE { Poll::Ready(None) } else { poll.map(Some) }
         })
     }
 

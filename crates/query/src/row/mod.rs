@@ -67,7 +67,8 @@ pub use state::tracking::{RowTracker, RowTrackers};
 pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
 
 use arrow::datatypes::Schema;
-use atoll_model::{Error, ErrorKind, Result, Row};
+use atoll_model::{Error, ErrorKind, Result, Row, effort};
+use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::session::{BatchStream, Execution};
 use atoll_ports::task::TaskScope;
 use atoll_ports::work;
@@ -186,7 +187,11 @@ async fn run_in_batches(
     let stream = match workers {
         None => query.await?,
         Some(workers) => {
-            let task = TaskScope::on(workers).spawn_unboxed(work::fork(query)).abort_on_drop();
+            // A connection's thread hands the statement over at this point, so that it has its session's share.
+            effort::add_steps(effort::MAX_INLINE);
+            tokio::task::yield_now().await;
+            let statement = Work::current().unwrap_or_else(|| Work::anonymous(Group::REMOTE));
+            let task = TaskScope::on(workers).spawn_unboxed(statement.run(work::fork(query).boxed())).abort_on_drop();
             task.await.map_err(|error| {
                 error.resume_panic();
                 Error::new(ErrorKind::AdminShutdown, "server is shutting down")

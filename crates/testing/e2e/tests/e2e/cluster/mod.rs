@@ -23,6 +23,7 @@ mod readiness;
 mod relay;
 mod removal;
 mod restarts;
+mod scheduler;
 mod serializable;
 mod shard_keys;
 mod sharded_reads;
