@@ -103,9 +103,10 @@ impl DeadlockDetector<'_> {
     pub(crate) fn is_blocking(&self, txn: u64) -> bool {
         let waits = self.local_waits();
         let Some(holder) = waits.iter().find(|waits| waits.txn.1 == txn) else { return false };
-        waits.iter().filter(|waiter| waiter.txn != holder.txn).any(|waiter| {
-            waiter.table_blockers.contains(&txn) || waiter.blocked_by.iter().any(|owner| holder.owners.contains(owner))
-        })
+        // A branch that has not opened yet reports the same owner as a wait for a commit.
+        let is_held = |owner: &LockOwner| owner.1 != COMMIT_IN_PROGRESS && holder.owners.contains(owner);
+        let mut others = waits.iter().filter(|waiter| waiter.txn != holder.txn);
+        others.any(|waiter| waiter.table_blockers.contains(&txn) || waiter.blocked_by.iter().any(is_held))
     }
 
     /// Returns the cluster-wide locks that this node's transactions hold and wait for.
