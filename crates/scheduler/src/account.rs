@@ -79,6 +79,11 @@ impl RoleAccount {
         Group { id: GroupId::of_role(&terms.key), share: terms.limits.cpu_share }
     }
 
+    /// Returns true if the number of the role's bulk statements is limited.
+    pub fn limits_bulk_statements(&self) -> bool {
+        self.terms.lock().limits.bulk_statements.is_some()
+    }
+
     /// Adopts the limits of a committed catalog. A role that has been dropped keeps its last ones.
     pub fn follow(&self, catalog: &Catalog) {
         let key = self.terms.lock().key.clone();

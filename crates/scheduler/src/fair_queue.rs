@@ -16,7 +16,7 @@ const MAX_LEAD: u64 = 200_000_000;
 pub enum GroupId {
     /// The statements of one role. The number is a hash of its key.
     Role(u64),
-    /// The parts of other nodes' statements.
+    /// The requests of other nodes that name no role.
     Remote,
     /// Background jobs.
     Background,

@@ -34,6 +34,6 @@ pub use load::{has_short_work, record_flush, record_statement};
 pub use pool::{checkpoint, is_pool_thread, start};
 pub use roles::{account_for, current_account, role_usage};
 pub use slots::{Slot, Slots};
-pub use task::{inherit, pace};
+pub use task::{become_bulk, inherit, pace};
 pub use thread::{BulkThread, Priority};
 pub use work::{Owner, OwnerHandle, Ticket, Work, current_owner, mark_committing};

@@ -62,6 +62,15 @@ pub fn inherit<T: Send + 'static>(future: BoxFuture<'static, T>) -> BoxFuture<'s
     }
 }
 
+/// Makes the caller's statement bulk work at once, and waits for its admission. This suits a statement whose work runs
+/// on other nodes, where it would otherwise never count.
+pub async fn become_bulk() {
+    if let Some(work) = Work::current() {
+        work.make_bulk();
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Ends a step of a background job, which took the time `step`. The job's task continues in the pool, after a rest if
 /// commits wait for the disk. The caller must hold no lock for which statements wait.
 pub async fn pace(step: Duration) {
@@ -133,6 +142,8 @@ impl<T> Future for Tracked<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::account::RoleAccount;
+    use crate::waits::Waits;
     use crate::work::{Owner, Ticket, mark_committing};
     use parking_lot::Mutex;
     use std::future::pending;
@@ -176,6 +187,14 @@ mod tests {
 
         fn blocks_others(&self) -> bool {
             false
+        }
+
+        fn account(&self) -> Option<&Arc<RoleAccount>> {
+            None
+        }
+
+        fn waits(&self) -> Option<&Arc<Waits>> {
+            None
         }
     }
 

@@ -152,7 +152,7 @@ impl Work {
         Work::statement(Arc::new(Anonymous { group, account: None }))
     }
 
-    /// Returns the work of a part of another node's statement. It needs no slot, because that statement has one.
+    /// Returns the work of a part of another node's statement. It needs no slot, because that statement waits for one.
     pub fn remote(account: Option<Arc<RoleAccount>>) -> Work {
         let group = account.as_ref().map_or(Group::REMOTE, |account| account.group());
         Work::statement(Arc::new(Anonymous { group, account }))
@@ -200,6 +200,10 @@ impl Work {
             return Duration::ZERO;
         }
         Duration::from_nanos(self.0.used.fetch_add(time.as_nanos() as u64, Relaxed)) + time
+    }
+
+    pub(crate) fn make_bulk(&self) {
+        self.record_poll(BULK_AFTER);
     }
 
     /// Makes the work bulk if it has used enough time. Returns the admission that its tasks must await from then on.

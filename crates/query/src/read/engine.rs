@@ -9,6 +9,7 @@ use super::exchange::runtime::Execution;
 use super::exchange::{DistributionMode, Distributor, Policy};
 use super::interrupt;
 use super::localize::{self, LocalizedPlan};
+use super::size::reads_few_rows;
 use super::workspace::Workspace;
 use super::{guards, operators, row_spill, rules, speculation};
 use crate::interrupt::Interrupt;
@@ -47,6 +48,11 @@ impl PhysicalPlan {
     /// Returns the number of fragments that remain after reduction.
     pub(crate) fn fragments(&self) -> usize {
         self.localized.reductions.iter().map(|reduction| reduction.kept.len()).sum()
+    }
+
+    /// Returns true if the plan is distributed, or is expected to read many rows.
+    pub(crate) fn is_large(&self) -> bool {
+        self.execution.is_some() || !reads_few_rows(&self.localized.plan)
     }
 
     /// Assigns the planner's estimates to the operators, for EXPLAIN.

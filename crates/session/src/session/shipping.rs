@@ -84,6 +84,11 @@ pub(super) fn destination(
         }
         _ => return None,
     };
+    // A host cannot count a statement against the role's bulk statements on this node.
+    let may_become_bulk = !plan.is_some_and(RowPlan::is_point);
+    if may_become_bulk && block.state.account.as_ref().is_some_and(|account| account.limits_bulk_statements()) {
+        return None;
+    }
     let cluster = &*block.shared().cluster;
     let is_possible = cluster.sites().supports_query_pushdown(destination.group) && txn.can_ship_call();
     // Only the session's node spreads a table before a large load.

@@ -15,6 +15,7 @@ use super::wire::{
     self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, SiteRequest, StreamHeader,
 };
 use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_ports::scheduler;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::transport::RpcStream;
 use atoll_ports::work::{self, Position, WorkCounts};
@@ -90,10 +91,12 @@ impl BranchStream {
     /// # Errors
     /// Fails if the opening frame cannot be encoded.
     pub(super) fn new(peer: Arc<Peer>, site: SiteId, options: BranchOptions) -> Result<Arc<BranchStream>> {
+        let account = if site == wire::NO_BRANCH { None } else { scheduler::current_account() };
         let mut outbox = Outbox::default();
         outbox.push_frame(|buffer| {
             wire::write(&peer.sender, buffer)?;
-            wire::write(&StreamHeader { site, options }, buffer)
+            wire::write(&StreamHeader { site, options }, buffer)?;
+            account.map_or(Ok(()), |account| wire::write(&account.terms(), buffer))
         })?;
         let state = State {
             outbox,

@@ -76,7 +76,8 @@ impl SenderHeader {
 /// The site id of a shared stream, which has no branch and carries only site requests.
 pub(super) const NO_BRANCH: SiteId = SiteId(0);
 
-/// The start of a stream, after its [`SenderHeader`].
+/// The start of a stream, after its [`SenderHeader`]. If the branch works for a role, the frame then ends with its
+/// [`RoleTerms`](atoll_ports::scheduler::RoleTerms), which versions before 13 ignore.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct StreamHeader {
     /// One of the participant's sites, or [`NO_BRANCH`].

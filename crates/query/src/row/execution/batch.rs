@@ -21,6 +21,7 @@ use crate::{datums, rows};
 use arrow::array::{ArrayRef, RecordBatch};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, SqlType};
+use atoll_ports::scheduler;
 use atoll_ports::session::{BatchStream, ResultColumn};
 use atoll_sql::algebra::{self, ColumnId, Expr, Reach, Relation, Scan};
 use atoll_sql::eval::{StoredRow, TableRows};
@@ -69,6 +70,12 @@ impl Parts {
         let mut parts = Parts::plan(plan, program, cx, parameters, computed_tables, cx.observer.is_some()).await?;
         if let Some((observer, started_at)) = cx.observer_of(plan).zip(observed_since) {
             observer.record_parts(parts.summaries(), started_at.elapsed());
+        }
+        if scheduler::current_account().is_some_and(|account| account.limits_bulk_statements())
+            && plan.reads_remote_site(&*cx.cluster)
+            && parts.parts.values().any(|part| part.plan.is_large())
+        {
+            scheduler::become_bulk().await;
         }
         let root = &program.algebra.root;
         let exposed = if plan.has_effects { root.operators() } else { streamed_operators(root) };

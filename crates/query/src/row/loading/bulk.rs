@@ -22,7 +22,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Generated, Result, Row, SiteEngine, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::progress::ProgressState;
-use atoll_ports::scheduler::BulkThread;
+use atoll_ports::scheduler::{self, BulkThread, OwnerHandle};
 use atoll_ports::session::{BatchStream, RowSink};
 use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
 use atoll_ports::task::join_error;
@@ -277,9 +277,13 @@ async fn read_group(mut scan: BatchStream) -> Result<BatchGroup> {
 /// continues it.
 async fn start_on_another_thread<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Result<T> {
     let mut task = task.boxed();
+    let owner = scheduler::current_owner();
     let started = tokio::task::spawn_blocking(move || {
         let _thread = BulkThread::enter();
-        let output = task.as_mut().now_or_never();
+        let output = match owner {
+            Some(owner) => OwnerHandle::new(owner).run(task.as_mut()).now_or_never(),
+            None => task.as_mut().now_or_never(),
+        };
         output.ok_or(task)
     });
     match started.await.map_err(join_error)? {

@@ -26,7 +26,7 @@ use super::wire::{self, SenderHeader};
 use crate::per_event_loop::current_event_loop;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
-use atoll_ports::scheduler::{Group, Work};
+use atoll_ports::scheduler::{self, Work};
 use atoll_ports::task::{self, TaskScope};
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
@@ -133,6 +133,7 @@ impl RpcHandler for SiteServer {
         let (sender, mut session, opening) = StreamSession::open(&self.0, opening)?;
         let server = self.0.clone();
         let is_shared = session.is_shared();
+        let role = session.take_role();
         // A caller that is not an event loop also renews the node's lease, so it must not wait for the disk.
         let is_on_event_loop = current_event_loop().is_some();
         let is_admitted = sender.epoch == *self.0.epoch.borrow();
@@ -150,7 +151,7 @@ impl RpcHandler for SiteServer {
         let task = if is_shared {
             self.0.workers.spawn_unboxed(serving)
         } else {
-            self.0.workers.spawn_unboxed(Work::anonymous(Group::REMOTE).run(serving))
+            self.0.workers.spawn_unboxed(Work::remote(role.map(scheduler::account_for)).run(serving))
         };
         task.await.unwrap_or_else(|error| {
             error.resume_panic();

@@ -19,6 +19,7 @@ use crate::site::remote::wire::{
 };
 use atoll_model::{Error, Result, SiteEngine, probes};
 use atoll_ports::exchange::BranchViews;
+use atoll_ports::scheduler::RoleTerms;
 use atoll_ports::site::{Branch, BranchOptions, RangeScan, Replica, RowStream};
 use atoll_ports::transport::{Outgoing, RpcStream};
 use atoll_ports::work::{self, Chain};
@@ -47,6 +48,8 @@ pub(super) struct StreamSession {
     /// The client's epoch and incarnation.
     sender: SenderHeader,
     header: StreamHeader,
+    /// The role for which the branch works, until it is taken.
+    role: Option<RoleTerms>,
     /// The branch, which is started by the first command that needs it.
     branch: Option<Arc<dyn Branch>>,
     /// The branch's savepoint ids, indexed by the client's savepoint number.
@@ -84,11 +87,14 @@ impl StreamSession {
         let mut first = &first[..];
         let sender: SenderHeader = wire::read(&mut first)?;
         sender.check()?;
+        let header = wire::read(&mut first)?;
+        let role = if first.is_empty() { None } else { Some(wire::read(&mut first)?) };
         let (batch_sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
         let session = StreamSession {
             server: server.clone(),
             sender,
-            header: wire::read(&mut first)?,
+            header,
+            role,
             branch: None,
             savepoints: vec![],
             write_failure: None,
@@ -107,6 +113,11 @@ impl StreamSession {
             inline: None,
         };
         Ok((sender, session, message))
+    }
+
+    /// Takes the role that the client has named.
+    pub(super) fn take_role(&mut self) -> Option<RoleTerms> {
+        self.role.take()
     }
 
     /// Returns true if this is a shared stream, which has no branch.
