@@ -1,6 +1,7 @@
 //! Tests of how a session prepares statements: parameters, error positions and catalog changes.
 
 mod spilling;
+mod workloads;
 mod world;
 
 use atoll_model::{Result, SqlType, Value};

@@ -57,6 +57,10 @@ impl TestServer {
 
     pub async fn session(&self, user: &str) -> Result<Client> {
         let startup = Startup { user: user.into(), database: "atoll".into(), process_id: 1, ..Startup::default() };
+        self.connect(startup).await
+    }
+
+    pub async fn connect(&self, startup: Startup) -> Result<Client> {
         Ok(Client(self.engine.connect(startup).await?))
     }
 }

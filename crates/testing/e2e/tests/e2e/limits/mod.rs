@@ -5,3 +5,4 @@ mod long_evaluation;
 pub(crate) mod memory_budget;
 mod memory_defaults;
 mod resource_limits;
+mod role_limits;

@@ -128,6 +128,11 @@ fn vector_guide_examples_work() {
 }
 
 #[test]
+fn workload_guide_examples_work() {
+    assert!(check_document("docs/operate/workloads.md", &[]) > 2, "examples are missing");
+}
+
+#[test]
 fn readme_examples_work() {
     assert!(check_document("README.md", &[]) > 0, "the page's example was not found");
 }

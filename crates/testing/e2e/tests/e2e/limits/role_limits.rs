@@ -1,0 +1,101 @@
+//! Tests the limits that ALTER ROLE gives a role, and the connections that are reserved for operators.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Server;
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::thread;
+
+fn connect_analyst(server: &dyn Server) -> Client {
+    Client::connect(server.address(), "analyst", server.database()).expect("the role should log in")
+}
+
+/// Returns a statement that becomes bulk work between two PL/pgSQL statements.
+fn bulk(before: &str, after: &str) -> String {
+    format!("DO $$ BEGIN {before}; PERFORM md5(repeat('a', 10000000)); PERFORM pg_sleep(0.01); {after}; END $$")
+}
+
+fn check_bulk_statements(cluster: &Cluster) {
+    const WAITING: &str = "SELECT wait_event_type FROM pg_stat_activity WHERE wait_event = 'BulkSlot'";
+    const USAGE: &str = "SELECT node, bulk_running, bulk_waiting FROM atoll.role_usage WHERE user_name = 'analyst'";
+    let admin = &mut connect(cluster.node(1));
+    let [mut first, mut second] = [(); 2].map(|()| connect_analyst(cluster.node(2)));
+    run(admin, "ALTER ROLE analyst SET atoll.max_bulk_statements = 1");
+    await_query_result(&mut first, "SHOW atoll.max_bulk_statements", &["1"]);
+    run(admin, "SELECT pg_advisory_lock(1)");
+    let plain = bulk("NULL", "NULL");
+    thread::scope(|outer| {
+        outer.spawn(|| run(&mut first, &bulk("SET lock_timeout = 0", "PERFORM pg_advisory_xact_lock(1)")));
+        await_query_result(admin, USAGE, &["2,1,0"]);
+        assert_eq!(rows(&mut second, "SELECT id FROM t WHERE id = 7"), ["7"]);
+
+        run(&mut second, "SET statement_timeout = '500ms'");
+        assert_eq!(expect_sql_error(&mut second, &plain).0, "57014");
+        run(&mut second, "RESET statement_timeout");
+
+        thread::scope(|scope| {
+            scope.spawn(|| assert_eq!(expect_sql_error(&mut second, &plain).0, "57014"));
+            await_query_result(admin, WAITING, &["Resource"]);
+            await_query_result(admin, USAGE, &["2,1,1"]);
+            run(admin, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'BulkSlot'");
+        });
+
+        // The first statement waits for the administrator, who then waits for the second.
+        thread::scope(|scope| {
+            scope.spawn(|| run(&mut second, &bulk("PERFORM pg_advisory_xact_lock(2)", "NULL")));
+            await_query_result(admin, WAITING, &["Resource"]);
+            run(admin, "SELECT pg_advisory_xact_lock(2)");
+        });
+
+        thread::scope(|scope| {
+            scope.spawn(|| run(&mut second, &plain));
+            await_query_result(admin, WAITING, &["Resource"]);
+            run(admin, "SELECT pg_advisory_unlock(1)");
+        });
+    });
+    await_query_result(admin, USAGE, &[]);
+}
+
+/// Two of the nodes leave the work to the leader of the table.
+fn check_memory_and_spill(cluster: &Cluster) {
+    const SORT: &str = "SELECT length(s) FROM t ORDER BY s OFFSET 39999";
+    let admin = &mut connect(cluster.node(1));
+    let mut clients = [1, 2, 3].map(|node| connect_analyst(cluster.node(node)));
+    run(admin, "ALTER ROLE analyst RESET ALL; ALTER ROLE analyst SET atoll.memory_limit = '8MB'");
+    run(admin, "ALTER ROLE analyst SET atoll.spill_limit = '1MB'");
+    for client in &mut clients {
+        await_query_result(client, "SHOW atoll.spill_limit", &["1MB"]);
+        run(client, "SET atoll.local_reads = off");
+        assert_eq!(expect_sql_error(client, SORT).0, "53400");
+        assert_eq!(expect_sql_error(client, "UPDATE t SET s = reverse(s)").0, "53200");
+    }
+    assert_eq!(rows(admin, SORT), ["320"]);
+    run(admin, "ALTER ROLE analyst RESET atoll.spill_limit");
+    await_query_result(&mut clients[1], "SHOW atoll.spill_limit", &["-1"]);
+    assert_eq!(rows(&mut clients[1], SORT), ["320"]);
+    await_query_result(admin, "SELECT node FROM atoll.role_usage WHERE user_name = 'analyst'", &[]);
+}
+
+#[test]
+fn limits_of_a_role_hold_on_every_node() {
+    let cluster = Cluster::start(3);
+    let admin = &mut connect(cluster.node(1));
+    run(admin, "CREATE ROLE analyst LOGIN; CREATE TABLE t (id int PRIMARY KEY, s text); GRANT ALL ON t TO analyst");
+    run(admin, "INSERT INTO t SELECT g, repeat(md5(g::text), 10) FROM generate_series(1, 40000) g");
+    check_bulk_statements(&cluster);
+    check_memory_and_spill(&cluster);
+}
+
+#[test]
+fn operator_connects_beyond_the_limit() {
+    let cluster = Cluster::start_with(1, &|_| vec![("ATOLL_LIMITS_CONNECTIONS", "32".to_owned())]);
+    let server = cluster.node(1);
+    let admin = &mut connect(server);
+    run(admin, "CREATE ROLE analyst LOGIN");
+    await_query_result(admin, "SELECT count(*) FROM pg_stat_activity WHERE pid > 0", &["1"]);
+    let attempts = (0..40).map(|_| Client::connect(server.address(), "analyst", server.database()));
+    let clients: Vec<Client> = attempts.flatten().collect();
+    assert_eq!(clients.len(), 31);
+    let _operator = connect(server);
+    assert_eq!(server.connect().expect_err("the reserve should be used up").sqlstate(), Some("53300"));
+}
