@@ -144,7 +144,7 @@ mod tests {
     use super::*;
     use crate::account::RoleAccount;
     use crate::waits::Waits;
-    use crate::work::{Owner, Ticket, mark_committing};
+    use crate::work::{ADMISSION_AFTER, Owner, Ticket, mark_committing};
     use parking_lot::Mutex;
     use std::future::pending;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -224,7 +224,7 @@ mod tests {
         let steps = Arc::new(AtomicUsize::new(0));
         let counted = steps.clone();
         let statement = async move {
-            work_long();
+            std::thread::sleep(ADMISSION_AFTER);
             mark_committing();
             for _ in 0..2 {
                 yield_now().await;

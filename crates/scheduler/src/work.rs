@@ -17,6 +17,9 @@ use std::time::Duration;
 
 /// The time for which the tasks of a statement run before it is bulk work.
 const BULK_AFTER: Duration = Duration::from_millis(10);
+/// The time after which it also needs admission. That wait can be long, so a short statement must not incur it only
+/// because it has lost its processor or has read from the disk.
+pub(crate) const ADMISSION_AFTER: Duration = Duration::from_millis(100);
 
 thread_local! {
     static CURRENT: RefCell<Option<Work>> = const { RefCell::new(None) };
@@ -34,7 +37,7 @@ pub trait Owner: Any + Send + Sync {
     /// Returns the group whose share the statement uses. It is called at most once for a statement.
     fn group(&self) -> Group;
 
-    /// Is called once, when the statement becomes bulk work. Returns `None` if it can simply continue.
+    /// Is called once, when the statement has been bulk work for a while. Returns `None` if it can simply continue.
     ///
     /// Otherwise its tasks are suspended until the future completes, unless they are committing. They keep their locks
     /// and notice nothing meanwhile. The future must therefore also complete if the statement is cancelled, times out
@@ -69,11 +72,15 @@ impl OwnerHandle {
 
     /// Polls `future` on behalf of the owner.
     pub fn run<F: Future + Unpin>(&mut self, mut future: F) -> impl Future<Output = F::Output> {
-        poll_fn(move |context| {
-            self.swap();
-            let _loan = Loan(&mut *self);
-            future.poll_unpin(context)
-        })
+        poll_fn(move |context| self.enter(|| future.poll_unpin(context)))
+    }
+
+    /// Calls `function` on behalf of the owner.
+    #[inline]
+    pub fn enter<T>(&mut self, function: impl FnOnce() -> T) -> T {
+        self.swap();
+        let _loan = Loan(self);
+        function()
     }
 
     #[inline]
@@ -135,7 +142,7 @@ struct State {
     used: AtomicU64,
     /// True once the tasks belong in the pool.
     must_move: AtomicBool,
-    /// Is set when the work becomes bulk. It keeps the ticket.
+    /// Is set when the work asks for admission. It keeps the ticket.
     admission: OnceLock<Option<Admission>>,
     /// See [`crate::fair_queue`].
     position: Arc<AtomicU64>,
@@ -203,7 +210,7 @@ impl Work {
     }
 
     pub(crate) fn make_bulk(&self) {
-        self.record_poll(BULK_AFTER);
+        self.record_poll(ADMISSION_AFTER);
     }
 
     /// Makes the work bulk if it has used enough time. Returns the admission that its tasks must await from then on.
@@ -212,10 +219,13 @@ impl Work {
         if used < probes::threshold("scheduler: time until a statement is bulk", Duration::ZERO, BULK_AFTER) {
             return None;
         }
-        let admit = || {
-            self.request_move();
-            self.0.owner.clone().admit().map(|admission| admission.shared())
-        };
+        self.request_move();
+        if used
+            < probes::threshold("scheduler: time until a statement needs admission", Duration::ZERO, ADMISSION_AFTER)
+        {
+            return None;
+        }
+        let admit = || self.0.owner.clone().admit().map(|admission| admission.shared());
         self.0.admission.get_or_init(admit).as_ref()
     }
 

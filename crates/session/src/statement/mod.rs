@@ -37,6 +37,7 @@ use crate::settings::Settings;
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId, Result};
 use atoll_ports::cluster::Transaction;
+use atoll_ports::scheduler::{self, OwnerHandle};
 use atoll_ports::session::{BatchStream, Execution, Notice};
 use atoll_query::access::Identity;
 use atoll_query::authorization::AuthorizationContext;
@@ -44,6 +45,7 @@ use atoll_query::row::{self, AuthorizedPlan, BindOptions, CurrentRole, Principal
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::Dml;
 use atoll_sql::types::Datum;
+use futures::StreamExt as _;
 use std::sync::Arc;
 
 /// The context of a running statement.
@@ -182,8 +184,13 @@ impl StatementContext {
         row::query_rows(plan, &self.run_context(), parameters).await
     }
 
-    /// Wraps a stream so that it fails on a cancel request or when `statement_timeout` expires.
-    pub(crate) fn cancellable(&self, stream: BatchStream) -> BatchStream {
+    /// Wraps a stream so that it fails on a cancel request or when `statement_timeout` expires. Its work counts
+    /// for the statement's role, whichever task reads it.
+    pub(crate) fn cancellable(&self, mut stream: BatchStream) -> BatchStream {
+        if let Some(mut owner) = scheduler::current_owner().map(OwnerHandle::new) {
+            let mut inner = stream;
+            stream = futures::stream::poll_fn(move |context| owner.enter(|| inner.poll_next_unpin(context))).boxed();
+        }
         cancellable(stream, self.view.session.canceller.clone(), self.settings().statement_timeout())
     }
 

@@ -12,7 +12,8 @@ fn connect_analyst(server: &dyn Server) -> Client {
 
 /// Returns a statement that becomes bulk work between two PL/pgSQL statements.
 fn bulk(before: &str, after: &str) -> String {
-    format!("DO $$ BEGIN {before}; PERFORM md5(repeat('a', 10000000)); PERFORM pg_sleep(0.01); {after}; END $$")
+    let work = "WHILE clock_timestamp() < statement_timestamp() + interval '700ms' LOOP END LOOP";
+    format!("DO $$ BEGIN {before}; {work}; PERFORM pg_sleep(0.01); {after}; END $$")
 }
 
 fn check_bulk_statements(cluster: &Cluster) {
@@ -29,7 +30,7 @@ fn check_bulk_statements(cluster: &Cluster) {
         await_query_result(admin, USAGE, &["2,1,0"]);
         assert_eq!(rows(&mut second, "SELECT id FROM t WHERE id = 7"), ["7"]);
 
-        run(&mut second, "SET statement_timeout = '500ms'");
+        run(&mut second, "SET statement_timeout = '1s'");
         assert_eq!(expect_sql_error(&mut second, &plain).0, "57014");
         run(&mut second, "RESET statement_timeout");
 
