@@ -124,7 +124,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn slots_are_granted_in_order_and_up_to_the_limit(steps in prop::collection::vec((0..5_u8, 0..8_usize), 0..60)) {
+        fn slots_are_granted_in_order_up_to_the_limit(steps in prop::collection::vec((0..5_u8, 0..8_usize), 0..60)) {
             let slots = Arc::new(Slots::default());
             let mut limit = 1;
             slots.set_limit(Some(1));

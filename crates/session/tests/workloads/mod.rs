@@ -83,12 +83,12 @@ async fn new_transactions_queue_visibly_on_an_overloaded_thread() -> TestResult 
     let is_over = Arc::new(AtomicBool::new(false));
     let flag = is_over.clone();
     let load = tokio::task::spawn_blocking(move || overload(clients, flag));
-    let queued = "SELECT count(*) > 10 FROM pg_stat_activity WHERE wait_event = 'Admission'";
+    let queued = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'Admission'";
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut has_queued = false;
     while !has_queued && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
-        has_queued = admin.run(queued).await.is_ok_and(|rows| rows == ["t"]);
+        has_queued = admin.run(queued).await.is_ok_and(|rows| rows.len() > 10);
     }
     is_over.store(true, Ordering::Relaxed);
     load.await??;

@@ -12,7 +12,7 @@ fn connect_analyst(server: &dyn Server) -> Client {
 
 /// Returns a statement that becomes bulk work between two PL/pgSQL statements.
 fn bulk(before: &str, after: &str) -> String {
-    let work = "WHILE clock_timestamp() < statement_timestamp() + interval '700ms' LOOP END LOOP";
+    let work = "WHILE clock_timestamp() < statement_timestamp() + interval '700ms' LOOP NULL; END LOOP";
     format!("DO $$ BEGIN {before}; {work}; PERFORM pg_sleep(0.01); {after}; END $$")
 }
 
