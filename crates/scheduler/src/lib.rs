@@ -4,6 +4,7 @@
 //! |---|---|
 //! | starts a task for a statement or a job | [`Work::run`] |
 //! | starts a further task for the same work | [`inherit`] |
+//! | has finished a step of a statement | [`yield_now`] or [`admitted`] |
 //! | has finished a step of a background job | [`pace`] |
 //! | computes for long, and cannot await | [`checkpoint`] |
 //! | makes a statement wait for a resource | [`waits::during`] |
@@ -34,6 +35,6 @@ pub use load::{has_short_work, record_flush, record_statement};
 pub use pool::{checkpoint, is_pool_thread, start};
 pub use roles::{account_for, current_account, role_usage};
 pub use slots::{Slot, Slots};
-pub use task::{become_bulk, inherit, pace};
+pub use task::{admitted, become_bulk, inherit, pace, yield_now};
 pub use thread::{BulkThread, Priority};
 pub use work::{Owner, OwnerHandle, Ticket, Work, current_owner, mark_committing};

@@ -1,19 +1,20 @@
 //! Runs the tasks of some [`Work`]: on their runtime while it is short, and in the [pool](crate::pool) afterwards.
 //!
-//! Invariant: a task moves or waits for its admission only between two polls, and never moves back.
+//! Invariant: a task moves only between two polls, and never moves back. It waits for its admission only where it calls
+//! [`admitted`]. At any other wait it may hold something that all sessions need, such as the lock of a sequence.
 
 use crate::fair_queue::Group;
 use crate::load;
 use crate::moved;
 use crate::pool::{self, Pool};
 use crate::waits::{self, WaitEvent};
-use crate::work::{Admission, Work, current_owner};
+use crate::work::{Work, current_owner};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// The time after which a statement that is not yet bulk yields to shorter ones. A flood of such statements would
@@ -33,7 +34,8 @@ impl Work {
 async fn run_with<T: Send + 'static>(pool: Option<&Arc<Pool>>, mut task: Tracked<T>) -> T {
     let mut destination = None;
     let output = poll_fn(|context| {
-        if task.is_ready_to_move(context) {
+        // A commit finishes where it is.
+        if !task.is_committing && task.work.must_move() {
             destination = pool.and_then(|pool| Some((pool, moved::movable_runtime()?)));
             if destination.is_some() {
                 return Poll::Ready(None);
@@ -67,8 +69,22 @@ pub fn inherit<T: Send + 'static>(future: BoxFuture<'static, T>) -> BoxFuture<'s
 pub async fn become_bulk() {
     if let Some(work) = Work::current() {
         work.make_bulk();
-        tokio::task::yield_now().await;
+        admitted().await;
     }
+}
+
+/// Waits until the caller's statement may continue, if it has run long enough to need admission. The wait can be long,
+/// so the caller must not be committing, and must hold nothing but the locks and the memory of its transaction.
+pub async fn admitted() {
+    if let Some(admission) = Work::current_admission() {
+        admission.await;
+    }
+}
+
+/// Lets other tasks run between two steps of a statement, and then waits until it is [`admitted`].
+pub async fn yield_now() {
+    tokio::task::yield_now().await;
+    admitted().await;
 }
 
 /// Ends a step of a background job, which took the time `step`. The job's task continues in the pool, after a rest if
@@ -89,35 +105,12 @@ pub async fn pace(step: Duration) {
 struct Tracked<T> {
     work: Work,
     future: BoxFuture<'static, T>,
-    /// The admission for which this task is waiting.
-    admission: Option<Admission>,
-    is_admitted: bool,
     is_committing: bool,
 }
 
 impl<T> Tracked<T> {
     fn new(work: Work, future: BoxFuture<'static, T>) -> Tracked<T> {
-        Tracked { work, future, admission: None, is_admitted: false, is_committing: false }
-    }
-
-    /// A commit finishes where it is, and a task awaits its admission on its runtime.
-    fn is_ready_to_move(&mut self, context: &mut Context<'_>) -> bool {
-        !self.is_committing && self.poll_admission(context).is_ready() && self.work.must_move()
-    }
-
-    fn poll_admission(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.is_admitted || self.is_committing {
-            return Poll::Ready(());
-        }
-        if self.admission.is_none() {
-            self.admission = self.work.admission().cloned();
-        }
-        if let Some(admission) = &mut self.admission {
-            ready!(admission.poll_unpin(context));
-            self.admission = None;
-            self.is_admitted = true;
-        }
-        Poll::Ready(())
+        Tracked { work, future, is_committing: false }
     }
 }
 
@@ -126,7 +119,6 @@ impl<T> Future for Tracked<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let this = self.get_mut();
-        ready!(this.poll_admission(context));
         let started_at = Instant::now();
         let (poll, is_committing) = this.work.enter(|| this.future.poll_unpin(context));
         let now = Instant::now();
@@ -144,13 +136,13 @@ mod tests {
     use super::*;
     use crate::account::RoleAccount;
     use crate::waits::Waits;
-    use crate::work::{ADMISSION_AFTER, Owner, Ticket, mark_committing};
+    use crate::work::{ADMISSION_AFTER, Owner, Ticket};
     use parking_lot::Mutex;
     use std::future::pending;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc;
     use tokio::sync::oneshot;
-    use tokio::task::{JoinHandle, yield_now};
+    use tokio::task::JoinHandle;
 
     type TestResult = Result<(), Box<dyn std::error::Error>>;
 
@@ -219,17 +211,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn statement_waits_for_its_ticket_except_in_a_commit() {
+    async fn statement_waits_for_its_ticket_only_between_its_steps() {
         let (admit, admission) = oneshot::channel::<Ticket>();
         let steps = Arc::new(AtomicUsize::new(0));
         let counted = steps.clone();
         let statement = async move {
             std::thread::sleep(ADMISSION_AFTER);
-            mark_committing();
-            for _ in 0..2 {
-                yield_now().await;
-                counted.fetch_add(1, Ordering::Relaxed);
-            }
+            // This stands for a request that the statement sends on behalf of other sessions.
+            tokio::task::yield_now().await;
+            counted.fetch_add(1, Ordering::Relaxed);
+            yield_now().await;
+            counted.fetch_add(1, Ordering::Relaxed);
         };
         let owner = Arc::new(Gate(Mutex::new(Some(admission))));
         let mut running = Box::pin(Work::statement(owner).run(statement.boxed()));

@@ -8,7 +8,6 @@ use crate::wait_events::Waits;
 use atoll_model::probes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -32,16 +31,16 @@ thread_local! {
 /// What a bulk statement holds until its last task has ended.
 pub type Ticket = Arc<dyn Send + Sync>;
 
-/// The session for which a statement runs. Its methods are called on any thread, between two polls of the statement.
-pub trait Owner: Any + Send + Sync {
+/// The session for which a statement runs. Its methods are called on any thread, while the statement runs.
+pub trait Owner: Send + Sync {
     /// Returns the group whose share the statement uses. It is called at most once for a statement.
     fn group(&self) -> Group;
 
     /// Is called once, when the statement has been bulk work for a while. Returns `None` if it can simply continue.
     ///
-    /// Otherwise its tasks are suspended until the future completes, unless they are committing. They keep their locks
-    /// and notice nothing meanwhile. The future must therefore also complete if the statement is cancelled, times out
-    /// or blocks others. A session can have several tickets at once, for example while a portal is suspended.
+    /// Otherwise its tasks await the future in [`admitted`](crate::admitted), and keep their locks. The future must
+    /// therefore also complete if the statement is cancelled, times out or blocks others. A session can have several
+    /// tickets at once, for example while a portal is suspended.
     fn admit(self: Arc<Self>) -> Option<BoxFuture<'static, Ticket>>;
 
     /// Returns true if another transaction waits for a lock of the statement's transaction.
@@ -140,7 +139,7 @@ struct State {
     is_judged_by_time: bool,
     /// The time for which the tasks have run, in nanoseconds.
     used: AtomicU64,
-    /// True once the tasks belong in the pool.
+    /// True if the tasks belong in the pool, whatever their time.
     must_move: AtomicBool,
     /// Is set when the work asks for admission. It keeps the ticket.
     admission: OnceLock<Option<Admission>>,
@@ -188,7 +187,7 @@ impl Work {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// Returns the owner, which the caller can downcast.
+    /// Returns the owner.
     pub fn owner(&self) -> &Arc<dyn Owner> {
         &self.0.owner
     }
@@ -213,16 +212,14 @@ impl Work {
         self.record_poll(ADMISSION_AFTER);
     }
 
-    /// Makes the work bulk if it has used enough time. Returns the admission that its tasks must await from then on.
-    pub(crate) fn admission(&self) -> Option<&Admission> {
-        let used = Duration::from_nanos(self.0.used.load(Relaxed));
-        if used < probes::threshold("scheduler: time until a statement is bulk", Duration::ZERO, BULK_AFTER) {
-            return None;
-        }
-        self.request_move();
-        if used
-            < probes::threshold("scheduler: time until a statement needs admission", Duration::ZERO, ADMISSION_AFTER)
-        {
+    /// Returns the admission that the current work must await, if it has used enough time to need one.
+    pub(crate) fn current_admission() -> Option<Admission> {
+        CURRENT.with_borrow(|work| work.as_ref()?.admission().cloned())
+    }
+
+    fn admission(&self) -> Option<&Admission> {
+        let limit = probes::threshold("scheduler: time until admission", Duration::ZERO, ADMISSION_AFTER);
+        if self.used() < limit {
             return None;
         }
         let admit = || self.0.owner.clone().admit().map(|admission| admission.shared());
@@ -234,7 +231,12 @@ impl Work {
     }
 
     pub(crate) fn must_move(&self) -> bool {
-        self.0.must_move.load(Relaxed)
+        let limit = probes::threshold("scheduler: time until a statement is bulk", Duration::ZERO, BULK_AFTER);
+        self.0.must_move.load(Relaxed) || self.used() >= limit
+    }
+
+    fn used(&self) -> Duration {
+        Duration::from_nanos(self.0.used.load(Relaxed))
     }
 
     pub(crate) fn group(&self) -> Group {
@@ -259,8 +261,8 @@ impl Drop for RestoreCurrent {
     }
 }
 
-/// Declares that the current poll ends inside a commit. The task then continues without waiting for its admission, and
-/// before other bulk work.
+/// Declares that the current poll ends inside a commit. The task then stays where it is, and continues before other
+/// bulk work.
 #[inline]
 pub fn mark_committing() {
     IS_COMMITTING.set(true);

@@ -10,6 +10,7 @@ use arrow_array::RecordBatch;
 use atoll_model::memory::{BUDGET, Reservation};
 use atoll_model::{Error, Result};
 use atoll_ports::progress::Progress;
+use atoll_ports::scheduler;
 use atoll_ports::session::RowSink;
 use atoll_ports::task::{Task, TaskError};
 
@@ -92,6 +93,7 @@ impl CopyPipeline {
         self.context = context;
         let progress = self.progress.clone();
         self.task = Some(self.workers.spawn(async move {
+            scheduler::admitted().await;
             let result = sink.push(batch).await;
             progress.update(|state| sink.report(state));
             (sink, result)

@@ -8,6 +8,7 @@ use crate::settings::Settings;
 use crate::settings::modes::READ_ONLY;
 use crate::statement::{PendingSettings, SessionView, StatementContext};
 use atoll_model::{Error, ErrorKind, Result, Routine, effort};
+use atoll_ports::scheduler;
 use atoll_query::authorization::check_definer_current;
 use atoll_query::row::{self, AuthorizedPlan, NestedOptions, NestedResult, RunContext};
 use atoll_sql::types::Datum;
@@ -165,6 +166,7 @@ impl<'a> Frame<'a> {
     /// Occasionally lets other tasks run, and fails if the statement was cancelled or has timed out.
     pub async fn check_interrupt(&mut self) -> Result<()> {
         tokio::task::coop::consume_budget().await;
+        scheduler::admitted().await;
         self.run.interrupt.check()?;
         self.checked_at = Some(effort::steps());
         Ok(())

@@ -11,7 +11,7 @@ use arrow::datatypes::SchemaRef;
 use atoll_macros::dyn_async;
 use atoll_model::DatabaseId;
 use atoll_ports::counters::Subject;
-use atoll_ports::scheduler::RoleAccount;
+use atoll_ports::scheduler::{self, RoleAccount};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{DataFusionError, Result, Statistics};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext, TryEmitter, async_try_stream};
@@ -108,7 +108,7 @@ impl Output {
 
     pub async fn yield_if_due(&mut self) {
         if self.last_yield.elapsed() > TIME_SLICE {
-            tokio::task::yield_now().await;
+            scheduler::yield_now().await;
             self.last_yield = Instant::now();
         }
     }

@@ -13,6 +13,7 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use atoll_model::{IndexId, SchemaId};
 use atoll_ports::counters::{self, Subject};
+use atoll_ports::scheduler;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanFilter, ScanRequest};
 use datafusion_common::config::ConfigOptions;
@@ -193,7 +194,7 @@ impl Output {
         let mut bytes = 0;
         while rows < self.min_rows.min(self.remaining) && bytes < MIN_BATCH_BYTES {
             if self.yielded_at.elapsed() > YIELD_INTERVAL {
-                tokio::task::yield_now().await;
+                scheduler::yield_now().await;
                 self.yielded_at = Instant::now();
             }
             let next = poll_fn(|cx| {

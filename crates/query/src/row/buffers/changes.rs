@@ -9,6 +9,7 @@ use atoll_model::leaderless::Rules;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{ColumnMask, Result, Row, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentKeys, Transaction};
+use atoll_ports::scheduler;
 use atoll_ports::site::{LockMode, RowChange};
 use atoll_sql::eval::RowId;
 use std::cmp::Ordering;
@@ -168,7 +169,7 @@ impl TableChanges {
             }
             // Free locks are granted without a wait, so a large statement would occupy its thread until it has all.
             if locked_rows > FIRST_LOCK_ROWS {
-                tokio::task::yield_now().await;
+                scheduler::yield_now().await;
             }
         }
         Ok(is_unchanged)

@@ -28,6 +28,7 @@ use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
 use atoll_model::{Error, RelationId, Result, Row, Value, effort};
+use atoll_ports::scheduler;
 use atoll_ports::site::{Isolation, LockWait};
 use atoll_sql::algebra::{self, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::{Function, Volatility};
@@ -402,7 +403,7 @@ impl Executor for TransactionBackend<'_> {
     }
 
     async fn yield_now(&mut self) -> Result<()> {
-        tokio::task::yield_now().await;
+        scheduler::yield_now().await;
         match &mut self.watch {
             Some(watch) if !self.has_flushed => watch.check(self.plan, self.cx),
             _ => Ok(()),

@@ -8,6 +8,7 @@ use crate::row::state::context::RunContext;
 use atoll_model::memory::{BUDGET, SMALL_BYTES};
 use atoll_model::{ColumnMask, Result};
 use atoll_ports::cluster::RowRules;
+use atoll_ports::scheduler;
 use atoll_ports::site::RowChange;
 
 /// Writes locked changes. Foreign keys are checked for each table in turn, so a referenced table comes first, unless
@@ -89,7 +90,7 @@ impl TableChanges {
             if has_many_bytes {
                 BUDGET.record_progress();
             }
-            tokio::task::yield_now().await;
+            scheduler::yield_now().await;
         }
     }
 }

@@ -14,6 +14,7 @@ use atoll_model::{
     Column, ColumnMask, CopiedIds, Error, HiddenValue, Index, Result, Row, RowPlacement, SqlType, Table,
 };
 use atoll_ports::cluster::{FragmentRef, WriteMode};
+use atoll_ports::scheduler;
 use atoll_ports::site::{KeyRange, RowChange, RowChunk, ScanRequest};
 use atoll_sql::algebra::{ComputedIndex, Expr, ExprKind};
 use futures::TryStreamExt as _;
@@ -73,7 +74,7 @@ impl TableCopier {
                     }
                 }
                 // Embedded sites seldom wait, and the thread also serves other sessions.
-                tokio::task::yield_now().await;
+                scheduler::yield_now().await;
             }
         }
         Ok(())

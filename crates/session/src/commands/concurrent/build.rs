@@ -11,6 +11,7 @@ use atoll_model::{
     probes,
 };
 use atoll_ports::progress::{IndexPhase, Progress};
+use atoll_ports::scheduler;
 use atoll_ports::site::LockWait;
 use atoll_ports::task::delay_point;
 use std::sync::Arc;
@@ -128,7 +129,7 @@ impl Target {
                 return Ok(());
             }
             after = last;
-            tokio::task::yield_now().await;
+            scheduler::yield_now().await;
         }
     }
 }
