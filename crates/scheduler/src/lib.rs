@@ -6,7 +6,7 @@
 //! | starts a further task for the same work | [`inherit`] |
 //! | has finished a step of a statement | [`yield_now`] or [`admitted`] |
 //! | has finished a step of a background job | [`pace`] |
-//! | computes for long, and cannot await | [`checkpoint`] |
+//! | computes for long, and cannot await | [`checkpoint`] or [`run_blocking`] |
 //! | makes a statement wait for a resource | [`waits::during`] |
 //! | counts a resource against the limits of a role | [`current_account`] |
 //! | does bulk work on a thread of its own | [`BulkThread`] |
@@ -32,6 +32,7 @@ mod yielding;
 pub use account::{RoleAccount, RoleTerms, RoleUsage};
 pub use fair_queue::{Group, GroupId};
 pub use load::{has_short_work, record_flush, record_statement};
+pub use moved::run_blocking;
 pub use pool::{checkpoint, is_pool_thread, start};
 pub use roles::{account_for, current_account, role_usage};
 pub use slots::{Slot, Slots};

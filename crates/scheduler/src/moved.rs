@@ -40,6 +40,12 @@ pub(crate) fn movable_runtime() -> Option<Handle> {
     Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
+/// Calls a function that blocks or computes for long. A worker first hands its other tasks to another thread.
+pub fn run_blocking<T>(function: impl FnOnce() -> T) -> T {
+    // Outside a worker, `block_in_place` removes the budget for the rest of the poll, which might then never end.
+    if movable_runtime().is_some() && !pool::is_pool_thread() { block_in_place(function) } else { function() }
+}
+
 /// Starts `future` in the pool at once, and returns a future for its result.
 pub(crate) fn start<T: Send + 'static>(
     pool: &Arc<Pool>,
@@ -201,12 +207,9 @@ struct AbandonOnDrop(Arc<Moved>);
 impl Drop for AbandonOnDrop {
     fn drop(&mut self) {
         self.0.is_abandoned.store(true, Ordering::Relaxed);
-        let take_after_poll = || self.0.body.lock().take();
         let body = match self.0.body.try_lock() {
             Some(mut body) => body.take(),
-            // The runtime's other tasks must not wait for the poll.
-            None if movable_runtime().is_some() => block_in_place(take_after_poll),
-            None => take_after_poll(),
+            None => run_blocking(|| self.0.body.lock().take()),
         };
         drop(body);
     }

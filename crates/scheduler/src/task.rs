@@ -263,6 +263,18 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn moved_future_keeps_its_budget_after_it_has_blocked() -> TestResult {
+        let pool = pool_with_one_turn()?;
+        let task = spawn(&pool, Work::job(), async {
+            pace(Duration::ZERO).await;
+            moved::run_blocking(|| ());
+            (0..1000).any(|_| tokio::task::coop::consume_budget().now_or_never().is_none())
+        });
+        assert!(task.await?);
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn task_that_never_awaits_holds_up_neither_the_runtime_nor_the_pool() -> TestResult {
         let pool = pool_with_one_turn()?;
         for has_checkpoints in [true, false] {

@@ -4,11 +4,11 @@
 
 use super::registry::SCALARS;
 use super::{sizes, values};
-use crate::interrupt::run_blocking;
 use crate::read::function_error;
 use arrow::array::ArrayRef;
 use arrow::datatypes::FieldRef;
 use atoll_model::{Error, Result};
+use atoll_ports::scheduler;
 use atoll_sql::functions::Call;
 use atoll_sql::types::Datum;
 use datafusion_common::config::ConfigOptions;
@@ -32,7 +32,7 @@ pub(super) fn call(call: &Call<'_>) -> Result<Datum> {
     sizes::check(udf.name(), &arrays)?;
     let result = if sizes::is_long_call(udf.name(), &arrays) {
         call.environment.check_interrupt()?;
-        run_blocking(|| invoke(udf, &arrays, fields))
+        scheduler::run_blocking(|| invoke(udf, &arrays, fields))
     } else {
         invoke(udf, &arrays, fields)
     };

@@ -8,7 +8,6 @@ mod time_slice;
 
 pub(crate) use environment::DetachedEnvironment;
 pub use resident_memory::resident_bytes;
-pub(crate) use time_slice::run_blocking;
 
 use atoll_model::{Error, ErrorKind, Result, effort};
 use atoll_ports::session::Canceller;

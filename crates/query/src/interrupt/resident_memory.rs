@@ -7,11 +7,11 @@
 
 use atoll_model::Result;
 use atoll_model::memory::BUDGET;
+use atoll_ports::scheduler;
 use atoll_ports::waits::{self, WaitEvent};
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tokio::task::block_in_place;
 
 /// The sixteenths of the node's memory above which growth fails a statement, and above which a routine cannot catch
 /// that error and continue.
@@ -74,7 +74,7 @@ impl GrowthMonitor {
         let faults_before = std::mem::replace(&mut self.page_faults, page_faults());
         let has_allocated = self.page_faults.is_none() || self.page_faults != faults_before;
         let limit = (sixteenth * LIMIT_SIXTEENTHS).max(baseline + TOLERATED_GROWTH_BYTES);
-        if !has_allocated || resident <= limit || (is_worker && block_in_place(|| wait_until_within(limit))) {
+        if !has_allocated || resident <= limit || (is_worker && scheduler::run_blocking(|| wait_until_within(limit))) {
             return Ok(());
         }
         BASELINE.store(resident, Ordering::Relaxed);

@@ -34,11 +34,6 @@ fn has_workers() -> bool {
     Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
-/// Runs a long computation that cannot check its time slice, while another thread runs the other tasks.
-pub(crate) fn run_blocking<T>(compute: impl FnOnce() -> T) -> T {
-    if has_workers() { block_in_place(compute) } else { compute() }
-}
-
 /// Lets other tasks run and measures the memory, if this thread's time slice has ended.
 ///
 /// # Errors

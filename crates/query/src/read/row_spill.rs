@@ -4,7 +4,6 @@
 
 use super::error::map_error;
 use super::operators::spill::{SpillFile, file_io};
-use crate::interrupt::run_blocking;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
 use atoll_ports::counters::Subject;
@@ -45,6 +44,6 @@ impl eval::SpillFile for RowFile {
 impl Drop for RowFile {
     fn drop(&mut self) {
         // Closing the file frees its blocks, which can take long.
-        run_blocking(|| self.0 = None);
+        scheduler::run_blocking(|| self.0 = None);
     }
 }
