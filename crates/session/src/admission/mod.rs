@@ -14,7 +14,7 @@ use atoll_ports::waits::{self, WaitEvent};
 use futures::FutureExt as _;
 use metrics::{counter, describe_counter};
 use parking_lot::Mutex;
-use queue::{MAX_WAIT, Queue, Ticket, Verdict};
+use queue::{Queue, Ticket};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +36,8 @@ thread_local! {
 
 /// The queue of one thread. A waiter's task may move to another thread, and still leaves this queue.
 struct Gate {
-    queue: Mutex<Queue<oneshot::Sender<Verdict>>>,
+    /// Each waiter receives the time of its release.
+    queue: Mutex<Queue<oneshot::Sender<Instant>>>,
     /// A copy of [`Queue::is_mandatory`], which every new transaction reads.
     is_mandatory: AtomicBool,
 }
@@ -51,12 +52,12 @@ impl Gate {
     fn advance(&self) {
         let now = Instant::now();
         let mut queue = self.queue.lock();
-        let verdicts: Vec<_> = std::iter::from_fn(|| queue.next_verdict(now)).collect();
+        let released: Vec<_> = std::iter::from_fn(|| queue.release_next()).collect();
         self.is_mandatory.store(queue.is_mandatory(), Ordering::Relaxed);
         drop(queue);
-        for (waiter, verdict) in verdicts {
+        for waiter in released {
             // A waiter that has been cancelled leaves by itself.
-            let _ = waiter.send(verdict);
+            let _ = waiter.send(now);
         }
     }
 }
@@ -85,19 +86,19 @@ pub(crate) fn must_wait() -> bool {
     GATE.with(|gate| gate.is_mandatory.load(Ordering::Relaxed))
 }
 
-/// Waits until a new transaction may start.
+/// Waits until a new transaction may start. The wait has no limit of its own, so a slow node fails no client.
 ///
 /// # Errors
-/// `TooManyConnections` if the queue is full, or the wait is too long.
+/// `TooManyConnections` if the queue is full.
 pub(crate) async fn wait_for_turn() -> Result<()> {
     let gate = GATE.with(Arc::clone);
     let (sender, mut receiver) = oneshot::channel();
-    let ticket = gate.queue.lock().join(sender, Instant::now());
-    let ticket = ticket.ok_or_else(|| reject("Too many transactions are waiting to start.".to_owned()))?;
+    let ticket = gate.queue.lock().join(sender);
+    let ticket = ticket.ok_or_else(reject)?;
     let place = Place { gate, ticket };
     let mut is_first_poll = true;
     let mut _wait = None;
-    let verdict = poll_fn(|context| {
+    let released_at = poll_fn(|context| {
         // Listen before the release. Even a waiter that is released at once then goes behind the tasks that are ready.
         let poll = receiver.poll_unpin(context);
         if poll.is_pending() && std::mem::take(&mut is_first_poll) {
@@ -109,18 +110,16 @@ pub(crate) async fn wait_for_turn() -> Result<()> {
         }
         poll
     })
-    .await;
-    let Ok(Verdict::Released(released_at)) = verdict else {
-        return Err(reject(format!("The transaction has waited for {} seconds to start.", MAX_WAIT.as_secs())));
-    };
+    .await
+    .expect("a queue drops a waiter only when it leaves");
     place.gate.queue.lock().record_delay(released_at.elapsed());
     Ok(())
 }
 
-fn reject(detail: String) -> Error {
+fn reject() -> Error {
     record("rejected");
     Error::new(ErrorKind::TooManyConnections, "could not start the transaction because the server is overloaded")
-        .detail(detail)
+        .detail("Too many transactions are waiting to start.")
         .hint("The transaction has had no effect. Retry it after a pause.")
 }
 

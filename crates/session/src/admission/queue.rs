@@ -10,12 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The maximum number of waiters.
 const MAX_WAITERS: usize = 4096;
-/// The wait after which a transaction is rejected.
-pub(super) const MAX_WAIT: Duration = Duration::from_secs(10);
 /// The bounds of the window. The lower one keeps transactions going if other work causes the delay.
 const MIN_WINDOW: usize = 8;
 const MAX_WINDOW: usize = 1024;
@@ -26,19 +23,10 @@ const STEPS_PER_WAITER: usize = 8;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Ticket(u64);
 
-/// What the caller must tell a waiter.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
-    /// The waiter was released at this time.
-    Released(Instant),
-    /// The waiter has waited for too long.
-    Expired,
-}
-
 /// A queue of waiters, each of which is reached through a `W`.
 pub(super) struct Queue<W> {
-    /// The waiters that have not been released, with the times of their arrival.
-    waiting: BTreeMap<Ticket, (W, Instant)>,
+    /// The waiters that have not been released.
+    waiting: BTreeMap<Ticket, W>,
     released: BTreeSet<Ticket>,
     next_ticket: u64,
     /// The size of the window, times [`STEPS_PER_WAITER`].
@@ -67,27 +55,24 @@ impl<W> Queue<W> {
     }
 
     /// Adds a waiter. Returns `None` if the queue is full.
-    pub(super) fn join(&mut self, waiter: W, now: Instant) -> Option<Ticket> {
+    pub(super) fn join(&mut self, waiter: W) -> Option<Ticket> {
         if self.waiting.len() >= MAX_WAITERS {
             return None;
         }
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        self.waiting.insert(ticket, (waiter, now));
+        self.waiting.insert(ticket, waiter);
         Some(ticket)
     }
 
     /// Returns the next waiter to wake. Call it after each change until it returns `None`.
-    pub(super) fn next_verdict(&mut self, now: Instant) -> Option<(W, Verdict)> {
-        let first = self.waiting.first_entry()?;
-        if now - first.get().1 > MAX_WAIT {
-            return Some((first.remove().0, Verdict::Expired));
-        }
+    pub(super) fn release_next(&mut self) -> Option<W> {
         if self.released.len() >= self.window_steps / STEPS_PER_WAITER {
             return None;
         }
-        self.released.insert(*first.key());
-        Some((first.remove().0, Verdict::Released(now)))
+        let (ticket, waiter) = self.waiting.pop_first()?;
+        self.released.insert(ticket);
+        Some(waiter)
     }
 
     /// Returns true if a waiter is held back by the window.
@@ -105,7 +90,7 @@ impl<W> Queue<W> {
         }
     }
 
-    /// Removes a waiter that has started, has expired or was cancelled.
+    /// Removes a waiter that has started or was cancelled.
     pub(super) fn leave(&mut self, ticket: Ticket) {
         self.waiting.remove(&ticket);
         self.released.remove(&ticket);
@@ -118,6 +103,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
     use std::collections::VecDeque;
+    use std::time::Instant;
 
     const TARGET: Duration = Duration::from_millis(10);
 
@@ -125,10 +111,9 @@ mod tests {
     struct Thread {
         queue: Queue<()>,
         runnable: VecDeque<(Ticket, Instant)>,
-        /// The waiters without a verdict, in the order of their arrival.
+        /// The waiters that have not been released, in the order of their arrival.
         arrivals: VecDeque<Ticket>,
         now: Instant,
-        expired: usize,
     }
 
     impl Thread {
@@ -138,21 +123,17 @@ mod tests {
                 runnable: VecDeque::new(),
                 arrivals: VecDeque::new(),
                 now: Instant::now(),
-                expired: 0,
             };
             (0..clients).for_each(|_| thread.arrive());
             thread
         }
 
         fn arrive(&mut self) {
-            self.arrivals.extend(self.queue.join((), self.now));
-            while let Some(((), verdict)) = self.queue.next_verdict(self.now) {
-                let ticket = self.arrivals.pop_front().expect("only a waiter gets a verdict");
+            self.arrivals.extend(self.queue.join(()));
+            while self.queue.release_next().is_some() {
+                let ticket = self.arrivals.pop_front().expect("only a waiter is released");
                 assert!(!self.queue.is_waiting(ticket));
-                match verdict {
-                    Verdict::Released(at) => self.runnable.push_back((ticket, at)),
-                    Verdict::Expired => self.expired += 1,
-                }
+                self.runnable.push_back((ticket, self.now));
             }
         }
 
@@ -179,16 +160,16 @@ mod tests {
             let mean = delays.iter().sum::<Duration>() / 2000;
             assert!(mean > TARGET / 2 && mean < TARGET * 2, "seed {seed}: {mean:?}");
             assert!(thread.queue.is_mandatory());
-            assert_eq!(thread.expired, 0, "seed {seed}");
         }
     }
 
     #[test]
-    fn waiters_are_bounded_in_number_and_in_time() {
+    fn waiters_are_bounded_in_number_and_keep_their_places_on_a_slow_thread() {
         let mut thread = Thread::new(2 * MAX_WAITERS);
         assert_eq!(thread.arrivals.len(), MAX_WAITERS);
-        thread.run(2 * MAX_WAIT);
-        assert_eq!(thread.expired, MAX_WAITERS);
+        let first = thread.arrivals[0];
+        thread.run(Duration::from_secs(60));
+        assert_eq!(thread.runnable.back().map(|(ticket, _)| *ticket), Some(first));
     }
 
     #[test]

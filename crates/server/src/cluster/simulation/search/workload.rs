@@ -19,8 +19,8 @@ use crate::cluster::simulation::client::Client;
 use crate::cluster::simulation::world;
 
 /// The SQLSTATEs that conflicts and faults may cause in any statement.
-const TRANSIENT_SQLSTATES: [&str; 10] =
-    ["40001", "40003", "40P01", "53300", "55P03", "57014", "08006", "57R01", "57P01", "57P03"];
+const TRANSIENT_SQLSTATES: [&str; 9] =
+    ["40001", "40003", "40P01", "55P03", "57014", "08006", "57R01", "57P01", "57P03"];
 
 /// The further SQLSTATEs that a full or failing disk may cause.
 const DISK_SQLSTATES: [&str; 2] = ["53100", "58030"];
