@@ -18,6 +18,7 @@ impl Catalog {
         let mut defaults = self.session_defaults.iter().map(|default| default.name.as_str());
         let minimum = newest(&[
             (13, self.session_defaults.iter().any(|default| RoleLimit::named(&default.name).is_some())),
+            (13, self.cluster_settings.need_format_13()),
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),

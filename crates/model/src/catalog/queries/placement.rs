@@ -18,7 +18,7 @@ use crate::catalog::objects::tables::layout::can_mark_stale;
 use crate::{
     CatalogCommand, ColumnId, DatabaseId, DefaultLayout, DefaultReplication, Error, ErrorKind, ForeignKey, Fragment,
     FragmentId, Fragmentation, GroupOptions, NamedObject, NewFragmentation, NewTable, NodeId, RelationId, RelationName,
-    Replication, Result, SYSTEM_SCHEMA, Site, SiteEngine, SiteId, Table, Tag, choose_name,
+    Replication, Result, SYSTEM_SCHEMA, Site, SiteEngine, SiteId, SpreadThreshold, Table, Tag, choose_name,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -162,6 +162,23 @@ impl<'a> Placement<'a> {
     pub fn spread_size(self) -> Option<u64> {
         let nodes = self.groups_for_new_fragments().map_or(0, |groups| groups.len());
         self.catalog.cluster_settings.spread_size(nodes)
+    }
+
+    /// Like [`Placement::spread_size`], but a table that gains no space also spreads once its fragment is too large.
+    pub fn max_unspread_size(self) -> Option<u64> {
+        let settings = &self.catalog.cluster_settings;
+        let fragment_size = settings.split_threshold.filter(|_| settings.spread_threshold == SpreadThreshold::Auto);
+        self.spread_size().into_iter().chain(fragment_size).min()
+    }
+
+    /// Returns true if the large fragments of a table are split, together with those of its co-located tables. The
+    /// table must have `auto_split`, or a layout that Atoll has chosen.
+    pub fn splits_by_size(self, root: &'a Table) -> bool {
+        let is_managed = root.repartitioning.auto || self.catalog.families().member(root).is_some();
+        is_managed
+            && matches!(root.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_))
+            && !self.is_unspread(root)
+            && self.check_may_be_split(root).is_ok()
     }
 
     /// Returns true for an unspread table, even while it is spreading.

@@ -10,9 +10,17 @@ use crate::catalog::apply::errors::prerequisite_error;
 use crate::catalog::objects::limits;
 use crate::{
     Catalog, Error, Fragment, FragmentBounds, FragmentId, Fragmentation, NamedObject, RelationId, RelationName,
-    Repartition, RepartitionOp, RepartitionStep, Result, Tag,
+    Repartition, RepartitionOp, RepartitionStep, Result, SiteId, Table, Tag,
 };
 use std::sync::Arc;
+
+/// The reason for a repartition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Request,
+    Load,
+    Size,
+}
 
 pub(crate) fn apply_repartition_step(
     catalog: &mut Catalog,
@@ -24,13 +32,12 @@ pub(crate) fn apply_repartition_step(
     let changing = catalog.placement().changing_tables(root.id);
     match (step, changing.first().and_then(|head| head.repartitioning.in_progress.as_ref())) {
         (RepartitionStep::Begin { operation, by_load, down_sites }, _) => {
-            errors::check_idle(catalog, &root)?;
-            if !matches!(operation, RepartitionOp::Move { .. }) {
-                catalog.placement().check_may_be_split(&root)?;
-            }
-            errors::check_all_serve(&root)?;
-            let plan = repartition_plan::plan_repartition(catalog, &root, operation, down_sites)?;
-            begin_repartition(catalog, root.id, &plan, *by_load)
+            let plan = checked_plan(catalog, &root, operation, down_sites)?;
+            begin_repartition(catalog, root.id, &plan, if *by_load { Cause::Load } else { Cause::Request })
+        }
+        (RepartitionStep::BeginBySize { operation, down_sites }, _) => {
+            let plan = checked_plan(catalog, &root, operation, down_sites)?;
+            begin_repartition(catalog, root.id, &plan, Cause::Size)
         }
         (_, None) => Err(prerequisite_error(format!("no fragment of table \"{table}\" is being split or merged"))),
         (RepartitionStep::Switch, Some(_)) => changing.iter().try_for_each(|table| match table.target_layout() {
@@ -44,7 +51,23 @@ pub(crate) fn apply_repartition_step(
     }
 }
 
-fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &RepartitionPlan, by_load: bool) -> Result<()> {
+fn checked_plan(
+    catalog: &Catalog,
+    root: &Table,
+    operation: &RepartitionOp,
+    down_sites: &[SiteId],
+) -> Result<RepartitionPlan> {
+    errors::check_idle(catalog, root)?;
+    if !matches!(operation, RepartitionOp::Move { .. }) {
+        catalog.placement().check_may_be_split(root)?;
+    }
+    errors::check_all_serve(root)?;
+    repartition_plan::plan_repartition(catalog, root, operation, down_sites)
+}
+
+fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &RepartitionPlan, cause: Cause) -> Result<()> {
+    let by_load = cause == Cause::Load;
+    let by_size = cause == Cause::Size;
     for table in catalog.placement().co_located_tables(root) {
         let parents: Vec<FragmentId> = match table.fragmentation {
             Fragmentation::Derived { parent, direct: false, .. } => catalog
@@ -76,7 +99,7 @@ fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &Repartition
         let sources = plan.sources.iter().map(|position| table.fragments[*position].id).collect();
         let mut table = Arc::unwrap_or_clone(table);
         table.repartitioning.in_progress =
-            Some(Repartition { sources, targets: targets.into(), by_load, layout: None });
+            Some(Repartition { sources, targets: targets.into(), by_load, by_size, layout: None });
         catalog.tables.insert(table.id, Arc::new(table));
     }
     Ok(())

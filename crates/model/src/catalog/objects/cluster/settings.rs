@@ -1,6 +1,6 @@
 //! The settings that apply to a whole cluster, which `ALTER CLUSTER` changes.
 //!
-//! Invariant: a catalog without stored settings replicates and moves nothing by itself. Only founding a cluster or
+//! Invariant: a catalog without stored settings replicates and rebalances nothing by itself. Only founding a cluster or
 //! `ALTER CLUSTER` turns that on.
 
 use super::repository::{parse_duration, parse_size};
@@ -94,6 +94,10 @@ pub struct ClusterSettings {
     /// The bytes of changes that a replication slot may retain. It also applies to a standalone server.
     #[serde(skip_serializing_if = "is_unset_slot_limit")]
     pub slot_disk_limit: u64,
+    /// The bytes of rows above which a fragment is split, if its table [allows](crate::Placement::splits_by_size) that.
+    /// It also applies to a standalone server.
+    #[serde(skip_serializing_if = "is_unset_split_threshold")]
+    pub split_threshold: Option<u64>,
 }
 
 /// The bounds on old row versions. They also apply to a standalone server.
@@ -128,12 +132,13 @@ impl ClusterSettings {
         leaders_follow_clients: true,
         snapshots: SnapshotSettings::DEFAULT,
         slot_disk_limit: 8 << 30,
+        split_threshold: Some(8 << 30),
     };
 
     /// Returns true if a setting about the placement of data has been stored.
     pub fn affect_placement(&self) -> bool {
-        let ClusterSettings { snapshots, slot_disk_limit, .. } = *self;
-        *self != ClusterSettings { snapshots, slot_disk_limit, ..ClusterSettings::default() }
+        let ClusterSettings { snapshots, slot_disk_limit, split_threshold, .. } = *self;
+        *self != ClusterSettings { snapshots, slot_disk_limit, split_threshold, ..ClusterSettings::default() }
     }
 
     /// Returns the size above which a table spreads, if that many nodes receive new fragments.
@@ -160,6 +165,10 @@ impl ClusterSettings {
             || self.leaders_follow_clients
             || !is_unset_slot_limit(&self.slot_disk_limit)
     }
+
+    pub(crate) fn need_format_13(&self) -> bool {
+        !is_unset_split_threshold(&self.split_threshold)
+    }
 }
 
 fn is_unset_layout(layout: &DefaultLayout) -> bool {
@@ -172,6 +181,10 @@ fn is_unset_threshold(threshold: &SpreadThreshold) -> bool {
 
 fn is_unset_slot_limit(limit: &u64) -> bool {
     *limit == ClusterSettings::default().slot_disk_limit
+}
+
+fn is_unset_split_threshold(threshold: &Option<u64>) -> bool {
+    *threshold == ClusterSettings::default().split_threshold
 }
 
 /// The settings of a catalog that stores none.
@@ -204,7 +217,7 @@ pub struct ClusterSetting {
 
 impl ClusterSetting {
     /// All settings.
-    pub const ALL: [ClusterSetting; 12] = [
+    pub const ALL: [ClusterSetting; 13] = [
         ClusterSetting {
             name: "default_replication",
             description: "The replication of new tables without placement options.",
@@ -302,11 +315,21 @@ impl ClusterSetting {
             format: |settings| format_size(settings.slot_disk_limit),
             parse: |settings, text| parse_size(text).map(|value| settings.slot_disk_limit = value),
         },
+        ClusterSetting {
+            name: "split_threshold",
+            description: "The size above which a fragment is split, if Atoll manages the fragments of its table.",
+            valid_values: "off, or a size such as '8GB'",
+            format: |settings| settings.split_threshold.map_or_else(|| "off".to_owned(), format_size),
+            parse: |settings, text| {
+                settings.split_threshold = if text == "off" { None } else { Some(parse_size(text)?) };
+                Some(())
+            },
+        },
     ];
 
     /// Returns true if a standalone server has the setting too.
     pub fn applies_to_standalone(&self) -> bool {
-        matches!(self.name, "snapshot_retention" | "snapshot_disk_limit" | "slot_disk_limit")
+        matches!(self.name, "snapshot_retention" | "snapshot_disk_limit" | "slot_disk_limit" | "split_threshold")
     }
 
     /// Looks up a setting.

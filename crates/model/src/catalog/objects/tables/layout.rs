@@ -145,9 +145,14 @@ impl Table {
         self.is_moving_by_repartition() && self.repartitioning.in_progress.as_ref().is_some_and(|change| change.by_load)
     }
 
+    /// Returns true while a fragment that has exceeded `split_threshold` is being split.
+    pub fn is_splitting_by_size(&self) -> bool {
+        self.repartitioning.in_progress.as_ref().is_some_and(|change| change.by_size)
+    }
+
     /// Returns true if the change in progress was not requested, and must therefore not disturb clients.
     pub fn yields_to_clients(&self) -> bool {
-        self.is_spreading_automatically() || self.is_moving_automatically()
+        self.is_spreading_automatically() || self.is_moving_automatically() || self.is_splitting_by_size()
     }
 
     /// Returns the prefix of the fragment names that an unspread table will have. Renaming a table does not change it.

@@ -60,6 +60,13 @@ pub enum RepartitionStep {
     /// Aborts the repartition and drops the targets.
     #[serde(rename = "GiveUp")]
     Abort,
+    /// Like [`RepartitionStep::Begin`], for the split of a fragment that has exceeded `split_threshold`.
+    BeginBySize {
+        /// The split.
+        operation: RepartitionOp,
+        /// Unavailable sites.
+        down_sites: Vec<SiteId>,
+    },
 }
 
 impl Table {

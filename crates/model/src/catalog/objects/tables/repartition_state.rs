@@ -9,7 +9,7 @@ use crate::{FragmentBounds, FragmentId, Fragments};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RepartitionState {
-    /// True if fragments are split and merged automatically based on load.
+    /// True if fragments are split by load and size, and merged by load.
     pub auto: bool,
     /// The original bounds of fragments that were split because of load. Automatic merges only restore these bounds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -41,8 +41,11 @@ pub struct Repartition {
     /// The target fragments.
     #[serde(rename = "heirs")]
     pub targets: Fragments,
-    /// True if the repartition was started automatically, because of load or size.
+    /// True if the repartition was started because of load, or is automatic spreading.
     pub by_load: bool,
+    /// True if the source has exceeded `split_threshold`. No automatic merge undoes such a split.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_size: bool,
     /// The layout that the switch installs. If there is one, all fragments are sources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<Box<TargetLayout>>,

@@ -100,8 +100,13 @@ fn begin_repartition(
         }
         let sources = table.fragments.iter().map(|source| source.id).collect();
         let keeps_bounds = layout.keeps_bounds;
-        table.repartitioning.in_progress =
-            Some(Repartition { sources, targets: targets.into(), by_load, layout: Some(Box::new(layout)) });
+        table.repartitioning.in_progress = Some(Repartition {
+            sources,
+            targets: targets.into(),
+            by_load,
+            by_size: false,
+            layout: Some(Box::new(layout)),
+        });
         let parent = table.with_target_layout();
         for child in catalog.tags().derived_from(table.id) {
             let (layout, targets) = colocation::follow(&child, &parent, keeps_bounds)?;
