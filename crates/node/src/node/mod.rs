@@ -222,7 +222,8 @@ impl Node {
             .role
             .spawn_while_coordinator("replica checks", move |_, epoch| replicas::run(weak_replicas.clone(), epoch));
         publish::notify_observers(&context);
-        splits.start();
+        let monitor = Arc::new(ClusterMonitor::new(context.clone()));
+        splits.start(Arc::downgrade(&monitor) as Weak<dyn Monitor>);
         let weak_context = Arc::downgrade(&context);
         supervisor::spawn("catalog lock", move |_| hold_catalog_lock(weak_context.clone()));
         let weak_context = Arc::downgrade(&context);
@@ -250,7 +251,7 @@ impl Node {
             backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),
             sequences,
             advisory: Arc::new(AdvisoryService::new(context.role.clone(), context.coordinator.me())),
-            monitor: Arc::new(ClusterMonitor::new(context.clone())),
+            monitor,
             admin: Arc::new(Admin {
                 allocator: Allocator::start(context.clone(), replicas.clone(), splits.clone()),
                 node: context.clone(),

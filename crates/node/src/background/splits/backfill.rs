@@ -40,8 +40,8 @@ const MAX_SITE_DOWNTIME: Duration = Duration::from_secs(3);
 /// The same time for a site that also stores some sources of a layout change. It is long enough for a restart.
 const MAX_SOURCE_DOWNTIME: Duration = Duration::from_secs(60);
 
-/// The smallest chunk of automatic spreading. On a busy cluster a chunk of any size takes long, so chunks that were
-/// sized by their duration alone would shrink to a few rows.
+/// The smallest chunk of a change that yields to clients. On a busy cluster a chunk of any size takes long, so chunks
+/// that were sized by their duration alone would shrink to a few rows.
 const MIN_SPREAD_CHUNK_ROWS: usize = 4096;
 
 pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {

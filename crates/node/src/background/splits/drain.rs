@@ -1,4 +1,4 @@
-//! Makes a gap between the writers of some tables, in which automatic spreading can lock them.
+//! Makes a gap between the writers of some tables, in which spreading or a split by size can lock them.
 //!
 //! It first times the current writers, which delays nobody. It then stops new writers at the
 //! [gates](crate::concurrency::writer_gate) for about twice that time, or until the others have ended.

@@ -27,7 +27,7 @@ use std::time::Duration;
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const AUTO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Maximum number of row keys sampled to find the median.
+/// Maximum number of row keys in the sample of a fragment.
 const MAX_SAMPLED_KEYS: usize = 4096;
 
 /// Time that the switch waits for existing writers, while blocking new ones, before it backs off.
@@ -153,12 +153,17 @@ async fn choose_split_key(
     let loads = load::co_located_loads(node, &catalog.placement().co_located_tables(table.id)).await;
     match loads.get(fragment_index).filter(|load| !load.is_ascending()).and_then(load::Load::median_key) {
         Some(key) => Ok(Some(key)),
-        None => median_row_key(node, table, fragment_index).await,
+        None => Ok(load::weighted_median(&sample_row_keys(node, table, fragment_index).await?)),
     }
 }
 
-/// Returns the approximate median key of a fragment's rows. The sampling stride doubles whenever the sample is full.
-async fn median_row_key(node: &Arc<NodeContext>, table: &Arc<Table>, fragment_index: usize) -> Result<Option<Key>> {
+/// Returns the fragmentation keys of evenly spaced rows of a fragment, with equal weights. The sampling stride doubles
+/// whenever the sample is full.
+pub(super) async fn sample_row_keys(
+    node: &Arc<NodeContext>,
+    table: &Arc<Table>,
+    fragment_index: usize,
+) -> Result<Vec<(Key, f64)>> {
     let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
     let mut rows = txn.storage().stored_columns(table, fragment_index, None, &table.fragmentation_positions()).await?;
     let max_keys = probes::threshold("repartition: keys sampled for the median", 4, MAX_SAMPLED_KEYS);
@@ -177,7 +182,7 @@ async fn median_row_key(node: &Arc<NodeContext>, table: &Arc<Table>, fragment_in
             }
         }
     }
-    Ok(load::weighted_median(&keys))
+    Ok(keys)
 }
 
 /// Returns the error that ended a repartition, as the coordinator recorded it.

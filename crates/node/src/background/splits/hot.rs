@@ -6,7 +6,7 @@
 
 use super::load::{self, Load};
 use super::policy::{self, Decision, MAX_FRAGMENTS, Policy, SplitObstacle};
-use super::{SplitManager, execute};
+use super::{SplitManager, execute, growth};
 use crate::rows::Describe;
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, RelationName, RepartitionOp, Result, Table};
 use atoll_ports::join::join_all;
@@ -39,7 +39,11 @@ pub(super) async fn run(manager: Weak<SplitManager>) {
         let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
         for (root, loads) in roots.into_iter().zip(loads) {
             let name = |fragment_index: usize| root.fragments[fragment_index].name.clone();
-            let operation = match policies.entry(root.id).or_default().step(started_at.elapsed(), root, &loads) {
+            let bytes = |position: usize| growth::combined_bytes(&manager.node, &catalog, root, position);
+            let max_bytes = catalog.cluster_settings().split_threshold;
+            let fit_together = |a: usize, b: usize| max_bytes.is_none_or(|max| bytes(a) + bytes(b) <= max);
+            let decision = policies.entry(root.id).or_default().step(started_at.elapsed(), root, &loads, fit_together);
+            let operation = match decision {
                 Some(Decision::Split(fragment_index)) => {
                     RepartitionOp::Split { fragment: name(fragment_index), at: None }
                 }

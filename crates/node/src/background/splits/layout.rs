@@ -8,8 +8,8 @@ use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, LayoutRequest, LayoutStep, RelationName, Result, SiteId,
-    Table, clock, probes,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, LayoutRequest, LayoutStep, RelationName, RepartitionStep,
+    Result, SiteId, Table, clock, probes,
 };
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, MoveInfo, SchemaChanges as _, SiteInfo as _, TableLock, TableLocks as _,
@@ -23,26 +23,35 @@ use std::time::Duration;
 /// Interval at which a cancellation asks the change to release its table locks.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts a layout change, and returns the definition that records it. It replaces automatic spreading.
+/// Starts a layout change, and returns the definition that records it. It replaces automatic spreading, and a split by
+/// size.
 pub(super) async fn begin(node: &Arc<NodeContext>, table: &Table, request: LayoutRequest) -> Result<Table> {
     let options = BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() };
-    let is_spreading =
-        |catalog: &Catalog| catalog.table(&table.name).is_some_and(|current| current.is_spreading_automatically());
     loop {
         let outcome = begin_in(node, Txn::begin(node, options), table, request.clone()).await;
         let is_busy = outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotInPrerequisiteState);
-        if !is_busy || !is_spreading(&node.catalog.latest()) {
+        if !is_busy || end_of_automatic_change(&node.catalog.latest(), &table.name).is_none() {
             return outcome;
         }
         // This commits separately, because new replica groups cannot be created under the catalog lock.
         let txn = Txn::begin(node, options);
         txn.lock_definitions(&[]).await?;
-        if is_spreading(&txn.catalog()) {
+        let end = end_of_automatic_change(&txn.catalog(), &table.name);
+        if let Some(command) = end {
             probes::rare("spreading: gives way to a layout change");
-            txn.apply(CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Cancel }).await?;
+            txn.apply(command).await?;
         }
         txn.commit().await?;
     }
+}
+
+/// Returns the command that ends a table's change in progress, if that change gives way to a layout change.
+fn end_of_automatic_change(catalog: &Catalog, name: &RelationName) -> Option<CatalogCommand> {
+    let table = catalog.table(name)?;
+    if table.is_spreading_automatically() {
+        return Some(CatalogCommand::Layout { table: name.clone(), step: LayoutStep::Cancel });
+    }
+    table.is_splitting_by_size().then(|| execute::step_command(name, RepartitionStep::Abort))
 }
 
 /// Starts a layout change in `txn`, and commits.

@@ -92,6 +92,15 @@ pub(super) fn weighted_median(keys: &[(Key, f64)]) -> Option<Key> {
     candidates.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(key, _)| key.clone())
 }
 
+/// Returns true unless one key dominates a sample, so that a split would leave most of its weight in one half.
+pub(super) fn is_divisible(keys: &[(Key, f64)]) -> bool {
+    let total: f64 = keys.iter().map(|(_, weight)| weight).sum();
+    let weights: Vec<f64> = sum_by_key(keys).into_iter().map(|(_, weight)| weight).collect();
+    // The keys that contain NULL may all be equal.
+    let with_null = total - weights.iter().sum::<f64>();
+    weights.into_iter().chain([with_null]).all(|weight| weight < DOMINANT_SHARE * total)
+}
+
 /// Returns this node's response to [`NodeRequest::CpuCounters`].
 pub(crate) fn cpu_counters(node: &NodeContext) -> Vec<(NodeId, CpuCounters)> {
     Vec::from_iter(cpu::read().map(|counters| (node.coordinator.me().node, counters)))

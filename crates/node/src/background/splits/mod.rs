@@ -1,5 +1,5 @@
 //! Online repartitioning: splits, merges and salts fragments while their tables are in use, on request or based on
-//! load.
+//! load and size.
 //!
 //! The catalog records which *target fragments* will replace which *source fragments* (`Table::repartitioning`). Every
 //! writer also writes to the targets (`transaction/write/repartition.rs`).
@@ -13,6 +13,7 @@
 //! - [`load`] sums those counts over all nodes.
 //! - [`policy`] decides which fragments to split or merge, without I/O.
 //! - [`hot`] executes those decisions.
+//! - [`growth`] splits the fragments that have become too large, in the order that [`growth_policy`] chooses.
 //! - [`spread`] spreads the tables that are large or busy, and those related to them. [`spread_plan`] chooses their
 //!   shard keys, and [`drain`] finds a gap between their writers.
 //! - [`saturation`] decides what would relieve a busy node. [`relocation`] moves a database off it.
@@ -27,6 +28,8 @@
 mod backfill;
 mod converge;
 mod drain;
+mod growth;
+mod growth_policy;
 mod hot;
 mod layout;
 mod load;

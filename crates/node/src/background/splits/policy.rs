@@ -108,7 +108,14 @@ pub(super) struct Policy {
 
 impl Policy {
     /// Records the loads of a table's fragments, given by position, and returns the action to take, if any.
-    pub(super) fn step(&mut self, now: Duration, table: &Table, loads: &[Load]) -> Option<Decision> {
+    /// `fit_together` tells whether two fragments are small enough to be merged.
+    pub(super) fn step(
+        &mut self,
+        now: Duration,
+        table: &Table,
+        loads: &[Load],
+        fit_together: impl Fn(usize, usize) -> bool,
+    ) -> Option<Decision> {
         let rates: Vec<f64> = loads.iter().map(|load| load.per_second).collect();
         let total = rates.iter().sum();
         let min_hot_rate =
@@ -143,7 +150,9 @@ impl Policy {
         let split = hot.into_iter().find(|fragment_index| {
             now >= self.hot_fragments[&id(*fragment_index)] + split_delay && is_worth_splitting(*fragment_index)
         });
-        let merge = || cold.into_iter().find(|(a, b)| now >= self.cold_since[&(id(*a), id(*b))] + merge_delay);
+        let may_merge =
+            |a: usize, b: usize| now >= self.cold_since[&(id(a), id(b))] + merge_delay && fit_together(a, b);
+        let merge = || cold.into_iter().find(|(a, b)| may_merge(*a, *b));
         let decision = split.map(Decision::Split).or_else(|| merge().map(|(a, b)| Decision::Merge(a, b)))?;
         self.paused_until = now + RETRY_DELAY;
         Some(decision)

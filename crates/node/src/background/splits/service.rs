@@ -6,10 +6,11 @@ use std::sync::{Arc, Weak};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, FragmentId, LayoutRequest, RelationId, RelationName, RepartitionOp, Result, Table, Tag};
 use atoll_ports::join::try_join_all;
+use atoll_ports::monitor::Monitor;
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
 use atoll_ports::supervisor::{self, JobId};
 
-use super::{SplitManager, backfill, converge, execute, hot, layout, load, spread};
+use super::{SplitManager, backfill, converge, execute, growth, hot, layout, load, spread};
 use crate::background::chunking;
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::CatalogObserver;
@@ -17,11 +18,14 @@ use crate::shared::meter;
 
 impl SplitManager {
     /// Starts the background tasks. They end when the manager is dropped.
-    pub(crate) fn start(self: &Arc<Self>) {
-        let [rotated, resumed, measured, sized] = [self; 4].map(Arc::downgrade);
+    pub(crate) fn start(self: &Arc<Self>, monitor: Weak<dyn Monitor>) {
+        let [rotated, resumed, measured, grown, sized] = [self; 5].map(Arc::downgrade);
         supervisor::spawn("load measurement", move |_| rotate_meters(rotated.clone()));
         self.node.role.spawn_while_coordinator("repartition", move |_, _| resume_tasks(resumed.clone()));
         self.node.role.spawn_while_coordinator("automatic splits", move |_, _| hot::run(measured.clone()));
+        self.node
+            .role
+            .spawn_while_coordinator("splits by size", move |job, _| growth::run(grown.clone(), monitor.clone(), job));
         if self.node.role.term.is_some() {
             self.node
                 .role

@@ -144,7 +144,7 @@ impl Spreader {
             }
             backoff.since.elapsed() < 2 * MAX_RETRY_DELAY
         });
-        self.spread_size = catalog.placement().spread_size();
+        self.spread_size = catalog.placement().max_unspread_size();
         self.judged_at.retain(|_, time| time.elapsed() < JUDGEMENT_INTERVAL);
         let relocation = self.relocation.or_else(|| Relocation::in_progress(catalog));
         self.relocation = relocation.filter(|relocation| !relocation.is_over(catalog));
@@ -354,8 +354,9 @@ pub(super) async fn before_load(manager: &SplitManager, id: RelationId) -> Resul
 
 /// Returns the tables that the switch of `table` locks.
 pub(super) fn tables_of_switch(catalog: &Catalog, table: RelationId) -> Vec<RelationId> {
-    let all = catalog.tables().values();
-    let locked = all.filter(|other| other.id == table || other.foreign_keys.iter().any(|key| key.parent == table));
+    let own = catalog.placement().co_located(table);
+    let references_own = |other: &Table| other.foreign_keys.iter().any(|key| own.contains(&key.parent));
+    let locked = catalog.tables().values().filter(|other| own.contains(&other.id) || references_own(other));
     locked.map(|other| other.id).collect()
 }
 

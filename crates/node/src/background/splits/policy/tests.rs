@@ -11,6 +11,8 @@ struct Simulation {
     catalog: Catalog,
     policy: Policy,
     seconds: u64,
+    /// True if no two fragments fit into one.
+    is_large: bool,
 }
 
 /// Keys with their operations per second, in access order.
@@ -29,7 +31,8 @@ impl Simulation {
         let ty = SqlType::Int8;
         let column = NewColumn { not_null: true, ..NewColumn::new(name, ty) };
         let table = NewTable { fragmentation, fragments, ..NewTable::new("t", vec![column]) };
-        let mut sim = Simulation { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0 };
+        let mut sim =
+            Simulation { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0, is_large: false };
         sim.apply(CatalogCommand::CreateTable(Box::new(table)));
         sim
     }
@@ -78,7 +81,8 @@ impl Simulation {
         for second in 0..seconds {
             self.seconds += 1;
             let table = self.table();
-            let Some(decision) = self.policy.step(Duration::from_secs(self.seconds), &table, &loads) else { continue };
+            let now = Duration::from_secs(self.seconds);
+            let Some(decision) = self.policy.step(now, &table, &loads, |_, _| !self.is_large) else { continue };
             let name = |fragment_index: usize| table.fragments[fragment_index].name.clone();
             let operation = match decision {
                 Decision::Split(fragment_index) => {
@@ -124,6 +128,21 @@ fn splits_hot_fragment_and_merges_it_when_load_ends() {
     let shape = |table: &Table| table.fragments.iter().map(|f| (f.name.clone(), f.bounds.clone())).collect::<Vec<_>>();
     assert_eq!(shape(&sim.table()), shape(&before));
     assert_eq!(sim.table().repartitioning.by_load, []);
+}
+
+#[test]
+fn large_halves_are_not_merged() {
+    let mut sim = Simulation::hashed(2);
+    let split = |fragment: &str| RepartitionOp::Split { fragment: fragment.into(), at: None };
+    for step in [RepartitionStep::BeginBySize { operation: split("t_0"), down_sites: vec![] }, RepartitionStep::Switch]
+    {
+        sim.apply(CatalogCommand::Repartition { table: "t".into(), step });
+    }
+    sim.repartition(split("t_1"), true);
+    sim.is_large = true;
+    assert_eq!(sim.run(500, &vec![]), []);
+    sim.is_large = false;
+    assert_eq!(sim.run(500, &vec![]), [(0, Decision::Merge(1, 3))], "only the split by load is undone");
 }
 
 #[test]

@@ -26,7 +26,12 @@ fn shape(client: &mut Client, table: &str) -> String {
 }
 
 fn await_spread(cluster: &Cluster, table: &str) -> io::Result<()> {
-    cluster.eventually("the table is spread", |client| Ok(client.query(&shape_query(table))?.scalar() == Some(SPREAD)))
+    await_shape(cluster, table, SPREAD)
+}
+
+fn await_shape(cluster: &Cluster, table: &str, expected: &str) -> io::Result<()> {
+    let sql = shape_query(table);
+    cluster.eventually("the table has its new fragments", |client| Ok(client.query(&sql)?.scalar() == Some(expected)))
 }
 
 fn await_switching(cluster: &Cluster, table: &str) -> io::Result<()> {
@@ -168,6 +173,27 @@ fn automatic_spreading_yields_to_loads_ddl_and_dumps() -> TestResult {
     await_spread(&cluster, "t")?;
     assert_eq!(rows(client, "SELECT sum(n) FROM t"), ["5151"]);
     assert_eq!(["pinned", "child"].map(|table| shape(client, table)), [TOGETHER; 2]);
+    Ok(())
+}
+
+#[test]
+fn large_fragment_spreads_and_then_splits_under_a_writer() -> TestResult {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    run(client, "ALTER CLUSTER SET split_threshold = '20kB'");
+    let values =
+        |first: u32, last: u32| format!("SELECT g, 0, repeat('x', 100) FROM generate_series({first}, {last}) g");
+    for (table, options) in [("declared", "WITH (fragments = 1)"), ("t", "")] {
+        run(client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int, pad text) {options}"));
+        run(client, &format!("INSERT INTO {table} {}", values(1, 300)));
+    }
+    await_spread(&cluster, "t")?;
+    run(client, &format!("INSERT INTO t {} WHERE atoll.locate('t', g::text) = 't_0'", values(1001, 3500)));
+    let count = rows(client, "SELECT count(*) FROM t").concat();
+    let update = format!("UPDATE t SET n = n + 1 WHERE id = {}", rows(client, "SELECT max(id) FROM t").concat());
+    let runs = repeat_during(&cluster, &[(1, update.as_str())], || Ok(await_shape(&cluster, "t", "13/3")?));
+    assert_eq!(rows(client, "SELECT count(*), sum(n) FROM t"), [format!("{count},{runs}")]);
+    assert_eq!(shape(client, "declared"), TOGETHER);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Tests for fragment load statistics and for splitting hot fragments.
+//! Tests for fragment load statistics and for splitting hot and large fragments.
 
 use super::with_sites;
 use atoll_e2e::server::Server as _;
@@ -40,6 +40,27 @@ fn fragment_with_most_of_pgbench_load_is_split_automatically() -> std::io::Resul
     let is_balanced = rows(&mut client, "SELECT count(*) BETWEEN 250 AND 750 FROM hot");
     assert_eq!(is_balanced, ["t"], "the split point should halve the load, not the rows");
     Ok(())
+}
+
+#[test]
+fn large_fragment_is_split_at_its_median_unless_one_key_dominates() {
+    let (_atoll, mut client) = with_sites(&[]);
+    for sql in [
+        "CREATE TABLE one_key (k int, n int, pad text, PRIMARY KEY (k, n)) PARTITION BY HASH (k) \
+         WITH (fragments = 1, auto_split = true)",
+        "INSERT INTO one_key SELECT 1, g, repeat('x', 1000) FROM generate_series(1, 45) g",
+        "CREATE TABLE t (id int PRIMARY KEY, pad text) PARTITION BY RANGE (id) WITH (auto_split = true)",
+        "CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (5000)",
+        "INSERT INTO t SELECT g, repeat('x', 1000) FROM generate_series(1, 30) g",
+        "ALTER CLUSTER SET split_threshold = '20kB'",
+    ] {
+        run(&mut client, sql);
+    }
+    // The larger fragment is examined first.
+    let counts = "SELECT table_name, count(*) FROM atoll.fragments GROUP BY 1 ORDER BY 1";
+    await_query_result(&mut client, counts, &["one_key,1", "t,2"]);
+    assert_eq!(rows(&mut client, "SELECT count(*), max(id) FROM low"), ["15,15"]);
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM t"), ["30"]);
 }
 
 #[test]

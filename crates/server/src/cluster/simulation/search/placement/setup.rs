@@ -50,6 +50,7 @@ fn draw_settings(shape: Shape, rng: &mut Rng) -> Vec<String> {
     let settings = [
         (150, "default_layout = 'spread'".to_owned()),
         (200, format!("spread_threshold = '{}B'", one_of(rng, &[1, 200, 1000]))),
+        (100, format!("split_threshold = '{}B'", one_of(rng, &[500, 2000]))),
         (150, "leaders_follow_clients = off".to_owned()),
         (250, format!("replace_after = '{}s'", rng.between(1, 6))),
         (150, format!("max_concurrent_repairs = {}", one_of(rng, &[1, 8]))),

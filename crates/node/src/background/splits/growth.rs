@@ -1,0 +1,248 @@
+//! The coordinator's job that splits the fragments that exceed `split_threshold`.
+//!
+//! Invariant: such a split yields to clients, as [spreading](super::spread) does. It begins and switches in a gap
+//! between the writers, and a table whose split would block them for the whole copy is left alone.
+
+use super::drain::{CHECK_INTERVAL, Drain};
+use super::growth_policy::{GrowthPolicy, LargeFragment, Readiness};
+use super::{SplitManager, execute, load, spread};
+use crate::rows::Key;
+use crate::shared::context::NodeContext;
+use crate::transaction::Txn;
+use atoll_model::{
+    Catalog, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, NodeId, RelationId, RepartitionOp,
+    RepartitionStep, Result, SiteEngine, SiteId, Table, probes,
+};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, Release, SchemaChanges as _, SiteInfo as _};
+use atoll_ports::monitor::Monitor;
+use atoll_ports::site::FragmentStatistics;
+use atoll_ports::supervisor::JobHandle;
+use atoll_ports::task::delay_point;
+use atoll_ports::ticks;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Interval between readings of the sizes, while no split waits to begin.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The time after which a split that has found no gap between the writers gives way to those of other tables.
+const MAX_WAIT_FOR_WRITERS: Duration = Duration::from_secs(300);
+
+/// The number of fragments at which a table is no longer split. Each one widens the lookups in local indexes.
+const MAX_FRAGMENTS: usize = 1024;
+
+/// The fewest rows of a fragment that is split. It keeps a low threshold from giving each row a fragment.
+const MIN_ROWS: u64 = 16;
+
+/// The multiple of a fragment's size that must be free on the disks. The copy has indexes, and passes through the logs.
+const FREE_SPACE_FACTOR: u64 = 2;
+
+/// A split that waits for a gap between the writers.
+struct PlannedSplit {
+    table: RelationId,
+    fragment: FragmentId,
+    /// The lowest key of the upper half of a range.
+    at: Option<Key>,
+    drain: Drain,
+    planned_at: Instant,
+}
+
+/// The state of the job.
+struct SizeSplitter {
+    monitor: Weak<dyn Monitor>,
+    policy: GrowthPolicy,
+    started_at: Instant,
+    planned: Option<PlannedSplit>,
+}
+
+/// Runs the job until the node is dropped.
+pub(super) async fn run(manager: Weak<SplitManager>, monitor: Weak<dyn Monitor>, job: JobHandle) {
+    let mut splitter =
+        SizeSplitter { monitor, policy: GrowthPolicy::default(), started_at: Instant::now(), planned: None };
+    let mut delay = CHECK_INTERVAL;
+    loop {
+        ticks::pause(delay).await;
+        let Some(manager) = manager.upgrade() else { return };
+        let outcome = Box::pin(splitter.run_round(&manager.node)).await;
+        let idle_interval = probes::threshold("splits: interval of size checks", CHECK_INTERVAL, MEASUREMENT_INTERVAL);
+        delay = job.record_round(outcome, if splitter.planned.is_some() { CHECK_INTERVAL } else { idle_interval });
+    }
+}
+
+impl SizeSplitter {
+    async fn run_round(&mut self, node: &Arc<NodeContext>) -> Result<()> {
+        // A coordinator of an earlier release would lock the table for the switch without waiting for a gap.
+        if !node.role.all_nodes_run(Release::V0_6) {
+            return Ok(());
+        }
+        if self.planned.is_none() {
+            self.planned = self.plan(node).await?;
+        }
+        let Some(mut split) = self.planned.take() else { return Ok(()) };
+        let tables = spread::tables_of_switch(&node.catalog.latest(), split.table);
+        let change = Box::pin(begin(node, split.fragment, split.at.clone()));
+        let has_begun = split.drain.try_run(node, &tables, change).await;
+        if matches!(has_begun, Ok(false)) && split.planned_at.elapsed() < MAX_WAIT_FOR_WRITERS {
+            self.planned = Some(split);
+        }
+        has_begun.map(drop)
+    }
+
+    /// Chooses a fragment, and checks that its split is possible and useful.
+    async fn plan(&mut self, node: &Arc<NodeContext>) -> Result<Option<PlannedSplit>> {
+        let catalog = node.catalog.latest();
+        let fragments = large_fragments(node, &catalog);
+        let now = self.started_at.elapsed();
+        let max_running = catalog.cluster_settings().max_concurrent_repairs as usize;
+        let Some(chosen) = self.policy.choose(now, &fragments, max_running) else { return Ok(None) };
+        let Some((root, position)) = catalog.placement().fragment_by_id(chosen.id) else { return Ok(None) };
+        let Some(monitor) = self.monitor.upgrade() else { return Ok(None) };
+        self.policy.record_attempt(now, chosen.id);
+        check_free_space(&*monitor, &catalog, root, chosen.bytes).await?;
+
+        let tables = catalog.placement().co_located_tables(root.id);
+        let largest =
+            tables.iter().max_by_key(|table| fragment_size(node, &catalog, table, position).bytes).unwrap_or(root);
+        let mut keys = execute::sample_row_keys(node, largest, position).await?;
+        if fragment_size(node, &catalog, largest, position).rows < MIN_ROWS || !load::is_divisible(&keys) {
+            probes::rare("splits: a large fragment has too few keys");
+            let fragment = &root.fragments[position].name;
+            tracing::info!(table = %root.name, fragment, "not splitting a large fragment, because it has too few keys");
+            self.policy.record_indivisible(chosen);
+            return Ok(None);
+        }
+        let is_range = matches!(root.fragments[position].bounds, FragmentBounds::Range { .. });
+        // The key of a co-located table may have another type than the bounds.
+        if is_range && largest.id != root.id {
+            keys = execute::sample_row_keys(node, root, position).await?;
+        }
+        let at = load::weighted_median(&keys).filter(|_| is_range);
+        delay_point("splits: between the sample of a large fragment and its split").await;
+        Ok(Some(PlannedSplit {
+            table: root.id,
+            fragment: chosen.id,
+            at,
+            drain: Drain::default(),
+            planned_at: Instant::now(),
+        }))
+    }
+}
+
+/// Returns the fragments that are being split by size, and those that should be.
+fn large_fragments(node: &NodeContext, catalog: &Catalog) -> Vec<LargeFragment> {
+    let mut fragments = vec![];
+    let Some(max_bytes) = catalog.cluster_settings().split_threshold else { return fragments };
+    for root in catalog.tables().values().filter(|table| catalog.placement().splits_by_size(table)) {
+        for (position, fragment) in root.fragments.iter().enumerate().filter(|(_, fragment)| has_halves(fragment)) {
+            let bytes = combined_bytes(node, catalog, root, position);
+            let readiness = if root.is_splitting_by_size() && root.repartition_of(position).is_some() {
+                Readiness::Splitting
+            } else if bytes <= max_bytes {
+                continue;
+            } else if can_begin(node, catalog, root) {
+                Readiness::Ready
+            } else {
+                Readiness::Blocked
+            };
+            fragments.push(LargeFragment { id: fragment.id, bytes, sites: fragment.replicas.clone(), readiness });
+        }
+    }
+    fragments
+}
+
+fn has_halves(fragment: &Fragment) -> bool {
+    matches!(fragment.bounds, FragmentBounds::Hash { .. } | FragmentBounds::Range { .. }) && fragment.adopted.is_empty()
+}
+
+/// Returns true if a split of one of a table's fragments would be accepted, and would let the writers continue.
+fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table) -> bool {
+    let is_healthy = |fragment: &Fragment| {
+        fragment.joining.is_empty()
+            && fragment.stale_replicas.is_empty()
+            && !fragment.lost
+            && !fragment.replicas.iter().any(|site| node.sites.is_down(*site))
+    };
+    let is_ready = |table: &Arc<Table>| {
+        table.change_id().is_none()
+            && !table.fills_targets_under_lock()
+            && table.indexes.iter().all(|index| !index.invalid)
+            && table.fragments.iter().all(is_healthy)
+    };
+    // Two tables of a family could otherwise send the same values to different groups.
+    let families = catalog.families();
+    let is_family_changing = || {
+        let Some(member) = families.member(root) else { return false };
+        families.all().get(&member.family).is_some_and(|family| family.is_changing())
+    };
+    root.fragments.len() < MAX_FRAGMENTS
+        && catalog.placement().co_located_tables(root.id).iter().all(is_ready)
+        && !is_family_changing()
+}
+
+/// Returns the size of the rows in a fragment, and in the fragments that are co-located with it.
+pub(super) fn combined_bytes(node: &NodeContext, catalog: &Catalog, root: &Table, position: usize) -> u64 {
+    let tables = catalog.placement().co_located_tables(root.id);
+    tables.iter().map(|table| fragment_size(node, catalog, table, position).bytes).sum()
+}
+
+/// Returns the size of a fragment. A copy on this node tells it without a request.
+fn fragment_size(node: &NodeContext, catalog: &Catalog, table: &Table, position: usize) -> FragmentStatistics {
+    let Some(fragment) = table.fragments.get(position) else { return FragmentStatistics::default() };
+    let me = node.coordinator.me().node;
+    let is_local = |id: &SiteId| catalog.sites().get(id).is_some_and(|site| site.node() == Some(me));
+    let local = fragment.replicas.iter().flat_map(|site| catalog.sites().storage_sites(*site)).find(is_local);
+    match local.and_then(|site| node.sites.get(site).ok()) {
+        Some(open) => open.site.statistics(fragment.id),
+        None => node.sites.statistics(table, fragment.id),
+    }
+}
+
+/// Checks that each node that stores a table has room for the copy of a fragment.
+///
+/// # Errors
+/// `DiskFull`.
+async fn check_free_space(monitor: &dyn Monitor, catalog: &Catalog, table: &Table, bytes: u64) -> Result<()> {
+    let nodes = nodes_of(catalog, table);
+    let needed = bytes.saturating_mul(FREE_SPACE_FACTOR);
+    for (node, resources) in monitor.resources().await {
+        if nodes.contains(&node) && resources.disk_free_bytes.is_some_and(|free| free < needed) {
+            let server = node.map_or_else(|| "the server".to_owned(), |node| format!("node {node}"));
+            let message = format!("not enough disk space to split a large fragment of table \"{}\"", table.name);
+            return Err(Error::new(ErrorKind::DiskFull, message)
+                .detail(format!("The split needs {} MB on {server}.", needed >> 20))
+                .hint("Free some disk space, or raise split_threshold."));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the nodes whose stores have rows of a table. `None` stands for a standalone server.
+fn nodes_of(catalog: &Catalog, table: &Table) -> BTreeSet<Option<NodeId>> {
+    let replicas = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+    let stored = replicas.flat_map(|site| catalog.sites().storage_sites(*site));
+    let sites = stored.filter_map(|id| catalog.sites().get(&id));
+    sites.filter(|site| site.engine == SiteEngine::Embedded).map(|site| site.node()).collect()
+}
+
+/// Starts the split of a fragment, unless a change since the decision has ruled it out.
+async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, at: Option<Key>) -> Result<()> {
+    let txn = Txn::begin_yielding(node);
+    txn.lock_definitions(&[]).await?;
+    let catalog = txn.catalog();
+    let Some((root, position)) = catalog.placement().fragment_by_id(fragment) else { return Ok(()) };
+    if catalog.cluster_settings().split_threshold.is_none()
+        || !catalog.placement().splits_by_size(root)
+        || !can_begin(node, &catalog, root)
+    {
+        return Ok(());
+    }
+    let fragment = root.fragments[position].name.clone();
+    probes::rare("splits: a large fragment is split");
+    tracing::info!(table = %root.name, fragment, "splitting a fragment because of its size");
+    let operation = RepartitionOp::Split { fragment, at };
+    let down_sites = catalog.sites().keys().copied().filter(|site| node.sites.is_down(*site)).collect();
+    txn.apply(execute::step_command(&root.name, RepartitionStep::BeginBySize { operation, down_sites })).await?;
+    txn.commit().await.map(drop)
+}
