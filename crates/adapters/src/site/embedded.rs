@@ -806,12 +806,9 @@ impl EmbeddedReads for EmbeddedBranch {
     }
 
     async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        // Read the version after the snapshot was taken. If it is newer than the snapshot, the version that the
-        // snapshot sees is unknown.
         let space = self.engine.storage.space(replica.site)?;
-        let complete_through = self.view(&space, replica).await?.complete_through();
-        let version = self.engine.storage.store.fragment_version(&space, replica.fragment.0);
-        Ok((version <= complete_through).then_some(version))
+        let view = self.view(&space, replica).await?;
+        Ok(self.engine.storage.store.contents_version(&view, replica.fragment.0))
     }
 }
 

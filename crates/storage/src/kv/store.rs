@@ -55,6 +55,7 @@ use fjall::{Database, Keyspace};
 use parking_lot::{Condvar, Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -72,6 +73,8 @@ pub struct Store {
     pub(super) shared: Arc<Shared>,
     /// The timestamp of the first snapshot after opening.
     opened_at: u64,
+    /// A random number that distinguishes this opening from those of the store's copies.
+    opening_id: u64,
     committer: Mutex<Option<JoinHandle<()>>>,
     shrink_cache: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
     pub(super) purge_locks: PurgeLocks,
@@ -168,6 +171,7 @@ impl Store {
         Ok(Store {
             shared,
             opened_at,
+            opening_id: RandomState::new().hash_one(opened_at),
             committer: Mutex::new(Some(thread)),
             shrink_cache: OnceLock::new(),
             purge_locks: PurgeLocks::default(),
@@ -315,6 +319,13 @@ impl Store {
     /// because a crash may have lost the record of the last change.
     pub fn fragment_version(&self, space: &Space, fragment: u32) -> u64 {
         self.fragment_size(space, fragment).last_commit.max(self.opened_at)
+    }
+
+    /// Returns a number that identifies the contents of a fragment in a view without own writes, or `None` if the
+    /// fragment has changed since. A restored data directory can repeat timestamps, but it does not repeat these numbers.
+    pub fn contents_version(&self, view: &View, fragment: u32) -> Option<u64> {
+        let version = self.fragment_version(&view.space, fragment);
+        (version <= view.complete_through()).then_some(version ^ self.opening_id)
     }
 
     /// Resets the recorded size of a fragment to zero after a purge.
