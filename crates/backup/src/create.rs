@@ -1,7 +1,11 @@
 //! Writes a snapshot to a repository.
 //!
-//! Invariant: the summary is written last, so an interrupted backup is invisible. A backup reuses only the chunks of
-//! its cluster's newest backup and of later attempts, which retention never removes.
+//! Invariants:
+//!
+//! - The summary is written last, so an interrupted backup is invisible.
+//! - A backup reuses only the chunks of its cluster's newest backup and of later attempts, which retention never removes.
+//! - A fragment is skipped only if that newest backup has it in the same version, with the same columns, and in chunks
+//!   that are still intact. Times play no part in this decision.
 
 use crate::blobs::{self, BlobStores, CONCURRENT_BLOBS};
 use crate::chunk::{ChunkEncoder, EncodedChunk};
@@ -13,8 +17,9 @@ use crate::manifest::{
     split_data_name, time_of_id,
 };
 use crate::store::RepositoryStore;
-use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Table, clock};
+use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Table, clock, probes};
 use atoll_ports::backup::{BackupSnapshot, has_backed_up_rows};
+use atoll_ports::cluster::FragmentVersion;
 use atoll_ports::join::join_all;
 use atoll_ports::scheduler;
 use atoll_ports::task::TaskSet;
@@ -26,7 +31,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The number of chunks that are compressed and uploaded at a time.
+/// The number of chunks that are compressed and uploaded, or checked, at a time.
 const CONCURRENT_UPLOADS: usize = 6;
 
 /// The options of one backup.
@@ -84,13 +89,23 @@ pub async fn create_backup(
     };
     // Blobs and the catalogs of the log would otherwise still need the earlier key.
     options.full = options.full || has_new_key(store, cluster).await?;
-    let reusable = if options.full { HashMap::new() } else { reusable_objects(store, cluster).await? };
+    let Reusable { objects, previous } =
+        if options.full { Reusable::default() } else { find_reusable(store, cluster).await? };
     let prefix = format!("{}{id}_", data_prefix(cluster));
-    let uploader = Arc::new(Uploader { store: store.clone(), prefix, reusable });
-    let uploads = TaskSet::default();
-    let chunks = BTreeMap::new();
-    let mut writer =
-        BackupWriter { store, snapshot, options, progress, uploader, uploads, chunks, bytes: 0, written_bytes: 0 };
+    let uploader = Arc::new(Uploader { store: store.clone(), prefix, reusable: objects });
+    let mut writer = BackupWriter {
+        store,
+        snapshot,
+        options,
+        progress,
+        previous,
+        uploader,
+        uploads: TaskSet::default(),
+        chunks: BTreeMap::new(),
+        versions: BTreeMap::new(),
+        bytes: 0,
+        written_bytes: 0,
+    };
     let result = Box::pin(writer.write(id, blobs)).await;
     if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::DiskFull)
         && let Err(error) = writer.discard().await
@@ -117,30 +132,39 @@ async fn has_new_key(store: &RepositoryStore, cluster: ClusterId) -> Result<bool
     Ok(false)
 }
 
-/// Returns the names of the objects that a backup may reuse, by fingerprint.
-async fn reusable_objects(store: &RepositoryStore, cluster: ClusterId) -> Result<HashMap<String, String>> {
+/// What a backup may take over from earlier ones.
+#[derive(Default)]
+struct Reusable {
+    /// The names of objects, by fingerprint.
+    objects: HashMap<String, String>,
+    /// The manifest of the cluster's newest backup, if it is readable.
+    previous: Option<Manifest>,
+}
+
+async fn find_reusable(store: &RepositoryStore, cluster: ClusterId) -> Result<Reusable> {
     let mut newest = String::new();
-    let mut listed = HashSet::new();
+    let mut previous = None;
     for (id, bytes) in store.summary_sizes().await?.into_iter().rev() {
         // An unreadable backup must not prevent the next one.
         match store.summary(&id, bytes).await {
             Ok(backup) if backup.cluster != cluster => continue,
-            Ok(backup) => listed.extend(store.manifest(&backup).await.into_iter().flat_map(Manifest::into_chunk_names)),
+            Ok(backup) => previous = store.manifest(&backup).await.ok(),
             Err(_) => {}
         }
         newest = id;
         break;
     }
+    let listed: HashSet<String> = previous.clone().into_iter().flat_map(Manifest::into_chunk_names).collect();
     let mut entries = store.list(&data_prefix(cluster));
-    let mut reusable = HashMap::new();
+    let mut objects = HashMap::new();
     while let Some(entry) = entries.try_next().await? {
         if let Some((id, fingerprint)) = split_data_name(&entry.name)
             && (id > newest.as_str() || listed.contains(&entry.name))
         {
-            reusable.insert(fingerprint.to_owned(), entry.name.clone());
+            objects.insert(fingerprint.to_owned(), entry.name.clone());
         }
     }
-    Ok(reusable)
+    Ok(Reusable { objects, previous })
 }
 
 /// Stores chunks and manifests, unless the repository already has them.
@@ -176,9 +200,12 @@ struct BackupWriter<'a> {
     snapshot: &'a dyn BackupSnapshot,
     options: BackupOptions,
     progress: &'a Progress,
+    /// See [`Reusable::previous`].
+    previous: Option<Manifest>,
     uploader: Arc<Uploader>,
     uploads: TaskSet<Result<(ChunkKey, Chunk)>>,
     chunks: BTreeMap<ChunkKey, Chunk>,
+    versions: BTreeMap<FragmentId, FragmentVersion>,
     bytes: u64,
     written_bytes: u64,
 }
@@ -188,8 +215,12 @@ impl BackupWriter<'_> {
         let moment = self.snapshot.moment();
         let tables = self.write_tables().await?;
         self.snapshot.validate().await?;
-        let manifest =
-            Manifest { catalog: moment.catalog.without_secrets(), sequences: moment.sequences.clone(), tables };
+        let manifest = Manifest {
+            catalog: moment.catalog.without_secrets(),
+            sequences: moment.sequences.clone(),
+            tables,
+            versions: std::mem::take(&mut self.versions),
+        };
         self.write_blobs(&manifest, sources).await?;
         // Without DDL, the log would need an earlier key forever.
         if self.options.full
@@ -237,7 +268,7 @@ impl BackupWriter<'_> {
                 self.progress.set_phase(format!("copying {}", table.name));
                 tables.insert(table.id, vec![]);
                 for fragment in &table.fragments {
-                    self.write_fragment(table, fragment.id).await?;
+                    self.add_fragment(table, fragment.id).await?;
                 }
             }
         }
@@ -246,6 +277,32 @@ impl BackupWriter<'_> {
             tables.entry(table).or_default().push(chunk);
         }
         Ok(tables)
+    }
+
+    /// Adds the chunks of a fragment. Takes them over from the previous backup if the fragment has not changed.
+    async fn add_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId) -> Result<()> {
+        // The version comes first. A later one could stand for a commit that the scan has missed.
+        let version = self.snapshot.version(table, fragment).await;
+        self.versions.extend(version.map(|version| (fragment, version)));
+        let unchanged = version.and_then(|version| self.previous.as_ref()?.unchanged_chunks(table, fragment, version));
+        if let Some(chunks) = unchanged
+            && are_intact(self.store, &chunks).await
+        {
+            probes::rare("backup: an unchanged fragment is skipped");
+            metrics::counter!("atoll_backup_fragments_total", "action" => "skipped").increment(1);
+            for chunk in chunks {
+                self.count(chunk.rows, chunk.object.bytes, false);
+                let key = self.next_key(table.id);
+                self.chunks.insert(key, chunk);
+            }
+            return Ok(());
+        }
+        metrics::counter!("atoll_backup_fragments_total", "action" => "read").increment(1);
+        self.write_fragment(table, fragment).await
+    }
+
+    fn next_key(&self, table: RelationId) -> ChunkKey {
+        (table, self.chunks.len() + self.uploads.len())
     }
 
     async fn write_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId) -> Result<()> {
@@ -271,7 +328,7 @@ impl BackupWriter<'_> {
     async fn start_upload(&mut self, table: RelationId, fragment: FragmentId, chunk: EncodedChunk) -> Result<()> {
         self.await_uploads(CONCURRENT_UPLOADS - 1).await?;
         let uploader = self.uploader.clone();
-        let key = (table, self.chunks.len() + self.uploads.len());
+        let key = self.next_key(table);
         let EncodedChunk { rows, payload } = chunk;
         self.uploads.spawn(async move {
             let object = uploader.upload(move || envelope::compress(&payload)).await?;
@@ -335,6 +392,21 @@ impl BackupWriter<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns true if all chunks can be read and match their checksums. Damage would otherwise spread to all later backups.
+async fn are_intact(store: &RepositoryStore, chunks: &[Chunk]) -> bool {
+    for group in chunks.chunks(CONCURRENT_UPLOADS) {
+        let started_at = Instant::now();
+        let results = join_all(group.iter().map(|chunk| store.get(&chunk.object))).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            probes::rare("backup: a chunk of an unchanged fragment is unreadable");
+            tracing::warn!(%error, "could not reuse a chunk of the previous backup; reading its fragment again");
+            return false;
+        }
+        scheduler::pace(started_at.elapsed()).await;
+    }
+    true
 }
 
 /// Finds a new backup as a restore would, and checks that all its chunks are listed.

@@ -5,6 +5,7 @@
 use crate::envelope::corrupted;
 use atoll_model::{Catalog, ClusterId, FragmentId, RelationId, Result, Table};
 use atoll_ports::change_log::LogPosition;
+use atoll_ports::cluster::FragmentVersion;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -75,6 +76,9 @@ pub struct Manifest {
     pub sequences: BTreeMap<RelationId, (i64, bool)>,
     /// The chunks of each table, fragment by fragment. They have all columns of the table in `catalog`.
     pub tables: BTreeMap<RelationId, Vec<Chunk>>,
+    /// The versions that the fragments had, as far as they are known. Only the next backup needs them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<FragmentId, FragmentVersion>,
 }
 
 impl Manifest {
@@ -85,6 +89,22 @@ impl Manifest {
 
     pub(crate) fn into_chunk_names(self) -> impl Iterator<Item = String> {
         self.tables.into_values().flatten().map(|chunk| chunk.object.name)
+    }
+
+    /// Returns the chunks of a fragment, if a scan of the given version through `table` would return their rows.
+    pub(crate) fn unchanged_chunks(
+        &self,
+        table: &Table,
+        fragment: FragmentId,
+        version: FragmentVersion,
+    ) -> Option<Vec<Chunk>> {
+        let earlier = self.catalog.tables().get(&table.id).filter(|own| own.fragment_position(fragment).is_some())?;
+        // Adding or dropping a column changes the rows without writing them.
+        let has_same_rows = self.versions.get(&fragment) == Some(&version)
+            && earlier.columns == table.columns
+            && earlier.key == table.key;
+        let chunks = self.tables.get(&table.id)?.iter().filter(|chunk| chunk.fragment == fragment);
+        has_same_rows.then(|| chunks.cloned().collect())
     }
 }
 

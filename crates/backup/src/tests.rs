@@ -9,10 +9,12 @@ use atoll_model::{
     Result, SiteId, SqlType, Table, Value,
 };
 use atoll_ports::backup::{BackupMoment, BackupSnapshot};
+use atoll_ports::cluster::FragmentVersion;
 use atoll_ports::session::BatchStream;
 use futures::{StreamExt as _, stream};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const TABLE: RelationId = RelationId(20_000);
@@ -34,6 +36,24 @@ fn table() -> Table {
 struct FakeSnapshot {
     moment: BackupMoment,
     keys: Vec<i32>,
+    version: Option<FragmentVersion>,
+    was_scanned: AtomicBool,
+}
+
+impl FakeSnapshot {
+    fn new((cluster, second): (u64, i64), table: Table, keys: Vec<i32>) -> FakeSnapshot {
+        let tables = atoll_model::PersistentMap::from([(TABLE, Arc::new(table))]);
+        let catalog = Arc::new(Catalog::initial().with_tables(tables.into()));
+        let (sequences, log, pause) = Default::default();
+        let moment =
+            BackupMoment { cluster: ClusterId(cluster), taken_at: second * SECOND, catalog, sequences, log, pause };
+        FakeSnapshot { moment, keys, version: None, was_scanned: AtomicBool::new(false) }
+    }
+
+    async fn write(&self, store: &RepositoryStore, options: BackupOptions) -> Result<BackupSummary> {
+        let blobs = |_: &Blob| Err(Error::internal("there are no blobs"));
+        crate::create_backup(store, self, &blobs, options, &Progress::default()).await
+    }
 }
 
 #[dyn_async]
@@ -46,7 +66,12 @@ impl BackupSnapshot for FakeSnapshot {
         0
     }
 
+    async fn version(&self, _table: &Arc<Table>, _fragment: FragmentId) -> Option<FragmentVersion> {
+        self.version
+    }
+
     async fn scan(&self, _table: &Arc<Table>, _fragment: FragmentId) -> Result<BatchStream> {
+        self.was_scanned.store(true, Ordering::Relaxed);
         let batch = |keys: &[i32]| {
             let values: ArrayRef = Arc::new(BinaryArray::from_vec(vec![PADDING; keys.len()]));
             let keys: ArrayRef = Arc::new(Int32Array::from(keys.to_vec()));
@@ -62,17 +87,26 @@ impl BackupSnapshot for FakeSnapshot {
 
 pub(crate) async fn back_up(
     store: &RepositoryStore,
-    (cluster, second): (u64, i64),
+    moment: (u64, i64),
     keys: impl IntoIterator<Item = i32>,
 ) -> Result<BackupSummary> {
-    let tables = atoll_model::PersistentMap::from([(TABLE, Arc::new(table()))]);
-    let catalog = Arc::new(Catalog::initial().with_tables(tables.into()));
-    let (sequences, log, pause) = Default::default();
-    let moment =
-        BackupMoment { cluster: ClusterId(cluster), taken_at: second * SECOND, catalog, sequences, log, pause };
-    let snapshot = FakeSnapshot { moment, keys: keys.into_iter().collect() };
-    let blobs = |_: &Blob| Err(Error::internal("there are no blobs"));
-    crate::create_backup(store, &snapshot, &blobs, BackupOptions::default(), &Progress::default()).await
+    let snapshot = FakeSnapshot::new(moment, table(), keys.into_iter().collect());
+    snapshot.write(store, BackupOptions::default()).await
+}
+
+/// Backs up 40 rows, and checks the backup. Returns it, and true if the rows were read.
+async fn back_up_version(
+    store: &RepositoryStore,
+    table: Table,
+    version: Option<(u32, u64)>,
+    full: bool,
+) -> Result<(BackupSummary, bool)> {
+    let version = version.map(|(site, number)| FragmentVersion { site: SiteId(site), number });
+    let snapshot = FakeSnapshot { version, ..FakeSnapshot::new((1, 0), table, (0..40).collect()) };
+    let backup = snapshot.write(store, BackupOptions { full, ..BackupOptions::default() }).await?;
+    assert_eq!(backup.rows, 40);
+    crate::verify_backups(store, vec![backup.clone()], &Progress::default()).await?;
+    Ok((backup, snapshot.was_scanned.into_inner()))
 }
 
 pub(crate) async fn verify_all(store: &RepositoryStore) -> Result<usize> {
@@ -93,6 +127,42 @@ async fn deleting_one_row_rewrites_few_chunks() -> Result<()> {
         restored.extend(store.rows(&Arc::new(table()), chunk).await?.into_iter().map(|mut row| row.remove(0)));
     }
     assert_eq!(restored, keys.map(Value::Int4).collect::<Vec<_>>());
+    Ok(())
+}
+
+#[tokio::test]
+async fn fragment_is_skipped_only_if_nothing_about_it_is_in_doubt() -> Result<()> {
+    let (_memory, store) = MemoryStore::open();
+    let mut altered = table();
+    altered.columns[1] = Column::new(ColumnId(3), "v", SqlType::Bytea);
+    for (case, table, version, full, expected) in [
+        ("the first backup", table(), Some((1, 5)), false, true),
+        ("no change", table(), Some((1, 5)), false, false),
+        ("no change since a skip", table(), Some((1, 5)), false, false),
+        ("a full backup", table(), Some((1, 5)), true, true),
+        ("a lower version", table(), Some((1, 4)), false, true),
+        ("another site", table(), Some((2, 4)), false, true),
+        ("another column", altered, Some((2, 4)), false, true),
+        ("no version", table(), None, false, true),
+        ("no version again", table(), None, false, true),
+    ] {
+        assert_eq!(back_up_version(&store, table, version, full).await?.1, expected, "{case}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn skipped_fragment_survives_retention_and_is_read_again_after_damage() -> Result<()> {
+    let (memory, store) = MemoryStore::open();
+    let version = Some((1, 5));
+    back_up_version(&store, table(), version, false).await?;
+    let (second, was_scanned) = back_up_version(&store, table(), version, false).await?;
+    assert!(!was_scanned && second.written_bytes == 0 && second.bytes > 0, "{second:?}");
+    assert_eq!(apply_retention(&store, &second, Duration::ZERO).await?, 1);
+    assert_eq!(verify_all(&store).await?, 1);
+    let name = store.manifest(&second).await?.into_chunk_names().last().expect("the table has rows");
+    memory.objects.lock().get_mut(&name).expect("the chunk is stored")[9] ^= 1;
+    assert!(back_up_version(&store, table(), version, false).await?.1);
     Ok(())
 }
 

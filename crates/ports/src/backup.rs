@@ -4,6 +4,7 @@
 //! tables are exempt.
 
 use crate::change_log::LogPosition;
+use crate::replica::FragmentVersion;
 use crate::scan::BatchStream;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, ClusterId, FragmentId, RelationId, Repository, Result, Table};
@@ -39,6 +40,10 @@ pub trait BackupSnapshot: Send + Sync {
 
     /// Returns the approximate number of rows, for progress reports.
     fn estimated_rows(&self) -> u64;
+
+    /// Returns the version of a fragment that has yet to be scanned, if it is known for certain. Snapshots in which a
+    /// fragment has the same version have the same stored rows for it. The stream of the last scan must have been dropped.
+    async fn version(&self, table: &Arc<Table>, fragment: FragmentId) -> Option<FragmentVersion>;
 
     /// Scans all columns of a fragment. The stream must be dropped before the next call.
     ///

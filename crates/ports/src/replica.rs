@@ -40,6 +40,15 @@ impl Replica {
     }
 }
 
+/// A site-local version of a fragment's contents.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FragmentVersion {
+    /// The site.
+    pub site: SiteId,
+    /// The version number on that site.
+    pub number: u64,
+}
+
 /// The approximate size of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FragmentStatistics {

@@ -9,6 +9,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{BLOBS_TABLE, Blob, Error, ErrorKind, FragmentId, Result, SqlType, Table};
 use atoll_node::salvage::{Salvage, Survivor};
 use atoll_ports::backup::{BackupMoment, BackupSnapshot};
+use atoll_ports::cluster::FragmentVersion;
 use atoll_ports::services::Services as _;
 use atoll_ports::session::BatchStream;
 use atoll_query::rows;
@@ -124,6 +125,11 @@ impl BackupSnapshot for Snapshot {
 
     fn estimated_rows(&self) -> u64 {
         self.salvage.rows()
+    }
+
+    async fn version(&self, _table: &Arc<Table>, _fragment: FragmentId) -> Option<FragmentVersion> {
+        // Salvaged rows may be incomplete, so no later backup may take them over.
+        None
     }
 
     async fn scan(&self, table: &Arc<Table>, fragment: FragmentId) -> Result<BatchStream> {

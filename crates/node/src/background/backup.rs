@@ -22,8 +22,8 @@ use atoll_model::{
 };
 use atoll_ports::backup::{BackupMoment, BackupSnapshot, BackupSource, has_backed_up_rows};
 use atoll_ports::cluster::{
-    CatalogAccess as _, CommitControl as _, SequenceAllocator, SiteInfo as _, SnapshotControl as _,
-    TransactionSettings as _,
+    CatalogAccess as _, CommitControl as _, FragmentVersion, Release, SequenceAllocator, SiteInfo as _,
+    SnapshotControl as _, TransactionSettings as _,
 };
 use atoll_ports::digest::whole_rows;
 use atoll_ports::session::BatchStream;
@@ -246,6 +246,27 @@ impl BackupSnapshot for Snapshot {
 
     fn estimated_rows(&self) -> u64 {
         self.estimated_rows
+    }
+
+    async fn version(&self, table: &Arc<Table>, fragment: FragmentId) -> Option<FragmentVersion> {
+        let (site, branch) = {
+            let mut state = self.state.lock();
+            // No scan may follow that would release the last one's lock.
+            state.end_last_scan();
+            state.unread.get(&fragment).cloned()?
+        };
+        // The versions of release 0.5.0 can recur after a disk is restored. Other programs can write to an external
+        // database, and the rows of a leaderless table do not belong to the snapshot's time.
+        if !self.txn.node().role.all_nodes_run(Release::V0_6)
+            || is_external(&self.moment.catalog, site)
+            || table.leaderless().is_some()
+        {
+            return None;
+        }
+        // After an error the fragment is scanned, which fails too if the cause remains.
+        let number = branch.version(&Replica::new(site, fragment, table.clone())).await.ok()??;
+        delay_point("backup: after the version of a fragment").await;
+        Some(FragmentVersion { site, number })
     }
 
     async fn scan(&self, table: &Arc<Table>, fragment: FragmentId) -> Result<BatchStream> {

@@ -24,6 +24,7 @@ mod table_locks;
 mod tracking;
 mod writes;
 
+pub use crate::replica::FragmentVersion;
 pub use activity::TransactionActivity;
 pub use catalog::CatalogAccess;
 pub use commit::CommitControl;
@@ -39,7 +40,7 @@ pub use settings::{OnlyStatement, TransactionSettings};
 pub use shipping::StatementShipping;
 pub use snapshots::SnapshotControl;
 pub use table_locks::{SharedLock, TableLock, TableLocks};
-pub use tracking::{FragmentVersion, ReadTracking};
+pub use tracking::ReadTracking;
 pub use writes::{RowWrites, SiteUpdate, WriteMode};
 
 /// A transaction. Several tasks may call it concurrently for the partitions of one query, but statements run one at a

@@ -114,6 +114,7 @@ pub(crate) fn start(engine: &Arc<EngineShared>) {
         "atoll_refresh_fragments_total",
         "Fragments that materialized view refreshes have scanned, or whose cached partial result they have reused"
     );
+    describe_counter!("atoll_backup_fragments_total", "Fragments that backups have read, or skipped as unchanged");
     let engine = Arc::downgrade(engine);
     supervisor::spawn("scheduler", move |_| schedule(engine.clone()));
 }

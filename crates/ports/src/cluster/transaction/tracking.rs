@@ -1,17 +1,9 @@
 //! The fragments that a statement has read, by which a cache validates its result.
 
 use super::reads::FragmentRef;
+use crate::replica::FragmentVersion;
 use atoll_macros::dyn_async;
-use atoll_model::{Result, SiteId};
-
-/// A site-local version of a fragment's contents.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FragmentVersion {
-    /// The site.
-    pub site: SiteId,
-    /// The version number on that site.
-    pub number: u64,
-}
+use atoll_model::Result;
 
 /// Records the fragments that a statement reads, and returns their versions.
 #[dyn_async]

@@ -161,6 +161,65 @@ fn bucket_holds_backups_and_the_log_and_expires_them() -> TestResult {
 }
 
 #[test]
+fn backup_skips_exactly_the_fragments_that_have_not_changed() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    // Another leader has other versions.
+    run(client, "ALTER CLUSTER SET leaders_follow_clients = off");
+    create_repository(client, directory.path(), "");
+    create_table(client, "t", "");
+    create_table(client, "idle", "");
+    let back_up = |client: &mut Client| -> io::Result<u64> {
+        let series = "atoll_backup_fragments_total{action=\"read\"}";
+        let count = || (1..=3).map(|node| cluster.node(node).counter(series)).sum::<io::Result<u64>>();
+        let before = count()?;
+        run(client, "BACKUP TO r");
+        Ok(count()? - before)
+    };
+    cluster.eventually("a backup reads no fragment", |_| Ok(back_up(client).is_ok_and(|read| read == 0)))?;
+    run(client, "GRANT SELECT ON t TO PUBLIC");
+    assert_eq!(back_up(client)?, 0);
+    run(client, "BEGIN; DELETE FROM t WHERE id = 2; PREPARE TRANSACTION 'p'");
+    back_up(client)?;
+    for sql in [
+        "COMMIT PREPARED 'p'",
+        "UPDATE t SET v = md5(v) WHERE id = 1",
+        "ALTER TABLE t ADD n int DEFAULT 7",
+        "INSERT INTO t SELECT generate_series(101, 20200)",
+    ] {
+        run(client, sql);
+        assert_eq!(back_up(client)?, 1, "{sql}");
+    }
+    for table in ["t", "idle"] {
+        run(client, &format!("RESTORE TABLE {table} AS copy_of_{table} FROM r"));
+        let contents = |name: &str| format!("SELECT md5(string_agg(x::text, '' ORDER BY id)) FROM {name} x");
+        assert_eq!(rows(client, &contents(&format!("copy_of_{table}"))), rows(client, &contents(table)));
+    }
+    Ok(())
+}
+
+#[test]
+fn backup_reads_a_fragment_that_has_changed_before_a_crash() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let mut atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    create_repository(client, directory.path(), "");
+    create_table(client, "t", "");
+    for sql in ["BACKUP TO r", "BACKUP TO r", "UPDATE t SET v = 'new' WHERE id = 1"] {
+        run(client, sql);
+    }
+    assert_eq!(atoll.metric("atoll_backup_fragments_total{action=\"skipped\"}"), 1.0);
+    atoll.kill();
+    atoll.restart()?;
+    let client = &mut connect(&atoll);
+    run(client, "BACKUP TO r");
+    run(client, "RESTORE TABLE t AS old FROM r");
+    assert_eq!(rows(client, "SELECT v FROM old WHERE id = 1"), ["new"]);
+    Ok(())
+}
+
+#[test]
 fn waiting_backup_can_be_canceled() -> TestResult {
     let directory = tempfile::tempdir()?;
     let atoll = Atoll::start();
