@@ -464,7 +464,7 @@ impl Committer {
         let (batch, first_kept) = self.record_undo(shared, round).map_err(|error| (true, error))?;
         let durable = large
             || first_kept.is_some()
-            || !range_records.is_empty()
+            || range_records.needs_sync()
             || new_epoch
             || !(round.prepared.is_empty() && round.finished.is_empty())
             || round.accepted.iter().any(|(_, request)| request.durability == Durability::Immediate);

@@ -38,7 +38,7 @@ use super::snapshots::Snapshots;
 use super::space::{CLOCK_KEY, EPOCH_KEY, METADATA_TREE, Space, UNDO_TREE};
 use super::stats::{FragmentSize, Sizes};
 use super::survey::Survey;
-use super::tracking::{self, Tracker};
+use super::tracking::{Opening, Tracker};
 use super::tree_files::LSM_DIRECTORY;
 use super::tree_options;
 use super::tree_version::TreeVersions;
@@ -146,14 +146,9 @@ impl Store {
             _lock: lock,
         });
         let open_space = |name: &str| shared.space(name);
-        tracking::restore(
-            &shared.tracker,
-            &shared.db,
-            &shared.metadata,
-            &shared.dir,
-            shared.published.load().timestamp,
-            open_space,
-        )?;
+        let timestamp = shared.published.load().timestamp;
+        let opening = Opening { db: &shared.db, metadata: &shared.metadata, dir: &shared.dir, timestamp, last_batch };
+        shared.tracker.restore(&opening, open_space)?;
         undo::restore(&shared.undo, &shared.metadata, &shared.dir, clock, open_space)?;
         let prepared = record::load(&shared)?;
         let summaries =

@@ -2,8 +2,8 @@
 
 use crate::{Fixture, TestResult, file_count, manual};
 use atoll_model::{SqlType, Value};
-use atoll_storage::Isolation;
 use atoll_storage::rows::{encode_value, key_prefix};
+use atoll_storage::{Isolation, SegmentOptions, StoreOptions};
 use fjall::{Database, KeyspaceCreateOptions, PersistMode};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,19 +26,63 @@ fn files(fixture: &Fixture, dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn a_crash_loses_only_the_segments_that_were_written_since_they_were_saved() -> TestResult {
+async fn a_crash_keeps_the_segments_and_their_logs() -> TestResult {
     let dir = tempfile::tempdir()?;
     let crashed = tempfile::tempdir()?;
     Fixture::built(dir.path(), manual()).await?.commit([1, 70], None).await?;
     let fixture = Fixture::open(dir.path(), manual())?;
     assert_eq!(fixture.check()?, 0, "an orderly stop keeps the segments and their logs");
     fixture.commit([2], Some(5)).await?;
+    fixture.commit([130], None).await?;
     fixture.commit(256..300, Some(5)).await?;
     fixture.segments.analyze(fixture.replica()).await?;
     copy_directory(dir.path(), crashed.path())?;
     fs::write(crashed.path().join("segments/1.seg"), "an unfinished build")?;
     let recovered = Fixture::open(crashed.path(), manual())?;
-    assert_eq!((recovered.check()?, file_count(crashed.path())?), (63, 4));
+    assert_eq!(recovered.segments.list(), fixture.segments.list());
+    assert!(recovered.check()? <= 1, "at most the updated row is read from the store");
+    assert_eq!(file_count(crashed.path())?, 5);
+    Ok(())
+}
+
+#[tokio::test]
+async fn crashes_keep_segments_while_their_records_are_saved_again() -> TestResult {
+    // A checkpoint starts after about six commits.
+    let options = || StoreOptions { segments: SegmentOptions { log_bytes: 4096, ..manual().segments }, ..manual() };
+    let mut dir = tempfile::tempdir()?;
+    let mut fixture = Fixture::built(dir.path(), options()).await?;
+    for round in 0..40_i64 {
+        fixture.commit([round * 67 % 256], (round % 3 > 0).then_some(round)).await?;
+        if round % 5 == 4 {
+            let crashed = tempfile::tempdir()?;
+            copy_directory(dir.path(), crashed.path())?;
+            fixture = Fixture::open(crashed.path(), options())?;
+            dir = crashed;
+            fixture.check()?;
+            let changed: Vec<u64> = fixture.segments.list().iter().map(|segment| segment.changed_rows).collect();
+            assert_eq!((changed.len(), changed.iter().sum::<u64>()), (4, round.cast_unsigned() + 1));
+        }
+    }
+    drop(fixture);
+    let db = Database::builder(dir.path().join("lsm")).open()?;
+    let metadata = db.keyspace("atoll", KeyspaceCreateOptions::default)?;
+    assert!(metadata.prefix("logged:").count() < 10);
+    assert!(!metadata.contains_key("clock-tracked")?, "release 0.5.0 would trust the records without their additions");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_table_that_is_newer_than_the_journal_discards_the_segments() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    drop(Fixture::built(dir.path(), manual()).await?);
+    {
+        let db = Database::builder(dir.path().join("lsm")).open()?;
+        let tree = db.keyspace("site:main", KeyspaceCreateOptions::default)?;
+        let mut ingestion = tree.start_ingestion()?;
+        ingestion.write(key_prefix(2, 0), [0_u8; 8])?;
+        ingestion.finish()?;
+    }
+    assert_eq!(Fixture::open(dir.path(), manual())?.check()?, 256);
     Ok(())
 }
 

@@ -3,13 +3,13 @@
 //! Invariants:
 //! - The committer logs a key in every registered range that contains it *before* it publishes the write.
 //!   Test: `scans_are_correct_during_commits_and_builds`.
-//! - A range has a record in the store's metadata only while that record lists all of its logged keys. The first later
-//!   write removes the record in the same batch, which is synced. An orderly stop saves all records, and a crash
-//!   therefore loses exactly the ranges that were written since they were saved.
-//!   Test: `a_crash_loses_only_the_segments_that_were_written_since_they_were_saved`.
+//! - While a range has a record in the store's metadata, that record and the [`additions`] list all of its logged keys.
+//!   The batch that writes a key also adds it, or removes the record. A crash therefore keeps the installed ranges.
+//!   Test: `a_crash_keeps_the_segments_and_their_logs`.
 //! - Tracking never fails a commit. A range whose log would exceed a limit is abandoned.
 //!   Test: `heavy_writes_and_purges_drop_segments_under_a_running_scan`.
 
+mod additions;
 mod range;
 mod saved;
 
@@ -21,10 +21,13 @@ use super::keys::KeySpan;
 use super::site_writes::SiteWriteSet;
 use super::space::{CLOCK_KEY, Space};
 use super::writes::WriteSet;
+use additions::{Addition, Additions};
 use atoll_model::{Result, probes};
-use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
+use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use parking_lot::Mutex;
-use range::Entry;
+use range::{Entry, Logged, RecordState};
+use saved::EARLIER_CLOCK_COPY_KEY;
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -34,18 +37,31 @@ const FEW_KEYS: usize = 256;
 /// The maximum number of keys that are logged from one write set. It bounds the delay of a large commit.
 const MAX_COMMIT_KEYS: usize = 200_000;
 
-/// Changes to the records of ranges: a key, and its new value or `None` to remove it.
+/// The stored additions may take this fraction (1/8) of the logs' memory limit. It bounds the time to restore them.
+const ADDITIONS_DIVISOR: usize = 8;
+
+/// The number of keys after which a round saves no further records of a checkpoint, and the keys that cost as much as
+/// the rest of a record.
+const CHECKPOINT_KEYS: usize = 8192;
+const RECORD_COST_KEYS: usize = 64;
+
+/// Changes to the records of ranges and to their additions.
 #[derive(Default)]
-pub(super) struct RecordChanges(Vec<(Vec<u8>, Option<Vec<u8>>)>);
+pub(super) struct RecordChanges {
+    /// A key, and its new value or `None` to remove it. No key occurs twice.
+    writes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    needs_sync: bool,
+}
 
 impl RecordChanges {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// Returns true if a range gains or loses its record. Other changes need only be as durable as their round.
+    pub(super) fn needs_sync(&self) -> bool {
+        self.needs_sync
     }
 
-    /// Adds the changes to a batch, which must be synced.
+    /// Adds the changes to the batch that commits their round.
     pub(super) fn add_to(self, batch: &mut OwnedWriteBatch, metadata: &Keyspace) {
-        for (key, value) in self.0 {
+        for (key, value) in self.writes {
             match value {
                 Some(value) => batch.insert(metadata, key, value),
                 None => batch.remove(metadata, key),
@@ -63,16 +79,28 @@ struct Ledger {
     logged_through: u64,
     /// The changes for the committer's next batch.
     records: RecordChanges,
+    additions: Additions,
     /// True if an abandoned range is still registered.
     has_abandoned: bool,
 }
 
 impl Ledger {
     fn log(&mut self, entry: &mut Entry, key: &[u8]) {
-        self.remove_record(entry);
-        if !entry.range.log(key, self.logged_through, entry.max_keys, &mut self.free_bytes) {
-            self.abandon(entry);
+        match entry.range.log(key, self.logged_through, entry.max_keys, &mut self.free_bytes) {
+            Logged::NewKey if entry.record != RecordState::Missing => {
+                entry.record.extend(self.additions.push(entry.range.id, key));
+            }
+            Logged::NewKey | Logged::KnownKey => {}
+            Logged::Rejected => self.abandon(entry),
         }
+    }
+
+    /// Writes a range's record with all logged keys.
+    fn save(&mut self, entry: &mut Entry) {
+        let Some(value) = saved::encode(entry) else { return self.abandon(entry) };
+        self.records.needs_sync |= entry.record == RecordState::Missing;
+        self.records.writes.push((saved::key(entry), Some(value)));
+        entry.record = RecordState::Complete;
     }
 
     fn abandon(&mut self, entry: &mut Entry) {
@@ -88,8 +116,9 @@ impl Ledger {
     }
 
     fn remove_record(&mut self, entry: &mut Entry) {
-        if std::mem::take(&mut entry.is_saved) {
-            self.records.0.push((saved::key(entry), None));
+        if std::mem::replace(&mut entry.record, RecordState::Missing) != RecordState::Missing {
+            self.records.writes.push((saved::key(entry), None));
+            self.records.needs_sync = true;
         }
     }
 }
@@ -102,6 +131,8 @@ struct Registry {
     pending: Vec<Entry>,
     /// True if a range was installed since the last commit round.
     has_new: bool,
+    /// The size of the additions above which a checkpoint starts.
+    max_addition_bytes: usize,
     ledger: Ledger,
     on_abandon: Option<Box<dyn Fn() + Send>>,
 }
@@ -149,13 +180,33 @@ impl Registry {
         }
     }
 
-    fn save(&mut self, is_wanted: impl Fn(&Entry) -> bool) {
-        for entry in self.installed.iter_mut().filter(|entry| !entry.is_saved && is_wanted(entry)) {
-            if let Some(value) = saved::encode(entry) {
-                self.ledger.records.0.push((saved::key(entry), Some(value)));
-                entry.is_saved = true;
+    /// Saves the ranges that were installed since the last round.
+    fn save_new(&mut self) {
+        if std::mem::take(&mut self.has_new) {
+            for entry in self.installed.iter_mut().filter(|entry| entry.record == RecordState::Missing) {
+                self.ledger.save(entry);
             }
         }
+    }
+
+    /// Takes the next step of a checkpoint, if one is due.
+    fn advance_checkpoint(&mut self) {
+        let Some(last) = self.ledger.additions.checkpoint(self.max_addition_bytes) else { return };
+        probes::rare("store: the additions of tracked ranges are checkpointed");
+        let max_keys = probes::threshold("store: tracked keys of a checkpoint's round", 1, CHECKPOINT_KEYS);
+        let mut keys = 0;
+        for entry in &mut self.installed {
+            if !matches!(entry.record, RecordState::Extended(first) if first <= last) {
+                continue;
+            }
+            if keys >= max_keys {
+                return;
+            }
+            keys += RECORD_COST_KEYS + entry.range.changed_keys();
+            self.ledger.save(entry);
+        }
+        let removed = self.ledger.additions.remove_checkpointed();
+        self.ledger.records.writes.extend(removed.into_iter().map(|key| (key, None)));
     }
 }
 
@@ -168,7 +219,9 @@ impl Tracker {
     /// Creates a tracker whose logs use at most `log_bytes` of memory.
     pub(super) fn new(log_bytes: usize) -> Tracker {
         let ledger = Ledger { free_bytes: log_bytes, ..Ledger::default() };
-        Tracker { registry: Mutex::new(Registry { ledger, ..Registry::default() }) }
+        let max_addition_bytes =
+            probes::threshold("store: additions of tracked ranges", 256, log_bytes / ADDITIONS_DIVISOR);
+        Tracker { registry: Mutex::new(Registry { ledger, max_addition_bytes, ..Registry::default() }) }
     }
 
     /// Logs the writes of a commit round, and returns the changes that its batch must include.
@@ -183,16 +236,18 @@ impl Tracker {
         if registry.ledger.has_abandoned {
             registry.remove_closed();
         }
-        if std::mem::take(&mut registry.has_new) {
-            registry.save(|entry| entry.range.changed_keys() == 0);
+        registry.save_new();
+        registry.advance_checkpoint();
+        if let Some((key, value)) = registry.ledger.additions.seal() {
+            registry.ledger.records.writes.push((key, Some(value)));
         }
         std::mem::take(&mut registry.ledger.records)
     }
 
-    /// Returns the changes that save all ranges, for the last batch before the store closes.
+    /// Returns the changes after which all installed ranges have records, for the last batch before the store closes.
     pub(super) fn save_all(&self) -> RecordChanges {
         let mut registry = self.registry.lock();
-        registry.save(|_| true);
+        registry.save_new();
         std::mem::take(&mut registry.ledger.records)
     }
 
@@ -205,7 +260,8 @@ impl Tracker {
     /// [`Store::await_round`](super::Store::await_round) includes all earlier writes.
     pub(crate) fn register(&self, range: Arc<TrackedRange>, span: KeySpan, max_keys: usize) {
         let space = range.space.index;
-        self.registry.lock().pending.push(Entry { range, space, span, max_keys, payload: Vec::new(), is_saved: false });
+        let entry = Entry { range, space, span, max_keys, payload: Vec::new(), record: RecordState::Missing };
+        self.registry.lock().pending.push(entry);
     }
 
     /// Shortens a registered range to end at `upper`, and retires the installed ranges that it then overlaps. The next
@@ -256,29 +312,82 @@ impl Tracker {
     }
 }
 
-/// Resumes tracking the saved ranges. Call it before the committer starts.
-pub(crate) fn restore(
-    tracker: &Tracker,
-    db: &Database,
-    metadata: &Keyspace,
-    dir: &Path,
-    opened_at: u64,
-    open_space: impl Fn(&str) -> Result<Arc<Space>>,
-) -> Result<()> {
-    let failed = |error| lsm_error("reading the list of column segments in", dir, &error);
-    let is_current = metadata.get(CLOCK_KEY).map_err(failed)? == metadata.get(CLOCK_COPY_KEY).map_err(failed)?;
-    let mut outdated = OwnedWriteBatch::with_capacity(db.clone(), 0).durability(Some(PersistMode::SyncAll));
-    let mut registry = tracker.registry.lock();
-    for record in metadata.prefix(RECORD_PREFIX) {
-        let (key, value) = record.into_inner().map_err(failed)?;
-        match is_current
-            .then(|| saved::decode(&value, opened_at, &open_space, &mut registry.ledger.free_bytes))
-            .flatten()
-        {
-            Some(entry) => registry.installed.push(entry),
-            None => outdated.remove(metadata, key),
+/// The state of a store that is being opened.
+pub(super) struct Opening<'a> {
+    pub(super) db: &'a Database,
+    pub(super) metadata: &'a Keyspace,
+    pub(super) dir: &'a Path,
+    /// The timestamp of the first snapshot.
+    pub(super) timestamp: u64,
+    /// The last batch that was found in the journal.
+    pub(super) last_batch: Option<u64>,
+}
+
+impl Tracker {
+    /// Resumes tracking the saved ranges. Call it before the committer starts.
+    pub(super) fn restore(&self, opening: &Opening<'_>, open_space: impl Fn(&str) -> Result<Arc<Space>>) -> Result<()> {
+        let failed = |error| lsm_error("reading the list of column segments in", opening.dir, &error);
+        self.registry.lock().restore(opening, open_space).map_err(failed)
+    }
+}
+
+impl Registry {
+    fn restore(&mut self, opening: &Opening<'_>, open_space: impl Fn(&str) -> Result<Arc<Space>>) -> fjall::Result<()> {
+        let metadata = opening.metadata;
+        let lease = metadata.get(CLOCK_KEY)?;
+        let is_current = lease == metadata.get(CLOCK_COPY_KEY)? || lease == metadata.get(EARLIER_CLOCK_COPY_KEY)?;
+        for record in metadata.prefix(RECORD_PREFIX) {
+            let (key, value) = record.into_inner()?;
+            let decode = || saved::decode(&value, opening.timestamp, &open_space, &mut self.ledger.free_bytes);
+            match is_current.then(decode).flatten() {
+                Some(entry) => self.installed.push(entry),
+                None => self.ledger.records.writes.push((key.to_vec(), None)),
+            }
+        }
+        self.installed.sort_by_key(|entry| (entry.space, entry.span.lower.clone()));
+        self.replay_additions(opening)?;
+        self.abandon_unjournaled(opening.last_batch);
+        self.remove_closed();
+        let mut batch = OwnedWriteBatch::with_capacity(opening.db.clone(), 0).durability(Some(PersistMode::SyncAll));
+        std::mem::take(&mut self.ledger.records).add_to(&mut batch, metadata);
+        batch.commit()
+    }
+
+    fn replay_additions(&mut self, opening: &Opening<'_>) -> fjall::Result<()> {
+        let Registry { installed, ledger, .. } = self;
+        let positions: HashMap<u64, usize> =
+            installed.iter().enumerate().map(|(position, entry)| (entry.range.id, position)).collect();
+        for record in opening.metadata.prefix(additions::PREFIX) {
+            let (key, value) = record.into_inner()?;
+            let Some(addition) = Addition::decode(&key, &value) else {
+                probes::rare("unexpected: store: an addition of tracked ranges is malformed");
+                installed.iter_mut().for_each(|entry| ledger.abandon(entry));
+                ledger.records.writes.push((key.to_vec(), None));
+                continue;
+            };
+            ledger.additions.note_stored(addition.number, value.len());
+            for (range, logged) in addition.keys {
+                // The other ranges have lost their records since.
+                let Some(position) = positions.get(&range) else { continue };
+                let entry = &mut installed[*position];
+                match entry.range.log(logged, opening.timestamp, entry.max_keys, &mut ledger.free_bytes) {
+                    Logged::NewKey => entry.record.extend(addition.number),
+                    Logged::KnownKey => {}
+                    Logged::Rejected => ledger.abandon(entry),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Abandons the ranges of the trees whose tables are newer than the journal. The engine syncs the journal before a
+    /// flush, but can also flush a memtable that was sealed after that. Its additions may then have been lost.
+    fn abandon_unjournaled(&mut self, last_batch: Option<u64>) {
+        for entries in self.installed.chunk_by_mut(|a, b| a.space == b.space) {
+            if entries[0].range.space.keyspace.tree.get_highest_persisted_seqno() > last_batch {
+                probes::rare("store: a tree with tracked ranges is ahead of the journal");
+                entries.iter_mut().for_each(|entry| self.ledger.abandon(entry));
+            }
         }
     }
-    registry.installed.sort_by_key(|entry| (entry.space, entry.span.lower.clone()));
-    outdated.commit().map_err(failed)
 }

@@ -23,8 +23,35 @@ pub(super) struct Entry {
     pub(super) max_keys: usize,
     /// The owner's description of the derived data.
     pub(super) payload: Vec<u8>,
-    /// True if the range has a record in the store's metadata.
-    pub(super) is_saved: bool,
+    pub(super) record: RecordState,
+}
+
+/// What the store's metadata has of a range.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecordState {
+    Missing,
+    /// A record with all logged keys.
+    Complete,
+    /// A record, and further keys in the [additions](super::additions) from this number on.
+    Extended(u64),
+}
+
+impl RecordState {
+    /// Notes that an addition has a key of a range with a record.
+    pub(super) fn extend(&mut self, addition: u64) {
+        if *self == RecordState::Complete {
+            *self = RecordState::Extended(addition);
+        }
+    }
+}
+
+/// The result of logging a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Logged {
+    NewKey,
+    KnownKey,
+    /// The log is closed or exceeds a limit.
+    Rejected,
 }
 
 #[derive(Default)]
@@ -75,19 +102,24 @@ impl TrackedRange {
         Some(entries.filter(|(_, written)| **written > since).map(|(key, _)| key.clone()).collect())
     }
 
-    /// Logs a write and charges its memory to `free_bytes`. Returns false if the log is closed or exceeds a limit.
-    pub(super) fn log(&self, key: &[u8], timestamp: u64, max_keys: usize, free_bytes: &mut usize) -> bool {
+    /// Logs a write and charges its memory to `free_bytes`.
+    pub(super) fn log(&self, key: &[u8], timestamp: u64, max_keys: usize, free_bytes: &mut usize) -> Logged {
         let mut log = self.log.write();
         let bytes = ENTRY_BYTES + key.len();
         if log.closed_at.is_some() || bytes > *free_bytes {
-            return false;
+            return Logged::Rejected;
         }
         log.latest = timestamp;
-        if log.keys.insert(Slice::new(key), timestamp).is_none() {
+        let is_new = log.keys.insert(Slice::new(key), timestamp).is_none();
+        if is_new {
             log.bytes += bytes;
             *free_bytes -= bytes;
         }
-        log.keys.len() <= max_keys
+        match is_new {
+            _ if log.keys.len() > max_keys => Logged::Rejected,
+            true => Logged::NewKey,
+            false => Logged::KnownKey,
+        }
     }
 
     /// Forgets the keys from `upper` on, and returns the memory that was charged for them.

@@ -1,15 +1,15 @@
 //! The records of tracked ranges in the store's metadata.
 //!
 //! A release without tracking writes rows and leaves the records in place. It also advances the clock lease, but not
-//! its copy under [`CLOCK_COPY_KEY`].
+//! its copy under [`CLOCK_COPY_KEY`]. Releases up to 0.5.0 would ignore the [additions](super::additions). They expect
+//! the copy under another key, which this release leaves outdated, so they discard the records.
 //!
-//! Invariant: a record is restored only if the lease equals its copy. All other records are durably removed before the
-//! first commit. Test: `a_write_by_an_older_release_discards_all_segments`.
+//! Invariant: a record is restored only if the lease equals one of its copies. All other records are durably removed
+//! before the first commit. Test: `a_write_by_an_older_release_discards_all_segments`.
 
 use std::sync::Arc;
 
-use super::TrackedRange;
-use super::range::Entry;
+use super::range::{Entry, Logged, RecordState, TrackedRange};
 use crate::kv::keys::KeySpan;
 use crate::kv::space::Space;
 use atoll_model::Result;
@@ -17,7 +17,10 @@ use fjall::Slice;
 use serde::{Deserialize, Serialize};
 
 /// The metadata key of the copy of the clock lease.
-pub(crate) const CLOCK_COPY_KEY: &[u8] = b"clock-tracked";
+pub(crate) const CLOCK_COPY_KEY: &[u8] = b"clock-logged";
+
+/// The same key of the releases whose records have no additions.
+pub(super) const EARLIER_CLOCK_COPY_KEY: &[u8] = b"clock-tracked";
 
 pub(crate) const RECORD_PREFIX: &[u8] = b"range:";
 
@@ -65,10 +68,17 @@ pub(super) fn decode(
 ) -> Option<Entry> {
     let Record { id, space, lower, upper, max_keys, payload, keys } = postcard::from_bytes(bytes).ok()?;
     let range = TrackedRange::new(id, open_space(space).ok()?);
-    if !keys.iter().all(|key| range.log(key, opened_at, max_keys, free_bytes)) {
+    if keys.iter().any(|key| range.log(key, opened_at, max_keys, free_bytes) == Logged::Rejected) {
         *free_bytes += range.close(0);
         return None;
     }
     let span = KeySpan { lower: Slice::new(lower), upper: Slice::new(upper) };
-    Some(Entry { space: range.space.index, range, span, max_keys, payload: payload.to_vec(), is_saved: true })
+    Some(Entry {
+        space: range.space.index,
+        range,
+        span,
+        max_keys,
+        payload: payload.to_vec(),
+        record: RecordState::Complete,
+    })
 }
