@@ -15,9 +15,10 @@
 //! After a crash before step 4, the intent record remains. Opening the store then deletes all entries with the load's
 //! stamp in the recorded ranges ([`recover`], which is idempotent). This exactly undoes the load, because it only
 //! wrote keys without a committed version ([`SiteWriteSet::fresh`], [`SiteWriteSet::bulk_load`]). Those keys were
-//! either locked or were generated row IDs that no other transaction could write.
+//! either locked or were generated row IDs that no other transaction could write. Recovery reads only the SSTables that
+//! are newer than the intent record, because the ranges can span most of a tree.
 //!
-//! Test: `killed_loads_are_atomic`.
+//! Tests: `killed_loads_are_atomic`, `recovery_reads_only_the_tables_after_the_intent`.
 
 use super::ingest::Ingestion;
 use super::journal::mark_load;
@@ -28,8 +29,10 @@ use super::space::keyspace_name;
 use super::writes::WriteSet;
 use crate::disk_space::available_space;
 use atoll_model::probes;
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
+use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
+use lsm_tree::SeqNo;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -180,11 +183,12 @@ pub(crate) fn end(shared: &Shared, bulk_writes: &BulkWrites<'_>, batch: &mut Own
 pub(crate) fn recover(db: &Database, metadata: &Keyspace) -> fjall::Result<()> {
     let intents = metadata.prefix(INTENT_PREFIX).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
     for (key, value) in intents {
-        if let Some((timestamp, name, first, last)) = parse(&key, &value) {
+        if let Some(intent) = parse(&key, &value) {
             probes::rare("store: an interrupted load is undone");
-            tracing::warn!(site = name, "undoing a load that was interrupted by a crash");
-            let keyspace = db.keyspace(&keyspace_name(name), KeyspaceCreateOptions::default)?;
-            undo(db, metadata, &keyspace, timestamp, first, last)?;
+            tracing::warn!(site = intent.space, "undoing a load that was interrupted by a crash");
+            let keyspace = db.keyspace(&keyspace_name(intent.space), KeyspaceCreateOptions::default)?;
+            let record = metadata.tree.get_internal_entry(&key, SeqNo::MAX)?;
+            undo(db, metadata, &keyspace, &intent, record.map_or(0, |record| record.key.seqno))?;
         }
         let mut batch = OwnedWriteBatch::with_capacity(db.clone(), 1).durability(Some(PersistMode::SyncAll));
         batch.remove(metadata, key);
@@ -193,24 +197,29 @@ pub(crate) fn recover(db: &Database, metadata: &Keyspace) -> fjall::Result<()> {
     Ok(())
 }
 
-fn parse<'a>(key: &'a [u8], value: &'a [u8]) -> Option<(u64, &'a str, &'a [u8], &'a [u8])> {
+/// The record of a load into one site.
+struct Intent<'a> {
+    stamp: u64,
+    space: &'a str,
+    keys: RangeInclusive<&'a [u8]>,
+}
+
+fn parse<'a>(key: &'a [u8], value: &'a [u8]) -> Option<Intent<'a>> {
     let (timestamp, name) = key.get(INTENT_PREFIX.len()..)?.split_at_checked(8)?;
     let (length, keys) = value.split_at_checked(2)?;
     let (first, last) = keys.split_at_checked(usize::from(u16::from_le_bytes(length.try_into().ok()?)))?;
-    Some((u64::from_be_bytes(timestamp.try_into().ok()?), std::str::from_utf8(name).ok()?, first, last))
+    let stamp = u64::from_be_bytes(timestamp.try_into().ok()?);
+    Some(Intent { stamp, space: std::str::from_utf8(name).ok()?, keys: first..=last })
 }
 
+/// Deletes the entries of a load. They have sequence numbers above `since`, also after a compaction.
 fn undo(
     db: &Database,
     metadata: &Keyspace,
     keyspace: &Keyspace,
-    timestamp: u64,
-    first: &[u8],
-    last: &[u8],
+    intent: &Intent<'_>,
+    since: SeqNo,
 ) -> fjall::Result<()> {
-    if first > last {
-        return Ok(());
-    }
     let mut to_delete: Vec<Slice> = Vec::new();
     let remove = |to_delete: &mut Vec<Slice>| -> fjall::Result<()> {
         let mut batch =
@@ -221,14 +230,47 @@ fn undo(
         mark_load(db, metadata, keyspace, &mut batch);
         batch.commit()
     };
-    for entry in keyspace.range(first..=last) {
-        let (key, value) = entry.into_inner()?;
-        if value.get(..8) == Some(&timestamp.to_le_bytes()) {
-            to_delete.push(key);
+    let version = keyspace.tree.current_version();
+    let tables = version.iter_tables().filter(|table| table.get_highest_seqno() >= since);
+    for entry in tables.flat_map(|table| table.iter()) {
+        let entry = entry?;
+        let key: &[u8] = &entry.key.user_key;
+        if entry.value.starts_with(&intent.stamp.to_le_bytes()) && intent.keys.contains(&key) {
+            to_delete.push(Slice::new(key));
         }
         if to_delete.len() >= UNDO_CHUNK {
             remove(&mut to_delete)?;
         }
     }
     remove(&mut to_delete)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovery_reads_only_the_tables_after_the_intent() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let db = Database::builder(dir.path()).open()?;
+        let metadata = db.keyspace("atoll", KeyspaceCreateOptions::default)?;
+        let tree = db.keyspace(&keyspace_name("main"), KeyspaceCreateOptions::default)?;
+        let ingest = |entries: &[(&str, u64)]| -> fjall::Result<()> {
+            let mut writer = tree.start_ingestion()?;
+            for (key, stamp) in entries {
+                writer.write(*key, stamp.to_le_bytes())?;
+            }
+            writer.finish()
+        };
+        // No earlier value has the stamp of a load. This one would be deleted if it were read.
+        ingest(&[("b", 7)])?;
+        metadata.insert([INTENT_PREFIX, &7_u64.to_be_bytes(), b"main"].concat(), &b"\x01\x00az"[..])?;
+        ingest(&[("x", 7), ("y", 6), ("z", 7)])?;
+        recover(&db, &metadata)?;
+        for (key, remains) in [("b", true), ("x", false), ("y", true), ("z", false)] {
+            assert_eq!(tree.contains_key(key)?, remains, "{key}");
+        }
+        assert_eq!(metadata.prefix(INTENT_PREFIX).count(), 0);
+        Ok(())
+    }
 }
