@@ -13,8 +13,9 @@ use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
 use lsm_tree::{Cache, Checksum, InternalValue, Table};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::{fs, io};
+use std::{fs, io, thread};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 /// The engine's directory in a data directory.
@@ -26,6 +27,10 @@ pub(super) const OPTIONS_TREE: u64 = 0;
 
 /// Manifests and tables end in a table of contents and a trailer of this size.
 const TRAILER_BYTES: u64 = 38;
+
+/// The most threads that help to open tables, and the number of tables for which one is started.
+const MAX_OPENING_THREADS: usize = 16;
+const TABLES_PER_THREAD: usize = 16;
 
 /// The engine needs a cache to open a table, although nothing here reads through it.
 static NO_CACHE: LazyLock<Arc<Cache>> = LazyLock::new(|| Arc::new(Cache::with_capacity_bytes(0)));
@@ -252,6 +257,31 @@ impl TableFile {
     fn damaged(&self) -> Error {
         damage_error(&self.path(), "is damaged")
     }
+}
+
+/// [Opens](TableFile::open) tables, and returns the position and the error of each that fails. Many tables are opened
+/// on several threads, because each takes a few dependent reads. That also fills the page cache for the engine, which
+/// opens them one by one.
+pub(super) fn open_all(tables: &[&TableFile]) -> Vec<(usize, Error)> {
+    let next = AtomicUsize::new(0);
+    let errors = Mutex::new(Vec::new());
+    let open_remaining = || {
+        loop {
+            let position = next.fetch_add(1, Ordering::Relaxed);
+            let Some(table) = tables.get(position) else { return };
+            if let Err(error) = table.open() {
+                errors.lock().push((position, error));
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..MAX_OPENING_THREADS.min(tables.len() / TABLES_PER_THREAD) {
+            // Without the thread, the others do its work.
+            let _ = thread::Builder::new().name("atoll-open".into()).spawn_scoped(scope, open_remaining);
+        }
+        open_remaining();
+    });
+    errors.into_inner()
 }
 
 /// Reads about `max_bytes` of the tables under `path`, and returns the error for the first damaged one. `path` is the

@@ -26,7 +26,9 @@ use self::journals::Journals;
 use super::inventory::Inventory;
 use super::journal_file::{JournalFile, list_journals};
 use super::space::METADATA_TREE;
-use super::tree_files::{LSM_DIRECTORY, Manifest, OPTIONS_TREE, TableFile, list_tables, list_trees, tree_path};
+use super::tree_files::{
+    LSM_DIRECTORY, Manifest, OPTIONS_TREE, TableFile, list_tables, list_trees, open_all, tree_path,
+};
 use super::{format, journal_end, tracking};
 use crate::error::{damage_error, io_error, read_error};
 use crate::paced_reader::PacedReader;
@@ -197,16 +199,29 @@ impl Survey {
         }
         tables.sort_by_key(|(bytes, ..)| *bytes);
         let mut total_bytes: u64 = 0;
+        let mut unread = Vec::new();
         for (bytes, tree, table) in tables {
             total_bytes += bytes;
-            let verified = if total_bytes <= max_bytes { table.verify(reader) } else { table.open().map(drop) };
-            match verified {
-                Err(error) if error.kind() == ErrorKind::QueryCanceled => return,
-                Err(error) if table.is_in_use() => {
-                    self.trees.entry(tree).or_default().table_errors.insert(table.id, error);
-                }
-                _ => {}
+            if total_bytes > max_bytes {
+                unread.push((tree, table));
+                continue;
             }
+            match table.verify(reader) {
+                Err(error) if error.kind() == ErrorKind::QueryCanceled => return,
+                Err(error) => self.note_table_error(tree, &table, error),
+                Ok(()) => {}
+            }
+        }
+        let files: Vec<&TableFile> = unread.iter().map(|(_, table)| table).collect();
+        for (position, error) in open_all(&files) {
+            let (tree, table) = &unread[position];
+            self.note_table_error(*tree, table, error);
+        }
+    }
+
+    fn note_table_error(&mut self, tree: u64, table: &TableFile, error: Error) {
+        if table.is_in_use() {
+            self.trees.entry(tree).or_default().table_errors.insert(table.id, error);
         }
     }
 
