@@ -73,6 +73,8 @@ pub struct SegmentOptions {
     pub build_delay: Duration,
     /// The memory limit for the logs of the keys that changed since their segments were built, in bytes.
     pub log_bytes: usize,
+    /// The number of segments for whose files the start waits. The others are opened in the background.
+    pub opened_at_start: usize,
 }
 
 impl SegmentOptions {
@@ -98,6 +100,7 @@ impl Default for SegmentOptions {
             scanned_rows: 20_000,
             build_delay: Duration::from_millis(500),
             log_bytes: 128 << 20,
+            opened_at_start: 256,
         }
     }
 }

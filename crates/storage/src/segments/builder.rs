@@ -1,4 +1,4 @@
-//! The thread that builds segments.
+//! The thread that builds segments. It first opens those that the start of the store has not waited for.
 //!
 //! A build starts at ANALYZE, after a large load, or once scans have read enough rows without a current segment. In a
 //! replica group, a load causes a build only on the leader. A failed build affects neither commits nor scans.
@@ -48,6 +48,8 @@ pub(super) struct Builder {
 impl Builder {
     /// Works until the scheduler is stopped.
     pub(super) fn run(self) {
+        // The sweep for a range that is abandoned meanwhile follows, as the first job.
+        while !self.directory.scheduler.is_stopped() && self.directory.open_next() {}
         while let Some(job) = self.directory.scheduler.next_job() {
             match job {
                 Job::Sweep => self.directory.sweep(),

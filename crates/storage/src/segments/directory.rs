@@ -8,8 +8,8 @@ use super::schedule::Scheduler;
 use super::segment::{Descriptor, TrackedSegment};
 use crate::columns::{ColumnCache, Segment};
 use crate::kv::{KeySpan, SegmentOptions, Store, TrackedRange, Tracker};
-use atoll_model::{Error, ErrorKind, Result};
-use parking_lot::RwLock;
+use atoll_model::{Error, ErrorKind, Result, probes};
+use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,6 +40,8 @@ pub(super) struct Counters {
 
 pub(super) struct Directory {
     replicas: RwLock<HashMap<ReplicaKey, Vec<Arc<TrackedSegment>>>>,
+    /// The restored ranges whose files have yet to be opened, with their descriptors. Scans read their rows meanwhile.
+    unopened: Mutex<Vec<(Arc<TrackedRange>, Vec<u8>)>>,
     pub(super) path: PathBuf,
     pub(super) options: SegmentOptions,
     pub(super) tracker: Arc<Tracker>,
@@ -50,12 +52,14 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Opens the segments whose ranges the store has restored, unless `cache_bytes` is 0, and removes all other files.
+    /// Keeps the segments whose ranges the store has restored, unless `cache_bytes` is 0, and removes all other files.
+    /// Opens only the first of them, and leaves the others to [`Directory::open_next`].
     pub(super) fn open(store: &Store, cache_bytes: u64) -> Directory {
         let options = store.options().segments;
         let patch_bytes = cache_bytes / PATCH_CACHE_DIVISOR;
         let directory = Directory {
             replicas: RwLock::default(),
+            unopened: Mutex::default(),
             path: store.dir().join(DIRECTORY),
             options,
             tracker: store.tracker().clone(),
@@ -64,14 +68,19 @@ impl Directory {
             patches: PatchCache::new(patch_bytes),
             counters: Counters::default(),
         };
-        for (range, descriptor) in directory.tracker.installed() {
-            if cache_bytes == 0 {
-                directory.tracker.abandon(&range);
-            } else if let Err(error) = directory.restore(&range, &descriptor) {
-                directory.discard_damaged(&range, &error);
+        let mut restored = directory.tracker.installed();
+        if cache_bytes == 0 {
+            restored.drain(..).for_each(|(range, _)| directory.tracker.abandon(&range));
+        }
+        let in_use: HashSet<PathBuf> = restored.iter().map(|(range, _)| directory.file_path(range)).collect();
+        // They are taken from the end, and each replica's list then grows at its own end.
+        restored.reverse();
+        *directory.unopened.lock() = restored;
+        for _ in 0..probes::threshold("segments: files that are opened at the start", 0, options.opened_at_start) {
+            if !directory.open_next() {
+                break;
             }
         }
-        let in_use: HashSet<PathBuf> = directory.all().iter().map(|segment| segment.file.path().to_owned()).collect();
         let files = fs::read_dir(&directory.path).into_iter().flatten().flatten().map(|entry| entry.path());
         for path in files.filter(|path| !in_use.contains(path)) {
             if let Err(error) = fs::remove_file(&path) {
@@ -83,6 +92,18 @@ impl Directory {
         let scheduler = directory.scheduler.clone();
         directory.tracker.on_abandon(move || scheduler.request_sweep());
         directory
+    }
+
+    /// Opens the file of a restored range. Returns false if none is left. No segment may be built until then, because it
+    /// could overlap one that is opened later.
+    pub(super) fn open_next(&self) -> bool {
+        let Some((range, descriptor)) = self.unopened.lock().pop() else { return false };
+        if let Err(error) = self.restore(&range, &descriptor) {
+            self.discard_damaged(&range, &error);
+            // A file that remains is removed when the store is next opened.
+            let _ = fs::remove_file(self.file_path(&range));
+        }
+        true
     }
 
     fn restore(&self, range: &Arc<TrackedRange>, descriptor: &[u8]) -> Result<()> {

@@ -80,7 +80,7 @@ pub struct Segments {
 
 impl Segments {
     /// Opens a store's segments, with `cache_bytes` of memory for blocks and patches. A size of 0 disables segments and
-    /// removes those that exist.
+    /// removes those that exist. If there are many, most become available only after this returns.
     pub fn open(store: Arc<Store>, cache_bytes: u64) -> Segments {
         let directory = Arc::new(Directory::open(&store, cache_bytes));
         let start = || {

@@ -1,6 +1,6 @@
 //! Tests which segments survive restarts, crashes, older releases and damage.
 
-use crate::{Fixture, TestResult, file_count, manual};
+use crate::{Fixture, TestResult, file_count, manual, wait_until};
 use atoll_model::{SqlType, Value};
 use atoll_storage::rows::{encode_value, key_prefix};
 use atoll_storage::{Isolation, SegmentOptions, StoreOptions};
@@ -83,6 +83,21 @@ async fn a_table_that_is_newer_than_the_journal_discards_the_segments() -> TestR
         ingestion.finish()?;
     }
     assert_eq!(Fixture::open(dir.path(), manual())?.check()?, 256);
+    Ok(())
+}
+
+#[tokio::test]
+async fn segments_that_are_opened_in_the_background_miss_no_write() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let paths = files(&Fixture::built(dir.path(), manual()).await?, dir.path());
+    fs::write(&paths[3], "damaged")?;
+    let segments = SegmentOptions { opened_at_start: 0, ..manual().segments };
+    let fixture = Fixture::open(dir.path(), StoreOptions { segments, ..manual() })?;
+    fixture.commit([1, 70], None).await?;
+    fixture.check()?;
+    wait_until(|| Ok(!paths[3].exists()))?;
+    assert_eq!(files(&fixture, dir.path()), paths[..3]);
+    assert_eq!(fixture.check()?, 64);
     Ok(())
 }
 
