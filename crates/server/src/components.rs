@@ -59,13 +59,17 @@ fn uses_tiny_segments() -> bool {
 
 pub(crate) fn store_options(config: &ServeConfig) -> StoreOptions {
     let sizes = MemorySizes::of(config);
+    let defaults = StoreOptions::default();
+    let memtable_bytes = (config.cache.write_buffer.0 / 2).max(1 << 20);
     StoreOptions {
         cache_bytes: sizes.blocks.0,
         group_bytes: sizes.commit_round().as_usize(),
-        memtable_bytes: (config.cache.write_buffer.0 / 2).max(1 << 20),
+        memtable_bytes,
+        // A shorter journal would force flushes before large memtables are full.
+        journal_bytes: defaults.journal_bytes.max(memtable_bytes.saturating_mul(3)),
         transaction_bytes: usize::try_from(config.cache.transaction.0).unwrap_or(usize::MAX),
         segments: if uses_tiny_segments() { SegmentOptions::tiny() } else { SegmentOptions::default() },
-        ..StoreOptions::default()
+        ..defaults
     }
 }
 

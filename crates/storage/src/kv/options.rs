@@ -10,7 +10,7 @@ pub struct StoreOptions {
     /// The size in bytes at which a site's memtable is flushed to an SSTable.
     pub memtable_bytes: u64,
     /// The total journal size in bytes above which lagging sites are flushed so that the oldest journal can be deleted.
-    /// At least 64 MiB.
+    /// At least 64 MiB. The size grows in files of 64 MB, and all of them are read again after a crash.
     pub journal_bytes: u64,
     /// The number of flush and compaction threads. The first only flushes, and spins while a compaction waits for one of
     /// the others, so even a small machine needs several.
@@ -42,7 +42,7 @@ impl Default for StoreOptions {
         StoreOptions {
             cache_bytes: 128 << 20,
             memtable_bytes: 32 << 20,
-            journal_bytes: 256 << 20,
+            journal_bytes: 120 << 20,
             workers: 4,
             transaction_bytes: 512 << 20,
             prepared_bytes: 1 << 30,
