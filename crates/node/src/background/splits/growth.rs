@@ -24,8 +24,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval between readings of the sizes, while no split waits to begin.
-const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(3);
+/// The sizes are read as often as a fast load can write `split_threshold`, within a limit. Each fragment on another node
+/// costs a request.
+const LOAD_BYTES_PER_SECOND: u64 = 100 << 20;
+const MAX_MEASUREMENT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The time after which a split that has found no gap between the writers gives way to those of other tables.
 const MAX_WAIT_FOR_WRITERS: Duration = Duration::from_secs(300);
@@ -54,30 +56,36 @@ struct SizeSplitter {
     monitor: Weak<dyn Monitor>,
     policy: GrowthPolicy,
     started_at: Instant,
+    measured_at: Instant,
     planned: Option<PlannedSplit>,
 }
 
 /// Runs the job until the node is dropped.
 pub(super) async fn run(manager: Weak<SplitManager>, monitor: Weak<dyn Monitor>, job: JobHandle) {
+    let now = Instant::now();
     let mut splitter =
-        SizeSplitter { monitor, policy: GrowthPolicy::default(), started_at: Instant::now(), planned: None };
+        SizeSplitter { monitor, policy: GrowthPolicy::default(), started_at: now, measured_at: now, planned: None };
     let mut delay = CHECK_INTERVAL;
     loop {
         ticks::pause(delay).await;
         let Some(manager) = manager.upgrade() else { return };
-        let outcome = Box::pin(splitter.run_round(&manager.node)).await;
-        let idle_interval = probes::threshold("splits: interval of size checks", CHECK_INTERVAL, MEASUREMENT_INTERVAL);
-        delay = job.record_round(outcome, if splitter.planned.is_some() { CHECK_INTERVAL } else { idle_interval });
+        if splitter.is_due(&manager.node) {
+            delay = job.record_round(Box::pin(splitter.run_round(&manager.node)).await, CHECK_INTERVAL);
+        }
     }
 }
 
 impl SizeSplitter {
-    async fn run_round(&mut self, node: &Arc<NodeContext>) -> Result<()> {
+    fn is_due(&self, node: &NodeContext) -> bool {
+        let max_bytes = node.catalog.latest().cluster_settings().split_threshold.unwrap_or(u64::MAX);
+        let interval = Duration::from_secs(max_bytes / LOAD_BYTES_PER_SECOND).min(MAX_MEASUREMENT_INTERVAL);
         // A coordinator of an earlier release would lock the table for the switch without waiting for a gap.
-        if !node.role.all_nodes_run(Release::V0_6) {
-            return Ok(());
-        }
+        node.role.all_nodes_run(Release::V0_6) && (self.planned.is_some() || self.measured_at.elapsed() >= interval)
+    }
+
+    async fn run_round(&mut self, node: &Arc<NodeContext>) -> Result<()> {
         if self.planned.is_none() {
+            self.measured_at = Instant::now();
             self.planned = self.plan(node).await?;
         }
         let Some(mut split) = self.planned.take() else { return Ok(()) };
@@ -99,8 +107,9 @@ impl SizeSplitter {
         let Some(chosen) = self.policy.choose(now, &fragments, max_running) else { return Ok(None) };
         let Some((root, position)) = catalog.placement().fragment_by_id(chosen.id) else { return Ok(None) };
         let Some(monitor) = self.monitor.upgrade() else { return Ok(None) };
-        self.policy.record_attempt(now, chosen.id);
+        // This counts as no attempt, so the job reports the error for as long as the space is lacking.
         check_free_space(&*monitor, &catalog, root, chosen.bytes).await?;
+        self.policy.record_attempt(now, chosen.id);
 
         let tables = catalog.placement().co_located_tables(root.id);
         let largest =
