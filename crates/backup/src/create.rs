@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - The summary is written last, so an interrupted backup is invisible.
-//! - A backup reuses only the chunks of its cluster's newest backup and of later attempts, which retention never removes.
+//! - A backup reuses only the chunks of its cluster's newest backup and of later attempts, which retention keeps.
 //! - A fragment is skipped only if that newest backup has it in the same version, with the same columns, and in chunks
 //!   that are still intact. Times play no part in this decision.
 
@@ -394,7 +394,7 @@ impl BackupWriter<'_> {
     }
 }
 
-/// Returns true if all chunks can be read and match their checksums. Damage would otherwise spread to all later backups.
+/// Returns true if all chunks can be read and match their checksums. Damage must not spread to later backups.
 async fn are_intact(store: &RepositoryStore, chunks: &[Chunk]) -> bool {
     for group in chunks.chunks(CONCURRENT_UPLOADS) {
         let started_at = Instant::now();

@@ -42,7 +42,7 @@ pub trait BackupSnapshot: Send + Sync {
     fn estimated_rows(&self) -> u64;
 
     /// Returns the version of a fragment that has yet to be scanned, if it is known for certain. Snapshots in which a
-    /// fragment has the same version have the same stored rows for it. The stream of the last scan must have been dropped.
+    /// fragment has the same version have the same stored rows for it. Drop the last scan's stream before the call.
     async fn version(&self, table: &Arc<Table>, fragment: FragmentId) -> Option<FragmentVersion>;
 
     /// Scans all columns of a fragment. The stream must be dropped before the next call.

@@ -57,8 +57,8 @@ pub trait EmbeddedReads: Send + Sync {
     async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>>;
 
     /// Returns a number that uniquely identifies the state of the replica that the current statement sees. Returns
-    /// `None` if the site does not track versions or a newer state exists. Backups store these numbers, so one must never
-    /// recur for another state, even after a restart or with a restored disk.
+    /// `None` if the site does not track versions or a newer state exists. Backups store these numbers, so one must
+    /// never recur for another state, even after a restart or with a restored disk.
     ///
     /// # Errors
     /// As [`Branch::get`](super::Branch::get).

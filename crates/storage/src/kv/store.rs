@@ -317,7 +317,7 @@ impl Store {
     }
 
     /// Returns a number that identifies the contents of a fragment in a view without own writes, or `None` if the
-    /// fragment has changed since. A restored data directory can repeat timestamps, but it does not repeat these numbers.
+    /// fragment has changed since. A restored data directory can repeat timestamps, but not these numbers.
     pub fn contents_version(&self, view: &View, fragment: u32) -> Option<u64> {
         let version = self.fragment_version(&view.space, fragment);
         (version <= view.complete_through()).then_some(version ^ self.opening_id)

@@ -94,8 +94,8 @@ impl Directory {
         directory
     }
 
-    /// Opens the file of a restored range. Returns false if none is left. No segment may be built until then, because it
-    /// could overlap one that is opened later.
+    /// Opens the file of a restored range. Returns false if none is left. No segment may be built until then, because
+    /// it could overlap one that is opened later.
     pub(super) fn open_next(&self) -> bool {
         let Some((range, descriptor)) = self.unopened.lock().pop() else { return false };
         if let Err(error) = self.restore(&range, &descriptor) {

@@ -24,8 +24,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The sizes are read as often as a fast load can write `split_threshold`, within a limit. Each fragment on another node
-/// costs a request.
+/// The sizes are read as often as a fast load can write `split_threshold`, within a limit. Each fragment on another
+/// node costs a request.
 const LOAD_BYTES_PER_SECOND: u64 = 100 << 20;
 const MAX_MEASUREMENT_INTERVAL: Duration = Duration::from_secs(60);
 
