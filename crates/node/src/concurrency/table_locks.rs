@@ -161,6 +161,13 @@ impl TableLockManager {
         }
     }
 
+    /// Returns the transactions that hold a lock on a table.
+    pub(crate) fn holders(&self, table: RelationId) -> Vec<Owner> {
+        let Some(entry) = self.entries.read().get(&table).cloned() else { return vec![] };
+        let state = entry.state.lock();
+        state.writers.iter().copied().chain(state.exclusive).collect()
+    }
+
     /// Returns the table locks that each transaction holds or waits for.
     pub(crate) fn list(&self) -> HashMap<Owner, Vec<LockInfo>> {
         let mut entries = self.entries.read().clone();

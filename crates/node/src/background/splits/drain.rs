@@ -53,7 +53,7 @@ impl Drain {
         if self.paused_until.is_some_and(|until| Instant::now() < until) {
             return Ok(false);
         }
-        let Some(duration) = self.time_writers(node.deadlocks().writers(tables).await) else { return Ok(false) };
+        let Some(duration) = self.time_writers(writers(node, tables).await) else { return Ok(false) };
         let Ok(_operator) = timeout(CHECK_INTERVAL, node.writer_gate.operator.lock()).await else { return Ok(false) };
         match self.attempt(node, tables, hold_time(duration), change).await {
             Err(error) if error.kind() == ErrorKind::LockTimeout => Ok(false),
@@ -108,8 +108,18 @@ fn hold_time(duration: Duration) -> Duration {
     if duration > MAX_HOLD { MIN_HOLD } else { (MIN_HOLD + duration * 2).min(MAX_HOLD) }
 }
 
+async fn writers(node: &NodeContext, tables: &[RelationId]) -> BTreeSet<ClusterTxnId> {
+    let mut writers = node.deadlocks().writers(tables).await;
+    // The transactions of a standalone server take no cluster-wide locks.
+    if node.role.term.is_none() {
+        let holders = tables.iter().flat_map(|table| node.table_locks.holders(*table));
+        writers.extend(holders.map(|number| (node.coordinator.me(), number)));
+    }
+    writers
+}
+
 async fn await_no_writers(node: &NodeContext, tables: &[RelationId]) {
-    while !node.deadlocks().writers(tables).await.is_empty() {
+    while !writers(node, tables).await.is_empty() {
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -64,6 +64,27 @@ fn large_fragment_is_split_at_its_median_unless_one_key_dominates() {
 }
 
 #[test]
+fn large_fragment_waits_for_a_long_writer_without_stopping_others() {
+    let (atoll, mut client) = with_sites(&[]);
+    let mut long_writer = connect(&atoll);
+    run(
+        &mut client,
+        "CREATE TABLE t (id int PRIMARY KEY, pad text) PARTITION BY HASH (id) WITH (fragments = 1, auto_split = true)",
+    );
+    run(&mut client, "INSERT INTO t SELECT g, repeat('x', 1000) FROM generate_series(1, 22) g");
+    run(&mut long_writer, "BEGIN; DELETE FROM t WHERE id = 1");
+    run(&mut client, "ALTER CLUSTER SET split_threshold = '20kB'");
+    run(&mut client, "SET lock_timeout = '200ms'");
+    // The job makes an attempt each second. An update that queued behind its lock request would fail.
+    for _ in 0..25 {
+        run(&mut client, "UPDATE t SET pad = pad WHERE id = 2");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    run(&mut long_writer, "ROLLBACK");
+    await_query_result(&mut client, "SELECT count(*) FROM atoll.fragments WHERE table_name = 't'", &["2"]);
+}
+
+#[test]
 fn hot_keys_require_select_privilege_and_are_not_split() -> Result<(), atoll_e2e::wire::Error> {
     let (atoll, mut client) = with_sites(&[]);
     run(&mut client, "CREATE TABLE t (k text, n int, PRIMARY KEY (k, n)) PARTITION BY HASH (k) WITH (fragments = 4)");
