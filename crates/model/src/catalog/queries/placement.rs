@@ -168,7 +168,7 @@ impl<'a> Placement<'a> {
     pub fn max_unspread_size(self) -> Option<u64> {
         let settings = &self.catalog.cluster_settings;
         let fragment_size = settings.split_threshold.filter(|_| settings.spread_threshold == SpreadThreshold::Auto);
-        self.spread_size().into_iter().chain(fragment_size).min()
+        self.spread_size().or(fragment_size)
     }
 
     /// Returns true if the large fragments of a table are split, together with those of its co-located tables. The

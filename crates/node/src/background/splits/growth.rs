@@ -1,4 +1,5 @@
-//! The coordinator's job that splits the fragments that exceed `split_threshold`.
+//! The coordinator's job that splits the fragments that exceed `split_threshold`. It leaves an unspread
+//! table of that size to the job that spreads tables.
 //!
 //! Invariant: such a split yields to clients, as [spreading](super::spread) does. It begins and switches in a gap
 //! between the writers, and a table whose split would block them for the whole copy is left alone.
@@ -19,7 +20,7 @@ use atoll_ports::site::FragmentStatistics;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::task::delay_point;
 use atoll_ports::ticks;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,6 +41,9 @@ const MIN_ROWS: u64 = 16;
 
 /// The multiple of a fragment's size that must be free on the disks. The copy has indexes, and passes through the logs.
 const FREE_SPACE_FACTOR: u64 = 2;
+
+/// The free bytes on the disks of the nodes that report them. `None` stands for a standalone server.
+type FreeSpace = BTreeMap<Option<NodeId>, u64>;
 
 /// A split that waits for a gap between the writers.
 struct PlannedSplit {
@@ -70,7 +74,7 @@ pub(super) async fn run(manager: Weak<SplitManager>, monitor: Weak<dyn Monitor>,
         ticks::pause(delay).await;
         let Some(manager) = manager.upgrade() else { return };
         if splitter.is_due(&manager.node) {
-            delay = job.record_round(Box::pin(splitter.run_round(&manager.node)).await, CHECK_INTERVAL);
+            delay = job.record_round(Box::pin(splitter.run_round(&manager)).await, CHECK_INTERVAL);
         }
     }
 }
@@ -83,12 +87,23 @@ impl SizeSplitter {
         node.role.all_nodes_run(Release::V0_6) && (self.planned.is_some() || self.measured_at.elapsed() >= interval)
     }
 
-    async fn run_round(&mut self, node: &Arc<NodeContext>) -> Result<()> {
+    async fn run_round(&mut self, manager: &SplitManager) -> Result<()> {
+        let node = &manager.node;
+        let mut has_room = Ok(());
         if self.planned.is_none() {
             self.measured_at = Instant::now();
-            self.planned = self.plan(node).await?;
+            let catalog = node.catalog.latest();
+            let mut fragments = large_fragments(node, &catalog);
+            let mut unspread = large_unspread_fragments(node, &catalog);
+            if !(fragments.is_empty() && unspread.is_empty()) {
+                let free_space = self.free_space().await;
+                has_room = block_without_room(&free_space, &catalog, fragments.iter_mut().chain(&mut unspread));
+            }
+            *manager.outgrown_tables.lock() = ready_tables(&catalog, &unspread);
+            self.planned = self.plan(node, &catalog, &fragments).await?;
         }
-        let Some(mut split) = self.planned.take() else { return Ok(()) };
+        // An error would delay the next round, so the lack of space is reported only while there is nothing to do.
+        let Some(mut split) = self.planned.take() else { return has_room };
         let tables = spread::tables_of_switch(&node.catalog.latest(), split.table);
         let change = Box::pin(begin(node, split.fragment, split.at.clone()));
         let has_begun = split.drain.try_run(node, &tables, change).await;
@@ -98,24 +113,30 @@ impl SizeSplitter {
         has_begun.map(drop)
     }
 
+    async fn free_space(&self) -> FreeSpace {
+        let Some(monitor) = self.monitor.upgrade() else { return FreeSpace::new() };
+        let reports = monitor.resources().await;
+        reports.into_iter().filter_map(|(node, resources)| Some((node, resources.disk_free_bytes?))).collect()
+    }
+
     /// Chooses a fragment, and checks that its split is possible and useful.
-    async fn plan(&mut self, node: &Arc<NodeContext>) -> Result<Option<PlannedSplit>> {
-        let catalog = node.catalog.latest();
-        let fragments = large_fragments(node, &catalog);
+    async fn plan(
+        &mut self,
+        node: &Arc<NodeContext>,
+        catalog: &Catalog,
+        fragments: &[LargeFragment],
+    ) -> Result<Option<PlannedSplit>> {
         let now = self.started_at.elapsed();
         let max_running = catalog.cluster_settings().max_concurrent_repairs as usize;
-        let Some(chosen) = self.policy.choose(now, &fragments, max_running) else { return Ok(None) };
+        let Some(chosen) = self.policy.choose(now, fragments, max_running) else { return Ok(None) };
         let Some((root, position)) = catalog.placement().fragment_by_id(chosen.id) else { return Ok(None) };
-        let Some(monitor) = self.monitor.upgrade() else { return Ok(None) };
-        // This counts as no attempt, so the job reports the error for as long as the space is lacking.
-        check_free_space(&*monitor, &catalog, root, chosen.bytes).await?;
         self.policy.record_attempt(now, chosen.id);
 
         let tables = catalog.placement().co_located_tables(root.id);
         let largest =
-            tables.iter().max_by_key(|table| fragment_size(node, &catalog, table, position).bytes).unwrap_or(root);
+            tables.iter().max_by_key(|table| fragment_size(node, catalog, table, position).bytes).unwrap_or(root);
         let mut keys = execute::sample_row_keys(node, largest, position).await?;
-        if fragment_size(node, &catalog, largest, position).rows < MIN_ROWS || !load::is_divisible(&keys) {
+        if fragment_size(node, catalog, largest, position).rows < MIN_ROWS || !load::is_divisible(&keys) {
             probes::rare("splits: a large fragment has too few keys");
             let fragment = &root.fragments[position].name;
             tracing::info!(table = %root.name, fragment, "not splitting a large fragment, because it has too few keys");
@@ -159,6 +180,29 @@ fn large_fragments(node: &NodeContext, catalog: &Catalog) -> Vec<LargeFragment> 
         }
     }
     fragments
+}
+
+/// Returns the fragments of the tables that should spread only because they exceed `split_threshold`.
+fn large_unspread_fragments(node: &NodeContext, catalog: &Catalog) -> Vec<LargeFragment> {
+    let mut fragments = vec![];
+    let has_spread_size = catalog.placement().spread_size().is_some();
+    let Some(max_bytes) = catalog.placement().max_unspread_size().filter(|_| !has_spread_size) else {
+        return fragments;
+    };
+    for table in catalog.tables().values().filter(|table| catalog.placement().is_unspread(table)) {
+        let bytes = fragment_size(node, catalog, table, 0).bytes;
+        if bytes > max_bytes && table.change_id().is_none() {
+            let fragment = &table.fragments[0];
+            let sites = fragment.replicas.clone();
+            fragments.push(LargeFragment { id: fragment.id, bytes, sites, readiness: Readiness::Ready });
+        }
+    }
+    fragments
+}
+
+fn ready_tables(catalog: &Catalog, fragments: &[LargeFragment]) -> BTreeSet<RelationId> {
+    let ready = fragments.iter().filter(|fragment| fragment.readiness == Readiness::Ready);
+    ready.filter_map(|fragment| catalog.placement().fragment_by_id(fragment.id)).map(|(table, _)| table.id).collect()
 }
 
 fn has_halves(fragment: &Fragment) -> bool {
@@ -208,23 +252,30 @@ fn fragment_size(node: &NodeContext, catalog: &Catalog, table: &Table, position:
     }
 }
 
-/// Checks that each node that stores a table has room for the copy of a fragment.
+/// Blocks the ready fragments for whose copy a node of their table has no room.
 ///
 /// # Errors
-/// `DiskFull`.
-async fn check_free_space(monitor: &dyn Monitor, catalog: &Catalog, table: &Table, bytes: u64) -> Result<()> {
-    let nodes = nodes_of(catalog, table);
-    let needed = bytes.saturating_mul(FREE_SPACE_FACTOR);
-    for (node, resources) in monitor.resources().await {
-        if nodes.contains(&node) && resources.disk_free_bytes.is_some_and(|free| free < needed) {
+/// `DiskFull` for the last of them.
+fn block_without_room<'a>(
+    free_space: &FreeSpace,
+    catalog: &Catalog,
+    fragments: impl Iterator<Item = &'a mut LargeFragment>,
+) -> Result<()> {
+    let mut has_room = Ok(());
+    for fragment in fragments.filter(|fragment| fragment.readiness == Readiness::Ready) {
+        let Some((table, _)) = catalog.placement().fragment_by_id(fragment.id) else { continue };
+        let needed = fragment.bytes.saturating_mul(FREE_SPACE_FACTOR);
+        let is_short = |node: &Option<NodeId>| free_space.get(node).is_some_and(|free| *free < needed);
+        if let Some(node) = nodes_of(catalog, table).into_iter().find(is_short) {
+            fragment.readiness = Readiness::Blocked;
             let server = node.map_or_else(|| "the server".to_owned(), |node| format!("node {node}"));
             let message = format!("not enough disk space to split a large fragment of table \"{}\"", table.name);
-            return Err(Error::new(ErrorKind::DiskFull, message)
+            has_room = Err(Error::new(ErrorKind::DiskFull, message)
                 .detail(format!("The split needs {} MB on {server}.", needed >> 20))
                 .hint("Free some disk space, or raise split_threshold."));
         }
     }
-    Ok(())
+    has_room
 }
 
 /// Returns the nodes whose stores have rows of a table. `None` stands for a standalone server.
@@ -254,4 +305,24 @@ async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, at: Option<Key>) -
     let down_sites = catalog.sites().keys().copied().filter(|site| node.sites.is_down(*site)).collect();
     txn.apply(execute::step_command(&root.name, RepartitionStep::BeginBySize { operation, down_sites })).await?;
     txn.commit().await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_model::{CatalogCommand, NewColumn, NewTable, SqlType};
+
+    #[test]
+    fn fragment_without_room_gives_way_to_a_smaller_one() -> Result<()> {
+        let table = NewTable::new("t", vec![NewColumn::new("k".to_owned(), SqlType::Int8)]);
+        let catalog = Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(table)))?;
+        let id = catalog.table(&"t".into()).expect("the table was created").fragments[0].id;
+        let mut fragments =
+            [51, 50].map(|bytes| LargeFragment { id, bytes, sites: vec![], readiness: Readiness::Ready });
+        let has_room = block_without_room(&FreeSpace::from([(None, 100)]), &catalog, fragments.iter_mut());
+        assert_eq!(has_room.map_err(|error| error.kind()), Err(ErrorKind::DiskFull));
+        let chosen = GrowthPolicy::default().choose(Duration::ZERO, &fragments, 1);
+        assert_eq!(chosen.map(|fragment| fragment.bytes), Some(50));
+        Ok(())
+    }
 }

@@ -49,7 +49,7 @@ use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Table};
 use atoll_ports::cluster::{MoveInfo, SiteInfo as _};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
@@ -71,6 +71,8 @@ pub(crate) struct SplitManager {
     in_progress: Mutex<BTreeMap<RepartitionId, MoveInfo>>,
     /// The most recently finished repartitions, each with its error if it failed.
     finished: Mutex<VecDeque<(RepartitionId, MoveInfo, Option<Error>)>>,
+    /// The unspread tables that exceeded `split_threshold` when [`growth`] last measured, and that have room to spread.
+    outgrown_tables: Mutex<BTreeSet<RelationId>>,
     /// Notified when the catalog changes.
     changed: Arc<Notify>,
 }
@@ -84,6 +86,7 @@ impl SplitManager {
             task_epoch: Mutex::default(),
             in_progress: Mutex::default(),
             finished: Mutex::default(),
+            outgrown_tables: Mutex::default(),
             changed: Arc::default(),
         })
     }

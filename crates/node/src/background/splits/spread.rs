@@ -74,6 +74,8 @@ struct Spreader {
     drains: BTreeMap<RelationId, Drain>,
     /// The size above which an unspread table spreads.
     spread_size: Option<u64>,
+    /// A copy of [`SplitManager::outgrown_tables`].
+    outgrown_tables: BTreeSet<RelationId>,
     saturation: Saturation,
     measured_at: Option<Instant>,
     /// The tables that saturated their leaders at that time.
@@ -102,6 +104,7 @@ pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
             spreader.plan_relief(&manager.node).await;
             spreader.measured_at = Some(Instant::now());
         }
+        spreader.outgrown_tables.clone_from(&manager.outgrown_tables.lock());
         delay = job.record_round(Box::pin(spreader.start_due_tables(&manager.node)).await, CHECK_INTERVAL);
     }
 }
@@ -144,7 +147,7 @@ impl Spreader {
             }
             backoff.since.elapsed() < 2 * MAX_RETRY_DELAY
         });
-        self.spread_size = catalog.placement().max_unspread_size();
+        self.spread_size = catalog.placement().spread_size();
         self.judged_at.retain(|_, time| time.elapsed() < JUDGEMENT_INTERVAL);
         let relocation = self.relocation.or_else(|| Relocation::in_progress(catalog));
         self.relocation = relocation.filter(|relocation| !relocation.is_over(catalog));
@@ -186,9 +189,12 @@ impl Spreader {
     }
 
     fn must_spread(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
+        // The settings may have changed since the table was measured.
+        let is_outgrown = self.outgrown_tables.contains(&table.id);
+        let max_bytes = if is_outgrown { catalog.placement().max_unspread_size() } else { self.spread_size };
         table.repartitioning.auto
             || self.busy_tables.contains(&table.id)
-            || self.spread_size.is_some_and(|size| stored_size(node, catalog, table).bytes > size)
+            || max_bytes.is_some_and(|size| stored_size(node, catalog, table).bytes > size)
     }
 
     /// Judges the keys of a table. Returns `None` while there is no sample, or if a sharded table has no better key.
