@@ -251,7 +251,7 @@ impl BackupSnapshot for Snapshot {
     async fn version(&self, table: &Arc<Table>, fragment: FragmentId) -> Option<FragmentVersion> {
         let (site, branch) = {
             let mut state = self.state.lock();
-            // No scan may follow that would release the last one's lock.
+            // The lock of the last scan must not be held while fragments are skipped.
             state.end_last_scan();
             state.unread.get(&fragment).cloned()?
         };

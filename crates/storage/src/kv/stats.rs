@@ -5,11 +5,13 @@
 //!   otherwise be far from the saved ones, so a crash loses few changes. One commit in each second saves all of them.
 //!   Tests: `reopening_keeps_data_clock_and_sizes`, `only_a_large_drift_is_saved_at_once`.
 //! - `last_commit` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
-//!   store was opened. It therefore grows with every such commit and never repeats. Checked in `apply`.
+//!   store was opened. It therefore grows with every such commit and never repeats. Checked in `apply`. Backups
+//!   rely on it, so a write of a row advances it even without a size change. Test: `any_write_of_a_row_is_a_new_version`.
 //! - `last_commit` is set *before* the commit is published. If a reader takes a snapshot and then finds `last_commit`
 //!   no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit left it.
 //!   Checked in `commit::round`.
 
+use super::writes::WriteSet;
 use atoll_model::{MAX_INLINE_BYTES, invariant};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
@@ -108,6 +110,23 @@ impl Sizes {
         }
     }
 
+    /// Advances the versions of the fragments whose rows a commit writes without recording a size change. Call it after
+    /// [`Sizes::apply`] for the same round.
+    pub(super) fn note_uncounted_writes(&self, timestamp: u64, writes: &WriteSet) {
+        for part in writes.parts() {
+            let loaded_keys = part.bulk_load.bounds().flat_map(<[&[u8]; 2]>::from);
+            let keys = part.map.iter().map(|(key, _)| key).chain(loaded_keys);
+            for fragment in keys.filter_map(fragment_of_row) {
+                let id = (part.space.index, fragment);
+                if !writes.deltas().contains_key(&id) {
+                    let mut map = self.by_fragment.write();
+                    let size = &mut map.entry(id).or_default().size;
+                    size.last_commit = size.last_commit.max(timestamp);
+                }
+            }
+        }
+    }
+
     /// Subtracts large values that were purged up to `timestamp`.
     pub(super) fn reduce(&self, space: u32, fragment: u32, bytes: u64, timestamp: u64) {
         if let Some(Entry { size, .. }) = self.by_fragment.write().get_mut(&(space, fragment)) {
@@ -169,9 +188,36 @@ impl Sizes {
     }
 }
 
+/// Returns the fragment of a key in index 0, which has the rows.
+fn fragment_of_row(key: &[u8]) -> Option<u32> {
+    let (fragment, rest) = key.split_first_chunk::<4>()?;
+    rest.starts_with(&[0, 0]).then(|| u32::from_be_bytes(*fragment))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+
+    #[tokio::test]
+    async fn any_write_of_a_row_is_a_new_version() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        let version = || store.contents_version(&store.view(space.clone()), 7);
+        let mut versions = Vec::new();
+        for (fragment, index) in [(7, 0), (7, 0), (7, 1), (8, 0)] {
+            let txn = store.begin(TxnOptions::default());
+            txn.put(&space, &[0, 0, 0, fragment, 0, index, 1], b"row")?;
+            txn.commit().await?;
+            versions.push(version().ok_or("a new view should have a version")?);
+        }
+        assert_ne!(versions[0], versions[1]);
+        assert_eq!(versions[2..], [versions[1]; 2], "an index and another fragment do not count");
+        store.purge_fragment(&space, 7, 0).await?;
+        assert_ne!(version(), Some(versions[1]));
+        Ok(())
+    }
 
     #[test]
     fn only_a_large_drift_is_saved_at_once() {
