@@ -255,17 +255,17 @@ mod tests {
         let db = Database::builder(dir.path()).open()?;
         let metadata = db.keyspace("atoll", KeyspaceCreateOptions::default)?;
         let tree = db.keyspace(&keyspace_name("main"), KeyspaceCreateOptions::default)?;
-        let ingest = |entries: &[(&str, u64)]| -> fjall::Result<()> {
-            let mut writer = tree.start_ingestion()?;
-            for (key, stamp) in entries {
-                writer.write(*key, stamp.to_le_bytes())?;
-            }
-            writer.finish()
-        };
         // No earlier value has the stamp of a load. This one would be deleted if it were read.
-        ingest(&[("b", 7)])?;
+        let mut earlier = tree.start_ingestion()?;
+        earlier.write("b", 7_u64.to_le_bytes())?;
+        earlier.finish()?;
+        // A load writes its tables before the intent. They must get their sequence number when they are installed.
+        let mut load = tree.start_ingestion()?;
+        for (key, stamp) in [("x", 7_u64), ("y", 6), ("z", 7)] {
+            load.write(key, stamp.to_le_bytes())?;
+        }
         metadata.insert([INTENT_PREFIX, &7_u64.to_be_bytes(), b"main"].concat(), &b"\x01\x00az"[..])?;
-        ingest(&[("x", 7), ("y", 6), ("z", 7)])?;
+        load.finish()?;
         recover(&db, &metadata)?;
         for (key, remains) in [("b", true), ("x", false), ("y", true), ("z", false)] {
             assert_eq!(tree.contains_key(key)?, remains, "{key}");
