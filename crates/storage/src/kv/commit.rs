@@ -233,7 +233,10 @@ impl Committer {
         shared.sizes.apply(round.accepted.iter().map(|(timestamp, request)| (*timestamp, request.writes.deltas())));
         for (timestamp, request) in &round.accepted {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
-            shared.sizes.note_uncounted_writes(*timestamp, &request.writes);
+            request
+                .writes
+                .uncounted_fragments()
+                .for_each(|fragment| shared.sizes.advance_version(fragment, *timestamp));
             self.oversized.record(shared, &request.writes);
             fill_gaps(&request.writes, *timestamp);
             if bulk::is_large(shared, &request.writes) {

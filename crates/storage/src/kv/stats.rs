@@ -11,7 +11,6 @@
 //!   no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit left it.
 //!   Checked in `commit::round`.
 
-use super::writes::WriteSet;
 use atoll_model::{MAX_INLINE_BYTES, invariant};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
@@ -110,21 +109,11 @@ impl Sizes {
         }
     }
 
-    /// Advances the versions of the fragments whose rows a commit writes without recording a size change. Call it after
-    /// [`Sizes::apply`] for the same round.
-    pub(super) fn note_uncounted_writes(&self, timestamp: u64, writes: &WriteSet) {
-        for part in writes.parts() {
-            let loaded_keys = part.bulk_load.bounds().flat_map(<[&[u8]; 2]>::from);
-            let keys = part.map.iter().map(|(key, _)| key).chain(loaded_keys);
-            for fragment in keys.filter_map(fragment_of_row) {
-                let id = (part.space.index, fragment);
-                if !writes.deltas().contains_key(&id) {
-                    let mut map = self.by_fragment.write();
-                    let size = &mut map.entry(id).or_default().size;
-                    size.last_commit = size.last_commit.max(timestamp);
-                }
-            }
-        }
+    /// Advances the version of a fragment whose size has not changed. Call it after [`Sizes::apply`] for the round.
+    pub(super) fn advance_version(&self, (space, fragment): (u32, u32), timestamp: u64) {
+        let mut map = self.by_fragment.write();
+        let size = &mut map.entry((space, fragment)).or_default().size;
+        size.last_commit = size.last_commit.max(timestamp);
     }
 
     /// Subtracts large values that were purged up to `timestamp`.
@@ -186,12 +175,6 @@ impl Sizes {
         }
         taken
     }
-}
-
-/// Returns the fragment of a key in index 0, which has the rows.
-fn fragment_of_row(key: &[u8]) -> Option<u32> {
-    let (fragment, rest) = key.split_first_chunk::<4>()?;
-    rest.starts_with(&[0, 0]).then(|| u32::from_be_bytes(*fragment))
 }
 
 #[cfg(test)]

@@ -165,6 +165,17 @@ impl WriteSet {
         &self.deltas
     }
 
+    /// Returns the space and the fragment of each written row whose fragment has no recorded size change. Of a bulk-load
+    /// buffer, only the bounds count.
+    pub(super) fn uncounted_fragments(&self) -> impl Iterator<Item = (u32, u32)> {
+        let fragments = self.parts.iter().flat_map(|part| {
+            let loaded_keys = part.bulk_load.bounds().flat_map(|(first, last)| [first, last]);
+            let keys = part.map.iter().map(|(key, _)| key).chain(loaded_keys);
+            keys.filter_map(fragment_of_row).map(move |fragment| (part.space.index, fragment))
+        });
+        fragments.filter(move |fragment| !self.deltas.contains_key(fragment))
+    }
+
     /// Returns the writes to one site, if any. A clone of the result does not reflect later writes.
     pub(crate) fn for_site(&self, space: &Space) -> Option<&SiteWriteSet> {
         self.parts.iter().find(|part| part.space.index == space.index && !part.is_empty())
@@ -364,6 +375,12 @@ impl WriteSet {
         self.memory = Reservation::default();
         self.memory.resize(self.bytes());
     }
+}
+
+/// Returns the fragment of a key in index 0, which has the rows.
+fn fragment_of_row(key: &[u8]) -> Option<u32> {
+    let (fragment, rest) = key.split_first_chunk::<4>()?;
+    rest.starts_with(&[0, 0]).then(|| u32::from_be_bytes(*fragment))
 }
 
 fn spill_write_error(limits: &WriteLimits, error: &io::Error) -> Error {
