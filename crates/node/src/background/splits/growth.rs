@@ -316,7 +316,7 @@ mod tests {
     fn fragment_without_room_gives_way_to_a_smaller_one() -> Result<()> {
         let table = NewTable::new("t", vec![NewColumn::new("k".to_owned(), SqlType::Int8)]);
         let catalog = Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(table)))?;
-        let id = catalog.table(&"t".into()).expect("the table was created").fragments[0].id;
+        let id = catalog.table("t").expect("the table was created").fragments[0].id;
         let mut fragments =
             [51, 50].map(|bytes| LargeFragment { id, bytes, sites: vec![], readiness: Readiness::Ready });
         let has_room = block_without_room(&FreeSpace::from([(None, 100)]), &catalog, fragments.iter_mut());
