@@ -233,10 +233,9 @@ impl Committer {
         shared.sizes.apply(round.accepted.iter().map(|(timestamp, request)| (*timestamp, request.writes.deltas())));
         for (timestamp, request) in &round.accepted {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
-            request
-                .writes
-                .uncounted_fragments()
-                .for_each(|fragment| shared.sizes.advance_version(fragment, *timestamp));
+            for fragment in request.writes.uncounted_fragments() {
+                shared.sizes.advance_version(fragment, *timestamp);
+            }
             self.oversized.record(shared, &request.writes);
             fill_gaps(&request.writes, *timestamp);
             if bulk::is_large(shared, &request.writes) {

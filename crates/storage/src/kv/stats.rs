@@ -6,7 +6,8 @@
 //!   Tests: `reopening_keeps_data_clock_and_sizes`, `only_a_large_drift_is_saved_at_once`.
 //! - `last_commit` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
 //!   store was opened. It therefore grows with every such commit and never repeats. Checked in `apply`. Backups
-//!   rely on it, so a write of a row advances it even without a size change. Test: `any_write_of_a_row_is_a_new_version`.
+//!   rely on it, so a write of a row advances it even without a size change.
+//!   Test: `any_write_of_a_row_is_a_new_version`.
 //! - `last_commit` is set *before* the commit is published. If a reader takes a snapshot and then finds `last_commit`
 //!   no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit left it.
 //!   Checked in `commit::round`.

@@ -165,8 +165,8 @@ impl WriteSet {
         &self.deltas
     }
 
-    /// Returns the space and the fragment of each written row whose fragment has no recorded size change. Of a bulk-load
-    /// buffer, only the bounds count.
+    /// Returns the space and the fragment of each written row whose fragment has no recorded size change. Of a
+    /// bulk-load buffer, only the bounds count.
     pub(super) fn uncounted_fragments(&self) -> impl Iterator<Item = (u32, u32)> {
         let fragments = self.parts.iter().flat_map(|part| {
             let loaded_keys = part.bulk_load.bounds().flat_map(|(first, last)| [first, last]);
