@@ -43,6 +43,7 @@ async fn update_store(store: Weak<Store>, directory: PathBuf, open_transactions:
         "atoll_storage_cleanups_total",
         "Compactions that were started by slow scans or by deleted large values"
     );
+    describe_counter!("atoll_copied_bytes_total", "Bytes of rebuilds and moves, as they count toward copy_rate_limit");
     describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");
     describe_gauge!("atoll_storage_refuses_writes", "1 if the store is rejecting writes");
     describe_gauge!("atoll_transactions_open", "Number of open transactions");

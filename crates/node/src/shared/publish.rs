@@ -136,6 +136,7 @@ fn start_hosting(node: &NodeContext) {
         cluster: node.coordinator.cluster(),
         me: node.coordinator.me(),
         writer_pause: node.sites.hosts.writer_pause.clone(),
+        copy_limiter: node.sites.hosts.copy_limiter.clone(),
     };
     let sites = Arc::downgrade(&node.sites) as Weak<dyn HostSites>;
     node.sites.hosts.start(HostContext { driver, role: node.role.clone(), sites });

@@ -1,5 +1,6 @@
 //! Sites and replication: the open sites, the choice among a fragment's replicas, replica groups and leaderless tables.
 
+pub(crate) mod copy_limit;
 pub(crate) mod damage;
 pub(crate) mod groups;
 pub(crate) mod hosts;

@@ -68,9 +68,15 @@ impl Catalog {
     /// # Errors
     /// `ProgramLimit` if there are too many sites.
     pub fn replicated_by_default(mut self, founder: NodeId) -> Result<Catalog> {
-        let ClusterSettings { snapshots, slot_disk_limit, split_threshold, .. } = self.cluster_settings;
-        self.cluster_settings =
-            ClusterSettings { snapshots, slot_disk_limit, split_threshold, ..ClusterSettings::NEW_CLUSTER };
+        let ClusterSettings { snapshots, slot_disk_limit, split_threshold, copy_rate_limit, .. } =
+            self.cluster_settings;
+        self.cluster_settings = ClusterSettings {
+            snapshots,
+            slot_disk_limit,
+            split_threshold,
+            copy_rate_limit,
+            ..ClusterSettings::NEW_CLUSTER
+        };
         self.format = self.written_format();
         let own_site = self.sites.values().find(|site| site.node() == Some(founder)).map(|site| site.id);
         match own_site {

@@ -26,6 +26,7 @@ mod site;
 pub(crate) use commands::respond;
 pub(crate) use context::{HostContext, HostSites};
 
+use super::copy_limit::CopyLimiter;
 use super::groups::{GroupSite, WriterPause};
 use crate::cluster::term::{Term, term_ended};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId, costly_invariant};
@@ -47,6 +48,8 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub(crate) struct GroupHosts {
     pub(crate) writer_pause: Arc<WriterPause>,
+    /// The backfills of fragments share it with the rebuilds of members.
+    pub(crate) copy_limiter: Arc<CopyLimiter>,
     context: OnceLock<HostContext>,
     catalog: watch::Sender<Option<Arc<Catalog>>>,
     assignments: watch::Sender<Assignments>,
@@ -70,6 +73,7 @@ impl GroupHosts {
 
     /// Starts, reconfigures and stops groups to match a committed catalog.
     pub(crate) fn apply_catalog(self: &Arc<Self>, catalog: &Arc<Catalog>) {
+        self.copy_limiter.set_limit(catalog.cluster_settings().copy_rate_limit);
         self.catalog.send_replace(Some(catalog.clone()));
         self.reconcile();
     }

@@ -187,6 +187,7 @@ fn settings_accept_their_own_text_and_reject_invalid_values() -> Result<()> {
         replace_after: Some(std::time::Duration::from_millis(1500)),
         max_concurrent_repairs: 7,
         split_threshold: None,
+        copy_rate_limit: None,
         drained_nodes: [NodeId(2), NodeId(5)].into(),
         ..ClusterSettings::default()
     };

@@ -11,6 +11,9 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
+/// The lowest `copy_rate_limit`. A copy pauses after steps of several megabytes, and cannot be cancelled meanwhile.
+const MIN_COPY_RATE: u64 = 1 << 20;
+
 /// The replication of tables that are created without placement options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -98,6 +101,10 @@ pub struct ClusterSettings {
     /// It also applies to a standalone server.
     #[serde(skip_serializing_if = "is_unset_split_threshold")]
     pub split_threshold: Option<u64>,
+    /// The bytes per second that the rebuilds and moves of one node may copy together, or `None` for no limit. It also
+    /// applies to a standalone server.
+    #[serde(skip_serializing_if = "is_unset_copy_limit")]
+    pub copy_rate_limit: Option<u64>,
 }
 
 /// The bounds on old row versions. They also apply to a standalone server.
@@ -133,12 +140,20 @@ impl ClusterSettings {
         snapshots: SnapshotSettings::DEFAULT,
         slot_disk_limit: 8 << 30,
         split_threshold: Some(8 << 30),
+        copy_rate_limit: Some(64 << 20),
     };
 
     /// Returns true if a setting about the placement of data has been stored.
     pub fn affect_placement(&self) -> bool {
-        let ClusterSettings { snapshots, slot_disk_limit, split_threshold, .. } = *self;
-        *self != ClusterSettings { snapshots, slot_disk_limit, split_threshold, ..ClusterSettings::default() }
+        let ClusterSettings { snapshots, slot_disk_limit, split_threshold, copy_rate_limit, .. } = *self;
+        *self
+            != ClusterSettings {
+                snapshots,
+                slot_disk_limit,
+                split_threshold,
+                copy_rate_limit,
+                ..ClusterSettings::default()
+            }
     }
 
     /// Returns the size above which a table spreads, if that many nodes receive new fragments.
@@ -167,7 +182,7 @@ impl ClusterSettings {
     }
 
     pub(crate) fn need_format_13(&self) -> bool {
-        !is_unset_split_threshold(&self.split_threshold)
+        !is_unset_split_threshold(&self.split_threshold) || !is_unset_copy_limit(&self.copy_rate_limit)
     }
 }
 
@@ -185,6 +200,10 @@ fn is_unset_slot_limit(limit: &u64) -> bool {
 
 fn is_unset_split_threshold(threshold: &Option<u64>) -> bool {
     *threshold == ClusterSettings::default().split_threshold
+}
+
+fn is_unset_copy_limit(limit: &Option<u64>) -> bool {
+    *limit == ClusterSettings::default().copy_rate_limit
 }
 
 /// The settings of a catalog that stores none.
@@ -217,7 +236,7 @@ pub struct ClusterSetting {
 
 impl ClusterSetting {
     /// All settings.
-    pub const ALL: [ClusterSetting; 13] = [
+    pub const ALL: [ClusterSetting; 14] = [
         ClusterSetting {
             name: "default_replication",
             description: "The replication of new tables without placement options.",
@@ -325,11 +344,25 @@ impl ClusterSetting {
                 Some(())
             },
         },
+        ClusterSetting {
+            name: "copy_rate_limit",
+            description: "The size that the rebuilds and moves of one node may copy per second.",
+            valid_values: "off, or a size of at least '1MB'",
+            format: |settings| settings.copy_rate_limit.map_or_else(|| "off".to_owned(), format_size),
+            parse: |settings, text| {
+                let rate = || parse_size(text).filter(|bytes| *bytes >= MIN_COPY_RATE);
+                settings.copy_rate_limit = if text == "off" { None } else { Some(rate()?) };
+                Some(())
+            },
+        },
     ];
 
     /// Returns true if a standalone server has the setting too.
     pub fn applies_to_standalone(&self) -> bool {
-        matches!(self.name, "snapshot_retention" | "snapshot_disk_limit" | "slot_disk_limit" | "split_threshold")
+        matches!(
+            self.name,
+            "snapshot_retention" | "snapshot_disk_limit" | "slot_disk_limit" | "split_threshold" | "copy_rate_limit"
+        )
     }
 
     /// Looks up a setting.

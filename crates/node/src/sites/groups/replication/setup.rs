@@ -12,6 +12,7 @@ use super::driver_state::{DriverState, MemberState};
 use super::member::{Member, MemberSites};
 use super::writer_pause::WriterPause;
 use crate::cluster::term::Term;
+use crate::sites::copy_limit::CopyLimiter;
 use crate::sites::groups::errors::unavailable;
 
 /// What the tasks of the members may know about the group's leader.
@@ -32,6 +33,7 @@ pub(crate) struct DriverContext {
     pub(crate) cluster: ClusterId,
     pub(crate) me: Incarnation,
     pub(crate) writer_pause: Arc<WriterPause>,
+    pub(crate) copy_limiter: Arc<CopyLimiter>,
 }
 
 /// The immutable configuration of a driver.
