@@ -59,6 +59,11 @@ pub(crate) fn checkpoint_key(site: SiteId, fragment: FragmentId) -> Vec<u8> {
     [CHECKPOINTS, format!("{fragment}/{site}").as_bytes()].concat()
 }
 
+/// Returns the key of the checkpoint of a repartition, which is identified by its first target.
+pub(crate) fn repartition_checkpoint_key(repartition: FragmentId) -> Vec<u8> {
+    [CHECKPOINTS, format!("{repartition}/repartition").as_bytes()].concat()
+}
+
 /// Returns the key of a replica group's roster, the stored record of its members and quorum configuration.
 pub(crate) fn roster_key(group: SiteId) -> Vec<u8> {
     format!("group/{group}").into_bytes()

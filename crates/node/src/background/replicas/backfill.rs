@@ -7,8 +7,7 @@
 use super::checkpoint::{self, BackfillCheckpoint, Pass};
 use super::chunk::{self, BackfillTarget, ChunkOutcome};
 use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
-use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
-use crate::cluster::term::term_ended;
+use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, checkpoint_branch, is_transient};
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
@@ -128,12 +127,12 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) 
                 outcome => outcome?,
             };
             return match outcome {
-                ChunkOutcome::Done(progress) => {
+                ChunkOutcome::Done(progress, size) => {
                     let duration = started_at.elapsed();
                     delay_point("backfill: between a chunk and its checkpoint").await;
                     checkpoint.advance(progress);
                     save_checkpoint(manager, member.target, checkpoint).await?;
-                    Ok(StepOutcome::Chunk(duration))
+                    Ok(StepOutcome::Chunk(duration, size))
                 }
                 ChunkOutcome::Locked => Ok(StepOutcome::Locked),
                 ChunkOutcome::Cancelled => Ok(StepOutcome::Continue),
@@ -265,12 +264,14 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
     });
 }
 
-/// Removes checkpoints of finished backfills that a crash left behind.
+/// Removes checkpoints of finished backfills and repartitions that a crash left behind.
 pub(super) async fn remove_obsolete_checkpoints(node: &Arc<NodeContext>) -> Result<()> {
     let definitions = node.catalog.current.load_full();
     let fragments = definitions.tags().tables(Tag::PendingReplica).flat_map(|t| &t.fragments);
-    let active_keys: BTreeSet<Vec<u8>> =
+    let mut active_keys: BTreeSet<Vec<u8>> =
         fragments.flat_map(|f| f.joining.keys().map(|site| persist::checkpoint_key(*site, f.id))).collect();
+    let changes = definitions.tags().tables(Tag::Changing).filter_map(|table| table.change_id());
+    active_keys.extend(changes.map(persist::repartition_checkpoint_key));
     let branch = node.home.branch().await?;
     let obsolete_keys: Vec<Vec<u8>> =
         persist::keys(&*branch, persist::CHECKPOINTS)?.into_iter().filter(|key| !active_keys.contains(key)).collect();
@@ -309,22 +310,14 @@ async fn load_checkpoint(manager: &ReplicaManager, member: &BackfillMember) -> R
     Ok(checkpoint)
 }
 
-/// Stores a replica's checkpoint. The write can be asynchronous, because a checkpoint may lag behind the rows as long
-/// as it is never ahead.
+/// Stores a replica's checkpoint.
 async fn save_checkpoint(
     manager: &ReplicaManager,
     target: BackfillTarget,
     checkpoint: BackfillCheckpoint,
 ) -> Result<()> {
     let replica = (target.fragment, target.site);
-    let home = &manager.node.home;
-    let role = &manager.node.role;
-    let branch = if role.term.is_some() {
-        // The next coordinator may restart the backfill, so this write must not arrive after it has taken over.
-        home.coordinator_branch(role.coordinator_epoch().ok_or_else(term_ended)?).await?
-    } else {
-        home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?
-    };
+    let branch = checkpoint_branch(&manager.node).await?;
     persist::write(&*branch, &persist::checkpoint_key(replica.1, replica.0), checkpoint::FORMAT, &checkpoint)?;
     branch.commit().await?;
     if let Some(status) = manager.backfill_status.lock().get_mut(&replica) {

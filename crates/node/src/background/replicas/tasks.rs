@@ -47,9 +47,10 @@ fn start_tasks(manager: &Arc<ReplicaManager>) {
             let id = JobId { object, ..JobId::from("backfill") };
             let weak = Arc::downgrade(manager);
             let wake = manager.node.serving.step_finished.clone();
+            let limiter = manager.node.sites.hosts.copy_limiter.clone();
             manager.node.role.spawn_as_coordinator(id, move |job| {
                 job.set_name(&format!("fragment {} on site {}", replica.0, replica.1));
-                chunking::run(backfill::ReplicaTask(replica), weak.clone(), wake.clone(), job)
+                chunking::run(backfill::ReplicaTask(replica), weak.clone(), limiter.clone(), wake.clone(), job)
             });
         }
     }

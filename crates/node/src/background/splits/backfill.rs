@@ -2,7 +2,7 @@
 //! fragments that will replace them, with one transaction per chunk. It then compares the digests of sources and
 //! targets, and switches to the targets.
 //!
-//! Progress is not persisted. After a crash the task starts again at the first row, and writes only the missing rows.
+//! After a crash the task resumes from its [checkpoint](super::checkpoint), and writes only the missing rows.
 //!
 //! Targets start empty and miss no write, so the task deletes nothing and ignores rows that have disappeared. It stops
 //! at the key that was the greatest when it began, because writers copy the later rows.
@@ -10,10 +10,11 @@
 //! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
 //! other error aborts the repartition.
 
+use super::checkpoint::CopyCheckpoint;
 use super::drain::{self, Drain};
 use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::{RepartitionId, SplitManager, execute, layout, spread};
-use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
+use crate::background::chunking::{Backfill, BatchSizer, ChunkSize, StepOutcome, is_transient};
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
@@ -43,6 +44,9 @@ const MAX_SOURCE_DOWNTIME: Duration = Duration::from_secs(60);
 /// The smallest chunk of a change that yields to clients. On a busy cluster a chunk of any size takes long, so chunks
 /// that were sized by their duration alone would shrink to a few rows.
 const MIN_SPREAD_CHUNK_ROWS: usize = 4096;
+
+/// The time between two checkpoints. A shorter copy stores none.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
     if root.target_layout().is_some() {
@@ -122,6 +126,9 @@ pub(super) struct RepartitionTask {
     /// The time at which the task first waited for clients.
     waiting_since: Option<Instant>,
     drain: Drain,
+    /// The time at which the checkpoint was last read or written, or `None` before the first step.
+    checkpointed_at: Option<Instant>,
+    has_checkpoint: bool,
 }
 
 #[dyn_async]
@@ -130,13 +137,18 @@ impl Backfill<SplitManager> for RepartitionTask {
         let catalog = manager.node.catalog.latest();
         if !self.is_in_progress(&catalog) {
             manager.end_task(&self.root, self.id, &catalog);
+            self.remove_checkpoint(&manager.node).await;
             return Ok(StepOutcome::End);
         }
-        let started_at = Instant::now();
-        let is_chunk = matches!(self.steps.front(), Some(TaskStep::Copy { .. }));
-        self.advance(manager, sizer).await?;
+        let interval = probes::threshold("repartition: time between checkpoints", Duration::ZERO, CHECKPOINT_INTERVAL);
+        match self.checkpointed_at {
+            None => self.resume(manager).await?,
+            Some(time) if time.elapsed() >= interval => self.save_checkpoint(manager).await?,
+            Some(_) => {}
+        }
+        let outcome = self.advance(manager, sizer).await?;
         self.down_since = None;
-        Ok(if is_chunk { StepOutcome::Chunk(started_at.elapsed()) } else { StepOutcome::Continue })
+        Ok(outcome)
     }
 
     async fn handle_error(&mut self, manager: &SplitManager, error: Error) -> Duration {
@@ -181,6 +193,8 @@ impl RepartitionTask {
             down_since: None,
             waiting_since: None,
             drain: Drain::default(),
+            checkpointed_at: None,
+            has_checkpoint: false,
         }
     }
 
@@ -190,6 +204,52 @@ impl RepartitionTask {
             .get(&self.root.id)
             .and_then(|root| root.target_fragments().first())
             .is_some_and(|f| f.id == self.id)
+    }
+
+    /// Skips the rows that an earlier task has copied.
+    async fn resume(&mut self, manager: &SplitManager) -> Result<()> {
+        let stored = CopyCheckpoint::load(&manager.node, self.id).await?;
+        self.checkpointed_at = Some(Instant::now());
+        self.has_checkpoint = stored.is_some();
+        let Some(checkpoint) = stored else { return Ok(()) };
+        let is_interrupted = |step: &TaskStep| match step {
+            TaskStep::Copy { table, fragment_index, .. } => {
+                *table == checkpoint.table && *fragment_index == checkpoint.fragment_index
+            }
+            _ => false,
+        };
+        let Some(position) = self.steps.iter().position(is_interrupted) else { return Ok(()) };
+        let CopyCheckpoint { table, fragment_index, last_key, rows } = checkpoint;
+        probes::rare("repartition: resumes from a stored checkpoint");
+        tracing::info!(table = %self.root.name, rows, "resuming a repartition");
+        let range = KeyRange { lower: Bound::Excluded(last_key), upper: Bound::Unbounded };
+        self.steps.drain(..=position);
+        self.steps.push_front(TaskStep::Copy { table, fragment_index, range });
+        manager.update_progress(self.id, |info| info.rows = rows);
+        Ok(())
+    }
+
+    /// Stores the progress if the next step continues the copy of a fragment. No skipped row precedes such a step.
+    async fn save_checkpoint(&mut self, manager: &SplitManager) -> Result<()> {
+        let Some(TaskStep::Copy { table, fragment_index, range }) = self.steps.front() else { return Ok(()) };
+        let Bound::Excluded(last_key) = &range.lower else { return Ok(()) };
+        let rows = manager.in_progress.lock().get(&self.id).map_or(0, |info| info.rows);
+        let checkpoint =
+            CopyCheckpoint { table: *table, fragment_index: *fragment_index, last_key: last_key.clone(), rows };
+        self.has_checkpoint = true;
+        delay_point("repartition: between a chunk and its checkpoint").await;
+        checkpoint.save(&manager.node, self.id).await?;
+        self.checkpointed_at = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Deletes the checkpoint of a repartition that has ended. If that fails, the next coordinator does it.
+    async fn remove_checkpoint(&self, node: &NodeContext) {
+        if self.has_checkpoint
+            && let Err(error) = CopyCheckpoint::remove(node, self.id).await
+        {
+            tracing::debug!(%error, "could not delete the checkpoint of a repartition");
+        }
     }
 
     /// Discards the completed verifications if a target is in a replica group. A group can lose commits and resume
@@ -230,10 +290,14 @@ impl RepartitionTask {
     }
 
     /// Runs the next step. A failed step stays at the front of the queue.
-    async fn advance(&mut self, manager: &SplitManager, sizer: BatchSizer) -> Result<()> {
+    async fn advance(&mut self, manager: &SplitManager, sizer: BatchSizer) -> Result<StepOutcome> {
+        let mut outcome = StepOutcome::Continue;
         let next_steps = match self.steps.front() {
             Some(TaskStep::Copy { table, fragment_index, range }) => {
-                self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?
+                let started_at = Instant::now();
+                let (next_steps, size) = self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?;
+                outcome = StepOutcome::Chunk(started_at.elapsed(), size);
+                next_steps
             }
             Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
                 let (first, rest) = keys.split_at(1);
@@ -256,23 +320,23 @@ impl RepartitionTask {
                 txn.target_fill().verify_targets(&self.table(&txn, *table)?).await?;
                 vec![]
             }
-            Some(TaskStep::Abort(error)) => return self.abort(manager, error).await,
+            Some(TaskStep::Abort(error)) => return self.abort(manager, error).await.map(|()| outcome),
             Some(TaskStep::FillAndSwitch) => {
-                return Box::pin(layout::fill_and_switch(manager, &self.root, self.id)).await;
+                return Box::pin(layout::fill_and_switch(manager, &self.root, self.id)).await.map(|()| outcome);
             }
             Some(TaskStep::Switch) | None => {
                 invariant!(self.steps.len() == 1, "the switch is the last step of a repartition");
                 self.set_phase(manager, "switching");
                 delay_point("repartition: between the verification and the switch").await;
                 if self.root.yields_to_clients() {
-                    return self.try_switch_between_clients(&manager.node).await;
+                    return self.try_switch_between_clients(&manager.node).await.map(|()| outcome);
                 }
-                return self.switch(&manager.node).await;
+                return self.switch(&manager.node).await.map(|()| outcome);
             }
         };
         self.steps.pop_front();
         next_steps.into_iter().rev().for_each(|step| self.steps.push_front(step));
-        Ok(())
+        Ok(outcome)
     }
 
     /// Returns a table of this repartition as `txn` sees it.
@@ -281,7 +345,7 @@ impl RepartitionTask {
         catalog.tables().get(&id).filter(|_| self.is_in_progress(&catalog)).cloned().ok_or_else(super::ended_error)
     }
 
-    /// Copies one chunk and returns the follow-up steps.
+    /// Copies one chunk, and returns the follow-up steps and its size.
     async fn copy(
         &self,
         manager: &SplitManager,
@@ -289,7 +353,7 @@ impl RepartitionTask {
         fragment_index: usize,
         mut range: KeyRange,
         sizer: BatchSizer,
-    ) -> Result<Vec<TaskStep>> {
+    ) -> Result<(Vec<TaskStep>, ChunkSize)> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
         // This lock waits for all writers that started before the targets existed.
@@ -314,7 +378,7 @@ impl RepartitionTask {
         let rest = (!run.reaches_end).then_some(TaskStep::Copy { table: id, fragment_index, range });
         let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
         manager.count_copied_rows(self.id, id, run.rows.len());
-        Ok(skipped.into_iter().chain(rest).collect())
+        Ok((skipped.into_iter().chain(rest).collect(), ChunkSize::of(&manager.node, &source, &run)))
     }
 
     /// Copies the rows with the given keys to the targets in one transaction. Returns a step for any rows that were

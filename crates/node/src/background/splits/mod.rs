@@ -7,7 +7,7 @@
 //! - [`service`] receives statements and starts the tasks.
 //! - [`execute`] starts a repartition.
 //! - [`backfill`] runs one task per repartition on the cluster coordinator. The task copies the existing rows to the
-//!   targets, and then switches to them.
+//!   targets, and then switches to them. [`checkpoint`] stores its progress.
 //! - [`layout`] starts and cancels changes of a table's layout. [`converge`] runs those that keep the fragments.
 //! - `meter` counts, on every node, the operations of its transactions on each fragment.
 //! - [`load`] sums those counts over all nodes.
@@ -26,6 +26,7 @@
 //! - A repartition that cannot be completed is aborted, and leaves the table unchanged.
 
 mod backfill;
+mod checkpoint;
 mod converge;
 mod drain;
 mod growth;

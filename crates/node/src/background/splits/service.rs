@@ -60,9 +60,10 @@ impl SplitManager {
                     });
                 } else {
                     let task = backfill::RepartitionTask::new(catalog, &head, id);
+                    let limiter = self.node.sites.hosts.copy_limiter.clone();
                     role.spawn_as_coordinator(JobId::of("repartition", head.id), move |job| {
                         job.set_name(head.name.as_str());
-                        chunking::run(task.clone(), manager.clone(), Arc::default(), job)
+                        chunking::run(task.clone(), manager.clone(), limiter.clone(), Arc::default(), job)
                     });
                 }
             }
