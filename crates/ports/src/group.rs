@@ -3,11 +3,13 @@
 //! A group's *driver* is the component that appends commits to the group's log and replicates them to the members.
 
 mod batch;
+mod copy;
 mod log;
 mod votes;
 mod watch;
 
 pub use batch::{BATCH_FORMAT, Blob, CommitMarker, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
+pub use copy::{CopiedPiece, CopyRange, FragmentOutline};
 pub use log::{
     Applied, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PIECE_BYTES, PhysicalRequest,
     PhysicalResponse, TRANSFER_BYTES, UNSURE_BIT,

@@ -16,6 +16,7 @@
 //! - It deletes batches only up to the checkpoint of an applied position that is durable in the store.
 
 use super::batch::{Blob, CommitMarker};
+use super::copy::{CopiedPiece, CopyRange, FragmentOutline};
 use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +70,7 @@ pub struct LogState {
     pub trimmed: u64,
     /// The last batch, or `trimmed` if there is none.
     pub last: u64,
-    /// The position in the store, if it has one. It is read after `trimmed` and before `last`.
+    /// The position in the store, if it has one and no copy is unfinished. It is read after `trimmed` and before `last`.
     pub applied: Option<Applied>,
     /// The store's [restore count](super::RESTORE_COUNT), and the [`UNSURE_BIT`].
     pub restore_count: u64,
@@ -97,6 +98,13 @@ pub enum LogRequest {
     Fenced(Fence, LogCommand),
     /// Returns `LastLost`. Send it only to a member that has reported the [`UNSURE_BIT`], and so knows this request.
     LastLost,
+    /// Returns the `Outline` of a donor, if the fence is that of its last seal. Release 0.5.0 lacks this request, and
+    /// the following ones.
+    Outline(Fence),
+    /// Returns the first piece of a range as `Copied`, if the fence is that of the last seal.
+    Copy(Fence, CopyRange),
+    /// Returns the `CopyCheckpoint`.
+    CopyCheckpoint,
 }
 
 /// A request that needs a seal. Its effect is durable when it returns, unless stated otherwise.
@@ -133,7 +141,8 @@ pub enum LogCommand {
     /// Releases the batches up to this index, or up to the applied checkpoint if that is lower. It does not wait for
     /// the disk: the member deletes them later.
     Trim(u64),
-    /// Stops the applier and waits for it, forgets the commit index, and deletes the applied position.
+    /// Stops the applier and waits for it, forgets the commit index, and deletes the applied position and the
+    /// checkpoint of a copy.
     Invalidate,
     /// Stores a piece from [`PhysicalRequest::Copy`]. It need not be durable before the next `Restart`.
     Load(Blob),
@@ -155,6 +164,20 @@ pub enum LogCommand {
     Purge(FragmentId),
     /// Removes the member's log and its own keys, which ends the seal. Release 0.5.0 lacks this command.
     Remove,
+    /// Stores the definitions and sizes of a donor on an empty member. That need not be durable before the next
+    /// `Restart`. Release 0.5.0 lacks this command, and the following ones.
+    BeginCopy {
+        /// The donor's fragments.
+        fragments: Vec<FragmentOutline>,
+        /// The driver's opaque record of the progress.
+        checkpoint: Blob,
+    },
+    /// Keeps a [`CopiedPiece`] for the next `SaveCopy`. A seal or a failed command discards all staged pieces.
+    Stage(Blob),
+    /// Atomically stores the staged pieces and a new checkpoint. That need not be durable before the next `Restart`.
+    SaveCopy(Blob),
+    /// Deletes the checkpoint.
+    EndCopy,
 }
 
 /// The response to a [`LogRequest`].
@@ -168,6 +191,12 @@ pub enum LogResponse {
     Done(Applied),
     /// The last batch that the member is known to have lost, or 0.
     LastLost(u64),
+    /// The position of a snapshot, and the fragments that are defined in it, in ascending order.
+    Outline(Applied, Vec<FragmentOutline>),
+    /// A piece of a copy.
+    Copied(CopiedPiece),
+    /// The last checkpoint of an unfinished copy, if there is one.
+    CopyCheckpoint(Option<Blob>),
 }
 
 /// A request to a branch on a member. See [`EmbeddedWrites::physical`](crate::site::EmbeddedWrites::physical).
@@ -196,7 +225,7 @@ pub enum PhysicalRequest {
     /// many transactions, in the order of the log. The branch is never committed.
     Overlay(Blob),
     /// Returns the next `Piece` of a copy of the branch's snapshot: first the definitions and the markers, then the
-    /// keys and sizes of all defined fragments.
+    /// keys and sizes of all defined fragments. It is used only while a node runs release 0.5.0.
     Copy,
     /// Returns the `Applied` position in the branch's view.
     Applied,

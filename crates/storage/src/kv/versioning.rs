@@ -29,6 +29,20 @@ pub(crate) struct Versioning {
     pub(crate) inserted: BTreeSet<(u32, Slice)>,
 }
 
+impl Versioning {
+    /// Ends the reads of a fragment before `time`. The consecutive pieces of a copy share one entry.
+    pub(crate) fn replace(&mut self, space: &Arc<Space>, fragment: u32, time: CommitTime) {
+        if let Some((last_space, last_fragment, last_time)) = self.replaced.last_mut()
+            && last_space.index == space.index
+            && *last_fragment == fragment
+        {
+            *last_time = time.max(*last_time);
+            return;
+        }
+        self.replaced.push((space.clone(), fragment, time));
+    }
+}
+
 /// How a commit gets its time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Timing {

@@ -1,12 +1,13 @@
 //! What a member of a replica group keeps in its site's key space, apart from the rows: its applied position, the
-//! definitions of its fragments and its commit markers. They are the indexes of a fragment that no catalog assigns.
+//! definitions of its fragments, its commit markers and the checkpoint of a rebuild. They are the indexes of a fragment
+//! that no catalog assigns.
 //!
 //! Invariant: a transaction holds the lock of its marker until it ends. A marker that is absent under that lock
 //! therefore never appears, and the rows of its transaction are never committed.
 
 use super::storage::SiteStorage;
 use atoll_model::{Error, ErrorKind, FragmentId, Result};
-use atoll_ports::group::{Applied, CommitMarker, MemberId};
+use atoll_ports::group::{Applied, Blob, CommitMarker, MemberId};
 use atoll_storage::kv::{CopiedRange, Export};
 use atoll_storage::rows::{key_prefix, large};
 use atoll_storage::{LockMode, LockWait, Space, Store, Txn};
@@ -20,6 +21,7 @@ const FRAGMENT_BITS: u32 = 3 << 30;
 const APPLIED: u16 = 0;
 const DEFINITIONS: u16 = 1;
 const MARKERS: u16 = 2;
+const COPY_CHECKPOINT: u16 = 3;
 
 /// The bit that turns a site's ID into the lock space of its markers. Tables use only the lower 48 bits.
 const LOCK_SPACE_BIT: u64 = 1 << 48;
@@ -52,6 +54,21 @@ impl MemberKeys {
     pub(super) fn set_applied(&self, txn: &Txn, applied: Option<Applied>) -> Result<()> {
         let payload = applied.map(|at| [at.index, at.epoch, at.checkpoint].map(u64::to_be_bytes).concat());
         self.set(txn, &self.key(APPLIED, &[]), payload.as_deref())
+    }
+
+    /// Returns the applied position, unless the rows are an unfinished copy.
+    pub(super) fn complete_position(&self, txn: &Txn) -> Result<Option<Applied>> {
+        if self.copy_checkpoint(txn)?.is_some() { Ok(None) } else { self.applied(txn) }
+    }
+
+    pub(super) fn copy_checkpoint(&self, txn: &Txn) -> Result<Option<Blob>> {
+        let stored = txn.get(&self.space, &self.key(COPY_CHECKPOINT, &[]))?;
+        Ok(stored.map(|stored| Blob::from(stored.payload().to_vec())))
+    }
+
+    /// Stores the checkpoint of an unfinished copy, or deletes it.
+    pub(super) fn set_copy_checkpoint(&self, txn: &Txn, checkpoint: Option<&Blob>) -> Result<()> {
+        self.set(txn, &self.key(COPY_CHECKPOINT, &[]), checkpoint.map(|checkpoint| &checkpoint.0[..]))
     }
 
     /// Returns the definitions in the order of their fragments.
@@ -108,7 +125,7 @@ impl MemberKeys {
         Ok(txn.export_ranges(&self.space, ranges))
     }
 
-    /// Deletes the applied position, then the definitions and the markers. It does not sync the store.
+    /// Deletes the applied position, then the other keys. It does not sync the store.
     pub(super) async fn purge(&self, store: &Store, epoch: u64) -> Result<()> {
         store.purge(&self.space, &self.fragment.to_be_bytes(), epoch).await.map(drop)
     }

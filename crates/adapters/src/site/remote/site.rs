@@ -200,6 +200,10 @@ impl EmbeddedStore for RemoteSite {
                 batches.iter().map(|batch| batch.0.len()).sum::<usize>() > MAX_SHARED_INSERT_BYTES
             }
             LogRequest::Read { .. } | LogRequest::Fenced(_, LogCommand::Load(_) | LogCommand::Restart { .. }) => true,
+            LogRequest::Outline(_) | LogRequest::Copy(..) => true,
+            LogRequest::Fenced(_, LogCommand::BeginCopy { .. } | LogCommand::Stage(_) | LogCommand::SaveCopy(_)) => {
+                true
+            }
             _ => false,
         };
         let request = SiteRequest::MemberLog(MemberId { group, site: self.id }, request);

@@ -56,9 +56,9 @@
 //! # Rebuilds
 //!
 //! A member that returns receives the batches that it has missed. That is impossible if it is new, has lost data, or
-//! needs batches that were trimmed. The driver then *rebuilds* it from a snapshot of another member, followed by the
-//! log since that snapshot. The member counts toward no quorum until it has caught up. If a quorum is lost for good,
-//! only an operator can continue the group ([`maintenance`]).
+//! needs batches that were trimmed. The driver then *rebuilds* it from a copy of another member, followed by the log
+//! since the start of that copy. The member counts toward no quorum until it has caught up. If a quorum is lost for
+//! good, only an operator can continue the group ([`maintenance`]).
 //!
 //! # Reads
 //!

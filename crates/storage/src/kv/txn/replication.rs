@@ -123,7 +123,7 @@ impl Txn {
                     return Ok(());
                 }
                 Item::Horizon(fragment, time) => {
-                    writes.versioning.replaced.push((space.clone(), fragment, time));
+                    writes.versioning.replace(space, fragment, time);
                     return Ok(());
                 }
                 Item::MinBulkKeys(keys) => {

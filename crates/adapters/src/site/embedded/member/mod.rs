@@ -5,6 +5,7 @@
 //! cancelled. Test: `seal_fences_earlier_sessions`.
 
 mod applier;
+mod copy;
 mod observer;
 mod progress;
 mod promise;
@@ -28,6 +29,7 @@ use atoll_storage::kv::Priority;
 use atoll_storage::log::{LogChange, LogId, StoredLog};
 use atoll_storage::{Store, Txn, TxnOptions};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -59,6 +61,8 @@ struct Member {
     seal_lock: AsyncMutex<()>,
     /// Held while the applied position or the start of the log changes. It is taken after `seal_lock`.
     applier: AsyncMutex<Applier>,
+    /// The pieces of a copy since its last checkpoint.
+    staged: Mutex<Option<Txn>>,
     workers: TaskScope,
 }
 
@@ -97,7 +101,7 @@ impl Member {
             metadata: metadata.to_vec().into(),
             trimmed: trimmed.min(log.last),
             last: log.last,
-            applied: self.keys.applied(&txn)?,
+            applied: self.keys.complete_position(&txn)?,
             restore_count: storage.restore_count(&txn)?.map_or(0, i64::unsigned_abs) | unsure_bit,
             has_table: table.next().transpose()?.is_some(),
         })
@@ -132,7 +136,9 @@ impl Member {
             progress.send_modify(|progress| progress.begin_session(fence));
             Ok(LogChange::Set(StoredLog { metadata: Promise { epoch: fence.epoch, ..promise }.encode(), ..log }))
         });
-        sealed.await.map(drop)
+        sealed.await?;
+        *self.staged.lock() = None;
+        Ok(())
     }
 
     async fn execute(self: &Arc<Self>, fence: Fence, command: LogCommand) -> Result<Applied> {
@@ -162,6 +168,12 @@ impl Member {
                 let member = self.clone();
                 self.exclusively(fence, async move { member.remove_contents(ANY_EPOCH).await }).await
             }
+            LogCommand::BeginCopy { fragments, checkpoint } => {
+                self.exclusively(fence, self.clone().begin_copy(fragments, checkpoint)).await
+            }
+            LogCommand::Stage(piece) => self.exclusively(fence, self.clone().stage(piece)).await,
+            LogCommand::SaveCopy(checkpoint) => self.exclusively(fence, self.clone().save_copy(checkpoint)).await,
+            LogCommand::EndCopy => self.exclusively(fence, self.clone().end_copy()).await,
         };
         outcome.map(|()| self.progress.borrow().position())
     }

@@ -41,7 +41,10 @@ impl Members {
         epoch: u64,
         request: LogRequest,
     ) -> Result<LogResponse> {
-        if matches!(request, LogRequest::Seal(_) | LogRequest::Fenced(..)) {
+        if matches!(
+            request,
+            LogRequest::Seal(_) | LogRequest::Fenced(..) | LogRequest::Outline(_) | LogRequest::Copy(..)
+        ) {
             self.storage.store.check_epoch(epoch)?;
         }
         let member = self.member(id)?;
@@ -64,6 +67,16 @@ impl Members {
             LogRequest::Fenced(fence, command) => member.execute(fence, command).await.map(LogResponse::Done),
             LogRequest::LastLost => {
                 Ok(LogResponse::LastLost(member.store.log().unsure(member.id).unwrap_or_default().last_lost))
+            }
+            LogRequest::Outline(fence) => {
+                let (applied, fragments) = blocking(move || member.outline(fence)).await?;
+                Ok(LogResponse::Outline(applied, fragments))
+            }
+            LogRequest::Copy(fence, range) => {
+                blocking(move || member.copy(fence, range)).await.map(LogResponse::Copied)
+            }
+            LogRequest::CopyCheckpoint => {
+                blocking(move || member.copy_checkpoint()).await.map(LogResponse::CopyCheckpoint)
             }
         }
     }
@@ -113,6 +126,7 @@ impl Members {
             revision: AtomicU64::new(0),
             seal_lock: AsyncMutex::default(),
             applier: AsyncMutex::default(),
+            staged: Mutex::default(),
             workers: self.workers.clone().unwrap_or_else(TaskScope::current),
         });
         applier::spawn(&member);

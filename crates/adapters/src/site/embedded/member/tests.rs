@@ -3,7 +3,7 @@
 use super::*;
 use crate::site::embedded::EmbeddedEngine;
 use atoll_model::{CommitTime, FragmentId, ParticipantId, SiteId};
-use atoll_ports::group::{CommitMarker, LogEntry, LogHeader, LogRequest, LogResponse, LoggedCommit, Pieces};
+use atoll_ports::group::{CommitMarker, CopyRange, LogEntry, LogHeader, LogRequest, LogResponse, LoggedCommit, Pieces};
 use atoll_ports::site::PreparedName;
 use atoll_storage::StoreOptions;
 use atoll_storage::log::DIRECTORY;
@@ -261,6 +261,51 @@ async fn rebuilt_member_skips_the_entries_in_its_copy() -> TestResult {
     fixture.restart(Applied { index: 1, epoch: FENCE.epoch, checkpoint: 0 }).await?;
     fixture.append(1, fixture.insert_batches(3, OTHER_SITE)?).await?;
     assert_eq!(fixture.apply(3).await?, (vec![1, 2, 3], 3));
+    Ok(())
+}
+
+#[tokio::test]
+async fn interrupted_copy_keeps_only_what_its_checkpoint_covers() -> TestResult {
+    let donor_dir = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
+    let donor = Fixture::create(donor_dir.path()).await?;
+    let source = donor.0.members.member(ID)?;
+    let batches = donor.insert_batches(3, OTHER_SITE)?;
+    donor.append(1, batches.clone()).await?;
+    let piece_from = |row: u8| {
+        let range = CopyRange { fragments: vec![FragmentId(FRAGMENT)], next_key: key(row).into() };
+        source.copy(FENCE, range).map(|copied| LogCommand::Stage(copied.piece))
+    };
+    donor.apply(1).await?;
+    let (start, fragments) = source.outline(FENCE)?;
+    assert_eq!(error_kind(source.outline(Fence { session: 2, ..FENCE })), Some(ErrorKind::SiteUnavailable));
+
+    let fixture = Fixture::open(dir.path())?;
+    let member = fixture.0.members.member(ID)?;
+    let checkpoint = |number: u8| Blob::from(vec![number]);
+    fixture.state(LogRequest::Seal(FENCE)).await?;
+    fixture.run(LogCommand::BeginCopy { fragments, checkpoint: checkpoint(0) }).await?;
+    fixture.run(piece_from(0)?).await?;
+    fixture.run(LogCommand::SaveCopy(checkpoint(1))).await?;
+    donor.apply(3).await?;
+    fixture.run(piece_from(2)?).await?;
+    fixture.state(LogRequest::Seal(FENCE)).await?;
+    assert_eq!(member.copy_checkpoint()?, Some(checkpoint(1)));
+
+    // The copy has already passed the second row, so only the log supplies it.
+    fixture.run(piece_from(3)?).await?;
+    fixture.run(LogCommand::SaveCopy(checkpoint(2))).await?;
+    assert_eq!(fixture.rows()?.0, [1, 3]);
+    fixture.restart(start).await?;
+    fixture.append(2, batches[1..].to_vec()).await?;
+    assert_eq!(fixture.state(LogRequest::Inspect).await?.applied, None);
+    fixture.run(LogCommand::EndCopy).await?;
+    assert_eq!(fixture.state(LogRequest::Inspect).await?.applied, Some(start));
+    assert_eq!(fixture.apply(3).await?, (vec![1, 2, 3], 3));
+
+    fixture.run(LogCommand::SaveCopy(checkpoint(3))).await?;
+    fixture.run(LogCommand::Invalidate).await?;
+    assert_eq!(member.copy_checkpoint()?, None);
     Ok(())
 }
 

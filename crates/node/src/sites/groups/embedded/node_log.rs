@@ -9,6 +9,7 @@
 //!   Test: `voter_with_a_marked_log_is_unsure`.
 
 mod conversion;
+mod copy;
 
 use super::decisions;
 use crate::sites::groups::external::store::MemberStore;
@@ -80,8 +81,7 @@ impl NodeLog {
 
     /// Runs a command in the session of the last seal, and returns the member's position.
     pub(crate) async fn execute(&self, epoch: Epoch, command: LogCommand) -> Result<AppliedPosition> {
-        let fence = Fence { epoch, session: self.session.load(Ordering::Relaxed) };
-        match self.site.member_log(self.id.group, LogRequest::Fenced(fence, command)).await? {
+        match self.site.member_log(self.id.group, LogRequest::Fenced(self.fence(epoch), command)).await? {
             LogResponse::Done(Applied { index, checkpoint, .. }) => Ok(AppliedPosition { index, checkpoint }),
             _ => Err(unexpected_response()),
         }
@@ -122,6 +122,10 @@ impl NodeLog {
     pub(crate) async fn finish_rebuild(&self, epoch: Epoch, applied: Applied, history: History) -> Result<()> {
         let metadata = Metadata { role: MemberRole::Learner, history, ..self.metadata() };
         self.restart(epoch, applied, vec![], metadata).await
+    }
+
+    fn fence(&self, epoch: Epoch) -> Fence {
+        Fence { epoch, session: self.session.load(Ordering::Relaxed) }
     }
 
     fn metadata(&self) -> Metadata {

@@ -65,6 +65,11 @@ impl RollbackDetector {
         found.log.role == MemberRole::Voter && !found.is_marked_stale && !self.is_stale(member, &found.log)
     }
 
+    /// Returns true if an operator has accepted a data loss since the driver of `epoch` ran.
+    pub(crate) fn precedes_loss(&self, epoch: Epoch) -> bool {
+        epoch < self.loss_accepted
+    }
+
     /// Returns true if an operator discarded this log by accepting data loss.
     pub(crate) fn is_discarded(&self, member: SiteId, log: &MemberLog) -> bool {
         self.survivor != Some(member) && log.history.epoch_of(Index::MAX).unwrap_or(0) < self.loss_accepted

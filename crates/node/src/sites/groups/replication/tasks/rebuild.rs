@@ -1,5 +1,8 @@
-//! Rebuilds a member of a replica group from a snapshot of another member (the *donor*), and deletes the group's data
-//! from former members.
+//! Rebuilds a member of a replica group from another member (the *donor*), and deletes the group's data from former
+//! members.
+//!
+//! Embedded members use a [transfer](super::transfer), which can resume. External databases, and the members of a
+//! cluster that is being upgraded from release 0.5.0, are copied from one snapshot.
 //!
 //! Invariants:
 //!
@@ -7,30 +10,29 @@
 //!   copied. Test: `interrupted_replacement_copies_all_rows_and_spares_other_tables`.
 //! - Only replicas that the member has recorded as belonging to the group are removed.
 //!   Test: `interrupted_replacement_copies_all_rows_and_spares_other_tables`.
-//! - The copied rows, commit markers (rows that record which transactions the donor committed as leader) and applied
-//!   log index come from a single snapshot. Test: `member_changes_on_postgresql`.
+//! - Without a transfer, the copied rows, commit markers (rows that record which transactions the donor committed as
+//!   leader) and applied log index come from a single snapshot. Test: `member_changes_on_postgresql`.
 
+use super::donor::{check_donor, choose_donor, pause_after};
+use super::transfer::Transfer;
 use crate::rows;
 use crate::sites::groups::embedded::node_log::NodeLog;
 use crate::sites::groups::external::store::Promise;
 use crate::sites::groups::log::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
-use crate::sites::groups::replication::driver::{Driver, DriverState, MemberState};
+use crate::sites::groups::replication::driver::Driver;
 use crate::sites::groups::replication::member::Member;
 use crate::sites::groups::replication::replay::MemberReplicas;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, probes};
 use atoll_ports::cluster::Release;
 use atoll_ports::digest::whole_rows;
 use atoll_ports::group::{LogCommand, PhysicalRequest};
-use atoll_ports::scheduler;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
 use atoll_ports::task::delay_point;
 use atoll_protocol::group::{History, MemberRole};
 use futures::TryStreamExt as _;
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// Number of rows per scan batch.
 const SCAN_BATCH_ROWS: usize = 256;
@@ -44,18 +46,36 @@ pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> 
         tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
         probes::rare("groups: a member is rebuilt");
         store_commit_bound(driver, member).await?;
-        remove_tables(driver, member).await?;
-        delay_point("groups: after a rebuild has removed the tables").await;
-        member.log().create(driver.epoch, MemberRole::Blank).await?;
-        // The first bound was removed with the member's log.
-        store_commit_bound(driver, member).await?;
+        let logs = donor.node_log.as_ref().zip(member.node_log.as_ref()).filter(|_| is_upgraded(driver));
+        let transfer = logs.map(|(from, to)| Transfer { driver, history, donor: &donor, from, to });
+        let resumed = match &transfer {
+            Some(transfer) => transfer.find_checkpoint().await?,
+            None => None,
+        };
+        if resumed.is_none() {
+            erase(driver, member).await?;
+        }
+        let copy = async {
+            match &transfer {
+                Some(transfer) => transfer.run(resumed).await,
+                None => copy_snapshot(driver, &donor, member, history).await,
+            }
+        };
         let donor_lost = || Err(Error::member_outage(&donor.name, "became unavailable while it was being copied"));
-        let copy = copy_from_donor(driver, &donor, member, history);
         let copied = session.run_until_cancelled(copy).await.unwrap_or_else(donor_lost);
         if copied.is_ok() || !driver.with_state(|state| state.members[&donor.id()].is_unreadable) {
             return copied;
         }
     }
+}
+
+/// Leaves a blank member without rows and batches.
+async fn erase(driver: &Driver, member: &Member) -> Result<()> {
+    remove_tables(driver, member).await?;
+    delay_point("groups: after a rebuild has removed the tables").await;
+    member.log().create(driver.epoch, MemberRole::Blank).await?;
+    // The first bound was removed with the member's log.
+    store_commit_bound(driver, member).await
 }
 
 /// Makes an embedded member blank, in a way that lets the group open after a power failure during the rebuild.
@@ -64,32 +84,9 @@ async fn store_commit_bound(driver: &Driver, member: &Member) -> Result<()> {
     log.discard(driver.epoch, driver.with_state(|state| state.log.commit_bound())).await
 }
 
-/// Returns the best donor and its session, or `None` if the caller must wait for one.
-///
-/// # Errors
-/// If no candidate can be read. Waiting for that to change would keep the log from being trimmed.
-fn choose_donor(state: &DriverState) -> Option<Result<(Arc<Member>, CancellationToken)>> {
-    let candidates = state.members_where(|progress| progress.votes() && !progress.diverged);
-    // Prefer a follower if one is about as current as the leader.
-    let rank = |candidate: &&MemberState| {
-        let is_follower = state.leader() != Some(candidate.member.id());
-        (!candidate.is_unreadable, candidate.damage.is_none(), Reverse(state.lag(candidate)), is_follower)
-    };
-    let best = candidates.filter(|candidate| candidate.problem.is_none()).max_by_key(rank)?;
-    Some(match best.damage.as_ref().filter(|_| best.is_unreadable) {
-        Some(damage) => Err(best.member.annotate_error(damage).context("no member can be copied")),
-        None => Ok((best.member.clone(), best.session.clone())),
-    })
-}
-
-/// Returns the result of a read from a donor. Damage counts against the donor, and not against the new member.
-fn check_donor<T>(driver: &Driver, donor: &Member, read: Result<T>) -> Result<T> {
-    read.inspect_err(|error| {
-        if matches!(error.kind(), ErrorKind::StoreDamaged | ErrorKind::DataCorrupted) {
-            driver.record_damage(donor, error);
-            driver.update_state(|state| state.member_mut(donor.id()).is_unreadable = true);
-        }
-    })
+/// Returns false while a node may run release 0.5.0, whose members lack some commands.
+fn is_upgraded(driver: &Driver) -> bool {
+    driver.setup.node.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_6))
 }
 
 /// Removes the group's data from a former member, if it is reachable.
@@ -120,8 +117,7 @@ pub(crate) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
     let definitions = member.log().definitions().await?;
     let implicit = member.decision_replica().map(|replica| replica.fragment);
     let fragments: Vec<_> = definitions.into_iter().map(|(fragment, _)| fragment).chain(implicit).collect();
-    let has_fenced_purges = driver.setup.node.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_6));
-    if let Some(log) = member.node_log.as_ref().filter(|_| has_fenced_purges) {
+    if let Some(log) = member.node_log.as_ref().filter(|_| is_upgraded(driver)) {
         // A request can outlive this driver. The fence keeps it from deleting what a later rebuild has copied.
         for fragment in fragments {
             log.execute(driver.epoch, LogCommand::Purge(fragment)).await?;
@@ -138,7 +134,7 @@ pub(crate) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
     member.store.purge().await
 }
 
-async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
+async fn copy_snapshot(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
     let snapshot = open_snapshot(donor).await?;
     if let (Some(from), Some(to)) = (&donor.node_log, &member.node_log) {
         return copy_keys(driver, donor, (&*snapshot, from), to, history).await;
@@ -188,19 +184,17 @@ async fn copy_keys(
     history: &History,
 ) -> Result<()> {
     let applied = check_donor(driver, donor, from.applied_in(snapshot).await)?;
-    delay_point("groups: after the snapshot of a donor").await;
     loop {
         let started_at = Instant::now();
         let (piece, is_last) = check_donor(driver, donor, from.piece(snapshot, PhysicalRequest::Copy).await)?;
+        let bytes = piece.0.len();
         to.execute(driver.epoch, LogCommand::Load(piece)).await?;
         if is_last {
             // The donor's rows must not include the entries of a later driver.
             from.execute(driver.epoch, LogCommand::Probe).await?;
-            delay_point("groups: before a rebuild is finished").await;
             return to.finish_rebuild(driver.epoch, applied, history.clone()).await;
         }
-        probes::rare("groups: a rebuild copies several pieces");
-        scheduler::pace(started_at.elapsed()).await;
+        pause_after(driver, started_at.elapsed(), bytes).await;
     }
 }
 
@@ -238,6 +232,6 @@ async fn copy_rows(
         if bytes < MAX_TRANSFER_BYTES {
             return Ok(());
         }
-        scheduler::pace(started_at.elapsed()).await;
+        pause_after(driver, started_at.elapsed(), bytes).await;
     }
 }
