@@ -7,6 +7,7 @@
 //! Every operation carries the epoch of the coordinator for which the site was opened
 //! ([`EmbeddedEngine::site_for_epoch`]). The store rejects outdated epochs.
 
+mod damage;
 mod groups;
 mod leaderless;
 mod member;
@@ -19,6 +20,8 @@ mod segments;
 mod storage;
 mod vectors;
 mod views;
+
+pub use self::damage::discard_damaged_members;
 
 use self::member::Members;
 use self::purge_tickets::PurgeTickets;

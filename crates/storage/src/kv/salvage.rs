@@ -201,7 +201,7 @@ fn insert(tree: &AnyTree, table: &TableFile, entry: InternalValue) {
 
 /// Passes the entries of a table's valid blocks to `visit`, without using its index. Returns the fragments around each
 /// part that is not valid.
-fn read_blocks(file: &[u8], mut visit: impl FnMut(InternalValue)) -> Vec<Fragments> {
+pub(super) fn read_blocks(file: &[u8], mut visit: impl FnMut(InternalValue)) -> Vec<Fragments> {
     let headers = find_headers(file);
     let data_headers = || headers.iter().take_while(|(_, header)| header.block_type == BlockType::Data);
     let is_compressed = data_headers().any(|(_, header)| header.data_length != header.uncompressed_length);
@@ -245,6 +245,6 @@ fn block_bytes(header: &Header) -> usize {
     Header::serialized_len() + header.data_length as usize
 }
 
-fn fragment_of(key: &[u8]) -> u32 {
+pub(super) fn fragment_of(key: &[u8]) -> u32 {
     u32::from_be_bytes(std::array::from_fn(|index| key.get(index).copied().unwrap_or_default()))
 }

@@ -1,4 +1,4 @@
-//! Reads and verifies the files of the LSM engine's trees without changing them.
+//! Reads and verifies the files of the LSM engine's trees, and edits those of a closed tree.
 //!
 //! A tree is a directory. Each change to its set of tables writes a *manifest* `vN` with the next version N, and then
 //! replaces the file `current`, which has that version and the manifest's checksum. The manifest has the checksum of
@@ -6,7 +6,8 @@
 //!
 //! Invariant: this module reads what the engine writes. Test: `trees_have_the_expected_format`.
 
-use crate::error::{damage_error, read_error};
+use super::format::replace_file;
+use crate::error::{damage_error, io_error, read_error};
 use crate::paced_reader::{CHUNK_BYTES, PacedReader, open_file};
 use atoll_model::{Error, ErrorKind, Result};
 use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
@@ -245,6 +246,31 @@ impl TableFile {
     pub(super) fn scan(&self, mut visit: impl FnMut(InternalValue)) -> Result<()> {
         let mut entries = self.open()?.scan().map_err(|error| self.convert(&error))?;
         entries.try_for_each(|entry| entry.map(&mut visit)).map_err(|error| self.convert(&error))
+    }
+
+    /// Returns a path for a file that is to [replace](TableFile::replace) the table. The engine ignores it.
+    pub(super) fn replacement_path(&self) -> PathBuf {
+        self.tree.join(format!("replacement-{}", self.id))
+    }
+
+    /// Durably replaces the table of a closed tree by a synced file with the same ID and some of its entries. After a
+    /// crash, the table may still count as damaged.
+    pub(super) fn replace(&self, replacement: &Path, checksum: u128) -> Result<()> {
+        let version = Manifest::read(&self.tree)?.version;
+        let old_path = manifest_path(&self.tree, version);
+        let mut manifest = fs::read(&old_path).map_err(|e| read_error(&old_path, &e))?;
+        let old_checksum = self.checksum.to_le_bytes();
+        let offset = manifest.windows(old_checksum.len()).position(|window| window == old_checksum);
+        let offset = offset.ok_or_else(|| damage_error(&old_path, format_args!("lacks table {}", self.id)))?;
+        manifest[offset..offset + old_checksum.len()].copy_from_slice(&checksum.to_le_bytes());
+
+        let path = self.path();
+        let sync_directory = |()| fs::File::open(self.tree.join(TABLES_FOLDER))?.sync_all();
+        fs::rename(replacement, &path).and_then(sync_directory).map_err(|e| io_error("writing", &path, &e))?;
+        let next = version + 1;
+        replace_file(&manifest_path(&self.tree, next), &manifest)?;
+        let current = [&next.to_le_bytes()[..], &xxh3_128(&manifest).to_le_bytes()[..], &[0][..]].concat();
+        replace_file(&self.tree.join(CURRENT_VERSION_FILE), &current).map(drop)
     }
 
     fn convert(&self, error: &lsm_tree::Error) -> Error {

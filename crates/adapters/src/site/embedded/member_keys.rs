@@ -6,11 +6,12 @@
 //! therefore never appears, and the rows of its transaction are never committed.
 
 use super::storage::SiteStorage;
-use atoll_model::{Error, ErrorKind, FragmentId, Result};
+use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId};
 use atoll_ports::group::{Applied, Blob, CommitMarker, MemberId};
-use atoll_storage::kv::{CopiedRange, Export};
+use atoll_storage::kv::{CopiedRange, Export, StoppedSpace};
 use atoll_storage::rows::{key_prefix, large};
 use atoll_storage::{LockMode, LockWait, Space, Store, Txn};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -165,6 +166,28 @@ impl MemberKeys {
         let message = format!("the state of a replica group member at site {} is damaged", self.space.name());
         Error::new(ErrorKind::DataCorrupted, message)
     }
+}
+
+/// Returns the groups whose members in a stopped store define `fragments`, or `None` if one belongs to no member.
+pub(super) fn find_groups(space: &StoppedSpace, fragments: &BTreeSet<u32>) -> Result<Option<BTreeSet<SiteId>>> {
+    let mut groups = BTreeSet::new();
+    let mut undefined = fragments.clone();
+    for key in space.keys_from(&FRAGMENT_BITS.to_be_bytes())? {
+        let Some((own_fragment, rest)) = key.split_first_chunk::<4>() else { continue };
+        let defined = rest.strip_prefix(DEFINITIONS.to_be_bytes().as_slice());
+        let defined = defined.and_then(|id| <[u8; 4]>::try_from(id).ok()).map(u32::from_be_bytes);
+        if let Some(fragment) = defined.filter(|fragment| fragments.contains(fragment)) {
+            undefined.remove(&fragment);
+            groups.insert(SiteId(u32::from_be_bytes(*own_fragment) & !FRAGMENT_BITS));
+        }
+    }
+    Ok(undefined.is_empty().then_some(groups))
+}
+
+/// Makes the members of `groups` in a stopped store blank. Their definitions remain, so that their rows can be purged.
+pub(super) fn invalidate(space: &StoppedSpace, groups: &BTreeSet<SiteId>) -> Result<()> {
+    let keys_of = |group: &SiteId| [APPLIED, COPY_CHECKPOINT].map(|index| key_prefix(FRAGMENT_BITS | group.0, index));
+    space.delete(&groups.iter().flat_map(keys_of).collect::<BTreeSet<_>>())
 }
 
 fn decode_numbers<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {

@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use atoll_adapters::site::embedded::discard_damaged_members;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_peers::marks::FormerCluster;
 use atoll_peers::resets::NodeIdentity;
@@ -120,6 +121,19 @@ impl DataDirectory {
             sync(&self.0)
         };
         write().map_err(|error| file_error("write", &path, &error))
+    }
+
+    /// Repairs the store by discarding only the members of replica groups that are damaged. The caller must hold the
+    /// lock. After an error, the store must be set aside.
+    pub(super) fn discard_members(&self, damage: &Error) -> Result<()> {
+        for member in discard_damaged_members(&self.0, &|file| damage.message().contains(file))? {
+            tracing::warn!(group = %member.group, site = %member.site, "discarded a damaged member; keeping the others");
+        }
+        let marker = self.0.join(MARKER);
+        match fs::remove_file(&marker).and_then(|()| sync(&self.0)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("delete", &marker, &error)),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn old_store(&self) -> PathBuf {

@@ -142,7 +142,7 @@ impl Healer {
         }
         terms.consensus.close_reset(me, ResetState::Healed).await?;
         probes::rare("healing: a node is rebuilt");
-        tracing::info!("this node is rebuilt; its damaged store was deleted");
+        tracing::info!("this node is rebuilt; its damaged data was deleted");
         Ok(true)
     }
 }

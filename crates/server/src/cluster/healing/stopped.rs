@@ -1,6 +1,7 @@
-//! Opens the store of a cluster node, or replaces it with an empty one if it is damaged and the cluster permits that.
+//! Opens the store of a cluster node. If it is damaged and the cluster permits a reset, this discards the damaged
+//! members of replica groups, or else replaces the store with an empty one.
 //!
-//! Invariant: the data directory is locked from before the permission is requested until the store is set aside.
+//! Invariant: the data directory is locked from before the permission is requested until the data is discarded.
 
 use std::fs::File;
 use std::path::Path;
@@ -61,12 +62,17 @@ pub(crate) async fn open_store(
 ) -> Result<Arc<Store>, StartError> {
     let reset = Reset { config, me, options: &options, directory: DataDirectory::new(&config.data) };
     reset.resume().await?;
-    let store = match components::open_store(config, options.store.clone()).await {
-        Err(StartError::Engine(damage)) if damage.kind() == ErrorKind::DataCorrupted => {
-            reset.run(&damage, None).await?;
-            components::open_store(config, options.store.clone()).await?
+    let mut discarded = None;
+    let store = loop {
+        match components::open_store(config, options.store.clone()).await {
+            // A store that was repaired can have further damage.
+            Err(StartError::Engine(damage))
+                if damage.kind() == ErrorKind::DataCorrupted && discarded != Some(Discarded::Store) =>
+            {
+                discarded = Some(reset.run(&damage, None).await?);
+            }
+            opened => break opened?,
         }
-        opened => opened?,
     };
     store.set_replicated();
     if let Some(marker) = reset.directory.marker() {
@@ -83,6 +89,13 @@ pub(crate) fn explain_failed_start(data: &Path, store: &Store, error: StartError
         }
         _ => error,
     }
+}
+
+/// What a reset has given up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Discarded {
+    Members,
+    Store,
 }
 
 /// The reset of a node that has not opened its store.
@@ -116,7 +129,7 @@ impl Reset<'_> {
                 tracing::warn!(error = %refusal, "this node continues with its damaged store");
                 Ok(())
             }
-            result => result,
+            result => result.map(drop),
         }
     }
 
@@ -126,8 +139,8 @@ impl Reset<'_> {
         self.directory.lock().ok_or_else(|| Error::new(ErrorKind::CannotConnectNow, message()).hint(hint))
     }
 
-    /// Sets the store aside as soon as the cluster permits that. Fails with `DataCorrupted` if it does not.
-    async fn run(&self, damage: &Error, deadline: Option<Instant>) -> Result<(), StartError> {
+    /// Discards the damaged data as soon as the cluster permits that. Fails with `DataCorrupted` if it does not.
+    async fn run(&self, damage: &Error, deadline: Option<Instant>) -> Result<Discarded, StartError> {
         let _lock = self.lock()?;
         let Some(cluster) = self.directory.cluster(self.me) else {
             // The directory may not be this node's.
@@ -144,11 +157,20 @@ impl Reset<'_> {
             Err(_) if self.options.has_listeners => self.listen_during(permission).await?,
             Err(_) => permission.await?,
         }
+        self.discard(damage.clone()).await
+    }
+
+    async fn discard(&self, damage: Error) -> Result<Discarded, StartError> {
+        let Err(error) = self.directory.run(move |directory| directory.discard_members(&damage)).await else {
+            probes::rare("healing: only the damaged members are discarded");
+            return Ok(Discarded::Members);
+        };
+        tracing::info!(%error, "cannot rebuild only a part of the store");
         self.directory.run(DataDirectory::set_store_aside).await?;
         probes::rare("healing: a damaged store is set aside");
         let directory = self.directory.old_store();
         tracing::warn!(directory = %directory.display(), "moved the damaged store aside; rejoining with an empty one");
-        Ok(())
+        Ok(Discarded::Store)
     }
 
     async fn wait_for_permission(

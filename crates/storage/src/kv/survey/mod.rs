@@ -45,7 +45,7 @@ pub(super) const ENGINE_VERSION: &[u8] = b"FJL\x03";
 const ENGINE_LOCK_FILE: &str = "lock";
 
 /// The bytes of tables that are read in full when a store opens. The blocks of the others are verified as they are read.
-const OPENING_TABLE_BYTES: u64 = 256 << 20;
+pub(super) const OPENING_TABLE_BYTES: u64 = 256 << 20;
 
 /// How often the files of a running store are surveyed before their inconsistency counts as damage.
 const RUNNING_ATTEMPTS: usize = 3;
@@ -78,7 +78,7 @@ impl Tree {
         self.error.is_none() && self.table_errors.is_empty()
     }
 
-    fn tables(&self) -> impl Iterator<Item = &TableFile> {
+    pub(super) fn tables(&self) -> impl Iterator<Item = &TableFile> {
         self.manifest.iter().flat_map(|manifest| &manifest.tables)
     }
 }

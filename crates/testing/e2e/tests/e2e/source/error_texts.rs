@@ -15,6 +15,7 @@ const READERS: &[(&str, &str)] = &[
     ("adapters/src/site/postgres/connection.rs", "it reads PostgreSQL's messages"),
     ("adapters/src/site/postgres/error.rs", "it reads PostgreSQL's messages"),
     ("backup/src/restore/mod.rs", "it looks for the name of a staging table in the error of any site"),
+    ("server/src/cluster/healing/directory.rs", "it first searches the file that a stored error names"),
 ];
 
 /// A call that returns a text of an error.

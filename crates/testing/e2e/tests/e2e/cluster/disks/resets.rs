@@ -159,6 +159,26 @@ fn damaged_nodes_rebuild_themselves_one_after_another() -> TestResult {
 }
 
 #[test]
+fn damaged_block_rebuilds_only_its_member() -> TestResult {
+    let mut cluster = start();
+    let mut client = connect(cluster.node(1));
+    run(&mut client, "CREATE TABLE plain (id int PRIMARY KEY, n int, t text)");
+    // The damaged row is far from the rows of other tables.
+    let text = format!("CASE WHEN g = {ROWS} / 2 THEN '{}' ELSE md5(g::text) END", PLAIN.1);
+    run(&mut client, &format!("INSERT INTO plain SELECT g, 1, {text} FROM generate_series(1, {ROWS}) g"));
+    flush(&cluster)?;
+    cluster.stop(2)?;
+    damage(&cluster, 2, PLAIN)?;
+    cluster.restart(2)?;
+    assert_healed(&cluster, 2)?;
+
+    let log = cluster.node(2).log_output();
+    assert_eq!(log.matches("discarded a damaged member").count(), 1, "the node has three members: {log}");
+    assert!(!log.contains("moved the damaged store aside"), "{log}");
+    Ok(())
+}
+
+#[test]
 fn node_with_an_only_copy_keeps_its_store_and_serves_what_it_can_read() -> TestResult {
     let mut cluster = start();
     let mut client = connect(cluster.node(2));
