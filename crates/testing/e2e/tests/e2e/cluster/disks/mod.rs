@@ -3,6 +3,7 @@
 //! Invariant under test: a result has every acknowledged row, or the statement fails.
 
 mod resets;
+mod resumption;
 mod rounds;
 
 use super::TestResult;
