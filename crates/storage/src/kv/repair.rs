@@ -99,15 +99,16 @@ pub fn repair_tables(
 
 /// Returns a survey in which some tables are damaged, and no other files.
 fn find_damage(dir: &Path, is_suspect: &dyn Fn(&str) -> bool) -> Result<Survey> {
+    if let Some(error) = log::verify_stopped(&dir.join(log::DIRECTORY)).pop() {
+        return Err(error);
+    }
     let mut survey = Survey::of_stopped(dir, OPENING_TABLE_BYTES)?;
     verify_tables(&mut survey, &|path| path.strip_prefix(dir).ok().and_then(Path::to_str).is_some_and(is_suspect));
     if survey.errors().next().is_none() {
         verify_tables(&mut survey, &|_| true);
     }
-    let log_errors = log::verify_stopped(&dir.join(log::DIRECTORY));
     let table_errors = || survey.trees.values().flat_map(|tree| tree.table_errors.values());
-    let failure = table_errors().find(|error| error.kind() != ErrorKind::DataCorrupted);
-    if let Some(error) = failure.or(log_errors.first()) {
+    if let Some(error) = table_errors().find(|error| error.kind() != ErrorKind::DataCorrupted) {
         return Err(error.clone());
     }
     let damaged_tables = table_errors().count();
@@ -173,7 +174,8 @@ impl Replacement {
         if gaps.is_empty() {
             gaps.push(0..=u32::MAX);
         }
-        let unconfined = || refusal(&format!("file {} may have lost rows of several tables", table.path().display()));
+        let unconfined =
+            || refusal(&format!("file {} may have lost keys of several fragments", table.path().display()));
         for gap in gaps {
             let first = fragment_of(keys.min()).max(*gap.start());
             let last = fragment_of(keys.max()).min(*gap.end());
