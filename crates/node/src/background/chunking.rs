@@ -1,19 +1,17 @@
 //! The driver of the backfills of replicas and repartitions. It sizes and paces their chunks, and retries failed steps.
 //!
-//! A chunk locks its rows until it commits, so it is usually short. In a large table, few writers need the rows of any
-//! one chunk. There it grows into a *load*, whose sorted rows the stores ingest instead of writing them to the journal.
+//! A chunk locks its rows until it commits. It stays short however large the table is, because all writers may need the
+//! same few rows.
 //!
 //! Invariant: a chunk has at least one row, so a backfill can always advance.
 
 use crate::cluster::term::term_ended;
-use crate::rows::RowRun;
 use crate::shared::context::NodeContext;
 use crate::sites::copy_limit::CopyLimiter;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Fragmentation, Result, Value, probes};
-use atoll_ports::cluster::SiteInfo as _;
+use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::scheduler;
-use atoll_ports::site::{Branch, BranchOptions, Replica};
+use atoll_ports::site::{Branch, BranchOptions};
 use atoll_ports::supervisor::JobHandle;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,19 +21,12 @@ use tokio::time::{Instant, timeout};
 /// Number of rows in the first chunk.
 const INITIAL_CHUNK_ROWS: usize = 500;
 
-/// Maximum number of rows in a chunk that is not a load.
+/// Maximum number of rows in a chunk.
 const MAX_CHUNK_ROWS: usize = 16 << 10;
 
 /// Chunks grow if they take less time than this, and shrink if they take four times as long. A chunk's duration is the
 /// time for which it can block writers.
 const TARGET_CHUNK_DURATION: Duration = Duration::from_millis(40);
-
-/// The maximum number of rows in a load, and what replaces [`TARGET_CHUNK_DURATION`] for it.
-const MAX_LOAD_ROWS: usize = 64 << 10;
-const TARGET_LOAD_DURATION: Duration = Duration::from_millis(400);
-
-/// A load has at most this fraction of its table's rows (1/256), and blocks about that fraction of the writers.
-const LOAD_SHARE_DIVISOR: u64 = 256;
 
 /// Upper bound on the measured fixed cost of a chunk. A single-row chunk that takes longer has waited for a lock.
 const MAX_OVERHEAD: Duration = Duration::from_secs(1);
@@ -49,30 +40,12 @@ pub(super) trait Backfill<M> {
     async fn handle_error(&mut self, manager: &M, error: Error) -> Duration;
 }
 
-/// The size of a chunk, and of its table.
-#[derive(Clone, Copy)]
-pub(super) struct ChunkSize {
-    bytes: usize,
-    /// The number of rows over which the writers of the chunk's fragment are spread.
-    table_rows: u64,
-}
-
-impl ChunkSize {
-    /// Measures the rows that a chunk has read from `source`.
-    pub(super) fn of(node: &NodeContext, source: &Replica, run: &RowRun) -> ChunkSize {
-        let table = &source.table;
-        // Only hashing spreads the writers over the fragments. Any other fragment may have all of them.
-        let fragments = if matches!(table.fragmentation, Fragmentation::Hash(_)) { table.fragments.len() } else { 1 };
-        ChunkSize {
-            bytes: run.rows.iter().flatten().map(Value::size).sum(),
-            table_rows: node.sites.statistics(table, source.fragment).rows.saturating_mul(fragments as u64),
-        }
-    }
-}
-
 pub(super) enum StepOutcome {
-    /// A chunk was committed. It could block writers for the given time.
-    Chunk(Duration, ChunkSize),
+    /// A chunk of `bytes` was committed. It could block writers for `duration`.
+    Chunk {
+        duration: Duration,
+        bytes: usize,
+    },
     /// Another transaction has locked the first row of the chunk.
     Locked,
     Continue,
@@ -94,9 +67,9 @@ pub(super) async fn run<M>(
         let mut retry_delay = None;
         let mut copied_bytes = None;
         match task.step(&manager, sizer).await {
-            Ok(StepOutcome::Chunk(duration, size)) => {
-                sizer.record_duration(duration, size.table_rows);
-                copied_bytes = Some(size.bytes);
+            Ok(StepOutcome::Chunk { duration, bytes }) => {
+                sizer.record_duration(duration);
+                copied_bytes = Some(bytes);
                 scheduler::pace(started_at.elapsed()).await;
             }
             Ok(StepOutcome::Locked) => sizer.shrink_to_one(),
@@ -171,18 +144,14 @@ impl BatchSizer {
     }
 
     /// Adjusts the size after a chunk that completed in `elapsed`.
-    fn record_duration(&mut self, elapsed: Duration, table_rows: u64) {
+    fn record_duration(&mut self, elapsed: Duration) {
         if self.rows == 1 {
             self.overhead = elapsed.min(MAX_OVERHEAD);
         }
-        let load_rows = ((table_rows / LOAD_SHARE_DIVISOR) as usize).min(MAX_LOAD_ROWS);
-        let is_load = load_rows > max_chunk_rows();
-        let max_rows = if is_load { load_rows } else { max_chunk_rows() };
-        let target = if is_load { TARGET_LOAD_DURATION } else { TARGET_CHUNK_DURATION };
         // Allow for the fixed overhead. Otherwise the size would never grow on a slow link or disk.
-        let target = target.max(self.overhead * 2);
+        let target = TARGET_CHUNK_DURATION.max(self.overhead * 2);
         if elapsed < target {
-            self.rows = (self.rows * 2).min(max_rows);
+            self.rows = (self.rows * 2).min(max_chunk_rows());
         } else if elapsed > target * 4 {
             self.rows = (self.rows / 2).max(1);
         }
@@ -213,26 +182,14 @@ mod tests {
         sizer.shrink();
         assert!(sizer.may_wait_for_lock());
         for _ in 0..20 {
-            sizer.record_duration(Duration::from_millis(1), 0);
+            sizer.record_duration(Duration::from_millis(1));
         }
         let max_rows = sizer.rows();
         assert!(max_rows > INITIAL_CHUNK_ROWS);
-        sizer.record_duration(Duration::from_millis(100), 0);
+        sizer.record_duration(Duration::from_millis(100));
         assert_eq!(sizer.rows(), max_rows);
-        sizer.record_duration(Duration::from_secs(1), 0);
+        sizer.record_duration(Duration::from_secs(1));
         assert_eq!(sizer.rows(), max_rows / 2);
-    }
-
-    #[test]
-    fn only_a_small_share_of_a_large_table_becomes_a_load() {
-        let row_duration = Duration::from_micros(10);
-        for (table_rows, expected) in [(1_000_000, 4000), (10_240_000, 40_000), (1_000_000_000, 64_000)] {
-            let mut sizer = BatchSizer::default();
-            for _ in 0..20 {
-                sizer.record_duration(row_duration * sizer.rows() as u32, table_rows);
-            }
-            assert_eq!(sizer.rows(), expected, "a table of {table_rows} rows");
-        }
     }
 
     #[test]
@@ -243,7 +200,6 @@ mod tests {
             for _ in 0..20 {
                 sizer.record_duration(
                     overhead + Duration::from_micros(100) * u32::try_from(sizer.rows()).expect("a chunk is small"),
-                    0,
                 );
             }
             assert!(sizer.rows() > INITIAL_CHUNK_ROWS, "{} rows with an overhead of {overhead:?}", sizer.rows());

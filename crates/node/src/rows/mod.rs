@@ -57,6 +57,13 @@ pub(crate) struct RowRun {
     pub(crate) reaches_end: bool,
 }
 
+impl RowRun {
+    /// Returns the approximate size of the rows.
+    pub(crate) fn bytes(&self) -> usize {
+        self.rows.iter().flatten().map(Value::size).sum()
+    }
+}
+
 /// Returns true if two keys are equal.
 pub(crate) fn same_values(a: &[Value], b: &[Value]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.matches(b))

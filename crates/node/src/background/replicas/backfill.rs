@@ -127,12 +127,12 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) 
                 outcome => outcome?,
             };
             return match outcome {
-                ChunkOutcome::Done(progress, size) => {
+                ChunkOutcome::Done { progress, bytes } => {
                     let duration = started_at.elapsed();
                     delay_point("backfill: between a chunk and its checkpoint").await;
                     checkpoint.advance(progress);
                     save_checkpoint(manager, member.target, checkpoint).await?;
-                    Ok(StepOutcome::Chunk(duration, size))
+                    Ok(StepOutcome::Chunk { duration, bytes })
                 }
                 ChunkOutcome::Locked => Ok(StepOutcome::Locked),
                 ChunkOutcome::Cancelled => Ok(StepOutcome::Continue),

@@ -7,7 +7,7 @@
 
 use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
 use super::compare::{ChunkDiff, changes_only_zero_signs, compare};
-use crate::background::chunking::{BatchSizer, ChunkSize};
+use crate::background::chunking::BatchSizer;
 use crate::rows::{Describe, Key, compare_keys, read_run, row_change};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
@@ -31,8 +31,8 @@ pub(super) struct BackfillTarget {
 
 /// The result of processing a chunk.
 pub(super) enum ChunkOutcome {
-    /// The chunk was committed.
-    Done(ChunkProgress, ChunkSize),
+    /// The chunk was committed. It has read `bytes` from the serving replica.
+    Done { progress: ChunkProgress, bytes: usize },
     /// Another transaction holds a lock on the next row.
     Locked,
     /// Verification found a difference between the replicas.
@@ -51,9 +51,9 @@ pub(super) async fn run(
     let txn = Txn::begin(node, maintenance_options());
     let outcome = process_chunk(node, &txn, target, checkpoint, sizer).await;
     match outcome {
-        Ok(ChunkOutcome::Done(progress, size)) => {
+        Ok(done @ ChunkOutcome::Done { .. }) => {
             txn.commit().await?;
-            Ok(ChunkOutcome::Done(progress, size))
+            Ok(done)
         }
         other => {
             txn.rollback();
@@ -88,14 +88,15 @@ async fn process_chunk(
     let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await.map_err(avoid_damage)?;
     delay_point("backfill: between the reads of the two replicas").await;
     let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;
-    let size = ChunkSize::of(node, &source, &source_run);
+    let bytes = source_run.bytes();
     let mut chunk = compare(&table, &source_run, &target_run)?;
     costly_invariant!(
         chunk.end.iter().zip(&checkpoint.last_key).all(|(end, start)| compare_keys(end, start).is_gt()),
         "a chunk ends after the previous one"
     );
     if chunk.differing.is_empty() {
-        return Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written: 0 }, size));
+        let progress = ChunkProgress { end: chunk.end, rows: chunk.rows, written: 0 };
+        return Ok(ChunkOutcome::Done { progress, bytes });
     }
     delay_point("backfill: between the comparison and the row locks").await;
     // The two reads may differ only because a commit is partially applied.
@@ -123,7 +124,8 @@ async fn process_chunk(
     let written = changes.len() as u64;
     let changes = changes.into_iter().map(|(_, change)| change).collect();
     txn.backfill().apply_image(&target_replica, &*target_branch, pending.stale, changes).await?;
-    Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written }, size))
+    let progress = ChunkProgress { end: chunk.end, rows: chunk.rows, written };
+    Ok(ChunkOutcome::Done { progress, bytes })
 }
 
 /// Locks the differing rows on the serving replica and returns their current values.

@@ -14,7 +14,7 @@ use super::checkpoint::CopyCheckpoint;
 use super::drain::{self, Drain};
 use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::{RepartitionId, SplitManager, execute, layout, spread};
-use crate::background::chunking::{Backfill, BatchSizer, ChunkSize, StepOutcome, is_transient};
+use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
@@ -295,8 +295,8 @@ impl RepartitionTask {
         let next_steps = match self.steps.front() {
             Some(TaskStep::Copy { table, fragment_index, range }) => {
                 let started_at = Instant::now();
-                let (next_steps, size) = self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?;
-                outcome = StepOutcome::Chunk(started_at.elapsed(), size);
+                let (next_steps, bytes) = self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?;
+                outcome = StepOutcome::Chunk { duration: started_at.elapsed(), bytes };
                 next_steps
             }
             Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
@@ -345,7 +345,7 @@ impl RepartitionTask {
         catalog.tables().get(&id).filter(|_| self.is_in_progress(&catalog)).cloned().ok_or_else(super::ended_error)
     }
 
-    /// Copies one chunk, and returns the follow-up steps and its size.
+    /// Copies one chunk, and returns the follow-up steps and its size in bytes.
     async fn copy(
         &self,
         manager: &SplitManager,
@@ -353,7 +353,7 @@ impl RepartitionTask {
         fragment_index: usize,
         mut range: KeyRange,
         sizer: BatchSizer,
-    ) -> Result<(Vec<TaskStep>, ChunkSize)> {
+    ) -> Result<(Vec<TaskStep>, usize)> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
         // This lock waits for all writers that started before the targets existed.
@@ -378,7 +378,7 @@ impl RepartitionTask {
         let rest = (!run.reaches_end).then_some(TaskStep::Copy { table: id, fragment_index, range });
         let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
         manager.count_copied_rows(self.id, id, run.rows.len());
-        Ok((skipped.into_iter().chain(rest).collect(), ChunkSize::of(&manager.node, &source, &run)))
+        Ok((skipped.into_iter().chain(rest).collect(), run.bytes()))
     }
 
     /// Copies the rows with the given keys to the targets in one transaction. Returns a step for any rows that were
