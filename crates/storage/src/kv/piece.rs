@@ -38,7 +38,7 @@ const MODES: [LockMode; 4] = [LockMode::KeyShared, LockMode::Shared, LockMode::N
 /// One write or lock, with byte strings of type `B`. A lock starts with its lock space.
 pub(super) enum Item<B> {
     Put(B, B),
-    /// Like `Put`, for a key without a committed version.
+    /// Like `Put`, for a key without a committed version in the exporting store. A rebuilt member may have a later one.
     Insert(B, B),
     Delete(B),
     /// A change in the size of a fragment.

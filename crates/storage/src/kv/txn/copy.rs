@@ -1,6 +1,9 @@
 //! Reads the keys of fragments as [pieces](crate::kv::piece) of new keys, which an importing store ingests.
 //!
-//! Invariant: consecutive pieces have each key once, in order. Test: `copy_in_pieces_is_ingested`.
+//! Invariants:
+//! - Consecutive pieces have each key once, in order. Test: `copy_in_pieces_is_ingested`.
+//! - Importing later commits gives each key its last value, even if the copy already includes some of them.
+//!   Test: `log_completes_a_copy_of_any_age`.
 
 use super::Txn;
 use crate::kv::piece::{Item, PieceWriter};
@@ -87,6 +90,45 @@ mod tests {
             copied.push(key.to_vec());
         }
         assert_eq!(copied, Vec::from_iter(keys(1).chain(keys(3))));
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn log_completes_a_copy_of_any_age() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store =
+            Store::open(dir.path(), StoreOptions { disk_reserve: 0, bulk_keys: 10, ..StoreOptions::default() })?;
+        let begin = || store.begin(TxnOptions::default());
+        let source = store.space("source")?;
+        let mut log = vec![];
+        let mut copies = vec![];
+        for round in 0..4_u8 {
+            let txn = begin();
+            for row in 0..30_u8 {
+                let key = [0, 0, 0, 1, row];
+                match (round, row % 3) {
+                    (0, _) | (2, 0) => txn.put_new(&source, &key, &[round])?,
+                    (1, 0) | (3, 1) => txn.delete(&source, &key)?,
+                    (1 | 3, 2) => txn.put(&source, &key, &[round])?,
+                    _ => {}
+                }
+            }
+            log.push(txn.export(&source, false).split_piece(usize::MAX)?.0);
+            txn.commit().await?;
+            copies.push(begin().copy_piece(&source, [1], &[], usize::MAX)?.0);
+        }
+
+        // In one commit, the deletes must remove the copied keys, and not only cancel the inserts.
+        for (age, entries_per_commit) in [(0, 4), (1, 1), (2, 2), (3, 1), (3, 4)] {
+            let target = store.space(&format!("target{age}{entries_per_commit}"))?;
+            for pieces in [&copies[age..=age]].into_iter().chain(log.chunks(entries_per_commit)) {
+                let txn = begin();
+                pieces.iter().try_for_each(|piece| txn.import(&target, piece))?;
+                txn.commit().await?;
+            }
+            let (contents, _) = begin().copy_piece(&target, [1], &[], usize::MAX)?;
+            assert_eq!(contents, copies[3], "copy {age}, {entries_per_commit} entries per commit");
+        }
         Ok(())
     }
 }

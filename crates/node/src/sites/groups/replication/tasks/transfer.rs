@@ -74,11 +74,8 @@ impl Transfer<'_> {
     pub(super) async fn find_checkpoint(&self) -> Result<Option<Checkpoint>> {
         let driver = self.driver;
         let Some(stored) = self.to.copy_checkpoint(driver.epoch).await? else { return Ok(None) };
-        let checkpoint: Checkpoint = match entry::decode(&stored.0) {
-            Ok(checkpoint) => checkpoint,
-            // Starting anew is always correct.
-            Err(_) => return Ok(None),
-        };
+        // Starting anew is always correct.
+        let Ok(checkpoint) = entry::decode::<Checkpoint>(&stored.0) else { return Ok(None) };
         let is_completed = |state: &DriverState| {
             let progress = state.log.progress(self.donor.id());
             progress.is_some_and(|donor| checkpoint.is_completed_by(self.history, donor.trimmed, state.log.last()))
