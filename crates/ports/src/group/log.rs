@@ -141,8 +141,8 @@ pub enum LogCommand {
     /// Releases the batches up to this index, or up to the applied checkpoint if that is lower. It does not wait for
     /// the disk: the member deletes them later.
     Trim(u64),
-    /// Stops the applier and waits for it, forgets the commit index, and deletes the applied position and the
-    /// checkpoint of a copy.
+    /// Stops the applier and waits for it, forgets the commit index, and deletes the applied position. No copy
+    /// can resume afterwards.
     Invalidate,
     /// Stores a piece from [`PhysicalRequest::Copy`]. It need not be durable before the next `Restart`.
     Load(Blob),

@@ -186,8 +186,8 @@ pub(super) fn find_groups(space: &StoppedSpace, fragments: &BTreeSet<u32>) -> Re
 
 /// Makes the members of `groups` in a stopped store blank. Their definitions remain, so that their rows can be purged.
 pub(super) fn invalidate(space: &StoppedSpace, groups: &BTreeSet<SiteId>) -> Result<()> {
-    let keys_of = |group: &SiteId| [APPLIED, COPY_CHECKPOINT].map(|index| key_prefix(FRAGMENT_BITS | group.0, index));
-    space.delete(&groups.iter().flat_map(keys_of).collect::<BTreeSet<_>>())
+    let positions: BTreeSet<_> = groups.iter().map(|group| key_prefix(FRAGMENT_BITS | group.0, APPLIED)).collect();
+    space.delete(&positions)
 }
 
 fn decode_numbers<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {

@@ -3,7 +3,8 @@
 //! The donor keeps no state between two pieces. The blank member stages pieces in a transaction, which commits as a
 //! bulk load.
 //!
-//! Invariant: the keys are committed together with the checkpoint that covers them.
+//! Invariant: the keys are committed together with the checkpoint that covers them. It is valid only while the member
+//! has a position, which every release deletes before the first row.
 //! Test: `interrupted_copy_keeps_only_what_its_checkpoint_covers`.
 
 use super::{Member, blocking, mismatch_error};
@@ -51,7 +52,11 @@ impl Member {
 
     /// Returns the checkpoint of an unfinished copy. Blocks the calling thread.
     pub(super) fn copy_checkpoint(&self) -> Result<Option<Blob>> {
-        self.keys.copy_checkpoint(&self.store.begin(TxnOptions::default()))
+        let txn = self.store.begin(TxnOptions::default());
+        if self.keys.applied(&txn)?.is_none() {
+            return Ok(None);
+        }
+        self.keys.copy_checkpoint(&txn)
     }
 
     /// Stores the definitions before any key, so that the keys of an abandoned copy can be found and purged.
@@ -61,6 +66,7 @@ impl Member {
             self.keys.set_definition(&txn, id, Some(definition.as_str()))?;
             txn.record_size_change(&self.keys.space, id.0, rows.cast_signed(), bytes.cast_signed());
         }
+        self.keys.set_applied(&txn, Some(Applied::default()))?;
         self.keys.set_copy_checkpoint(&txn, Some(&checkpoint))?;
         txn.commit().await.map(drop)
     }

@@ -112,10 +112,6 @@ impl Member {
             self.keys.set_definition(&txn, *fragment, Some(definition.as_str()))?;
         }
         self.keys.set_applied(&txn, applied)?;
-        if applied.is_none() {
-            // The rows are about to be deleted, so no copy may resume.
-            self.keys.set_copy_checkpoint(&txn, None)?;
-        }
         txn.commit().await?;
         self.progress.send_modify(|progress| progress.applied = applied);
         Ok(())

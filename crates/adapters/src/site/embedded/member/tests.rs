@@ -303,8 +303,10 @@ async fn interrupted_copy_keeps_only_what_its_checkpoint_covers() -> TestResult 
     assert_eq!(fixture.state(LogRequest::Inspect).await?.applied, Some(start));
     assert_eq!(fixture.apply(3).await?, (vec![1, 2, 3], 3));
 
+    // Release 0.5.0 does not know the checkpoint, and leaves it in place until it has purged the rows.
     fixture.run(LogCommand::SaveCopy(checkpoint(3))).await?;
     fixture.run(LogCommand::Invalidate).await?;
+    assert!(member.keys.copy_checkpoint(&member.begin())?.is_some());
     assert_eq!(member.copy_checkpoint()?, None);
     Ok(())
 }
