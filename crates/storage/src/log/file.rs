@@ -48,6 +48,8 @@ pub(super) struct ActiveFile {
     path: PathBuf,
     pub(super) position: Position,
     allocated: u64,
+    /// The end of the last large frame. Only the small frames since then count toward the next preallocation.
+    large_frame_end: u64,
 }
 
 /// The place for the next frame.
@@ -85,7 +87,7 @@ impl ActiveFile {
             .map_err(|e| WriteFailure::Unknown(io_error("creating", &path, &e)))?;
         let offset = (contents.len() - marker.len()) as u64;
         let position = Position { file: number, salt, offset, frame: number + 1 };
-        Ok(ActiveFile { file, path, position, allocated: position.offset })
+        Ok(ActiveFile { file, path, position, allocated: position.offset, large_frame_end: 0 })
     }
 
     /// Opens the newest file and replaces everything after `position` with an end marker. It also flushes the rest,
@@ -94,7 +96,7 @@ impl ActiveFile {
         let path = file_path(dir, position.file);
         let open = || -> io::Result<ActiveFile> {
             let file = File::options().write(true).open(&path)?;
-            let mut active = ActiveFile { file, path: path.clone(), position, allocated: 0 };
+            let mut active = ActiveFile { file, path: path.clone(), position, allocated: 0, large_frame_end: 0 };
             active.truncate()?;
             File::open(dir)?.sync_all()?;
             Ok(active)
@@ -116,8 +118,11 @@ impl ActiveFile {
         }
         let next_offset = self.position.offset + length as u64;
         let end = next_offset + FRAME_HEADER_BYTES as u64;
-        if end > self.allocated && length as u64 <= MAX_PREALLOCATED_FRAME {
-            let zeros = end.clamp(MIN_PREALLOCATION, MAX_PREALLOCATION);
+        if length as u64 > MAX_PREALLOCATED_FRAME {
+            // Small commits between the parts of a large one would otherwise flush zeros for those parts.
+            self.large_frame_end = next_offset;
+        } else if end > self.allocated {
+            let zeros = (end - self.large_frame_end).clamp(MIN_PREALLOCATION, MAX_PREALLOCATION);
             self.allocated = end + zeros;
             // The log also works without preallocation.
             let _ = (end..self.allocated).step_by(ZEROS.len()).try_for_each(|offset| {

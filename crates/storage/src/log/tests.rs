@@ -408,3 +408,12 @@ fn arbitrary_payloads_are_read_or_rejected() {
         }
     }
 }
+
+#[tokio::test]
+async fn small_write_after_a_large_one_preallocates_little() -> TestResult {
+    let dir = LogDir::new()?;
+    let log = open(dir.path(), u64::MAX)?;
+    write(&log, A, [set(0, 0), append(1, 1_000_000), append(2, 10)]).await?;
+    assert!(fs::metadata(file_path(dir.path(), 1))?.len() < 1_020_000);
+    Ok(())
+}
