@@ -11,7 +11,7 @@ mod watch;
 pub use batch::{BATCH_FORMAT, Blob, CommitMarker, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
 pub use copy::{CopiedPiece, CopyRange, FragmentOutline};
 pub use log::{
-    Applied, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PIECE_BYTES, PhysicalRequest,
+    Applied, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PART_BYTES, PIECE_BYTES, PhysicalRequest,
     PhysicalResponse, TRANSFER_BYTES, UNSURE_BIT,
 };
 pub use votes::{ResolveRequest, ResolveResponse, VoteRequest};

@@ -23,6 +23,10 @@ use serde::{Deserialize, Serialize};
 /// The size at which a piece is full, in bytes. Only a single large value makes it much larger.
 pub const PIECE_BYTES: usize = 1 << 20;
 
+/// The same for the pieces of a transaction after its first. A small commit can wait for one of them to be replicated.
+/// It fits the flow-control window of a stream between nodes.
+pub const PART_BYTES: usize = 240 << 10;
+
 /// The number of bytes of batches that are read or appended at a time, unless a single batch is larger.
 pub const TRANSFER_BYTES: usize = 4 << 20;
 

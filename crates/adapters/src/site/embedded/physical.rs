@@ -5,7 +5,7 @@
 use super::member_keys::MemberKeys;
 use super::{EmbeddedBranch, ExportState};
 use atoll_model::{Error, Result, probes};
-use atoll_ports::group::{MemberId, PIECE_BYTES, PhysicalRequest, PhysicalResponse};
+use atoll_ports::group::{MemberId, PART_BYTES, PIECE_BYTES, PhysicalRequest, PhysicalResponse};
 use atoll_ports::task::join_error;
 use atoll_storage::kv::Export;
 
@@ -30,16 +30,17 @@ impl EmbeddedBranch {
                 if export.has_load() && !with_locks {
                     txn.start_ingestion().await?;
                 }
-                self.next_piece(export).await
+                self.next_piece(export, probes::threshold("member: bytes of a first piece", 64, PIECE_BYTES)).await
             }
             PhysicalRequest::ExportNext | PhysicalRequest::Copy => {
+                let usual_bytes = if matches!(request, PhysicalRequest::Copy) { PIECE_BYTES } else { PART_BYTES };
                 let state = std::mem::replace(&mut *self.export.lock(), ExportState::Ended);
                 let export = match (state, request) {
                     (ExportState::Open(export), _) => export,
                     (ExportState::NotStarted, PhysicalRequest::Copy) => keys.copy(txn)?,
                     _ => return Err(Error::internal("the branch has no export in progress")),
                 };
-                self.next_piece(export).await
+                self.next_piece(export, probes::threshold("member: bytes of a piece", 1024, usual_bytes)).await
             }
             PhysicalRequest::Import(piece) => {
                 done(txn.import(&keys.space, &piece.0).and_then(|()| txn.import_locks(&piece.0)))
@@ -56,8 +57,7 @@ impl EmbeddedBranch {
         }
     }
 
-    async fn next_piece(&self, export: Export) -> Result<PhysicalResponse> {
-        let piece_bytes = probes::threshold("member: bytes of a piece", 1024, PIECE_BYTES);
+    async fn next_piece(&self, export: Export, piece_bytes: usize) -> Result<PhysicalResponse> {
         let (piece, rest) = if export.has_load() {
             let task = tokio::task::spawn_blocking(move || export.split_piece(piece_bytes));
             task.await.map_err(join_error)??

@@ -41,7 +41,7 @@ async fn pieces(branch: &dyn Branch, mut request: PhysicalRequest, next: Physica
         }
         request = next.clone();
     }
-    assert_eq!(pieces.len(), 2);
+    assert!(pieces.len() > 1);
     assert!(branch.physical(LEADER, next).await.is_err(), "the export has ended");
     Ok(pieces)
 }

@@ -206,6 +206,16 @@ pub(crate) enum Lock {
 }
 
 impl Entry {
+    /// Returns true if the entry commits or prepares a transaction that has logged parts.
+    pub(crate) fn has_parts(&self) -> bool {
+        let ops = match self {
+            Entry::Commit { ops, .. } => ops,
+            Entry::Prepare(_, work) => &work.ops,
+            Entry::Abort(_) | Entry::Outcomes(_) => return false,
+        };
+        matches!(ops.first(), Some(Op::Part(..)))
+    }
+
     /// Returns true if applying the entry may run DDL.
     pub(crate) fn has_ddl(&self) -> bool {
         matches!(self, Entry::Commit { ops, .. } if ops.iter().any(|op| !matches!(op, Op::Write(..))))

@@ -11,6 +11,7 @@ use super::continuation::Continuation;
 use super::epochs::Epochs;
 use super::member::Member;
 use super::outcome_log::OutcomeLog;
+use super::part_gate::PartGate;
 use super::rollback::RollbackDetector;
 use super::roster::Watermarks;
 use super::setup::DriverSetup;
@@ -55,6 +56,7 @@ pub(crate) struct Driver {
     /// Like `changed`, but also when the leader has finished a batch, which concerns only the appliers.
     apply_limit_changed: Notify,
     marker_counter: AtomicU64,
+    part_gate: PartGate,
 }
 
 /// A committed entry. Members do not apply its batch until this is dropped.
@@ -92,6 +94,7 @@ impl Driver {
             outcome_queued: Notify::new(),
             apply_limit_changed: Notify::new(),
             marker_counter: AtomicU64::new(0),
+            part_gate: PartGate::new(),
         })
     }
 
@@ -298,7 +301,12 @@ impl Driver {
 
     /// Like [`Driver::log`], for a part of a transaction that has pinned the log. Returns the index of its batch.
     pub(crate) async fn log_part(&self, leadership: &CancellationToken, bytes: Vec<u8>) -> Result<Index> {
-        let index = self.propose(leadership, None, bytes, Box::pin(async {})).await?.0.index;
+        let size = bytes.len();
+        // Members could not apply the batch if its `LoggedEntry` were kept during the gate's pause.
+        let logging =
+            async { self.propose(leadership, None, bytes, Box::pin(async {})).await.map(|(part, ())| part.index) };
+        let has_small_commits = self.with_state(DriverState::has_small_commits);
+        let index = self.part_gate.pass(size, has_small_commits, logging).await?;
         invariant!(index <= self.with_state(|state| state.log.committed()), "the part in batch {index} is committed");
         Ok(index)
     }

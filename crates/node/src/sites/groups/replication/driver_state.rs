@@ -36,6 +36,8 @@ const MAX_CACHED_BYTES: u64 = 64 << 20;
 const NEGLIGIBLE_LAG: Index = 512;
 /// Fixed cost of a batch in bytes, added to its size.
 const BATCH_OVERHEAD_BYTES: u64 = 64;
+/// Time after a small commit for which large ones make room for further ones.
+const SMALL_COMMIT_PERIOD: Duration = Duration::from_secs(2);
 
 /// The driver's mutable state.
 pub(crate) struct DriverState {
@@ -58,6 +60,8 @@ pub(crate) struct DriverState {
     /// See [`crate::sites::groups::replication::tasks::seal::check_not_converted`].
     pub(crate) has_converted_member: bool,
     queue: VecDeque<Proposal>,
+    /// The time at which the last entry without parts was queued.
+    last_small_entry_at: Option<Instant>,
     /// The pins of transactions that have logged parts. Dropped pins are removed with the next batch.
     pins: Vec<Weak<Index>>,
     /// Recent batches, each with the byte offset at which it starts.
@@ -143,6 +147,7 @@ impl DriverState {
             conflict: None,
             fenced_by: None,
             queue: VecDeque::new(),
+            last_small_entry_at: None,
             pins: vec![],
             recent_batches: VecDeque::new(),
             recent_parts: VecDeque::new(),
@@ -157,7 +162,15 @@ impl DriverState {
     /// Queues an encoded entry, a part (bytes without an entry), or a request for a batch (neither).
     pub(crate) fn enqueue(&mut self, entry: Option<Entry>, bytes: Vec<u8>, waiter: Arc<dyn CommitWaiter>) {
         let has_ddl = entry.as_ref().is_some_and(Entry::has_ddl);
+        if entry.as_ref().is_some_and(|entry| !entry.has_parts()) {
+            self.last_small_entry_at = Some(Instant::now());
+        }
         self.queue.push_back(Proposal { entry, bytes, has_ddl, waiter: Some(waiter) });
+    }
+
+    /// Returns true if the group has recently logged a transaction without parts.
+    pub(crate) fn has_small_commits(&self) -> bool {
+        self.last_small_entry_at.is_some_and(|queued_at| queued_at.elapsed() < SMALL_COMMIT_PERIOD)
     }
 
     /// Queues the outcome of a parallel commit. The caller does not wait for its replication.
@@ -245,15 +258,21 @@ impl DriverState {
         self.uses_node_log && !self.commit_waiters.is_empty() && !self.queue.iter().any(Proposal::needs_own_batch)
     }
 
-    /// Returns true if an idle member should start a new batch. [`DriverState::create_batch`] then shortens the queue.
+    /// Returns true if an idle member should start a batch. [`DriverState::create_batches`] then shortens the queue.
     pub(crate) fn is_batch_due(&self, member: SiteId) -> bool {
         let accepts_batches = self.pauses == 0 && !self.log.is_terminated();
         let is_awaited = self.queue.iter().any(|proposal| proposal.waiter.is_some());
         is_awaited && !self.is_collecting() && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
     }
 
+    /// Creates the next batch, or one for each of the consecutive parts that are next, so that they share a flush.
+    pub(crate) fn create_batches(&mut self, max_log_bytes: u64) -> Result<()> {
+        let parts = self.queue.iter().take_while(|proposal| proposal.is_part()).count();
+        (0..parts.max(1)).try_for_each(|_| self.create_batch(max_log_bytes))
+    }
+
     /// Creates a batch from the queued proposals.
-    pub(crate) fn create_batch(&mut self, max_log_bytes: u64) -> Result<()> {
+    fn create_batch(&mut self, max_log_bytes: u64) -> Result<()> {
         let max_bytes = probes::threshold("groups: bytes of a batch", 1, MAX_BATCH_BYTES);
         let mut count = 0;
         let mut bytes = 0;

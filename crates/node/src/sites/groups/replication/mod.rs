@@ -14,6 +14,7 @@ pub(super) mod log_reader;
 pub(super) mod member;
 pub(super) mod member_handle;
 mod outcome_log;
+mod part_gate;
 pub(super) mod replay;
 pub(super) mod rollback;
 pub(super) mod roster;

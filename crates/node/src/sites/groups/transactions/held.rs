@@ -13,7 +13,7 @@ use crate::metadata::prepared_registry::is_held;
 use crate::sites::groups::log::entry::{Entry, Extent, Op, TransactionWork, pieces};
 use crate::sites::groups::replication::log_reader;
 use atoll_model::{Result, invariant};
-use atoll_ports::group::{LogHeader, PIECE_BYTES};
+use atoll_ports::group::{LogHeader, PART_BYTES, PIECE_BYTES};
 use atoll_ports::site::PreparedName;
 use atoll_ports::task::run_to_completion;
 use atoll_ports::ticks;
@@ -52,7 +52,8 @@ pub(crate) async fn run(leader: &Arc<Leader>) {
 }
 
 fn logged_bytes(work: &TransactionWork) -> u64 {
-    (work.ops.len() * PIECE_BYTES + work.last_piece.0.len()) as u64
+    let parts = work.ops.len().checked_sub(1).map_or(0, |later| PIECE_BYTES + later * PART_BYTES);
+    (parts + work.last_piece.0.len()) as u64
 }
 
 async fn log_again(leader: &Arc<Leader>, name: PreparedName, work: &TransactionWork) -> Result<()> {

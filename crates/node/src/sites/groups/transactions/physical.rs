@@ -24,10 +24,13 @@ use atoll_model::memory::BUDGET;
 use atoll_model::{FragmentId, Result, probes};
 use atoll_ports::group::{Blob, LogHeader, PhysicalRequest, Pieces};
 use atoll_ports::site::{Branch, BranchOptions, LockMode};
-use atoll_ports::task::run_to_completion;
-use futures::future::try_join;
-use std::collections::BTreeMap;
+use atoll_ports::task::{self, Task, run_to_completion};
+use atoll_protocol::group::Index;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+
+/// The number of a transaction's parts that may wait for the log.
+const MAX_PARTS_IN_FLIGHT: usize = 8;
 
 impl Leader {
     /// Validates a branch, writes its marker, and completes `work` with its pieces. All but the last are logged now.
@@ -43,22 +46,39 @@ impl Leader {
         let definitions = self.new_definitions(work)?;
         work.defines = definitions.iter().map(|(fragment, _)| *fragment).collect();
         let request = PhysicalRequest::Export { marker, definitions, with_locks };
-        let (mut piece, mut is_last) = handle.call(log.piece(branch, request)).await?;
-        let mut logged_bytes = 0;
-        while !is_last {
-            work.pin.get_or_insert_with(|| handle.driver.pin_log());
-            // The logged keys will need as much space again in the store, as will those of the other groups.
-            logged_bytes += piece.0.len() as u64;
-            handle.member.site.check_free_space(GROUPS_PER_NODE * logged_bytes)?;
-            let next = handle.call(log.piece(branch, PhysicalRequest::ExportNext));
-            let (index, next) = Box::pin(try_join(handle.clone().log_part(piece.0.into()), next)).await?;
-            Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
-            probes::rare("groups: a transaction has logged a part");
-            BUDGET.record_progress();
-            (piece, is_last) = next;
-        }
-        work.last_piece = piece;
+        let (piece, is_last) = handle.call(log.piece(branch, request)).await?;
+        work.last_piece = if is_last { piece } else { Box::pin(self.log_parts(log, branch, work, piece)).await? };
         Ok(())
+    }
+
+    /// Logs `piece` and the following pieces of an export as parts, except for the last, which it returns.
+    async fn log_parts(
+        &self,
+        log: &NodeLog,
+        branch: &dyn Branch,
+        work: &mut TransactionWork,
+        mut piece: Blob,
+    ) -> Result<Blob> {
+        let handle = &self.handle;
+        work.pin = Some(handle.driver.pin_log());
+        let mut in_flight = VecDeque::<Task<Result<Index>>>::new();
+        let mut logged_bytes = 0;
+        let mut is_last = false;
+        while !is_last || !in_flight.is_empty() {
+            if !is_last && in_flight.len() < MAX_PARTS_IN_FLIGHT {
+                // The logged keys will need as much space again in the store, as will those of the other groups.
+                logged_bytes += piece.0.len() as u64;
+                handle.member.site.check_free_space(GROUPS_PER_NODE * logged_bytes)?;
+                in_flight.push_back(task::spawn(handle.clone().log_part(piece.0.into())));
+                (piece, is_last) = handle.call(log.piece(branch, PhysicalRequest::ExportNext)).await?;
+            } else if let Some(oldest) = in_flight.pop_front() {
+                let index = oldest.result().await?;
+                Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
+                probes::rare("groups: a transaction has logged a part");
+                BUDGET.record_progress();
+            }
+        }
+        Ok(piece)
     }
 
     /// The caller must have registered the footprint, which orders it after any change of these definitions.

@@ -170,7 +170,7 @@ async fn next_request(driver: &Driver, id: SiteId) -> Result<Option<Request>> {
             return Ok(request);
         }
         let create_batch = |state: &mut DriverState| {
-            if state.is_batch_due(id) { state.create_batch(driver.setup.options.max_log) } else { Ok(()) }
+            if state.is_batch_due(id) { state.create_batches(driver.setup.options.max_log) } else { Ok(()) }
         };
         driver.update_state(create_batch).inspect_err(|_| driver.stopped.cancel())?;
     }
