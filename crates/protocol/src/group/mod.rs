@@ -66,6 +66,7 @@ mod driver;
 mod history;
 mod member;
 mod quorum;
+pub mod throttle;
 
 pub use driver::{Driver, MemberResponse, Progress, Request};
 pub use history::History;

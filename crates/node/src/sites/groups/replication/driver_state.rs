@@ -425,9 +425,15 @@ impl DriverState {
         next.map_or(0, |position| self.written_bytes - self.recent_batches[position].0)
     }
 
+    /// Returns the backlog by which writers are [throttled](atoll_protocol::group::throttle).
+    pub(crate) fn follower_backlog(&self, leader: SiteId) -> u64 {
+        let followers = self.members_where(Progress::votes).filter(|voter| voter.member.id() != leader);
+        followers.map(|follower| self.apply_backlog(follower)).min().unwrap_or(0)
+    }
+
     /// Like [`DriverState::backlog`], without the parts that the member only skips. A load therefore does not throttle
     /// other commits.
-    pub(crate) fn apply_backlog(&self, member_state: &MemberState) -> u64 {
+    fn apply_backlog(&self, member_state: &MemberState) -> u64 {
         let parts = self.recent_parts.iter().filter(|(index, _)| *index > member_state.applied);
         self.backlog(member_state).saturating_sub(parts.map(|(_, bytes)| bytes).sum::<u64>())
     }

@@ -36,9 +36,11 @@ use atoll_ports::site::{
     LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica,
     RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
+use atoll_protocol::group::throttle::{LARGE_WRITE_BYTES, large_write_delay, writer_delay};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
@@ -59,6 +61,8 @@ pub(crate) struct GroupBranch {
     /// Snapshots of all members, taken when they are first compared.
     snapshots: OnceCell<MemberSnapshots>,
     write_time: WriteTime,
+    /// True from the first attempt to lock or write.
+    is_writer: AtomicBool,
 }
 
 #[derive(Default)]
@@ -102,6 +106,7 @@ impl GroupBranch {
             record,
             snapshots: OnceCell::new(),
             write_time: WriteTime::default(),
+            is_writer: AtomicBool::new(false),
         })
     }
 
@@ -208,7 +213,13 @@ impl GroupBranch {
         if let Some(reads) = &self.reads {
             reads.start_scans().await;
         }
-        self.leader().map(drop)
+        self.leader()?;
+        if !self.is_writer.load(Ordering::Relaxed) {
+            self.is_writer.store(true, Ordering::Relaxed);
+            // The branch has no locks yet, so its delay holds up no other writer of the group.
+            self.handle.throttle(writer_delay).await;
+        }
+        Ok(())
     }
 
     /// Returns the prepared transactions that may have inserted rows without locking them, which a hidden key allows.
@@ -429,6 +440,9 @@ impl Branch for GroupBranch {
         }
         let images = (!self.handle.driver.uses_node_log).then(|| Image::from_changes(&replica.table, &changes));
         let bytes = changes.iter().map(new_row_size).sum::<usize>();
+        if bytes >= LARGE_WRITE_BYTES {
+            self.handle.throttle(move |backlog| large_write_delay(backlog, bytes)).await;
+        }
         let add = move |work: &mut Record| match images {
             Some(images) => work.add_op(Op::Write(replica.fragment, images)),
             None => work.add_written(replica, bytes, false),

@@ -35,7 +35,7 @@ use atoll_model::{
 use atoll_ports::group::{LoggedCommit, Vote};
 use atoll_ports::site::{BranchOptions, CommitTiming, FinishOutcome, Isolation, PreparedName};
 use atoll_ports::task::{delay_point, run_to_completion};
-use atoll_protocol::group::{Index, Progress};
+use atoll_protocol::group::Index;
 use atoll_protocol::parallel::VERDICT_DELAY;
 use futures::future::BoxFuture;
 use std::pin::pin;
@@ -48,10 +48,6 @@ use tokio_util::sync::DropGuard;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a commit waits for a quorum to be available before it is rejected without being logged.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum apply backlog of the most advanced follower, in bytes, which a failover would have to wait for. Beyond it,
-/// each commit is delayed by up to `THROTTLE_DELAY`.
-const MAX_FOLLOWER_BACKLOG: u64 = 8 << 20;
-const THROTTLE_DELAY: Duration = Duration::from_millis(100);
 
 /// How a prepared transaction ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -347,23 +343,13 @@ impl MemberHandle {
         if self.driver.with_state(DriverState::is_leader_ahead) { self.barrier().await } else { Ok(()) }
     }
 
-    /// Rejects an entry if there is no quorum, and delays it while the followers lag.
+    /// Rejects an entry if there is no quorum.
     pub(crate) async fn admit(&self) -> Result<()> {
         let driver = &self.driver;
-        let is_keeping_up = |state: &DriverState| {
-            let followers = state
-                .members_where(Progress::votes)
-                .filter(|member_state| member_state.member.id() != self.member.id());
-            followers
-                .map(|member_state| state.apply_backlog(member_state))
-                .min()
-                .is_none_or(|backlog| backlog <= MAX_FOLLOWER_BACKLOG)
-        };
-        if driver.with_state(|state| state.log.has_quorum() && is_keeping_up(state)) {
+        if driver.with_state(|state| state.log.has_quorum()) {
             return Ok(());
         }
-        probes::rare("groups: an entry waits for a quorum or for the followers");
-        let _ = timeout(THROTTLE_DELAY, driver.wait_until(|state| is_keeping_up(state).then_some(()))).await;
+        probes::rare("groups: an entry waits for a quorum");
         let quorum = timeout(QUORUM_TIMEOUT, driver.wait_until(|state| state.log.has_quorum().then_some(()))).await;
         quorum.map_err(|_| driver.unavailable(driver.with_state(super::status::describe_missing_quorum)))
     }
