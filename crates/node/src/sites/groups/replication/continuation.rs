@@ -42,6 +42,10 @@ impl<T> Continuation<T> {
         Arc::new(Continuation { index: OnceLock::new(), state: Mutex::new(state) })
     }
 
+    pub(super) fn is_committed(&self) -> bool {
+        self.index.get().is_some()
+    }
+
     /// Waits until the entry is committed, and returns the index of its batch.
     pub(super) async fn committed(&self) -> Index {
         poll_fn(|context| {

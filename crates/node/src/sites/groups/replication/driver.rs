@@ -15,6 +15,7 @@ use super::part_gate::PartGate;
 use super::rollback::RollbackDetector;
 use super::roster::Watermarks;
 use super::setup::DriverSetup;
+use super::stalls::{LEADER_STALL, StallLog};
 use crate::audit;
 use crate::sites::groups::errors::{unavailable, unknown_outcome};
 use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
@@ -23,6 +24,7 @@ use atoll_ports::{task, work};
 use atoll_protocol::group::{self, Epoch, Index};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -48,6 +50,7 @@ pub(crate) struct Driver {
     pub(crate) stopped: CancellationToken,
     pub(crate) epochs: Arc<Epochs>,
     pub(crate) rollbacks: RollbackDetector,
+    pub(crate) stalls: StallLog,
     state: Mutex<DriverState>,
     changed: Notify,
     /// Like `changed`, but only during a conflict or a joint phase, so that commits do not wake its waiters.
@@ -88,6 +91,7 @@ impl Driver {
             stopped,
             epochs,
             rollbacks,
+            stalls: StallLog::default(),
             state: Mutex::new(state),
             changed: Notify::new(),
             roster_outdated: Notify::new(),
@@ -334,6 +338,23 @@ impl Driver {
         if !is_collecting {
             self.send_batch(size);
         }
+        let completion = pin!(self.complete(&continuation));
+        // A barrier is not a commit, and can wait for a group that has yet to open.
+        if size == 0 {
+            return completion.await;
+        }
+        let cause = || {
+            if continuation.is_committed() {
+                LEADER_STALL.to_owned()
+            } else {
+                self.with_state(DriverState::describe_stall)
+            }
+        };
+        self.stalls.watch(self.name(), completion, cause).await
+    }
+
+    /// Waits until a queued proposal is committed, and completes its work.
+    async fn complete<T>(&self, continuation: &Continuation<T>) -> Result<(LoggedEntry<'_>, T)> {
         let Some(index) = self.stopped.run_until_cancelled(continuation.committed()).await else {
             probes::rare("groups: the driver has stopped with an entry in flight");
             continuation.abandon();

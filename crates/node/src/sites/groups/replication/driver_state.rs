@@ -233,6 +233,18 @@ impl DriverState {
         self.log.progress(member).is_some_and(Progress::lacks_data)
     }
 
+    /// Describes why the next batch is not committed.
+    pub(crate) fn describe_stall(&self) -> String {
+        let committed = self.log.committed();
+        if self.pauses > 0 && committed == self.log.last() {
+            return "the log is paused for maintenance".to_owned();
+        }
+        let has_stored = |id: SiteId| self.log.progress(id).is_some_and(|own| own.votes() && own.matched > committed);
+        let lagging = self.members_where(|_| true).filter(|lagging| !has_stored(lagging.member.id()));
+        let names: Vec<&str> = lagging.map(|lagging| lagging.member.name.as_str()).collect();
+        format!("these members have not stored it: {}", names.join(", "))
+    }
+
     /// Returns the current or incoming leader.
     pub(crate) fn leader(&self) -> Option<SiteId> {
         self.leader_state

@@ -20,5 +20,6 @@ pub(super) mod rollback;
 pub(super) mod roster;
 pub(super) mod row_limit;
 pub(super) mod setup;
+pub(super) mod stalls;
 pub(super) mod tasks;
 pub(super) mod writer_pause;

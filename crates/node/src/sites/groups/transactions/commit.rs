@@ -29,6 +29,7 @@ use crate::sites::groups::log::footprint::{Footprint, InFlightGuard};
 use crate::sites::groups::replication::driver::DriverState;
 use crate::sites::groups::replication::member_handle::{BranchGuard, MemberHandle};
 use crate::sites::groups::replication::replay::{MemberReplicas, Replay};
+use crate::sites::groups::replication::stalls::LEADER_STALL;
 use atoll_model::{
     CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp, clock, costly_invariant, probes,
 };
@@ -38,7 +39,7 @@ use atoll_ports::task::{delay_point, run_to_completion};
 use atoll_protocol::group::Index;
 use atoll_protocol::parallel::VERDICT_DELAY;
 use futures::future::BoxFuture;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -325,6 +326,10 @@ impl MemberHandle {
         }
     }
 
+    async fn await_local_commit<T>(&self, mut commit: BoxFuture<'static, T>) -> T {
+        self.driver.stalls.watch(self.driver.name(), Pin::new(&mut commit), || LEADER_STALL.to_owned()).await
+    }
+
     /// Logs an entry that commits no branch, and returns the index of its batch.
     pub(crate) async fn log(&self, entry: Entry) -> Result<Index> {
         self.admit().await?;
@@ -408,7 +413,7 @@ impl StagedCommit {
         let may_run_ahead = is_own && handle.is_resident && work.parallel_ballot().is_some() && !work.writes.is_large;
         let local_commit = self.local_commit(leader, at);
         let (_logged, result) = if may_run_ahead && driver.queue_outcome(&handle.ended, &entry)? {
-            (None, local_commit.await)
+            (None, handle.await_local_commit(local_commit).await)
         } else if handle.is_resident && !work.writes.is_large {
             handle.admit().await?;
             // Such a commit starts without I/O, so the driver's event loop can start it.
@@ -418,7 +423,7 @@ impl StagedCommit {
             handle.admit().await?;
             let logged = driver.log(&handle.ended, Some(entry)).await?;
             delay_point("groups: between the log and the local commit").await;
-            (Some(logged), local_commit.await)
+            (Some(logged), handle.await_local_commit(local_commit).await)
         };
         match result {
             Some(Ok(timestamp)) => {

@@ -51,7 +51,9 @@ impl Leader {
 
     /// Returns a new value of the timestamp service.
     pub(crate) async fn now(&self) -> Result<CommitTime> {
-        Box::pin(self.term()?.now()).await
+        let driver = &self.handle.driver;
+        let mut request = Box::pin(self.term()?.now());
+        driver.stalls.watch(driver.name(), request.as_mut(), || "it has not received a timestamp".to_owned()).await
     }
 
     /// Returns the floor of a vote, given that of its coordinator. A two-phase commit needs none.
