@@ -19,6 +19,10 @@ use tokio::time::{Instant, sleep, timeout};
 /// The longest pause of commits.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A drain that ends within this time has met no long commit. A pause waits for one, up to a number of drains.
+const QUICK_DRAIN: Duration = Duration::from_millis(100);
+const MAX_DRAINS_BEFORE_PAUSE: usize = 4;
+
 /// Timeout for the commits that are in progress on a node.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -96,6 +100,18 @@ async fn drain_for_snapshots(node: &NodeContext) -> Result<bool> {
         && (unsettled.is_empty() || records::placements(&node.catalog.latest()).iter().all(has_settled_replica)))
 }
 
+/// Lets long commits finish before the others have to wait. Another one can begin during each drain.
+async fn await_long_commits(node: &NodeContext) -> Result<()> {
+    for _ in 0..MAX_DRAINS_BEFORE_PAUSE {
+        let started_at = Instant::now();
+        let unsettled = drain(node).await?;
+        if !unsettled.is_empty() || started_at.elapsed() <= QUICK_DRAIN {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Returns true if a transaction on this node may commit changes that are not captured in `log`.
 pub(crate) fn has_uncaptured_writers(node: &NodeContext, log: Option<RelationId>) -> bool {
     log.is_some_and(|log| {
@@ -167,8 +183,7 @@ pub(crate) async fn pause_at_stamp<T>(
 ) -> Result<(T, Option<Stamp>)> {
     check_writers(node).await?;
     if needs_stamp {
-        // A long commit should finish before the others have to wait.
-        drain(node).await?;
+        await_long_commits(node).await?;
     }
     let busy = || {
         Error::new(ErrorKind::LockTimeout, "could not take a consistent snapshot of all sites")
