@@ -27,6 +27,7 @@ use super::prepared::{Prepared, PreparedSet, PreparedSummary};
 use super::reads::{History, ReadSet, serialization_failure};
 use super::record;
 use super::request::{Durability, Request, Task, shutdown};
+use super::responder::Responder;
 use super::shared::Shared;
 use super::space::{CLOCK_KEY, EPOCH_KEY, size_prefix};
 use super::stamped::finalize_key;
@@ -87,6 +88,7 @@ pub(crate) struct Committer {
     prepared: PreparedSet,
     loads: DeferredLoads,
     oversized: OversizedCommits,
+    responder: Responder,
     /// The versions of the trees in the last published snapshot.
     trees: TreeVersions,
     /// The time of the oldest commit that waits for the periodic sync.
@@ -110,6 +112,7 @@ impl Committer {
             prepared: PreparedSet::default(),
             loads: DeferredLoads::default(),
             oversized: OversizedCommits::default(),
+            responder: Responder::default(),
             trees: TreeVersions::default(),
             unsynced_since: None,
             space_checked: None,
@@ -214,7 +217,7 @@ impl Committer {
             match self.accept(shared, &mut round, &mut request) {
                 Ok(true) => round.accepted.push((self.tick(), request)),
                 Ok(false) => self.loads.push(request),
-                Err(error) => request.respond(Err(error)),
+                Err(error) => self.responder.respond(request, Err(error)),
             }
         }
         if round.accepted.is_empty() {
@@ -263,7 +266,7 @@ impl Committer {
             if record_history {
                 self.history.record(timestamp, &request.writes);
             }
-            request.respond(Ok(timestamp));
+            self.responder.respond(request, Ok(timestamp));
         }
     }
 

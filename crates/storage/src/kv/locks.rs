@@ -56,6 +56,9 @@ const SHARDS: usize = 64;
 /// The memory cost of a held lock in bytes, counted toward a transaction's memory limit.
 const LOCK_BYTES: usize = 160;
 
+/// The number of released locks from which the shards free their unused capacity.
+const MANY_LOCKS: usize = 4096;
+
 /// The behavior when another transaction holds a conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockWait {
@@ -182,6 +185,19 @@ impl LockTable {
 
     fn shard(&self, key: &LockKey) -> &Mutex<PrehashedMap<LockKey, Queue>> {
         &self.shards[key.shard(SHARDS)]
+    }
+
+    /// Frees the capacity that many released locks leave behind. Each new run searches all of it, and blocks other
+    /// requests meanwhile.
+    fn shrink_after(&self, released: usize) {
+        if released < MANY_LOCKS {
+            return;
+        }
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            let capacity = 2 * shard.len();
+            shard.shrink_to(capacity);
+        }
     }
 
     /// Creates an explicit entry for one key of a run, so that other transactions can queue on it.
@@ -463,6 +479,7 @@ impl LockOwner {
             self.table.implicit.write().release(|owner| owner == self.holder);
         }
         let held = std::mem::take(&mut *self.held.lock());
+        let released = held.entries.len();
         for LogEntry { key, .. } in held.entries {
             let mut shard = self.table.shard(&key).lock();
             let Some(queue) = shard.get_mut(&key) else { continue };
@@ -474,6 +491,7 @@ impl LockOwner {
                 shard.remove(&key);
             }
         }
+        self.table.shrink_after(released);
     }
 
     /// Checks that this owner may acquire more locks.
@@ -614,6 +632,19 @@ impl Drop for WaitGuard<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn table_shrinks_after_a_large_transaction() {
+        let table = LockTable::new(LOCAL_EPOCH);
+        let small = table.owner(LOCAL_EPOCH);
+        small.restore(2, b"row", LockMode::Exclusive);
+        let large = table.owner(LOCAL_EPOCH);
+        (0..MANY_LOCKS).for_each(|key| large.restore(1, &key.to_be_bytes(), LockMode::Exclusive));
+        large.release_all();
+        let capacity: usize = table.shards.iter().map(|shard| shard.lock().capacity()).sum();
+        assert_eq!(table.len(), 1);
+        assert!(capacity < SHARDS, "{capacity}");
+    }
 
     #[test]
     fn search_follows_a_waiter_with_a_second_request_for_the_same_key() {

@@ -50,6 +50,7 @@ mod reads;
 mod record;
 mod repair;
 mod request;
+mod responder;
 mod row_cache;
 mod salvage;
 mod scan;

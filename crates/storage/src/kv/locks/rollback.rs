@@ -34,6 +34,7 @@ impl LockOwner {
         log.has_undone |= has_newer_runs || !undone.is_empty();
         // The lock order is a shard before `held`.
         drop(log);
+        let released = undone.len();
         for LogEntry { key, previous, .. } in undone.into_iter().rev() {
             let mut shard = self.table.shard(&key).lock();
             let Some(queue) = shard.get_mut(&key) else { continue };
@@ -48,6 +49,7 @@ impl LockOwner {
                 shard.remove(&key);
             }
         }
+        self.table.shrink_after(released);
     }
 
     /// Removes the keys that were added to this owner's runs after `savepoint`.
