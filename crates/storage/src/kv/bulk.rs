@@ -22,7 +22,6 @@
 
 use super::ingest::Ingestion;
 use super::journal::mark_load;
-use super::request::Request;
 use super::shared::Shared;
 use super::site_writes::SiteWriteSet;
 use super::space::keyspace_name;
@@ -31,10 +30,9 @@ use crate::disk_space::available_space;
 use atoll_model::probes;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
 use lsm_tree::SeqNo;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 /// The number of loads that write their SSTables at the same time.
 const MAX_WRITING_LOADS: usize = 4;
@@ -43,9 +41,6 @@ const MAX_WRITING_LOADS: usize = 4;
 /// remain until the store next opens.
 const MAX_EARLY_BYTES: u64 = 512 << 20;
 const EARLY_SPACE_FACTOR: u64 = 16;
-
-/// The interval at which an idle committer checks the deferred requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The number of deletes per batch when undoing a load.
 const UNDO_CHUNK: usize = 10_000;
@@ -64,7 +59,7 @@ fn start(shared: &Shared, writes: &WriteSet, stamp: u64) -> Ingestion {
         false => (!part.bulk_load.is_empty()).then(|| SiteWriteSet { map: Arc::default(), ..part.clone() }),
     };
     Ingestion::start(
-        &shared.db,
+        &shared.compactor,
         stamp,
         writes.parts().iter().filter_map(ingested).collect(),
         writes.load_priority.clone(),
@@ -91,19 +86,18 @@ pub(crate) fn start_early(shared: &Shared, writes: &WriteSet, stamp: u64) {
     }
 }
 
-/// The requests that wait for their SSTables to be written. Until they are resumed, they have no place in the commit
-/// order.
+/// The loads that are writing their SSTables.
 #[derive(Default)]
-pub(crate) struct DeferredLoads {
-    requests: Vec<Request>,
+pub(crate) struct Loads {
     /// See [`Ingestion::writers`].
     writing: Vec<Weak<()>>,
 }
 
-impl DeferredLoads {
+impl Loads {
     /// Starts to write the SSTables of a large transaction, unless too many others are doing so. Returns true if they
     /// have been written.
     pub(crate) fn advance(&mut self, shared: &Shared, writes: &WriteSet, stamp: u64) -> bool {
+        self.writing.retain(|writers| writers.strong_count() > 0);
         if writes.ingestion.get().is_none() && self.writing.len() < MAX_WRITING_LOADS {
             self.writing.push(writes.ingestion.get_or_init(|| start(shared, writes, stamp)).writers());
         }
@@ -114,21 +108,6 @@ impl DeferredLoads {
             self.writing.push(writers);
         }
         is_written
-    }
-
-    pub(crate) fn push(&mut self, request: Request) {
-        self.requests.push(request);
-    }
-
-    /// Returns all requests to the committer's queue if any load has finished writing. Otherwise returns the time at
-    /// which to call again, unless there are no requests.
-    pub(crate) fn resume(&mut self, waiting: &mut VecDeque<Request>) -> Option<Instant> {
-        let before = self.writing.len();
-        self.writing.retain(|writers| writers.strong_count() > 0);
-        if self.writing.len() < before {
-            waiting.extend(self.requests.drain(..));
-        }
-        (!self.requests.is_empty()).then(|| Instant::now() + POLL_INTERVAL)
     }
 }
 

@@ -12,6 +12,7 @@
 //! Tests: `scattered_deletes_are_compacted_once_scans_have_paid_for_it`, `deleted_large_values_cause_a_compaction`.
 
 use super::compaction::{can_compact_to, can_compact_whole};
+use super::compactor::is_compacting;
 use super::error::lsm_error;
 use super::shared::Shared;
 use super::space::Space;
@@ -19,7 +20,7 @@ use super::stamped::RESERVED_KEY;
 use super::writes::{KeyState, WriteSet};
 use crate::disk_space::available_space;
 use atoll_model::{Result, probes};
-use fjall::{AnyTree, Keyspace};
+use fjall::Keyspace;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -153,8 +154,7 @@ fn write_tombstone(shared: &Shared, space: &Arc<Space>) -> Result<()> {
 /// Returns false if the tree stays busy. The engine would wait for a compaction itself, but block its workers meanwhile.
 fn wait_until_settled(keyspace: &Keyspace) -> bool {
     for _ in 0..SETTLE_ATTEMPTS {
-        let is_compacting = matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting());
-        if keyspace.sealed_memtable_count() == 0 && !is_compacting {
+        if keyspace.sealed_memtable_count() == 0 && !is_compacting(keyspace) {
             return true;
         }
         thread::sleep(SETTLE_INTERVAL);

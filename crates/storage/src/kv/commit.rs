@@ -18,9 +18,10 @@
 //!
 //! Checked in `publish`. Tests: `killed_processes_lose_no_acknowledged_commit`, `rejects_changes_from_older_epochs`.
 
-use super::bulk::{self, DeferredLoads};
+use super::backpressure::{Backlog, MIN_LOGGED_STALL};
+use super::bulk::{self, Loads};
+use super::deferred::{Deferred, Wait};
 use super::error::{lsm_error, panic_text};
-use super::ingest::wait_for_flushes;
 use super::locks::{coordinator_changed, is_superseded};
 use super::oversized::OversizedCommits;
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
@@ -29,6 +30,7 @@ use super::record;
 use super::request::{Durability, Request, Task, shutdown};
 use super::responder::Responder;
 use super::shared::Shared;
+use super::site_writes::SiteWriteSet;
 use super::space::{CLOCK_KEY, EPOCH_KEY, size_prefix};
 use super::stamped::finalize_key;
 use super::stats::Deltas;
@@ -86,7 +88,8 @@ pub(crate) struct Committer {
     epoch: u64,
     history: History,
     prepared: PreparedSet,
-    loads: DeferredLoads,
+    deferred: Deferred,
+    loads: Loads,
     oversized: OversizedCommits,
     responder: Responder,
     /// The versions of the trees in the last published snapshot.
@@ -110,7 +113,8 @@ impl Committer {
             epoch,
             history: History::default(),
             prepared: PreparedSet::default(),
-            loads: DeferredLoads::default(),
+            deferred: Deferred::default(),
+            loads: Loads::default(),
             oversized: OversizedCommits::default(),
             responder: Responder::default(),
             trees: TreeVersions::default(),
@@ -164,7 +168,7 @@ impl Committer {
         let mut queue = shared.queue.lock();
         queue.has_oversized_round = false;
         loop {
-            let poll_at = self.loads.resume(&mut queue.waiting).or(self.oversized.resume(&mut queue.waiting));
+            let poll_at = self.deferred.resume(&mut queue.waiting);
             if !queue.waiting.is_empty() {
                 break;
             }
@@ -209,26 +213,27 @@ impl Committer {
         self.clock = self.clock.max(shared.min_clock.load(Ordering::Relaxed));
         let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], finished: vec![] };
         for mut request in group {
-            if self.awaits_flush(shared, &request) {
-                probes::rare("store: an oversized commit waits for a flush");
-                self.oversized.push(request);
-                continue;
-            }
             match self.accept(shared, &mut round, &mut request) {
-                Ok(true) => round.accepted.push((self.tick(), request)),
-                Ok(false) => self.loads.push(request),
+                Ok(None) => round.accepted.push((self.tick(), request)),
+                Ok(Some(wait)) => self.deferred.push(request, wait),
                 Err(error) => self.responder.respond(request, Err(error)),
             }
         }
         if round.accepted.is_empty() {
             return;
         }
+        // A later request may have met a failed flush.
+        if let Some(error) = shared.write_error.get() {
+            return round.accepted.into_iter().for_each(|(_, request)| request.respond(Err(error.clone())));
+        }
         invariant!(self.epoch >= shared.locks.epoch(), "the committer fences an epoch before the locks do");
         let new_epoch = self.epoch > shared.locks.epoch();
         delay_point("store: before a round is written");
+        let started_at = Instant::now();
         if let Err((nothing_committed, error)) = self.write(shared, &round, new_epoch) {
             return fail(shared, round.accepted, nothing_committed, &error);
         }
+        log_slow_write(&round, started_at.elapsed());
         invariant!(!new_epoch || shared.journal.is_synced(), "an epoch is durable before it begins");
         delay_point("store: before a round is published");
         // Update fragment versions before publishing, so that a reader whose snapshot is not older than a fragment's
@@ -270,15 +275,34 @@ impl Committer {
         }
     }
 
-    /// Returns true if a request is an oversized commit that must wait for the flush of the last one.
-    fn awaits_flush(&self, shared: &Shared, request: &Request) -> bool {
-        let writes = match &request.task {
-            // The commits that overtake a serializable transaction could invalidate its reads.
-            Task::Commit if request.reads.is_none() => Some(&request.writes),
+    /// Returns the flush or the compaction for which a request must wait, if there is one.
+    fn wait_for_trees(&self, shared: &Shared, request: &Request) -> Result<Option<Wait>> {
+        let Some(writes) = self.committed_writes(request) else { return Ok(None) };
+        for SiteWriteSet { space, .. } in writes.parts() {
+            if let Some(backlog) = self.deferred.backlog_of(space) {
+                return Ok(Some(Wait::Backlog(space.clone(), backlog)));
+            }
+            if let Some(backlog) = Backlog::of_site(&shared.compactor, space) {
+                probes::rare("store: a commit waits for a crowded tree");
+                shared.compactor.check().map_err(|error| disable_writes(shared, &error))?;
+                return Ok(Some(Wait::Backlog(space.clone(), backlog)));
+            }
+        }
+        // The commits that overtake a serializable transaction could invalidate its reads.
+        if request.reads.is_some() {
+            return Ok(None);
+        }
+        let space = self.oversized.awaited_space(shared, writes);
+        Ok(space.inspect(|_| probes::rare("store: an oversized commit waits for a flush")).map(Wait::OversizedFlush))
+    }
+
+    /// Returns the writes that a request would commit.
+    fn committed_writes<'a>(&'a self, request: &'a Request) -> Option<&'a WriteSet> {
+        match &request.task {
+            Task::Commit => Some(&request.writes),
             Task::Finish { name, commit: true, .. } => self.prepared.get(name).map(|prepared| &prepared.writes),
             _ => None,
-        };
-        writes.is_some_and(|writes| self.oversized.must_wait(shared, writes))
+        }
     }
 
     /// Makes a written round visible.
@@ -313,9 +337,9 @@ impl Committer {
         }
     }
 
-    /// Validates a request and orders it after those already in the round. Returns false if it must first wait for its
-    /// SSTables.
-    fn accept(&mut self, shared: &Shared, round: &mut Round, request: &mut Request) -> Result<bool> {
+    /// Validates a request and orders it after those already in the round. Returns what it must first wait
+    /// for, if anything.
+    fn accept(&mut self, shared: &Shared, round: &mut Round, request: &mut Request) -> Result<Option<Wait>> {
         // A write may have failed while the request was deferred.
         if let Some(error) = shared.write_error.get() {
             return Err(error.clone());
@@ -324,6 +348,9 @@ impl Committer {
         if is_superseded(epoch, self.epoch) {
             probes::rare("store: a request of an old epoch is rejected");
             return Err(coordinator_changed(epoch, self.epoch));
+        }
+        if let Some(wait) = self.wait_for_trees(shared, request)? {
+            return Ok(Some(wait));
         }
         self.check_disk_space(shared, request)?;
         match &request.task {
@@ -336,7 +363,7 @@ impl Committer {
                 if bulk::is_large(shared, &request.writes) {
                     let stamp = self.tick();
                     if !self.loads.advance(shared, &request.writes, stamp) {
-                        return Ok(false);
+                        return Ok(Some(Wait::Ingestion));
                     }
                 }
             }
@@ -365,7 +392,7 @@ impl Committer {
                     && bulk::is_large(shared, writes)
                     && !self.loads.advance(shared, writes, stamp)
                 {
-                    return Ok(false);
+                    return Ok(Some(Wait::Ingestion));
                 }
                 let prepared = self.prepared.remove(name).ok_or_else(|| {
                     probes::rare("store: a transaction that is not prepared is finished");
@@ -388,7 +415,7 @@ impl Committer {
             Task::BeginEpoch => {}
         }
         self.epoch = self.epoch.max(epoch);
-        Ok(true)
+        Ok(None)
     }
 
     /// Checks that committing a transaction now preserves serializability.
@@ -465,6 +492,9 @@ impl Committer {
 
     /// Writes a round. On failure, the flag is true if it is certain that nothing was committed.
     fn write(&mut self, shared: &Shared, round: &Round, new_epoch: bool) -> Result<(), (bool, fjall::Error)> {
+        if shared.compactor.has_failed() {
+            return Err((true, fjall::Error::Poisoned));
+        }
         let large = round.accepted.iter().any(|(_, request)| bulk::is_large(shared, &request.writes));
         let range_records = shared.tracker.log_round(round.accepted.iter().map(|(at, request)| (*at, &request.writes)));
         let (batch, first_kept) = self.record_undo(shared, round).map_err(|error| (true, error))?;
@@ -500,8 +530,8 @@ impl Committer {
     fn record_undo(&mut self, shared: &Shared, round: &Round) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
         let first_stamp = round.accepted[0].0;
         let free_bytes = self.space_left;
-        let Shared { db, metadata, undo, options, .. } = shared;
-        let context = RecorderContext { db, metadata, undo, options };
+        let Shared { db, compactor, metadata, undo, options, .. } = shared;
+        let context = RecorderContext { db, compactor, metadata, undo, options };
         let before = shared.published.load_full();
         let mut recorder = Recorder::new(context, before, first_stamp, free_bytes, |mut batch: OwnedWriteBatch| {
             self.renew_lease(shared, &mut batch);
@@ -521,9 +551,6 @@ impl Committer {
         large: bool,
         batch: &mut OwnedWriteBatch,
     ) -> fjall::Result<()> {
-        for part in round.accepted.iter().flat_map(|(_, request)| request.writes.parts()) {
-            wait_for_flushes(&shared.db, &part.space.keyspace)?;
-        }
         if large {
             self.write_large(shared, &round.accepted, batch)?;
         }
@@ -629,6 +656,16 @@ impl Committer {
     }
 }
 
+/// Logs a round whose write has stalled all commits, with what it had to do.
+fn log_slow_write(round: &Round, waited: Duration) {
+    if waited < MIN_LOGGED_STALL {
+        return;
+    }
+    let bytes: usize = round.accepted.iter().map(|(_, request)| request.writes.bytes()).sum();
+    let cause = if round.prepared.is_empty() { "writing the journal" } else { "writing a prepared transaction" };
+    tracing::warn!(?waited, cause, commits = round.accepted.len(), bytes, "commit is stalled");
+}
+
 /// Returns true if `time` exceeds those of all reads and commits before a transaction was prepared.
 fn follows_reads(shared: &Shared, name: &str, time: CommitTime) -> bool {
     shared.prepared.lock().get(name).is_none_or(|summary| summary.fragments.is_empty() || summary.clock < time)
@@ -680,13 +717,22 @@ fn reject_writes(shared: &Shared, error: Error) {
     waiting.into_iter().for_each(|request| request.respond(Err(error.clone())));
 }
 
+/// Rejects all further writes because of an error of the LSM engine, and returns that error for its client.
+fn disable_writes(shared: &Shared, error: &fjall::Error) -> Error {
+    let cause = lsm_error("writing the journal in", &shared.dir, error);
+    let hint = cause.hint_text().unwrap_or("Fix the cause and restart Atoll. Reads are not affected.");
+    let message = format!("writes are disabled after an earlier write failure: {}", cause.message());
+    reject_writes(shared, cause.reworded(message).hint(hint));
+    cause
+}
+
 /// Fails the requests of a round whose write failed. `nothing_committed` is true if the round is certainly not
 /// committed.
 fn fail(shared: &Shared, round: Vec<(u64, Request)>, nothing_committed: bool, error: &fjall::Error) {
     probes::rare("store: a round could not be written");
-    let cause = lsm_error("writing the journal in", &shared.dir, error);
+    let cause = disable_writes(shared, error);
     let client_error = if nothing_committed {
-        cause.clone()
+        cause
     } else {
         Error::new(
             ErrorKind::StatementCompletionUnknown,
@@ -695,8 +741,5 @@ fn fail(shared: &Shared, round: Vec<(u64, Request)>, nothing_committed: bool, er
         .hint("Restart Atoll, then check whether the changes were committed.")
         .indeterminate()
     };
-    let hint = cause.hint_text().unwrap_or("Fix the cause and restart Atoll. Reads are not affected.");
-    let message = format!("writes are disabled after an earlier write failure: {}", cause.message());
-    reject_writes(shared, cause.reworded(message).hint(hint));
     round.into_iter().for_each(|(_, request)| request.respond(Err(client_error.clone())));
 }

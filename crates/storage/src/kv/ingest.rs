@@ -4,11 +4,13 @@
 //! engine deletes those that never do when it next opens.
 //! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `killed_loads_are_atomic`.
 
+use super::backpressure::{MAX_L0_RUNS_FOR_INGESTION, relieve_level_0};
+use super::compactor::Compactor;
 use super::load::Chunk;
 use super::site_writes::SiteWriteSet;
 use super::value::stamped;
 use atoll_scheduler::{BulkThread, Priority};
-use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, PersistMode, Slice};
+use fjall::Slice;
 use parking_lot::Mutex;
 use std::io;
 use std::ops::Bound;
@@ -16,42 +18,13 @@ use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The maximum number of threads for one load.
 const MAX_THREADS: usize = 4;
 
 /// The minimum number of [samples](super::load::BulkLoadBuffer::samples) for which a key range gets its own SSTables.
 const MIN_RANGE_SAMPLES: usize = 32;
-
-/// The number of level-0 runs above which a load waits for compaction. It is below the committer's limit, so that loads
-/// do not make other commits wait.
-const MAX_L0_RUNS: usize = 10;
-
-/// The number of level-0 runs per site above which commits wait for compaction. The LSM engine starts stalling
-/// writes at 20 runs.
-const MAX_L0_RUNS_FOR_COMMITS: usize = 18;
-
-/// The number of sealed memtables per site above which commits wait for flushes. The LSM engine stalls at 4 by sleeping
-/// in 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects
-/// that failure.
-const MAX_SEALED_MEMTABLES: usize = 2;
-
-/// The shortest wait of the committer that is logged.
-const MIN_LOGGED_WAIT: Duration = Duration::from_secs(1);
-
-/// Returns true if a tree has more than `runs` overlapping runs in level 0, so that the caller must wait and call again.
-///
-/// If no compaction is in progress then, this runs one. The LSM engine starts one only after a flush or an ingestion,
-/// and may choose a deeper level, so a writer that only waited could wait forever.
-pub(crate) fn relieve_level_0(db: &Database, keyspace: &Keyspace, runs: usize) -> fjall::Result<bool> {
-    let is_crowded = keyspace.tree.l0_run_count() > runs;
-    if is_crowded && !matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting()) {
-        let watermark = db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        keyspace.tree.compact(keyspace.config.compaction_strategy.clone(), watermark)?;
-    }
-    Ok(is_crowded)
-}
 
 /// The keys of one site that one thread writes.
 struct KeyRange {
@@ -84,7 +57,7 @@ impl Job {
     }
 
     /// Writes key ranges until none is left, drops `writing`, and waits for the decision.
-    fn run(&self, db: &Database, threads: usize, writing: Arc<()>) -> fjall::Result<()> {
+    fn run(&self, compactor: &Arc<Compactor>, threads: usize, writing: Arc<()>) -> fjall::Result<()> {
         let ranges = self.ranges.get_or_init(|| self.divide(threads));
         let mut writers = Vec::new();
         let mut scratch = Vec::new();
@@ -114,7 +87,9 @@ impl Job {
                 }
             }
             writers.push(writer);
-            while self.decision.get().is_none() && relieve_level_0(db, &space.keyspace, MAX_L0_RUNS)? {
+            while self.decision.get().is_none()
+                && relieve_level_0(compactor, &space.keyspace, MAX_L0_RUNS_FOR_INGESTION)?
+            {
                 thread::sleep(Duration::from_millis(10));
             }
         }
@@ -132,16 +107,21 @@ pub(crate) struct Ingestion {
 
 impl Ingestion {
     /// Starts to write all entries of `parts`, with `stamp` as their timestamp.
-    pub(crate) fn start(db: &Database, stamp: u64, parts: Vec<SiteWriteSet>, priority: Priority) -> Ingestion {
+    pub(crate) fn start(
+        compactor: &Arc<Compactor>,
+        stamp: u64,
+        parts: Vec<SiteWriteSet>,
+        priority: Priority,
+    ) -> Ingestion {
         let (ranges, next_range, decision) = Default::default();
         let job = Arc::new(Job { stamp, parts, priority, ranges, next_range, decision });
         let writing = Arc::new(());
         let count = thread::available_parallelism().map_or(1, usize::from).clamp(2, MAX_THREADS);
         let spawn = |_| {
-            let db = db.clone();
+            let compactor = compactor.clone();
             let job = job.clone();
             let writing = writing.clone();
-            thread::Builder::new().name("atoll-ingest".into()).spawn(move || job.run(&db, count, writing))
+            thread::Builder::new().name("atoll-ingest".into()).spawn(move || job.run(&compactor, count, writing))
         };
         let threads = Mutex::new((0..count).map(spawn).collect());
         Ingestion { job, writers: Arc::downgrade(&writing), threads }
@@ -186,57 +166,5 @@ impl Drop for Ingestion {
         let parts = Arc::get_mut(&mut self.job).into_iter().flat_map(|job| job.parts.drain(..));
         let buffers: Vec<_> = parts.map(|part| part.bulk_load).collect();
         drop(thread::Builder::new().name("atoll-ingest".into()).spawn(move || drop(buffers)));
-    }
-}
-
-/// Waits until flushes and compactions have caught up enough for the keyspace to accept more writes.
-///
-/// # Errors
-/// Fails if a flush or a compaction has failed.
-pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
-    let sealed_memtables = keyspace.sealed_memtable_count();
-    let level_0_runs = keyspace.tree.l0_run_count();
-    if sealed_memtables <= MAX_SEALED_MEMTABLES && level_0_runs <= MAX_L0_RUNS_FOR_COMMITS {
-        return Ok(());
-    }
-    let started_at = Instant::now();
-    while keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES
-        || relieve_level_0(db, keyspace, MAX_L0_RUNS_FOR_COMMITS)?
-    {
-        db.persist(PersistMode::Buffer)?;
-        thread::sleep(Duration::from_millis(1));
-    }
-    let waited = started_at.elapsed();
-    if waited >= MIN_LOGGED_WAIT {
-        let tree = keyspace.name();
-        tracing::warn!(%tree, ?waited, sealed_memtables, level_0_runs, "commits waited for a flush or a compaction");
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use fjall::{KeyspaceCreateOptions, Readable as _};
-
-    #[test]
-    fn crowded_level_0_is_compacted_without_the_engines_workers() -> fjall::Result<()> {
-        let dir = tempfile::tempdir()?;
-        let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
-        let keyspace = db.keyspace("main", KeyspaceCreateOptions::default)?;
-        let mut snapshots = Vec::new();
-        for run in 0..=MAX_L0_RUNS {
-            assert!(!relieve_level_0(&db, &keyspace, MAX_L0_RUNS)?);
-            let mut writer = keyspace.start_ingestion()?;
-            writer.write("key", Slice::new(&run.to_le_bytes()))?;
-            writer.finish()?;
-            snapshots.push(db.snapshot());
-        }
-        assert!(relieve_level_0(&db, &keyspace, MAX_L0_RUNS)?);
-        assert_eq!(keyspace.tree.l0_run_count(), 0);
-        for (run, snapshot) in snapshots.iter().enumerate() {
-            assert_eq!(snapshot.get(&keyspace, "key")?, Some(Slice::new(&run.to_le_bytes())));
-        }
-        Ok(())
     }
 }

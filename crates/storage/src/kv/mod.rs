@@ -16,12 +16,15 @@
 //! journal. An index that is small for its tree uses the journal, because new tables would cause a compaction that
 //! costs more.
 
+mod backpressure;
 mod bulk;
 mod cleanup;
 mod commit;
 mod compaction;
+mod compactor;
 mod cursor;
 mod damage;
+mod deferred;
 mod error;
 mod export;
 mod format;

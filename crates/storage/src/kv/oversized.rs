@@ -6,54 +6,38 @@
 //! Invariant: no commit waits for longer than [`MAX_FLUSH_WAIT`] after the last oversized one. Test:
 //! `oversized_commit_waits_for_the_flush_of_the_last_one`.
 
-use super::request::Request;
 use super::shared::Shared;
+use super::space::Space;
 use super::writes::WriteSet;
 use fjall::{AbstractTree as _, Keyspace};
-use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The longest wait for a flush. Other commits may keep the tree flushing, or the flush may have failed.
 const MAX_FLUSH_WAIT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The oversized commits that wait for a flush. Until they are resumed, they have no place in the commit order.
+/// Decides which commits wait for a flush.
 #[derive(Default)]
 pub(super) struct OversizedCommits {
     /// The time of the last oversized commit, and the trees that it has written.
-    last: Option<(Instant, Vec<Keyspace>)>,
-    waiting: Vec<Request>,
-    resume_at: Option<Instant>,
+    last: Option<(Instant, Vec<Arc<Space>>)>,
 }
 
 impl OversizedCommits {
     /// Records a commit that has been written.
     pub(super) fn record(&mut self, shared: &Shared, writes: &WriteSet) {
         if is_oversized(shared, writes) {
-            self.last = Some((Instant::now(), writes.parts().iter().map(|part| part.space.keyspace.clone()).collect()));
+            self.last = Some((Instant::now(), writes.parts().iter().map(|part| part.space.clone()).collect()));
         }
     }
 
-    /// Returns true if a commit must wait for a flush.
-    pub(super) fn must_wait(&self, shared: &Shared, writes: &WriteSet) -> bool {
-        let Some((written_at, keyspaces)) = &self.last else { return false };
-        is_oversized(shared, writes)
-            && written_at.elapsed() < MAX_FLUSH_WAIT
-            && keyspaces.iter().any(|keyspace| awaits_flush(shared, keyspace))
-    }
-
-    pub(super) fn push(&mut self, request: Request) {
-        self.waiting.push(request);
-        self.resume_at.get_or_insert_with(|| Instant::now() + POLL_INTERVAL);
-    }
-
-    /// Returns the requests to the committer's queue if that is due. Otherwise returns the time at which to call again,
-    /// unless there are no requests.
-    pub(super) fn resume(&mut self, queue: &mut VecDeque<Request>) -> Option<Instant> {
-        if self.resume_at.take_if(|due| *due <= Instant::now()).is_some() {
-            queue.extend(self.waiting.drain(..));
+    /// Returns the space for whose flush a commit must wait, if there is one.
+    pub(super) fn awaited_space(&self, shared: &Shared, writes: &WriteSet) -> Option<Arc<Space>> {
+        let (written_at, spaces) = self.last.as_ref()?;
+        if !is_oversized(shared, writes) || written_at.elapsed() >= MAX_FLUSH_WAIT {
+            return None;
         }
-        self.resume_at
+        spaces.iter().find(|space| awaits_flush(shared, &space.keyspace)).cloned()
     }
 }
 

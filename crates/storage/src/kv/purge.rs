@@ -9,12 +9,13 @@
 //!   Test: `large_fragment_is_purged_by_file_and_stays_purged`.
 //! - Compactions discard only keys that were written before the purge ended.
 //!   Test: `keys_in_shared_files_are_purged_by_compaction`.
-//! - A purge waits for compaction long before its tombstones would make the committer wait, which stops all commits.
+//! - A purge waits for compaction long before its tombstones would make the commits to its tree wait.
 //!   Test: `purge_continues_only_once_level_0_has_room`.
 
+use super::backpressure::relieve_level_0;
 use super::compaction::{MAX_PACED_L0_RUNS, can_compact_whole};
+use super::compactor::is_compacting;
 use super::error::lsm_error;
-use super::ingest::relieve_level_0;
 use super::keys::KeyBounds;
 use super::shared::Shared;
 use super::space::Space;
@@ -24,7 +25,7 @@ use super::undo::fragment_of;
 use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_scheduler::{BulkThread, Priority};
 use fjall::util::prefix_to_range;
-use fjall::{AbstractTree as _, AnyTree, Keyspace, Readable as _, Slice};
+use fjall::{AbstractTree as _, Keyspace, Readable as _, Slice};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -229,7 +230,7 @@ impl<'a> Purge<'a> {
             let shared = self.store.shared.clone();
             let space = self.space.clone();
             let task = tokio::task::spawn_blocking(move || {
-                relieve_level_0(&shared.db, &space.keyspace, MAX_PACED_L0_RUNS)
+                relieve_level_0(&shared.compactor, &space.keyspace, MAX_PACED_L0_RUNS)
                     .map_err(|error| shared.damage.report(lsm_error("compacting", space.keyspace.path(), &error)))
             });
             task.await.map_err(|error| task_error("could not wait for a compaction", &error))??;
@@ -295,7 +296,7 @@ impl FilePurge {
         }
         let _discarding = self.shared.compactions.discard(keyspace, self.keys.clone(), self.priority.clone());
         // The engine would wait for a compaction itself, but block its workers meanwhile.
-        let is_settled = || !matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting());
+        let is_settled = || !is_compacting(keyspace);
         if self.wait_until(is_settled) {
             keyspace.tree.drop_range::<Slice, _>(self.keys.clone()).map_err(|error| failed(error.into()))?;
             self.publish()?;

@@ -10,8 +10,8 @@
 //!
 //! Tests: `large_prepared_transaction_survives_restart`, `prepared_transactions_survive_kill`.
 
+use super::backpressure::wait_for_room;
 use super::error::lsm_error;
-use super::ingest::wait_for_flushes;
 use super::locks::{LockMode, LockOwner};
 use super::prepared::{Prepared, PreparedSet};
 use super::reads::{Range, ReadSet};
@@ -120,7 +120,7 @@ impl Writer<'_> {
             self.pieces += 1;
             let piece = self.close();
             let records = &self.shared.records;
-            wait_for_flushes(&self.shared.db, records)?;
+            wait_for_room(&self.shared.compactor, records)?;
             // No sync is needed, because syncing the last piece also syncs everything before it in the journal.
             let mut batch = OwnedWriteBatch::with_capacity(self.shared.db.clone(), 1);
             batch.insert(records, piece_key(self.name, self.pieces), piece);

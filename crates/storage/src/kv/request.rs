@@ -15,6 +15,7 @@ use super::writes::WriteSet;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::oneshot;
 
 /// The operation that a request performs.
@@ -55,6 +56,8 @@ pub(crate) struct Request {
     pub(crate) uses_reserve: bool,
     pub(crate) locks: Arc<LockOwner>,
     pub(crate) reply: oneshot::Sender<Result<u64>>,
+    /// The time since which the committer has [deferred](super::deferred) it because of a tree.
+    pub(crate) stalled_since: Option<Instant>,
 }
 
 impl Request {
@@ -62,7 +65,16 @@ impl Request {
     pub(crate) fn empty(task: Task, locks: LockOwner, reply: oneshot::Sender<Result<u64>>) -> Request {
         let writes = WriteSet::default();
         let locks = Arc::new(locks);
-        Request { task, writes, reads: None, durability: Durability::Periodic, uses_reserve: false, locks, reply }
+        Request {
+            task,
+            writes,
+            reads: None,
+            durability: Durability::Periodic,
+            uses_reserve: false,
+            locks,
+            reply,
+            stalled_since: None,
+        }
     }
 
     /// Returns the name of the prepared transaction that the request creates or finishes.

@@ -14,6 +14,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::oneshot;
 
 use super::compaction::Compactions;
+use super::compactor::Compactor;
 use super::damage::Damage;
 use super::error::lsm_error;
 use super::format::Format;
@@ -37,6 +38,7 @@ use super::writes::{WriteLimits, WriteSet};
 pub(crate) struct Shared {
     // Declared first, so that the LSM engine does not wait for paced compactions when it closes.
     pub(crate) compactions: Arc<Compactions>,
+    pub(crate) compactor: Arc<Compactor>,
     pub(crate) db: Database,
     pub(crate) metadata: Keyspace,
     /// Records of prepared transactions.

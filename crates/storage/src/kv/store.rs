@@ -19,6 +19,7 @@ use super::bulk;
 use super::cleanup::Cleaner;
 use super::commit::Committer;
 use super::compaction::Compactions;
+use super::compactor::Compactor;
 use super::error::{lsm_error, panic_text};
 use super::format;
 use super::free_space::FreeSpace;
@@ -121,6 +122,7 @@ impl Store {
             must_refresh_trees: AtomicBool::new(true),
             outdated_trees: Mutex::default(),
             compactions,
+            compactor: Compactor::new(db.clone()),
             db,
             metadata,
             records,
@@ -444,6 +446,8 @@ impl Store {
         if let Some(thread) = self.committer.lock().take() {
             // The thread catches its own panics and records them as a write error.
             let _ = thread.join();
+            self.shared.compactions.hurry();
+            self.shared.compactor.stop();
             self.shared.inventory.close(&self.shared.db, &self.shared.journal);
         }
         match self.shared.write_error.get() {

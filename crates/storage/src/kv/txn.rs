@@ -468,8 +468,19 @@ impl Txn {
         // for validation may have been discarded. The committer then rejects the commit (see `History::clear`), which
         // is safe.
         let locks = self.locks.clone();
-        let result =
-            self.shared.execute(|reply| Request { task, writes, reads, durability, uses_reserve, locks, reply }).await;
+        let result = self
+            .shared
+            .execute(|reply| Request {
+                task,
+                writes,
+                reads,
+                durability,
+                uses_reserve,
+                locks,
+                reply,
+                stalled_since: None,
+            })
+            .await;
         let mut state = self.state.lock();
         if result.is_err() && self.locks.is_protected() {
             probes::rare("store: a decided commit fails and keeps its locks");

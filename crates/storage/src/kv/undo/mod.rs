@@ -36,10 +36,11 @@ pub(super) use saved::restore;
 
 use self::clock::Clock;
 use self::generations::{Generations, ReplicaId};
+use super::compactor::is_compacting;
 use super::error::lsm_error;
 use super::options::StoreOptions;
 use atoll_model::{CommitTime, Result};
-use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
+use fjall::{AbstractTree as _, Keyspace, Slice};
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -84,9 +85,7 @@ impl UndoLog {
     pub(super) fn drop_obsolete_files(&self) -> Result<bool> {
         let UndoLog { keyspace, obsolete_before, .. } = self;
         // The engine would wait for a compaction itself, but block its workers meanwhile.
-        if obsolete_before.load(Ordering::Relaxed) == 0
-            || matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
-        {
+        if obsolete_before.load(Ordering::Relaxed) == 0 || is_compacting(keyspace) {
             return Ok(false);
         }
         let end = format::generation_start(obsolete_before.swap(0, Ordering::Relaxed));

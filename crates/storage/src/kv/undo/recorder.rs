@@ -10,8 +10,10 @@ use super::UndoLog;
 use super::generations::{Additions, Event, Extent, RecentKey, ReplicaId};
 use super::saved::{self, SavedEvent};
 use super::{format, fragment_of};
+use crate::kv::backpressure::wait_for_room;
+use crate::kv::compactor::Compactor;
 use crate::kv::cursor;
-use crate::kv::ingest::{Ingestion, wait_for_flushes};
+use crate::kv::ingest::Ingestion;
 use crate::kv::keys::MAX_KEY;
 use crate::kv::options::StoreOptions;
 use crate::kv::site_writes::SiteWriteSet;
@@ -65,6 +67,7 @@ impl Source<'_> {
 #[derive(Clone, Copy)]
 pub(crate) struct RecorderContext<'a> {
     pub(crate) db: &'a Database,
+    pub(crate) compactor: &'a Arc<Compactor>,
     pub(crate) metadata: &'a Keyspace,
     pub(crate) undo: &'a UndoLog,
     pub(crate) options: &'a StoreOptions,
@@ -256,8 +259,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
 
     /// Tells readers about the batch, and adds the list of generations to it if necessary.
     fn complete_batch(&mut self, must_save: bool) -> fjall::Result<()> {
-        let RecorderContext { db, undo, metadata, .. } = self.context;
-        wait_for_flushes(db, &undo.keyspace)?;
+        let RecorderContext { compactor, undo, metadata, .. } = self.context;
+        wait_for_room(compactor, &undo.keyspace)?;
         let mut generations = undo.generations.write();
         if self.additions.bytes > 0 {
             generations.add(self.generation, std::mem::take(&mut self.additions));

@@ -1,0 +1,79 @@
+//! The requests that the committer cannot accept yet. They have no place in the commit order, so others overtake them.
+//! The committer tries them again at short intervals.
+//!
+//! Invariant: the commits that wait for the backlog of a tree keep their order, and no later commit to that tree
+//! overtakes them. A caller that writes without locks may have abandoned one of them.
+//! Test: `crowded_tree_delays_only_its_own_commits`.
+
+use super::backpressure::{Backlog, MIN_LOGGED_STALL};
+use super::request::Request;
+use super::space::Space;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The least time between two messages about stalled commits.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a request waits for.
+pub(super) enum Wait {
+    /// Its own SSTables.
+    Ingestion,
+    /// The flush of the last [oversized](super::oversized) commit to a tree.
+    OversizedFlush(Arc<Space>),
+    /// A tree that accepts no commits.
+    Backlog(Arc<Space>, Backlog),
+}
+
+#[derive(Default)]
+pub(super) struct Deferred {
+    /// In the order of their arrival.
+    requests: Vec<Request>,
+    /// The indexes of the spaces for whose backlog they wait.
+    crowded: Vec<(u32, Backlog)>,
+    resume_at: Option<Instant>,
+    logged_at: Option<Instant>,
+}
+
+impl Deferred {
+    /// Returns the backlog of a space if a request is waiting for it.
+    pub(super) fn backlog_of(&self, space: &Space) -> Option<Backlog> {
+        self.crowded.iter().find(|(index, _)| *index == space.index).map(|(_, backlog)| *backlog)
+    }
+
+    pub(super) fn push(&mut self, mut request: Request, wait: Wait) {
+        let now = Instant::now();
+        match wait {
+            Wait::Ingestion => request.stalled_since = None,
+            Wait::OversizedFlush(space) => self.record_stall(&mut request, &space, Backlog::Flush, now),
+            Wait::Backlog(space, backlog) => {
+                self.record_stall(&mut request, &space, backlog, now);
+                if self.backlog_of(&space).is_none() {
+                    self.crowded.push((space.index, backlog));
+                }
+            }
+        }
+        self.requests.push(request);
+        self.resume_at.get_or_insert(now + POLL_INTERVAL);
+    }
+
+    fn record_stall(&mut self, request: &mut Request, space: &Space, backlog: Backlog, now: Instant) {
+        let waited = now - *request.stalled_since.get_or_insert(now);
+        if waited >= MIN_LOGGED_STALL && self.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
+            backlog.log_stall(&space.keyspace, waited);
+            self.logged_at = Some(now);
+        }
+    }
+
+    /// Returns the requests to the front of the committer's queue if that is due. Otherwise returns the time at which
+    /// to call again, unless there are no requests.
+    pub(super) fn resume(&mut self, queue: &mut VecDeque<Request>) -> Option<Instant> {
+        if self.resume_at.take_if(|due| *due <= Instant::now()).is_some() {
+            self.crowded.clear();
+            self.requests.drain(..).rev().for_each(|request| queue.push_front(request));
+        }
+        self.resume_at
+    }
+}
