@@ -7,6 +7,7 @@
 
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, PersistMode};
+use lsm_tree::MemtableId;
 use lsm_tree::compaction::CompactionStrategy;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,9 +25,41 @@ const BOUNDLESS_RATIO: f32 = 10_000.0;
 /// The interval at which a thread checks whether the engine's own compactions have ended.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The interval at which a flush is checked.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(2);
+
 /// Returns true if a compaction of the tree is in progress.
 pub(super) fn is_compacting(keyspace: &Keyspace) -> bool {
     matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
+}
+
+/// The writes that a tree has received up to some moment, on their way to its SSTables.
+pub(super) struct Flush<'a> {
+    keyspace: &'a Keyspace,
+    /// The first memtable that has none of them.
+    end: MemtableId,
+}
+
+impl<'a> Flush<'a> {
+    pub(super) fn start(keyspace: &'a Keyspace) -> fjall::Result<Flush<'a>> {
+        keyspace.rotate_memtable()?;
+        Ok(Flush { keyspace, end: keyspace.tree.active_memtable().id() })
+    }
+
+    /// Waits until the writes are in SSTables. Unlike a wait for no sealed memtable, this ends on a busy tree.
+    pub(super) fn wait(&self, compactor: &Compactor) -> fjall::Result<()> {
+        loop {
+            // Memtables are numbered consecutively, and flushed in that order. A rotation between these two calls only
+            // lowers the result.
+            let active = self.keyspace.tree.active_memtable().id();
+            let oldest = active.saturating_sub(self.keyspace.sealed_memtable_count() as u64);
+            if oldest >= self.end {
+                return Ok(());
+            }
+            compactor.check()?;
+            thread::sleep(FLUSH_INTERVAL);
+        }
+    }
 }
 
 /// The threads that compact the trees of one store.

@@ -14,7 +14,7 @@
 
 use super::backpressure::relieve_level_0;
 use super::compaction::{MAX_PACED_L0_RUNS, can_compact_whole};
-use super::compactor::is_compacting;
+use super::compactor::{Flush, is_compacting};
 use super::error::lsm_error;
 use super::keys::KeyBounds;
 use super::shared::Shared;
@@ -45,7 +45,7 @@ const DELETE_COST: usize = 6;
 /// The fewest keys for which a purge compacts a tree.
 const MIN_COMPACTED_KEYS: usize = 5_000;
 
-/// How long an urgent purge waits for flushes and compactions before it gives up dropping SSTables.
+/// How long an urgent purge waits for a moment without compactions.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -286,23 +286,22 @@ struct FilePurge {
 }
 
 impl FilePurge {
-    /// Flushes the anchor and removes the keys from the SSTables, unless the tree stays busy.
+    /// Flushes the anchor and removes the keys from the SSTables.
     fn run(&self) -> Result<()> {
         let keyspace = &self.keyspace;
         let failed = |error: fjall::Error| lsm_error("purging", keyspace.path(), &error);
-        keyspace.rotate_memtable().map_err(failed)?;
-        if !self.wait_until(|| keyspace.sealed_memtable_count() == 0) {
-            return Ok(());
-        }
+        Flush::start(keyspace).and_then(|flush| flush.wait(&self.shared.compactor)).map_err(failed)?;
         let _discarding = self.shared.compactions.discard(keyspace, self.keys.clone(), self.priority.clone());
-        // The engine would wait for a compaction itself, but block its workers meanwhile.
+        // The engine waits for the running compactions itself, but blocks its workers meanwhile. A busy tree has no
+        // better moment, and deleting its keys one by one would cost far more.
         let is_settled = || !is_compacting(keyspace);
-        if self.wait_until(is_settled) {
-            keyspace.tree.drop_range::<Slice, _>(self.keys.clone()).map_err(|error| failed(error.into()))?;
-            self.publish()?;
-            if self.is_worth_compacting() && self.wait_until(is_settled) {
-                keyspace.major_compact().map_err(failed)?;
-            }
+        if !self.wait_until(is_settled) {
+            probes::rare("store: a purge drops the files of a busy tree");
+        }
+        keyspace.tree.drop_range::<Slice, _>(self.keys.clone()).map_err(|error| failed(error.into()))?;
+        self.publish()?;
+        if self.is_worth_compacting() && self.wait_until(is_settled) {
+            keyspace.major_compact().map_err(failed)?;
         }
         self.publish()
     }
