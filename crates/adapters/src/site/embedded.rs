@@ -50,11 +50,13 @@ use atoll_ports::site::{
 };
 use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
+use atoll_ports::waits::{self, WaitEvent};
 use atoll_storage::kv::{self, Export};
 use atoll_storage::rows::{Change, RowLockResult, TableCodec, ValueDamage, WriteContext, large};
 use atoll_storage::segments::{ReplicaRef, Segments};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream;
 use parking_lot::{Mutex, RwLock};
 use std::fmt;
@@ -492,6 +494,10 @@ impl EmbeddedBranch {
                 let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
                 let inserts = changes.iter().filter(|change| matches!(change, Change::Insert(_))).count();
                 self.engine.storage.segments.note_load(target, inserts);
+                // The other rows were counted when they were locked.
+                if let Some(delay) = space.write_delay(inserts) {
+                    wait_for_compaction(delay).await;
+                }
             }
             codec.apply(self.fragment_context(&space, replica, self.lock_wait()), &changes).await
         };
@@ -530,6 +536,11 @@ impl EmbeddedBranch {
     ) -> WriteContext<'a> {
         WriteContext { txn: &self.txn, space, fragment: replica.fragment.0, wait }
     }
+}
+
+/// Slows a writer that outruns compaction. The future is boxed, because that of every write would have room for it.
+fn wait_for_compaction(delay: Duration) -> BoxFuture<'static, ()> {
+    Box::pin(waits::during(WaitEvent::Compaction, tokio::time::sleep(delay)))
 }
 
 fn value_drift(damage: ValueDamage) -> Vec<Drift> {
@@ -598,6 +609,9 @@ impl Branch for EmbeddedBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         let (space, codec) = self.space_and_codec_for_lock(replica)?;
+        if let Some(delay) = space.write_delay(keys.len()) {
+            wait_for_compaction(delay).await;
+        }
         let lock_wait = if wait == LockWait::Wait { self.lock_wait() } else { kv::LockWait::Never };
         let rows = codec
             .lock_rows(

@@ -4,7 +4,7 @@
 //! | Above | Effect |
 //! |---|---|
 //! | [`MAX_PACED_L0_RUNS`](super::compaction::MAX_PACED_L0_RUNS) | Compactions run at full speed, and purges wait |
-//! | [`MAX_L0_RUNS_FOR_WRITERS`] | The [compactor](super::compactor) helps the engine |
+//! | [`MAX_L0_RUNS_FOR_WRITERS`] | Writers are [slowed](Space::write_delay) for each row, and the [compactor](super::compactor) helps |
 //! | [`MAX_L0_RUNS_FOR_INGESTION`] | Large commits wait |
 //! | [`MAX_L0_RUNS_FOR_COMMITS`] | The committer [defers](super::deferred) the tree's other commits |
 //!
@@ -12,8 +12,10 @@
 
 use super::compactor::Compactor;
 use super::space::Space;
+use atoll_model::probes;
 use fjall::{AbstractTree as _, Keyspace};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -26,6 +28,10 @@ const MAX_L0_RUNS_FOR_COMMITS: usize = 24;
 /// The number of sealed memtables above which commits wait for flushes. At 4, the LSM engine makes the committer sleep
 /// in 100 ms steps, and forever if its flush thread has died.
 const MAX_SEALED_MEMTABLES: usize = 2;
+
+/// The shortest and the longest delay of a writer. Small writes stay below the shortest until commits are about to wait.
+const MIN_DELAY: Duration = Duration::from_millis(1);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// The shortest wait of a commit that is logged.
 pub(super) const MIN_LOGGED_STALL: Duration = Duration::from_secs(1);
@@ -40,7 +46,7 @@ pub(super) enum Backlog {
 impl Backlog {
     /// Returns the reason why a tree accepts no commits, if there is one.
     pub(super) fn of_site(compactor: &Arc<Compactor>, space: &Space) -> Option<Backlog> {
-        Backlog::of_tree(compactor, &space.keyspace, space.keyspace.tree.l0_run_count())
+        Backlog::of_tree(compactor, &space.keyspace, space.count_level_0_runs())
     }
 
     fn of_tree(compactor: &Arc<Compactor>, keyspace: &Keyspace, level_0_runs: usize) -> Option<Backlog> {
@@ -60,6 +66,39 @@ impl Backlog {
         };
         tracing::warn!(tree = %tree.name(), ?waited, cause, "commit is stalled");
     }
+}
+
+impl Space {
+    /// Returns the time for which a writer should wait before it locks or inserts `rows` more rows.
+    #[inline]
+    pub fn write_delay(&self, rows: usize) -> Option<Duration> {
+        if self.level_0_runs.load(Ordering::Relaxed) <= max_runs_for_writers() {
+            return None;
+        }
+        // A compaction may have ended since the last commit.
+        delay_for(self.count_level_0_runs().saturating_sub(max_runs_for_writers()), rows)
+    }
+
+    fn count_level_0_runs(&self) -> usize {
+        let runs = self.keyspace.tree.l0_run_count();
+        self.level_0_runs.store(runs, Ordering::Relaxed);
+        runs
+    }
+}
+
+#[inline]
+fn max_runs_for_writers() -> usize {
+    probes::threshold("store: runs in level 0 above which writers are slowed", 0, MAX_L0_RUNS_FOR_WRITERS)
+}
+
+/// Returns the delay of some rows. It starts at a microsecond for each, and grows eightfold with every four runs.
+fn delay_for(excess_runs: usize, rows: usize) -> Option<Duration> {
+    if excess_runs == 0 {
+        return None;
+    }
+    let doublings = excess_runs.min(MAX_L0_RUNS_FOR_COMMITS - MAX_L0_RUNS_FOR_WRITERS) * 3 / 4;
+    let delay = Duration::from_micros((rows as u64).saturating_mul(1 << doublings));
+    (delay >= MIN_DELAY).then(|| delay.min(MAX_DELAY))
 }
 
 /// Waits until one of the trees that all sites share accepts more writes.
@@ -102,6 +141,34 @@ mod tests {
     use std::task::{Context, Waker};
 
     type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+    #[test]
+    fn large_writes_are_slowed_long_before_small_ones() {
+        let excesses = 0..=MAX_L0_RUNS_FOR_COMMITS - MAX_L0_RUNS_FOR_WRITERS;
+        let first_delayed = |rows: usize| excesses.clone().find(|excess| delay_for(*excess, rows).is_some());
+        assert_eq!([first_delayed(1000), first_delayed(1), first_delayed(0)], [Some(1), Some(14), None]);
+        let delays: Vec<Duration> = excesses.filter_map(|excess| delay_for(excess, 1000)).collect();
+        assert!(delays.windows(2).all(|pair| pair[0] <= pair[1] && pair[1] <= 2 * pair[0]), "{delays:?}");
+        assert_eq!(delay_for(usize::MAX, usize::MAX), Some(MAX_DELAY));
+    }
+
+    #[test]
+    fn delay_ends_with_the_compaction() -> TestResult {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        // Unlike the keyspace, the tree does not ask the engine's workers for a compaction.
+        for _ in 0..=MAX_L0_RUNS_FOR_WRITERS {
+            let mut run = space.keyspace.tree.ingestion()?;
+            run.write("key", "value")?;
+            run.finish()?;
+        }
+        space.count_level_0_runs();
+        assert_eq!(space.write_delay(2000), Some(2 * MIN_DELAY));
+        space.keyspace.major_compact()?;
+        assert_eq!(space.write_delay(2000), None);
+        Ok(())
+    }
 
     #[test]
     fn crowded_tree_delays_only_its_own_commits() -> TestResult {

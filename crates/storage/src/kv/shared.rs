@@ -101,6 +101,7 @@ impl Shared {
             damage: self.damage.clone(),
             gaps: Gaps::default(),
             skips: SkipCounts::default(),
+            level_0_runs: AtomicUsize::new(0),
         });
         self.load_sizes(&space)?;
         spaces.push(space.clone());

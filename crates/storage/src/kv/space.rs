@@ -6,7 +6,7 @@ use super::gaps::Gaps;
 use atoll_model::Error;
 use fjall::Keyspace;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The metadata key of the clock lease, an upper bound on the timestamps that have been issued.
 pub(crate) const CLOCK_KEY: &[u8] = b"clock";
@@ -29,6 +29,8 @@ pub struct Space {
     pub(crate) damage: Arc<Damage>,
     pub(super) gaps: Gaps,
     pub(super) skips: SkipCounts,
+    /// The number of runs in level 0 at the last commit or delay. Writers read it without the lock of the tree.
+    pub(super) level_0_runs: AtomicUsize,
 }
 
 impl Space {
