@@ -10,9 +10,8 @@
 use super::progress::Progress;
 use super::step::Step;
 use super::{Applier, Member, blocking, mismatch_error};
-use atoll_model::{CommitTime, Error, ErrorKind, Result, costly_invariant, invariant, probes};
-use atoll_ports::group::{Applied, Blob, LogHeader, LoggedCommit, Pieces};
-use atoll_ports::scheduler::BulkThread;
+use atoll_model::{Result, costly_invariant, invariant, probes};
+use atoll_ports::group::{Applied, LoggedCommit, Pieces};
 use atoll_ports::task::delay_point;
 use atoll_storage::Txn;
 use atoll_storage::kv::{Priority, Timing};
@@ -86,13 +85,11 @@ impl Applier {
         if self.inherited_markers.is_none() {
             self.inherited_markers = Some(keys.markers(&txn)?.into_iter().collect());
         }
-        if !is_large {
-            // A full disk must not keep the log from being applied and trimmed.
-            txn.use_reserve();
-        }
-        if commits.len() > 1 && commits.iter().any(|(_, pieces)| !pieces.parts.is_empty()) {
-            probes::rare("member: a batch has several commits, some with parts");
-            commit_separately(member, &txn, commits).await?;
+        // A full disk must not keep the log from being applied and trimmed.
+        txn.use_reserve();
+        if is_large {
+            let priority = priority_of(member, end.index, MAX_LOAD_DELAY);
+            Box::pin(commit_separately(member, &txn, commits, &priority)).await?;
         } else {
             self.import_together(member, &txn, commits).await?;
         }
@@ -103,13 +100,10 @@ impl Applier {
         }
         keys.set_applied(&txn, Some(end))?;
         delay_point("member: before a step commits").await;
-        if is_large {
-            txn.set_load_priority(priority_of(member, end.index, MAX_LOAD_DELAY));
-        }
         txn.commit().await.map(|_| end)
     }
 
-    /// Adds one commit, or several without parts, to the transaction of a step.
+    /// Adds commits without parts to the transaction of a step.
     async fn import_together(
         &self,
         member: &Arc<Member>,
@@ -126,11 +120,12 @@ impl Applier {
                 continue;
             }
             if is_single {
-                return import_alone(member, txn, commit, pieces).await;
+                set_time(txn, commit);
+                return member.import_commit(txn, pieces).await;
             }
             pending.push((pieces.last, commit.timestamp));
         }
-        if pending.is_empty() { Ok(()) } else { import(member, txn, pending, None).await }
+        if pending.is_empty() { Ok(()) } else { member.import(txn, pending, None).await }
     }
 }
 
@@ -141,56 +136,39 @@ fn priority_of(member: &Member, index: u64, limit: Duration) -> Priority {
     Priority::low_unless(move || Instant::now() >= deadline || progress.borrow().is_urgent(index))
 }
 
-/// Gives each commit its own transaction, because a load cannot share one with other timestamps. Each leaves its marker,
-/// which the transaction of the step deletes.
-async fn commit_separately(member: &Arc<Member>, step: &Txn, commits: Vec<(LoggedCommit, Pieces)>) -> Result<()> {
+/// Gives each commit its own transaction, because a large one cannot share it with other timestamps. Each leaves its
+/// marker, which the transaction of the step deletes.
+async fn commit_separately(
+    member: &Arc<Member>,
+    step: &Txn,
+    commits: Vec<(LoggedCommit, Pieces)>,
+    priority: &Priority,
+) -> Result<()> {
     let keys = &member.keys;
+    if commits.len() > 1 {
+        probes::rare("member: a batch has several commits, some with parts");
+    }
     for (commit, pieces) in commits {
         let txn = Arc::new(member.begin());
         if keys.take_marker(&txn, commit.marker).await? {
-            probes::rare("member: a large commit is already applied");
             txn.rollback();
         } else {
-            import_alone(member, &txn, commit, pieces).await?;
+            txn.set_load_priority(priority.clone());
+            member.import_commit(&txn, pieces).await?;
+            set_time(&txn, commit);
             keys.mark(&txn, commit.marker).await?;
             txn.commit().await?;
+            delay_point("member: between a large transaction and its step").await;
         }
         keys.take_marker(step, commit.marker).await?;
     }
     Ok(())
 }
 
-/// Adds a commit to a transaction that gets no other.
-async fn import_alone(member: &Arc<Member>, txn: &Arc<Txn>, commit: LoggedCommit, pieces: Pieces) -> Result<()> {
+fn set_time(txn: &Txn, commit: LoggedCommit) {
     if let Some(time) = commit.timestamp {
         txn.set_timing(Timing::At(time));
     }
-    for part in pieces.parts {
-        import(member, txn, vec![], Some(part)).await?;
-    }
-    import(member, txn, vec![(pieces.last, None)], None).await
-}
-
-/// Adds `pieces` to a transaction, each with its own timestamp if it has one, and then the piece in the batch `part`.
-async fn import(
-    member: &Arc<Member>,
-    txn: &Arc<Txn>,
-    mut pieces: Vec<(Blob, Option<CommitTime>)>,
-    part: Option<u64>,
-) -> Result<()> {
-    if member.progress.borrow().is_stopped {
-        return Err(Error::new(ErrorKind::SiteUnavailable, "the member has stopped applying its log"));
-    }
-    let member = member.clone();
-    let txn = txn.clone();
-    blocking(move || {
-        let _thread = part.map(|_| BulkThread::enter());
-        if let Some(index) = part {
-            pieces.push((LogHeader::piece(&member.read(index, index)?[0])?, None));
-        }
-        pieces.iter().try_for_each(|(piece, time)| txn.import_at(&member.keys.space, &piece.0, *time))
-    })
-    .await
 }
 
 async fn trim_continually(member: Weak<Member>, mut receiver: Receiver<Progress>) {

@@ -6,6 +6,7 @@
 
 mod applier;
 mod copy;
+mod import;
 mod observer;
 mod progress;
 mod promise;
