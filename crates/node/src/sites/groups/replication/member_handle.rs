@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::site::{Branch, BranchOptions, PreparedName};
+use atoll_ports::waits::{self, WaitEvent};
 use atoll_protocol::group::Progress;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
@@ -98,7 +99,7 @@ impl MemberHandle {
         let delay = delay_for(self.driver.with_state(|state| state.follower_backlog(self.member.id())));
         if !delay.is_zero() {
             probes::rare("groups: a writer is slowed for the followers");
-            Box::pin(sleep(delay)).await;
+            Box::pin(waits::during(WaitEvent::Follower, sleep(delay))).await;
         }
     }
 
