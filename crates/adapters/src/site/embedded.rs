@@ -104,6 +104,7 @@ impl EmbeddedEngine {
         store.use_local_clock(participant == STANDALONE);
         if participant == STANDALONE {
             store.allow_large_values();
+            store.allow_ingested_changes();
         }
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(storage::stored_stale_mark(&store, &meta)?);

@@ -12,9 +12,20 @@ use std::time::Duration;
 use atoll_model::Result;
 use atoll_peers::consensus::{Consensus, UpgradeStage};
 use atoll_peers::marks::HighWaterMarks;
+use atoll_ports::cluster::Release;
+use atoll_storage::Store;
 
 /// The delay between attempts to catch up with the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Lets the store use the formats of this release once the cluster cannot return to an earlier one. Never returns.
+pub(super) async fn allow_store_formats(consensus: &Consensus, store: &Store) {
+    while !consensus.all_nodes_run(Release::V0_6) {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    store.allow_ingested_changes();
+    std::future::pending().await
+}
 
 /// Waits until the cluster is in a stage in which this member can serve, and upgrades it offline if it must.
 pub(super) async fn prepare_cluster(consensus: &Consensus, marks: &HighWaterMarks) -> Result<()> {

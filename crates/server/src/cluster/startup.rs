@@ -161,6 +161,7 @@ impl Startup {
             () = terms.clone().run(&self.availability) => {}
             () = self.disk.run(&*self.transport, &terms.consensus, &terms.coordination) => {}
             () = identity_updates => {}
+            () = releases::allow_store_formats(&terms.consensus, self.engine.store()) => {}
         }
         Ok(())
     }

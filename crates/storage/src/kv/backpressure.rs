@@ -4,7 +4,7 @@
 //! | Above | Effect |
 //! |---|---|
 //! | [`MAX_PACED_L0_RUNS`](super::compaction::MAX_PACED_L0_RUNS) | Compactions run at full speed, and purges wait |
-//! | [`MAX_L0_RUNS_FOR_WRITERS`] | Writers are [slowed](Space::write_delay) for each row, and the [compactor](super::compactor) helps |
+//! | [`MAX_L0_RUNS_FOR_WRITERS`] | Writers are [slowed](Space::write_delay), and the compactor helps the engine |
 //! | [`MAX_L0_RUNS_FOR_INGESTION`] | Large commits wait |
 //! | [`MAX_L0_RUNS_FOR_COMMITS`] | The committer [defers](super::deferred) the tree's other commits |
 //!
@@ -29,7 +29,7 @@ const MAX_L0_RUNS_FOR_COMMITS: usize = 24;
 /// in 100 ms steps, and forever if its flush thread has died.
 const MAX_SEALED_MEMTABLES: usize = 2;
 
-/// The shortest and the longest delay of a writer. Small writes stay below the shortest until commits are about to wait.
+/// The shortest and the longest delay of a writer. Small writes have none until commits are about to wait.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 const MAX_DELAY: Duration = Duration::from_secs(1);
 

@@ -1,208 +1,210 @@
-//! Bulk loads. Sorted writes of new keys are ingested directly as SSTables, bypassing the journal and memtable, which
-//! roughly halves their cost.
+//! Large commits. Their writes are [ingested](Ingestion) as SSTables, bypassing the journal and the memtable. That
+//! roughly halves their cost, and leaves the committer little to do.
 //!
-//! Each site has its own LSM tree, and SSTables become visible in one tree at a time. A load that spans several sites
-//! therefore needs a protocol to be atomic:
+//! Each site has its own LSM tree, and SSTables become visible in one tree at a time. A commit therefore needs a
+//! protocol to be atomic:
 //!
-//! 1. The load gets a unique *stamp* from the clock, which its values store in place of the commit timestamp. Its
-//!    SSTables are written while other commits continue ([`super::ingest`]). They do not belong to a tree yet.
-//! 2. An intent record with the stamp and the load's first and last key on each site is written to the journal and
-//!    synced.
+//! 1. The ingestion gets a unique *stamp* from the clock, which its values store in place of the commit timestamp. Its
+//!    SSTables, and the previous values of the keys that it changes, are written while other commits continue
+//!    ([`super::ingest`]). The SSTables do not belong to a tree yet.
+//! 2. Intent records with the stamp are written to the journal and synced.
 //! 3. The SSTables are added to each site's tree. No snapshot is published in the meantime, so no reader sees them.
-//! 4. One synced batch removes the intent record and carries all other writes of the transaction. **This is the commit
+//! 4. One synced batch removes the intent records and carries all other writes of the round. **This is the commit
 //!    point.**
 //!
-//! After a crash before step 4, the intent record remains. Opening the store then deletes all entries with the load's
-//! stamp in the recorded ranges ([`recover`], which is idempotent). This exactly undoes the load, because it only
-//! wrote keys without a committed version ([`SiteWriteSet::fresh`], [`SiteWriteSet::bulk_load`]). Those keys were
-//! either locked or were generated row IDs that no other transaction could write. Recovery reads only the SSTables that
-//! are newer than the intent record, because the ranges can span most of a tree.
+//! After a crash before step 4, the intent records remain, and opening the store undoes step 3 ([`recover`], which is
+//! idempotent). No other commit has written the keys since step 1, because they were locked or were generated row IDs.
 //!
-//! Tests: `killed_loads_are_atomic`, `recovery_reads_only_the_tables_after_the_intent`.
+//! | Keys | Their intent record has | Recovery |
+//! |---|---|---|
+//! | Without a committed version | The first and last key on a site | Deletes the values with the stamp in that range |
+//! | All others | Only the stamp | Restores the previous values from the undo log |
+//!
+//! A range can span most of a tree, so recovery reads only the SSTables that are at least as new as the build. Its
+//! sequence number is older than the intent records, and has a record of its own, which releases up to 0.5 ignore.
+//!
+//! Tests: `killed_loads_are_atomic`, `interrupted_commit_is_undone`, `recovery_skips_the_tables_before_the_build`.
 
-use super::ingest::Ingestion;
+use super::ingestion::Ingestion;
 use super::journal::mark_load;
+use super::record;
 use super::shared::Shared;
-use super::site_writes::SiteWriteSet;
 use super::space::keyspace_name;
-use super::writes::WriteSet;
-use crate::disk_space::available_space;
-use atoll_model::probes;
-use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
-use lsm_tree::SeqNo;
+use super::undo::{Previous, read_records};
+use atoll_model::{invariant, probes};
+use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, SeqNo, Slice};
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Weak};
 
-/// The number of loads that write their SSTables at the same time.
-const MAX_WRITING_LOADS: usize = 4;
-
-/// The largest load that starts early, and the multiple of its size that must be free. If it does not commit, its files
-/// remain until the store next opens.
-const MAX_EARLY_BYTES: u64 = 512 << 20;
-const EARLY_SPACE_FACTOR: u64 = 16;
-
-/// The number of deletes per batch when undoing a load.
+/// The number of keys, and the size of the values, in a batch that undoes a commit.
 const UNDO_CHUNK: usize = 10_000;
+const UNDO_CHUNK_BYTES: usize = 16 << 20;
 
 const INTENT_PREFIX: &[u8] = b"bulk:";
+const SEQNO_PREFIX: &[u8] = b"bulk-seqno:";
 
-/// Returns true if a transaction has a large write map or a bulk-load buffer on any site.
-pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
-    writes.has_bulk_load() || writes.parts().iter().any(|part| part.is_large(&shared.options))
+/// A record that marks a part of an ingestion as not committed.
+pub(super) struct Intent<'a> {
+    tree: &'a Keyspace,
+    key: Slice,
 }
 
-/// Starts to write the SSTables of a large transaction.
-fn start(shared: &Shared, writes: &WriteSet, stamp: u64) -> Ingestion {
-    let ingested = |part: &SiteWriteSet| match part.is_large(&shared.options) {
-        true => Some(part.clone()),
-        false => (!part.bulk_load.is_empty()).then(|| SiteWriteSet { map: Arc::default(), ..part.clone() }),
+/// Adds the intent records of a round's ingestions to `batch`.
+pub(super) fn begin<'a>(shared: &'a Shared, ingestions: &[&Ingestion], batch: &mut OwnedWriteBatch) -> Vec<Intent<'a>> {
+    let mut intents = Vec::new();
+    let mut add = |tree: &'a Keyspace, key: Slice, value: Slice| {
+        batch.insert(tree, key.clone(), value);
+        intents.push(Intent { tree, key });
     };
-    Ingestion::start(
-        &shared.compactor,
-        stamp,
-        writes.parts().iter().filter_map(ingested).collect(),
-        writes.load_priority.clone(),
-    )
-}
-
-/// Returns true if a load may write its SSTables before it asks to commit.
-pub(crate) fn may_start_early(shared: &Shared, writes: &WriteSet) -> bool {
-    let bytes = writes.bytes() as u64 + writes.spilled();
-    let is_ample = |free: u64| free / EARLY_SPACE_FACTOR > bytes.max(shared.options.disk_reserve);
-    writes.has_bulk_load()
-        // Later changes to existing keys must not alter what is ingested.
-        && writes.parts().iter().all(|part| !part.fresh)
-        && bytes <= MAX_EARLY_BYTES
-        && available_space(&shared.dir).is_ok_and(is_ample)
-}
-
-/// Starts to write the SSTables of an open transaction, unless too many others are doing so.
-pub(crate) fn start_early(shared: &Shared, writes: &WriteSet, stamp: u64) {
-    let mut writing = shared.early_loads.lock();
-    writing.retain(|writers| writers.strong_count() > 0);
-    if writing.len() < MAX_WRITING_LOADS {
-        writing.push(writes.ingestion.get_or_init(|| start(shared, writes, stamp)).writers());
-    }
-}
-
-/// The loads that are writing their SSTables.
-#[derive(Default)]
-pub(crate) struct Loads {
-    /// See [`Ingestion::writers`].
-    writing: Vec<Weak<()>>,
-}
-
-impl Loads {
-    /// Starts to write the SSTables of a large transaction, unless too many others are doing so. Returns true if they
-    /// have been written.
-    pub(crate) fn advance(&mut self, shared: &Shared, writes: &WriteSet, stamp: u64) -> bool {
-        self.writing.retain(|writers| writers.strong_count() > 0);
-        if writes.ingestion.get().is_none() && self.writing.len() < MAX_WRITING_LOADS {
-            self.writing.push(writes.ingestion.get_or_init(|| start(shared, writes, stamp)).writers());
-        }
-        let Some(writers) = writes.ingestion.get().map(Ingestion::writers) else { return false };
-        let is_written = writers.strong_count() == 0;
-        // A load that has started early is not listed yet.
-        if !is_written && !self.writing.iter().any(|listed| listed.ptr_eq(&writers)) {
-            self.writing.push(writers);
-        }
-        is_written
-    }
-}
-
-/// The loads of a commit round.
-pub(crate) struct BulkWrites<'a> {
-    ingestions: Vec<&'a Ingestion>,
-    intent_keys: Vec<Vec<u8>>,
-}
-
-/// Collects the loads of a commit round, and adds their intent records to `batch`.
-pub(crate) fn begin<'a>(
-    shared: &Shared,
-    round: impl Iterator<Item = (u64, &'a WriteSet)>,
-    batch: &mut OwnedWriteBatch,
-) -> BulkWrites<'a> {
-    let mut bulk_writes = BulkWrites { ingestions: Vec::new(), intent_keys: Vec::new() };
-    for (timestamp, writes) in round.filter(|(_, writes)| is_large(shared, writes)) {
-        let ingestion = writes.ingestion.get_or_init(|| start(shared, writes, timestamp));
-        for part in ingestion.parts() {
-            let map = part.map.first_key().zip(part.map.last_key());
-            let bounds = part.bulk_load.bounds().chain(map).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
-            let Some((first, last)) = bounds else { continue };
-            let key = [INTENT_PREFIX, &ingestion.stamp().to_be_bytes(), part.space.name.as_bytes()].concat();
+    for ingestion in ingestions {
+        let built = ingestion.built();
+        invariant!(built.is_some(), "an ingestion is built before it commits");
+        let Some((stamp, built)) = built else { continue };
+        add(&shared.metadata, seqno_key(stamp).into(), Slice::new(&built.seqno.to_le_bytes()));
+        for (part, tables) in ingestion.built_parts().filter(|(part, _)| part.is_load()) {
+            let Some((first, last)) = tables.key_ranges().reduce(|all, next| (all.0, next.1)) else { continue };
+            let key = [INTENT_PREFIX, &stamp.to_be_bytes(), part.space.name.as_bytes()].concat();
             let first_length = (first.len() as u16).to_le_bytes();
-            batch.insert(&shared.metadata, key.clone(), [&first_length, first, last].concat());
-            bulk_writes.intent_keys.push(key);
+            add(&shared.metadata, key.into(), [first_length.as_slice(), first, last].concat().into());
         }
-        bulk_writes.ingestions.push(ingestion);
+        if ingestion.has_changes() {
+            let (key, value) = record::intent_of_changes(stamp);
+            add(&shared.records, key, value);
+        }
     }
-    bulk_writes
+    intents
 }
 
-/// Adds the SSTables of a round to their trees.
-pub(crate) fn ingest(bulk_writes: &BulkWrites<'_>) -> fjall::Result<()> {
-    bulk_writes.ingestions.iter().try_for_each(|ingestion| ingestion.install())
+/// Adds the SSTables of a round's ingestions to their trees.
+pub(super) fn install(shared: &Shared, ingestions: &[&Ingestion]) -> fjall::Result<()> {
+    let mut parts = ingestions.iter().flat_map(|ingestion| ingestion.built_parts());
+    parts.try_for_each(|(part, tables)| shared.compactor.install(&part.space.keyspace, tables))
 }
 
 /// Adds the removal of the intent records to the batch that commits the round.
-pub(crate) fn end(shared: &Shared, bulk_writes: &BulkWrites<'_>, batch: &mut OwnedWriteBatch) {
-    for intent in &bulk_writes.intent_keys {
-        batch.remove(&shared.metadata, intent.clone());
+pub(super) fn end(shared: &Shared, ingestions: &[&Ingestion], intents: Vec<Intent<'_>>, batch: &mut OwnedWriteBatch) {
+    for Intent { tree, key } in intents {
+        batch.remove(tree, key);
     }
+    let sites = ingestions.iter().flat_map(|ingestion| &ingestion.parts).map(|part| &part.space.keyspace);
+    let undo = ingestions.iter().any(|ingestion| ingestion.has_changes()).then_some(&shared.undo.keyspace);
     // A batch must not write a key twice.
-    let parts = bulk_writes.ingestions.iter().flat_map(|ingestion| ingestion.parts());
-    let trees: BTreeMap<u32, &Keyspace> = parts.map(|part| (part.space.index, &part.space.keyspace)).collect();
+    let trees: BTreeMap<u64, &Keyspace> = sites.chain(undo).map(|tree| (tree.id(), tree)).collect();
     for tree in trees.into_values() {
         mark_load(&shared.db, &shared.metadata, tree, batch);
     }
 }
 
-/// Undoes the bulk loads that were interrupted by a crash.
-pub(crate) fn recover(db: &Database, metadata: &Keyspace) -> fjall::Result<()> {
-    let intents = metadata.prefix(INTENT_PREFIX).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
-    for (key, value) in intents {
-        if let Some(intent) = parse(&key, &value) {
+/// Undoes the large commits that were interrupted by a crash. `records` is the tree of the prepare records, and
+/// `versions` that of the undo log.
+pub(crate) fn recover(
+    db: &Database,
+    metadata: &Keyspace,
+    records: &Keyspace,
+    versions: &Keyspace,
+) -> fjall::Result<()> {
+    // The loads come first, because changed values have the same stamp, and are deleted with them.
+    for (key, value) in read_intents(metadata, INTENT_PREFIX)? {
+        if let Some(load) = parse(&key, &value) {
             probes::rare("store: an interrupted load is undone");
-            tracing::warn!(site = intent.space, "undoing a load that was interrupted by a crash");
-            let keyspace = db.keyspace(&keyspace_name(intent.space), KeyspaceCreateOptions::default)?;
-            let record = metadata.tree.get_internal_entry(&key, SeqNo::MAX)?;
-            undo(db, metadata, &keyspace, &intent, record.map_or(0, |record| record.key.seqno))?;
+            tracing::warn!(site = load.space, "undoing a load that was interrupted by a crash");
+            undo(db, metadata, &load)?;
         }
-        let mut batch = OwnedWriteBatch::with_capacity(db.clone(), 1).durability(Some(PersistMode::SyncAll));
-        batch.remove(metadata, key);
-        batch.commit()?;
+        remove_intent(db, metadata, key)?;
+    }
+    for (key, _) in read_intents(metadata, SEQNO_PREFIX)? {
+        remove_intent(db, metadata, key)?;
+    }
+    for (key, value) in read_intents(records, record::INTENT_PREFIX.as_bytes())? {
+        let stamp = record::parse_intent(&value).ok_or_else(|| io::Error::other("invalid intent record"))?;
+        probes::rare("store: interrupted changes are undone");
+        tracing::warn!("undoing a large commit that was interrupted by a crash");
+        restore(db, metadata, versions, stamp)?;
+        remove_intent(db, records, key)?;
     }
     Ok(())
 }
 
-/// The record of a load into one site.
-struct Intent<'a> {
+fn read_intents(tree: &Keyspace, prefix: &[u8]) -> fjall::Result<Vec<(Slice, Slice)>> {
+    tree.prefix(prefix).map(fjall::Guard::into_inner).collect()
+}
+
+fn remove_intent(db: &Database, tree: &Keyspace, key: Slice) -> fjall::Result<()> {
+    let mut batch = synced_batch(db);
+    batch.remove(tree, key);
+    batch.commit()
+}
+
+fn open_site(db: &Database, name: &str) -> fjall::Result<Keyspace> {
+    db.keyspace(&keyspace_name(name), KeyspaceCreateOptions::default)
+}
+
+fn synced_batch(db: &Database) -> OwnedWriteBatch {
+    OwnedWriteBatch::with_capacity(db.clone(), 1).durability(Some(PersistMode::SyncAll))
+}
+
+/// Writes back the previous values of the keys that the ingestion with `stamp` changes.
+fn restore(db: &Database, metadata: &Keyspace, versions: &Keyspace, stamp: u64) -> fjall::Result<()> {
+    let mut site: Option<(String, Keyspace)> = None;
+    let mut batch = synced_batch(db);
+    let mut bytes = 0;
+    for previous in read_records(versions, stamp) {
+        let Previous { space, key, value } = previous?;
+        let tree = match site.take() {
+            Some((name, tree)) if name == space => tree,
+            _ => {
+                let tree = open_site(db, &space)?;
+                mark_load(db, metadata, &tree, &mut batch);
+                tree
+            }
+        };
+        bytes += value.as_ref().map_or(0, |value| value.len());
+        match value {
+            Some(value) => batch.insert(&tree, key, value),
+            None => batch.remove(&tree, key),
+        }
+        site = Some((space, tree));
+        if batch.len() >= UNDO_CHUNK || bytes >= UNDO_CHUNK_BYTES {
+            std::mem::replace(&mut batch, synced_batch(db)).commit()?;
+            bytes = 0;
+        }
+    }
+    batch.commit()
+}
+
+/// The intent record of a load into one site.
+struct Load<'a> {
     stamp: u64,
     space: &'a str,
     keys: RangeInclusive<&'a [u8]>,
 }
 
-fn parse<'a>(key: &'a [u8], value: &'a [u8]) -> Option<Intent<'a>> {
+fn parse<'a>(key: &'a [u8], value: &'a [u8]) -> Option<Load<'a>> {
     let (timestamp, name) = key.get(INTENT_PREFIX.len()..)?.split_at_checked(8)?;
     let (length, keys) = value.split_at_checked(2)?;
     let (first, last) = keys.split_at_checked(usize::from(u16::from_le_bytes(length.try_into().ok()?)))?;
     let stamp = u64::from_be_bytes(timestamp.try_into().ok()?);
-    Some(Intent { stamp, space: std::str::from_utf8(name).ok()?, keys: first..=last })
+    Some(Load { stamp, space: std::str::from_utf8(name).ok()?, keys: first..=last })
 }
 
-/// Deletes the entries of a load. They have sequence numbers above `since`, also after a compaction.
-fn undo(
-    db: &Database,
-    metadata: &Keyspace,
-    keyspace: &Keyspace,
-    intent: &Intent<'_>,
-    since: SeqNo,
-) -> fjall::Result<()> {
+fn seqno_key(stamp: u64) -> Vec<u8> {
+    [SEQNO_PREFIX, &stamp.to_be_bytes()].concat()
+}
+
+/// Returns the sequence number of a build, or 0 if an earlier release has not recorded it.
+fn seqno_of_build(metadata: &Keyspace, stamp: u64) -> fjall::Result<SeqNo> {
+    let record = metadata.get(seqno_key(stamp))?;
+    Ok(record.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, SeqNo::from_le_bytes))
+}
+
+/// Deletes the entries of a load. They keep their sequence number in a compaction.
+fn undo(db: &Database, metadata: &Keyspace, load: &Load<'_>) -> fjall::Result<()> {
+    let keyspace = &open_site(db, load.space)?;
+    let since = seqno_of_build(metadata, load.stamp)?;
     let mut to_delete: Vec<Slice> = Vec::new();
     let remove = |to_delete: &mut Vec<Slice>| -> fjall::Result<()> {
-        let mut batch =
-            OwnedWriteBatch::with_capacity(db.clone(), to_delete.len()).durability(Some(PersistMode::SyncAll));
+        let mut batch = synced_batch(db);
         for key in to_delete.drain(..) {
             batch.remove(keyspace, key);
         }
@@ -214,7 +216,7 @@ fn undo(
     for entry in tables.flat_map(|table| table.iter()) {
         let entry = entry?;
         let key: &[u8] = &entry.key.user_key;
-        if entry.value.starts_with(&intent.stamp.to_le_bytes()) && intent.keys.contains(&key) {
+        if entry.value.starts_with(&load.stamp.to_le_bytes()) && load.keys.contains(&key) {
             to_delete.push(Slice::new(key));
         }
         if to_delete.len() >= UNDO_CHUNK {
@@ -227,29 +229,107 @@ fn undo(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::tables::TableWriter;
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+    use std::ops::Bound;
+    use std::path::Path;
 
-    #[test]
-    fn recovery_reads_only_the_tables_after_the_intent() -> Result<(), Box<dyn std::error::Error>> {
-        let dir = tempfile::tempdir()?;
-        let db = Database::builder(dir.path()).open()?;
-        let metadata = db.keyspace("atoll", KeyspaceCreateOptions::default)?;
-        let tree = db.keyspace(&keyspace_name("main"), KeyspaceCreateOptions::default)?;
-        // No earlier value has the stamp of a load. This one would be deleted if it were read.
-        let mut earlier = tree.start_ingestion()?;
-        earlier.write("b", 7_u64.to_le_bytes())?;
-        earlier.finish()?;
-        // A load writes its tables before the intent. They must get their sequence number when they are installed.
-        let mut load = tree.start_ingestion()?;
-        for (key, stamp) in [("x", 7_u64), ("y", 6), ("z", 7)] {
-            load.write(key, stamp.to_le_bytes())?;
+    type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+    const SITES: [&str; 2] = ["north", "south"];
+
+    fn open(dir: &Path) -> TestResult<Store> {
+        let store = Store::open(dir, StoreOptions { bulk_keys: 10, disk_reserve: 0, ..StoreOptions::default() })?;
+        store.allow_ingested_changes();
+        Ok(store)
+    }
+
+    /// Returns the keys of both sites with their stored values.
+    fn contents(store: &Store) -> TestResult<Vec<(Vec<u8>, Vec<u8>)>> {
+        let mut contents = Vec::new();
+        for site in SITES {
+            for entry in store.view(store.space(site)?).scan(Bound::Unbounded, Bound::Unbounded, false) {
+                let (key, value) = entry?;
+                contents.push((key.to_vec(), value.bytes().to_vec()));
+            }
         }
-        metadata.insert([INTENT_PREFIX, &7_u64.to_be_bytes(), b"main"].concat(), &b"\x01\x00az"[..])?;
-        load.finish()?;
-        recover(&db, &metadata)?;
-        for (key, remains) in [("b", true), ("x", false), ("y", true), ("z", false)] {
-            assert_eq!(tree.contains_key(key)?, remains, "{key}");
+        Ok(contents)
+    }
+
+    #[tokio::test]
+    async fn interrupted_commit_is_undone() -> TestResult {
+        for installed_sites in 0..=SITES.len() {
+            let dir = tempfile::tempdir()?;
+            let store = open(dir.path())?;
+            let first = store.begin(TxnOptions::default());
+            let txn = store.begin(TxnOptions::default());
+            for site in SITES {
+                let space = store.space(site)?;
+                (0..30).try_for_each(|row| first.put(&space, &[row, 0], b"old"))?;
+                (0..10).try_for_each(|row| txn.delete(&space, &[row, 0]))?;
+                (20..40).try_for_each(|row| txn.put(&space, &[row, 0], b"changed"))?;
+                (0..30).try_for_each(|row| txn.put_new(&space, &[row, 1], b"loaded"))?;
+            }
+            first.commit().await?;
+            drop(first);
+            txn.begin_statement();
+            let expected = contents(&store)?;
+            txn.build().await?;
+
+            // The committer is idle, so the test can take its first steps.
+            let ingestion = txn.plan_ingestion().ok_or("the transaction should be large")?;
+            let mut intents = synced_batch(&store.shared.db);
+            assert_eq!(begin(&store.shared, &[&ingestion], &mut intents).len(), SITES.len() + 2);
+            store.shared.journal.commit(intents, true)?;
+            for (part, tables) in ingestion.built_parts().take(installed_sites) {
+                tables.install(&part.space.keyspace)?;
+                // This drops the previous values.
+                store.shared.metadata.rotate_memtable_and_wait()?;
+                part.space.keyspace.major_compact()?;
+            }
+            drop((ingestion, txn, store));
+
+            let store = open(dir.path())?;
+            assert_eq!(contents(&store)?, expected, "{installed_sites} sites");
+            assert!(store.prepared().is_empty() && store.shared.records.is_empty()?);
         }
-        assert_eq!(metadata.prefix(INTENT_PREFIX).count(), 0);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn recovery_skips_the_tables_before_the_build() -> TestResult {
+        for has_seqno in [true, false] {
+            let dir = tempfile::tempdir()?;
+            let store = open(dir.path())?;
+            let space = store.space(SITES[0])?;
+            let txn = store.begin(TxnOptions::default());
+            (1..30).try_for_each(|row| txn.put_new(&space, &[row, 1], b"loaded"))?;
+            txn.begin_statement();
+            txn.build().await?;
+            let ingestion = txn.plan_ingestion().ok_or("the transaction should be large")?;
+            let (stamp, built) = ingestion.built().ok_or("the build should have ended")?;
+
+            // No earlier value has the stamp of a load. This one is deleted if it is read.
+            let earlier_key = [5, 0];
+            let mut earlier = TableWriter::new(&space.keyspace, built.seqno - 1);
+            earlier.write(Slice::new(&earlier_key), Some(Slice::new(&stamp.to_le_bytes())))?;
+            earlier.finish()?.install(&space.keyspace)?;
+
+            let Shared { db, metadata, records, undo, journal, .. } = &*store.shared;
+            let mut intents = synced_batch(db);
+            begin(&store.shared, &[&ingestion], &mut intents);
+            journal.commit(intents, true)?;
+            built.tables[0].install(&space.keyspace)?;
+            if !has_seqno {
+                metadata.remove(seqno_key(stamp))?;
+            }
+            assert!(space.keyspace.contains_key([5, 1])?);
+
+            recover(db, metadata, records, &undo.keyspace)?;
+            assert!(!space.keyspace.contains_key([5, 1])?);
+            assert_eq!(space.keyspace.contains_key(earlier_key)?, has_seqno);
+            assert_eq!(metadata.prefix("bulk").count(), 0);
+        }
         Ok(())
     }
 }

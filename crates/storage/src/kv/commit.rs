@@ -9,6 +9,8 @@
 //! The clock is hybrid: wall-clock microseconds, or the last timestamp plus one if the wall clock lags. An upper bound
 //! on the timestamps issued (the clock *lease*) is written with the commits, so no timestamp is reused after a crash.
 //!
+//! A large transaction is [deferred](super::deferred) until other threads have built its SSTables ([`super::bulk`]).
+//!
 //! Two-phase commit uses the same rounds. A prepare adds its record to the batch, publishes nothing and keeps its
 //! locks. Finishing a prepared transaction removes the record and, for a commit, applies its writes in the same batch.
 //!
@@ -19,9 +21,11 @@
 //! Checked in `publish`. Tests: `killed_processes_lose_no_acknowledged_commit`, `rejects_changes_from_older_epochs`.
 
 use super::backpressure::{Backlog, MIN_LOGGED_STALL};
-use super::bulk::{self, Loads};
+use super::builds::Builds;
+use super::bulk;
 use super::deferred::{Deferred, Wait};
 use super::error::{lsm_error, panic_text};
+use super::ingestion::Ingestion;
 use super::locks::{coordinator_changed, is_superseded};
 use super::oversized::OversizedCommits;
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
@@ -45,6 +49,7 @@ use crate::disk_space::available_space;
 use atoll_model::{CommitTime, Error, ErrorKind, Result, clock, costly_invariant, invariant, probes};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
+use std::iter;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -80,6 +85,12 @@ struct Round {
     finished: Vec<(Arc<str>, u32)>,
 }
 
+impl Round {
+    fn ingestions(&self) -> impl Iterator<Item = &Ingestion> {
+        self.accepted.iter().filter_map(|(_, request)| request.writes.ingestion()).map(|ingestion| &**ingestion)
+    }
+}
+
 /// The state that is owned by the committer thread.
 pub(crate) struct Committer {
     clock: u64,
@@ -89,7 +100,7 @@ pub(crate) struct Committer {
     history: History,
     prepared: PreparedSet,
     deferred: Deferred,
-    loads: Loads,
+    builds: Builds,
     oversized: OversizedCommits,
     responder: Responder,
     /// The versions of the trees in the last published snapshot.
@@ -114,7 +125,7 @@ impl Committer {
             history: History::default(),
             prepared: PreparedSet::default(),
             deferred: Deferred::default(),
-            loads: Loads::default(),
+            builds: Builds::default(),
             oversized: OversizedCommits::default(),
             responder: Responder::default(),
             trees: TreeVersions::default(),
@@ -148,7 +159,11 @@ impl Committer {
     pub(crate) fn run(mut self, shared: &Shared) {
         while let Some(group) = self.next_group(shared) {
             let outcome = catch_unwind(AssertUnwindSafe(|| {
-                if group.is_empty() { self.sync(shared) } else { self.round(shared, group) }
+                if group.is_empty() {
+                    return self.sync(shared);
+                }
+                self.round(shared, group);
+                self.start_builds(shared);
             }));
             if let Err(payload) = outcome {
                 // The panic dropped the round's requests, so their clients get an indeterminate error.
@@ -246,7 +261,7 @@ impl Committer {
             }
             self.oversized.record(shared, &request.writes);
             fill_gaps(&request.writes, *timestamp);
-            if bulk::is_large(shared, &request.writes) {
+            if request.writes.ingestion().is_some() {
                 shared.snapshots.clear_caches(*timestamp);
             } else {
                 shared.snapshots.row_cache.apply(&request.writes, *timestamp);
@@ -275,9 +290,30 @@ impl Committer {
         }
     }
 
-    /// Returns the flush or the compaction for which a request must wait, if there is one.
-    fn wait_for_trees(&self, shared: &Shared, request: &Request) -> Result<Option<Wait>> {
+    /// Starts the builds that deferred requests wait for.
+    fn start_builds(&mut self, shared: &Shared) {
+        for ingestion in self.builds.take_startable() {
+            if shared.write_error.get().is_some() {
+                return;
+            }
+            // The stamp names a generation of the undo log, so it must not be issued again after a crash.
+            let stamp = self.tick();
+            let mut batch =
+                OwnedWriteBatch::with_capacity(shared.db.clone(), 4).durability(Some(PersistMode::SyncData));
+            self.renew_lease(shared, &mut batch);
+            match shared.journal.commit(batch, true) {
+                Ok(()) => self.builds.start(shared, &ingestion, stamp, self.space_left),
+                Err(error) => drop(disable_writes(shared, &error)),
+            }
+        }
+    }
+
+    /// Returns the running build or the backlog of a tree for which a request must wait, if there is one.
+    fn wait_before_validation(&self, shared: &Shared, request: &Request) -> Result<Option<Wait>> {
         let Some(writes) = self.committed_writes(request) else { return Ok(None) };
+        if writes.ingestion().is_some_and(|ingestion| ingestion.is_running()) {
+            return Ok(Some(Wait::Ingestion));
+        }
         for SiteWriteSet { space, .. } in writes.parts() {
             if let Some(backlog) = self.deferred.backlog_of(space) {
                 return Ok(Some(Wait::Backlog(space.clone(), backlog)));
@@ -287,6 +323,20 @@ impl Committer {
                 shared.compactor.check().map_err(|error| disable_writes(shared, &error))?;
                 return Ok(Some(Wait::Backlog(space.clone(), backlog)));
             }
+        }
+        Ok(None)
+    }
+
+    /// Returns the build or the flush for which a valid request must wait because of its size, if there is one.
+    fn wait_for_size(&mut self, shared: &Shared, request: &mut Request) -> Result<Option<Wait>> {
+        let writes = match &request.task {
+            Task::Commit => Some(&mut request.writes),
+            Task::Finish { name, commit: true, .. } => self.prepared.get_mut(name).map(|prepared| &mut prepared.writes),
+            _ => None,
+        };
+        let Some(writes) = writes else { return Ok(None) };
+        if !self.builds.advance_commit(shared, writes)? {
+            return Ok(Some(Wait::Ingestion));
         }
         // The commits that overtake a serializable transaction could invalidate its reads.
         if request.reads.is_some() {
@@ -349,24 +399,17 @@ impl Committer {
             probes::rare("store: a request of an old epoch is rejected");
             return Err(coordinator_changed(epoch, self.epoch));
         }
-        if let Some(wait) = self.wait_for_trees(shared, request)? {
+        if let Some(wait) = self.wait_before_validation(shared, request)? {
             return Ok(Some(wait));
         }
         self.check_disk_space(shared, request)?;
+        if matches!(request.task, Task::Commit) && (request.reads.is_some() || !request.locks.is_protected()) {
+            self.validate(round, request)?;
+        }
+        if let Some(wait) = self.wait_for_size(shared, request)? {
+            return Ok(Some(wait));
+        }
         match &request.task {
-            // A serializable load is not deferred, because the commits that overtake it could invalidate its reads.
-            Task::Commit if request.reads.is_some() => self.validate(round, request)?,
-            Task::Commit => {
-                if !request.locks.is_protected() {
-                    self.validate(round, request)?;
-                }
-                if bulk::is_large(shared, &request.writes) {
-                    let stamp = self.tick();
-                    if !self.loads.advance(shared, &request.writes, stamp) {
-                        return Ok(Some(Wait::Ingestion));
-                    }
-                }
-            }
             Task::Prepare(name) => {
                 self.validate(round, request)?;
                 let reads = request.reads.take().map(|(_, reads)| reads);
@@ -386,14 +429,12 @@ impl Committer {
                 }
                 self.prepared.stage(staged);
             }
-            Task::Finish { name, commit, time } => {
-                let stamp = self.tick();
-                if let Some(Prepared { writes, .. }) = self.prepared.get(name).filter(|_| *commit)
-                    && bulk::is_large(shared, writes)
-                    && !self.loads.advance(shared, writes, stamp)
-                {
+            Task::Build(ingestion) => {
+                if !self.builds.advance(ingestion)? {
                     return Ok(Some(Wait::Ingestion));
                 }
+            }
+            Task::Finish { name, commit, time } => {
                 let prepared = self.prepared.remove(name).ok_or_else(|| {
                     probes::rare("store: a transaction that is not prepared is finished");
                     Error::new(
@@ -412,8 +453,9 @@ impl Committer {
                     request.writes.versioning.timing = time.map(Timing::At);
                 }
             }
-            Task::BeginEpoch => {}
+            Task::Commit | Task::BeginEpoch => {}
         }
+        self.builds.record_commit(&request.writes);
         self.epoch = self.epoch.max(epoch);
         Ok(None)
     }
@@ -453,8 +495,8 @@ impl Committer {
         let reserve = shared.options.disk_reserve / if request.uses_reserve { ESSENTIAL_RESERVE_DIVISOR } else { 1 };
         let reserved = reserve.saturating_add(WRITE_AMPLIFICATION * self.prepared.size());
         let needed = match &request.task {
-            // The load has already taken its space.
-            Task::Commit if request.writes.ingestion.get().is_some() => reserve / ESSENTIAL_RESERVE_DIVISOR,
+            // A build that has started has taken its space.
+            Task::Commit if has_started_build(&request.writes) => reserve / ESSENTIAL_RESERVE_DIVISOR,
             // A decided commit must not fail for lack of a margin. A load bypasses the journal, so it is written once.
             Task::Commit if request.locks.is_protected() => reserved.saturating_add(request.writes.spilled()),
             Task::Commit => reserved.saturating_add(WRITE_AMPLIFICATION * request.writes.spilled()),
@@ -462,10 +504,11 @@ impl Committer {
             Task::Prepare(_) => reserved
                 .saturating_add(2 * WRITE_AMPLIFICATION * (request.writes.bytes() as u64 + request.writes.spilled())),
             Task::Finish { name, commit: true, .. } => {
-                let unwritten = self.prepared.get(name).filter(|prepared| prepared.writes.ingestion.get().is_none());
+                let unwritten = self.prepared.get(name).filter(|prepared| !has_started_build(&prepared.writes));
                 WRITE_AMPLIFICATION * unwritten.map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
             }
-            Task::Finish { commit: false, .. } | Task::Stage(_) | Task::BeginEpoch => 0,
+            Task::Build(ingestion) if !ingestion.is_started() => reserved.saturating_add(ingestion.bytes()),
+            Task::Finish { commit: false, .. } | Task::Stage(_) | Task::Build(_) | Task::BeginEpoch => 0,
         };
         if self.space_left >= needed {
             return Ok(());
@@ -495,7 +538,7 @@ impl Committer {
         if shared.compactor.has_failed() {
             return Err((true, fjall::Error::Poisoned));
         }
-        let large = round.accepted.iter().any(|(_, request)| bulk::is_large(shared, &request.writes));
+        let large = round.ingestions().next().is_some();
         let range_records = shared.tracker.log_round(round.accepted.iter().map(|(at, request)| (*at, &request.writes)));
         let (batch, first_kept) = self.record_undo(shared, round).map_err(|error| (true, error))?;
         let durable = large
@@ -516,7 +559,7 @@ impl Committer {
         shared.journal.commit(batch, durable).map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
         if let Some(generation) = first_kept {
             invariant!(shared.journal.is_synced(), "undo records are dropped only below a durable horizon");
-            shared.undo.release_before(generation);
+            shared.undo.release_before(generation.min(self.builds.first_generation()));
         }
         if durable {
             self.unsynced_since = None;
@@ -533,10 +576,12 @@ impl Committer {
         let Shared { db, compactor, metadata, undo, options, .. } = shared;
         let context = RecorderContext { db, compactor, metadata, undo, options };
         let before = shared.published.load_full();
-        let mut recorder = Recorder::new(context, before, first_stamp, free_bytes, |mut batch: OwnedWriteBatch| {
+        let has_built_changes = round.ingestions().any(Ingestion::has_changes);
+        let write_ahead = |mut batch: OwnedWriteBatch| {
             self.renew_lease(shared, &mut batch);
             shared.journal.commit(batch, false)
-        });
+        };
+        let mut recorder = Recorder::new(context, before, first_stamp, free_bytes, has_built_changes, write_ahead);
         for (stamp, request) in &round.accepted {
             recorder.record(*stamp, &request.writes)?;
         }
@@ -552,7 +597,7 @@ impl Committer {
         batch: &mut OwnedWriteBatch,
     ) -> fjall::Result<()> {
         if large {
-            self.write_large(shared, &round.accepted, batch)?;
+            self.install(shared, round, batch)?;
         }
         self.add_writes(shared, &round.accepted, batch);
         self.add_due_sizes(shared, &round.accepted, batch);
@@ -567,33 +612,25 @@ impl Committer {
         Ok(())
     }
 
-    /// Ingests the bulk writes of a round as SSTables, which `batch` then commits. After an error the round is not
-    /// committed, and recovery removes what was written.
-    fn write_large(
-        &mut self,
-        shared: &Shared,
-        accepted: &[(u64, Request)],
-        batch: &mut OwnedWriteBatch,
-    ) -> fjall::Result<()> {
-        let mut intents = OwnedWriteBatch::with_capacity(shared.db.clone(), 2).durability(Some(PersistMode::SyncAll));
-        let large = bulk::begin(
-            shared,
-            accepted.iter().map(|(timestamp, request)| (*timestamp, &request.writes)),
-            &mut intents,
-        );
-        self.renew_lease(shared, &mut intents);
-        shared.journal.commit(intents, true)?;
-        bulk::ingest(&large)?;
+    /// Installs the SSTables of a round, which `batch` then commits. After an error the round is not committed, and
+    /// recovery undoes what was written.
+    fn install(&mut self, shared: &Shared, round: &Round, batch: &mut OwnedWriteBatch) -> fjall::Result<()> {
+        let ingestions: Vec<&Ingestion> = round.ingestions().collect();
+        let mut ahead = OwnedWriteBatch::with_capacity(shared.db.clone(), 2).durability(Some(PersistMode::SyncData));
+        let intents = bulk::begin(shared, &ingestions, &mut ahead);
+        self.renew_lease(shared, &mut ahead);
+        shared.journal.commit(ahead, true)?;
+        bulk::install(shared, &ingestions)?;
         delay_point("store: after a load is ingested");
-        bulk::end(shared, &large, batch);
+        bulk::end(shared, &ingestions, intents, batch);
         Ok(())
     }
 
     /// Adds the writes of a round to its batch, excluding those that are ingested as SSTables.
     fn add_writes(&mut self, shared: &Shared, accepted: &[(u64, Request)], batch: &mut OwnedWriteBatch) {
         for (timestamp, request) in accepted {
-            for part in request.writes.parts().iter().filter(|part| !part.is_large(&shared.options)) {
-                for (key, payload) in part.map.iter() {
+            for part in request.writes.parts() {
+                for (key, payload) in part.journaled().iter() {
                     match payload {
                         Some(payload) => {
                             let value = stamped(*timestamp, payload, &mut self.scratch);
@@ -662,8 +699,18 @@ fn log_slow_write(round: &Round, waited: Duration) {
         return;
     }
     let bytes: usize = round.accepted.iter().map(|(_, request)| request.writes.bytes()).sum();
-    let cause = if round.prepared.is_empty() { "writing the journal" } else { "writing a prepared transaction" };
+    let cause = if !round.prepared.is_empty() {
+        "writing a prepared transaction"
+    } else if round.ingestions().next().is_some() {
+        "installing the files of a large commit"
+    } else {
+        "writing the journal"
+    };
     tracing::warn!(?waited, cause, commits = round.accepted.len(), bytes, "commit is stalled");
+}
+
+fn has_started_build(writes: &WriteSet) -> bool {
+    writes.ingestion().is_some_and(|ingestion| ingestion.is_started())
 }
 
 /// Returns true if `time` exceeds those of all reads and commits before a transaction was prepared.
@@ -693,9 +740,11 @@ fn add_sizes(shared: &Shared, batch: &mut OwnedWriteBatch, incoming: &Deltas, ta
 /// Removes the keys that a commit puts from the gaps of their spaces.
 fn fill_gaps(writes: &WriteSet, timestamp: u64) {
     for part in writes.parts() {
-        let puts = part.map.iter().filter(|(_, payload)| payload.is_some());
-        let keys = puts.map(|(key, _)| finalize_key(key, timestamp));
-        part.space.gaps.fill(keys, part.bulk_load.bounds(), timestamp);
+        let puts = part.journaled().iter().filter(|(_, payload)| payload.is_some());
+        part.space.gaps.fill(puts.map(|(key, _)| finalize_key(key, timestamp)), iter::empty(), timestamp);
+    }
+    for (part, tables) in writes.ingestion().into_iter().flat_map(|ingestion| ingestion.built_parts()) {
+        part.space.gaps.fill(iter::empty::<&[u8]>(), tables.key_ranges(), timestamp);
     }
 }
 

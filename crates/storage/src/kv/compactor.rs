@@ -1,10 +1,12 @@
-//! Runs the compactions that the LSM engine's workers do not. They start one only after a flush, and may keep choosing
-//! a deeper level, so a writer that only waited for room in level 0 could wait forever.
+//! Runs the compactions that the LSM engine's workers do not. They start one only after a flush, not after an
+//! ingestion. They may also keep choosing a deeper level, so a writer that only waited for room in level 0 could wait
+//! forever.
 //!
 //! Each tree that needs it gets a thread, which ends when the tree has no compaction debt.
 //!
 //! Invariant: a compaction here keeps what open snapshots read. Test: `crowded_level_0_is_compacted_without_workers`.
 
+use super::tables::Tables;
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, PersistMode};
 use lsm_tree::MemtableId;
@@ -35,15 +37,17 @@ pub(super) fn is_compacting(keyspace: &Keyspace) -> bool {
 
 /// The writes that a tree has received up to some moment, on their way to its SSTables.
 pub(super) struct Flush<'a> {
-    keyspace: &'a Keyspace,
+    pub(super) keyspace: &'a Keyspace,
     /// The first memtable that has none of them.
     end: MemtableId,
+    /// False if the active memtable was empty.
+    pub(super) has_sealed: bool,
 }
 
 impl<'a> Flush<'a> {
     pub(super) fn start(keyspace: &'a Keyspace) -> fjall::Result<Flush<'a>> {
-        keyspace.rotate_memtable()?;
-        Ok(Flush { keyspace, end: keyspace.tree.active_memtable().id() })
+        let has_sealed = keyspace.rotate_memtable()?;
+        Ok(Flush { keyspace, end: keyspace.tree.active_memtable().id(), has_sealed })
     }
 
     /// Waits until the writes are in SSTables. Unlike a wait for no sealed memtable, this ends on a busy tree.
@@ -92,8 +96,17 @@ impl Compactor {
         }
     }
 
-    /// Returns true if a compaction has failed. As after a failure of the engine's workers, the store must then reject
-    /// writes.
+    /// [Installs](Tables::install) files, and starts to compact their tree.
+    pub(super) fn install(self: &Arc<Self>, keyspace: &Keyspace, tables: &Tables) -> fjall::Result<()> {
+        if tables.file_bytes() > 0 {
+            tables.install(keyspace).inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
+            self.request(keyspace);
+        }
+        Ok(())
+    }
+
+    /// Returns true if a compaction or an installation has failed. As after a failure of the engine's workers, the
+    /// store must then reject writes.
     pub(super) fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }

@@ -1,170 +1,244 @@
-//! Writes the SSTables of a bulk load on threads of their own, so that the committer stays available.
+//! Builds an [`Ingestion`] on threads of its own, while the committer serves others.
 //!
-//! Invariant: the SSTables join their trees only during [`Ingestion::install`], which the committer calls. The LSM
-//! engine deletes those that never do when it next opens.
-//! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `killed_loads_are_atomic`.
+//! The entries get a sequence number that is taken when the build starts. The memtables are flushed up to that number
+//! meanwhile. The files can then join their trees at any later moment, without another flush:
+//!
+//! - All older versions of their keys are in SSTables, which a read searches after the new ones.
+//! - Recovery replays the journal from a tree's highest number in an SSTable, and needs nothing below this one.
+//! - Later commits have higher numbers, but write other keys, because the transaction holds its locks.
+//!
+//! Invariant: the SSTables of sites join their trees only in the committer. Those of the undo log join here, because no
+//! read finds them before the commit lists their generation.
+//! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `built_changes_are_invisible_until_they_commit`.
 
 use super::backpressure::{MAX_L0_RUNS_FOR_INGESTION, relieve_level_0};
-use super::compactor::Compactor;
+use super::compactor::{Compactor, Flush};
+use super::error::{lsm_error, panic_text};
+use super::ingestion::{BuildFailure, Built, Ingestion};
 use super::load::Chunk;
 use super::site_writes::SiteWriteSet;
+use super::snapshots::Published;
+use super::tables::{TableWriter, Tables};
+use super::undo;
 use super::value::stamped;
-use atoll_scheduler::{BulkThread, Priority};
-use fjall::Slice;
-use parking_lot::Mutex;
-use std::io;
+use atoll_model::Error;
+use atoll_scheduler::BulkThread;
+use fjall::{Database, Keyspace, SeqNo, Slice};
 use std::ops::Bound;
-use std::panic::resume_unwind;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
-use std::thread::{self, JoinHandle};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::thread;
 use std::time::Duration;
 
-/// The maximum number of threads for one load.
+/// The maximum number of threads for one build.
 const MAX_THREADS: usize = 4;
 
 /// The minimum number of [samples](super::load::BulkLoadBuffer::samples) for which a key range gets its own SSTables.
 const MIN_RANGE_SAMPLES: usize = 32;
 
-/// The keys of one site that one thread writes.
-struct KeyRange {
-    part: usize,
-    from: Option<Slice>,
-    before: Option<Slice>,
+/// The interval at which a build checks whether level 0 has room.
+const ROOM_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The work that one thread does at a time.
+enum Work {
+    /// The entries of a part in a range of keys.
+    Entries { part: usize, from: Option<Slice>, before: Option<Slice> },
+    /// The previous values of the keys in a part's map.
+    UndoRecords { part: usize },
 }
 
-/// The state that the threads of a load share.
-struct Job {
-    stamp: u64,
-    parts: Vec<SiteWriteSet>,
-    priority: Priority,
-    ranges: OnceLock<Vec<KeyRange>>,
-    next_range: AtomicUsize,
-    /// Set to true to install the SSTables, and to false to abandon them.
-    decision: OnceLock<bool>,
+/// One run of a build, with the parts of the store that it uses.
+pub(super) struct Builder {
+    pub(super) ingestion: Arc<Ingestion>,
+    pub(super) stamp: u64,
+    pub(super) db: Database,
+    pub(super) compactor: Arc<Compactor>,
+    pub(super) metadata: Keyspace,
+    pub(super) undo: Keyspace,
+    /// The size that the undo records may have.
+    pub(super) undo_room: u64,
 }
 
-impl Job {
-    fn divide(&self, threads: usize) -> Vec<KeyRange> {
-        let mut ranges = Vec::new();
-        for (part, writes) in self.parts.iter().enumerate() {
-            let samples = writes.bulk_load.samples();
-            let count = threads.div_ceil(self.parts.len()).min(samples.len() / MIN_RANGE_SAMPLES).max(1);
-            let boundary = |nth| (1..count).contains(&nth).then(|| Slice::new(samples[nth * samples.len() / count]));
-            ranges.extend((0..count).map(|nth| KeyRange { part, from: boundary(nth), before: boundary(nth + 1) }));
-        }
-        ranges
+/// The state that the threads of a build share.
+struct Progress {
+    work: Vec<Work>,
+    next_work: AtomicUsize,
+    seqno: SeqNo,
+    /// Has the previous values.
+    before: Arc<Published>,
+    undo_bytes: AtomicU64,
+}
+
+impl Builder {
+    /// Sets the outcome of the ingestion. `before` must have all commits of its keys.
+    pub(super) fn run(self, before: Arc<Published>) {
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.build(before))).unwrap_or_else(|payload| {
+            let text = panic_text(payload.as_ref());
+            Err(BuildFailure::Failed(Error::panicked(format!("could not write the files of a commit: {text}"))))
+        });
+        self.ingestion.outcome.get_or_init(|| outcome);
     }
 
-    /// Writes key ranges until none is left, drops `writing`, and waits for the decision.
-    fn run(&self, compactor: &Arc<Compactor>, threads: usize, writing: Arc<()>) -> fjall::Result<()> {
-        let ranges = self.ranges.get_or_init(|| self.divide(threads));
-        let mut writers = Vec::new();
-        let mut scratch = Vec::new();
-        while let Some(range) = ranges.get(self.next_range.fetch_add(1, Ordering::Relaxed)) {
-            let SiteWriteSet { space, map, bulk_load, .. } = &self.parts[range.part];
-            let lower = range.from.as_deref().map_or(Bound::Unbounded, Bound::Included);
-            let upper = range.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut writer = space.keyspace.start_ingestion()?;
-            let mut bulk = BulkThread::enter();
-            let mut write = |key: Slice, payload: Option<&[u8]>| -> fjall::Result<()> {
-                bulk.step(&self.priority);
-                // The keys have no committed version, so a delete only cancels the transaction's own insert.
-                let Some(payload) = payload else { return Ok(()) };
-                writer.write(key, stamped(self.stamp, payload, &mut scratch))
-            };
-            for chunk in bulk_load.range(map.clone(), lower, upper, false).into_chunks() {
-                if self.decision.get() == Some(&false) {
-                    return Ok(());
+    fn build(&self, before: Arc<Published>) -> Result<Built, BuildFailure> {
+        // The flush adds a run too.
+        self.trees().try_for_each(|tree| self.wait_for_level_0(tree))?;
+        let seqno = self.db.supervisor.seqno.next();
+        let flushes = self.start_flushes()?;
+        let (built, undo_tables) = self.write_files(seqno, before)?;
+        for flush in flushes {
+            flush.wait(&self.compactor).map_err(failure_in(flush.keyspace))?;
+        }
+        for (tree, tables) in self.trees().zip(&built.tables).chain([(&self.undo, &undo_tables)]) {
+            if tables.file_bytes() > 0 {
+                self.wait_for_level_0(tree)?;
+            }
+        }
+        self.check_wanted()?;
+        self.compactor.install(&self.undo, &undo_tables).map_err(failure_in(&self.undo))?;
+        Ok(built)
+    }
+
+    fn trees(&self) -> impl Iterator<Item = &Keyspace> {
+        self.ingestion.parts.iter().map(|part| &part.space.keyspace)
+    }
+
+    fn check_wanted(&self) -> Result<(), BuildFailure> {
+        if self.ingestion.is_abandoned() { Err(BuildFailure::Abandoned) } else { Ok(()) }
+    }
+
+    fn wait_for_level_0(&self, tree: &Keyspace) -> Result<(), BuildFailure> {
+        while relieve_level_0(&self.compactor, tree, MAX_L0_RUNS_FOR_INGESTION).map_err(failure_in(tree))? {
+            self.check_wanted()?;
+            thread::sleep(ROOM_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn start_flushes(&self) -> Result<Vec<Flush<'_>>, BuildFailure> {
+        let mut flushes = Vec::new();
+        for tree in self.trees() {
+            flushes.push(Flush::start(tree).map_err(failure_in(tree))?);
+        }
+        // The engine finds out which old versions it may drop only when it seals a memtable. Large commits alone fill
+        // none but this one.
+        if self.ingestion.has_changes() && !flushes.iter().any(|flush| flush.has_sealed) {
+            flushes.push(Flush::start(&self.metadata).map_err(failure_in(&self.metadata))?);
+        }
+        Ok(flushes)
+    }
+
+    /// Returns the files of the parts, and those of the undo records.
+    fn write_files(&self, seqno: SeqNo, before: Arc<Published>) -> Result<(Built, Tables), BuildFailure> {
+        let threads = thread::available_parallelism().map_or(1, usize::from).clamp(2, MAX_THREADS);
+        let (next_work, undo_bytes) = Default::default();
+        let progress = &Progress { work: divide(&self.ingestion.parts, threads), next_work, seqno, before, undo_bytes };
+        let results = thread::scope(|scope| {
+            let mut helpers = Vec::new();
+            for _ in 1..threads.min(progress.work.len()) {
+                // If it cannot be started, the others do its work.
+                let helper = thread::Builder::new().name("atoll-ingest".into());
+                helpers.extend(helper.spawn_scoped(scope, move || self.work(progress)));
+            }
+            let mut results = vec![self.work(progress)];
+            results
+                .extend(helpers.into_iter().map(|helper| helper.join().unwrap_or_else(|panic| resume_unwind(panic))));
+            results
+        });
+        let mut tables: Vec<Tables> = self.trees().map(|_| Tables::default()).collect();
+        let mut undo_tables = Tables::default();
+        for result in results {
+            for (work, written) in result? {
+                match work {
+                    Work::Entries { part, .. } => tables[*part].append(written),
+                    Work::UndoRecords { .. } => undo_tables.append(written),
                 }
-                match chunk? {
-                    Chunk::One((key, payload)) => write(key, payload.as_deref())?,
-                    Chunk::Run(mut run) => {
-                        while let Some((key, payload)) = run.next_entry() {
-                            write(Slice::new(key), payload)?;
-                        }
+            }
+        }
+        Ok((Built { tables, seqno, undo_bytes: progress.undo_bytes.load(Ordering::Relaxed) }, undo_tables))
+    }
+
+    /// Does work until none is left.
+    fn work<'a>(&self, progress: &'a Progress) -> Result<Vec<(&'a Work, Tables)>, BuildFailure> {
+        let parts = &self.ingestion.parts;
+        let mut results = Vec::new();
+        while let Some(work) = progress.work.get(progress.next_work.fetch_add(1, Ordering::Relaxed)) {
+            let tables = match work {
+                Work::Entries { part, from, before } => {
+                    let lower = from.as_deref().map_or(Bound::Unbounded, Bound::Included);
+                    let upper = before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+                    self.write_entries(&parts[*part], lower, upper, progress.seqno)?
+                }
+                Work::UndoRecords { part } => self.write_undo_records(&parts[*part], progress)?,
+            };
+            results.push((work, tables));
+        }
+        Ok(results)
+    }
+
+    fn write_entries(
+        &self,
+        part: &SiteWriteSet,
+        lower: Bound<&[u8]>,
+        upper: Bound<&[u8]>,
+        seqno: SeqNo,
+    ) -> Result<Tables, BuildFailure> {
+        let tree = &part.space.keyspace;
+        let mut writer = TableWriter::new(tree, seqno);
+        let mut scratch = Vec::new();
+        let mut bulk = BulkThread::enter();
+        let mut write = |key: Slice, payload: Option<&[u8]>| {
+            bulk.step(&self.ingestion.priority);
+            writer
+                .write(key, payload.map(|payload| stamped(self.stamp, payload, &mut scratch)))
+                .map_err(failure_in(tree))
+        };
+        for chunk in part.bulk_load.range(part.map.clone(), lower, upper, false).into_chunks() {
+            self.check_wanted()?;
+            match chunk.map_err(fjall::Error::from).map_err(failure_in(tree))? {
+                Chunk::One((key, payload)) => write(key, payload.as_deref())?,
+                Chunk::Run(mut run) => {
+                    while let Some((key, payload)) = run.next_entry() {
+                        write(Slice::new(key), payload)?;
                     }
                 }
             }
-            writers.push(writer);
-            while self.decision.get().is_none()
-                && relieve_level_0(compactor, &space.keyspace, MAX_L0_RUNS_FOR_INGESTION)?
-            {
-                thread::sleep(Duration::from_millis(10));
+        }
+        writer.finish().map_err(failure_in(tree))
+    }
+
+    fn write_undo_records(&self, part: &SiteWriteSet, progress: &Progress) -> Result<Tables, BuildFailure> {
+        // No key of a record is ever written twice, so the lowest number will do, and that needs no flush.
+        let mut writer = TableWriter::new(&self.undo, 0).without_filters();
+        let mut bulk = BulkThread::enter();
+        let keys = part.map.iter().map(|(key, _)| key);
+        for record in undo::build_records(self.stamp, &part.space, &progress.before, keys) {
+            self.check_wanted()?;
+            bulk.step(&self.ingestion.priority);
+            let (key, value) = record.ok_or(BuildFailure::Unrecordable)?;
+            let bytes = (key.len() + value.len()) as u64;
+            if progress.undo_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.undo_room {
+                return Err(BuildFailure::Unrecordable);
             }
+            writer.write(key, Some(value)).map_err(failure_in(&self.undo))?;
         }
-        drop(writing);
-        if *self.decision.wait() { writers.into_iter().try_for_each(|writer| writer.finish()) } else { Ok(()) }
+        writer.finish().map_err(failure_in(&self.undo))
     }
 }
 
-/// The SSTables of one transaction. Dropping it abandons them unless they have been installed.
-pub(crate) struct Ingestion {
-    job: Arc<Job>,
-    writers: Weak<()>,
-    threads: Mutex<Vec<io::Result<JoinHandle<fjall::Result<()>>>>>,
+fn failure_in(tree: &Keyspace) -> impl Fn(fjall::Error) -> BuildFailure {
+    move |error| BuildFailure::Failed(lsm_error("writing", tree.path(), &error))
 }
 
-impl Ingestion {
-    /// Starts to write all entries of `parts`, with `stamp` as their timestamp.
-    pub(crate) fn start(
-        compactor: &Arc<Compactor>,
-        stamp: u64,
-        parts: Vec<SiteWriteSet>,
-        priority: Priority,
-    ) -> Ingestion {
-        let (ranges, next_range, decision) = Default::default();
-        let job = Arc::new(Job { stamp, parts, priority, ranges, next_range, decision });
-        let writing = Arc::new(());
-        let count = thread::available_parallelism().map_or(1, usize::from).clamp(2, MAX_THREADS);
-        let spawn = |_| {
-            let compactor = compactor.clone();
-            let job = job.clone();
-            let writing = writing.clone();
-            thread::Builder::new().name("atoll-ingest".into()).spawn(move || job.run(&compactor, count, writing))
-        };
-        let threads = Mutex::new((0..count).map(spawn).collect());
-        Ingestion { job, writers: Arc::downgrade(&writing), threads }
+/// Divides the work among `threads`. The undo records come first, because they take longest.
+fn divide(parts: &[SiteWriteSet], threads: usize) -> Vec<Work> {
+    let changed = (0..parts.len()).filter(|part| parts[*part].has_changes());
+    let mut work: Vec<Work> = changed.map(|part| Work::UndoRecords { part }).collect();
+    for (part, writes) in parts.iter().enumerate() {
+        let samples = writes.bulk_load.samples();
+        let count = threads.div_ceil(parts.len()).min(samples.len() / MIN_RANGE_SAMPLES).max(1);
+        let boundary = |nth| (1..count).contains(&nth).then(|| Slice::new(samples[nth * samples.len() / count]));
+        work.extend((0..count).map(|nth| Work::Entries { part, from: boundary(nth), before: boundary(nth + 1) }));
     }
-
-    pub(crate) fn stamp(&self) -> u64 {
-        self.job.stamp
-    }
-
-    pub(crate) fn parts(&self) -> &[SiteWriteSet] {
-        &self.job.parts
-    }
-
-    /// Returns a handle whose strong count is the number of threads that have neither finished writing nor failed.
-    pub(crate) fn writers(&self) -> Weak<()> {
-        self.writers.clone()
-    }
-
-    /// Waits for the SSTables, syncs them and adds them to their trees. After an error, some may have been added.
-    pub(crate) fn install(&self) -> fjall::Result<()> {
-        self.job.decision.get_or_init(|| true);
-        let mut result = Ok(());
-        for thread in self.threads.lock().drain(..) {
-            result = result.and(match thread {
-                // Propagate a panic so that it is handled like one in the committer.
-                Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
-                Err(error) => Err(error.into()),
-            });
-        }
-        result
-    }
-}
-
-impl Drop for Ingestion {
-    fn drop(&mut self) {
-        if self.job.decision.set(false).is_ok() {
-            tracing::warn!("the files of a load that did not commit remain on disk until the next start");
-        }
-        // The threads keep the LSM engine open.
-        self.threads.get_mut().drain(..).flatten().for_each(|thread| drop(thread.join()));
-        // Deleting large spill files takes too long for the committer. If no thread can be started, it happens here.
-        let parts = Arc::get_mut(&mut self.job).into_iter().flat_map(|job| job.parts.drain(..));
-        let buffers: Vec<_> = parts.map(|part| part.bulk_load).collect();
-        drop(thread::Builder::new().name("atoll-ingest".into()).spawn(move || drop(buffers)));
-    }
+    work
 }

@@ -12,11 +12,12 @@
 //! Row locks are keyed by table and key, regardless of fragment or replica, so they also enforce uniqueness across
 //! fragments. An insert locks its key and unique values and then checks committed data, so it needs no predicate locks.
 //!
-//! Uncommitted writes are held in memory. The new keys of a large load go to an external sort instead, and bypass the
-//! journal. An index that is small for its tree uses the journal, because new tables would cause a compaction that
-//! costs more.
+//! Uncommitted writes are held in memory. The new keys of a large load go to an external sort instead. A large
+//! transaction bypasses the journal, and builds its SSTables while others commit (`bulk.rs`). An index that is small
+//! for its tree uses the journal, because new tables would cause a compaction that costs more.
 
 mod backpressure;
+mod builds;
 mod bulk;
 mod cleanup;
 mod commit;
@@ -32,6 +33,7 @@ mod free_space;
 mod gaps;
 mod hashing;
 mod ingest;
+mod ingestion;
 mod inventory;
 mod journal;
 mod journal_end;
@@ -67,6 +69,7 @@ mod stamped;
 mod stats;
 mod store;
 mod survey;
+mod tables;
 mod tracking;
 mod tree_files;
 mod tree_options;

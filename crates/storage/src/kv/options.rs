@@ -20,7 +20,7 @@ pub struct StoreOptions {
     /// The memory limit for the writes and locks of all prepared transactions, in bytes. Further prepares fail above
     /// it.
     pub prepared_bytes: usize,
-    /// The minimum number of new keys that a transaction must write to one site for them to be ingested as SSTables.
+    /// The minimum number of keys that a transaction must write to one site for them to be ingested as SSTables.
     /// For fewer keys, the two extra syncs and the SSTable cost more than they save.
     pub bulk_keys: usize,
     /// The maximum size of the writes in one commit round, in bytes. Further commits wait for the next round.

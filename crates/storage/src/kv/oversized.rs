@@ -1,4 +1,4 @@
-//! Spaces out the commits that exceed the size of a round.
+//! Spaces out the commits that exceed the size of a round, and are not [ingested](super::ingestion).
 //!
 //! Such a commit enters a memtable as a whole, however large that gets. The next one therefore waits until this
 //! memtable is flushed. Other commits overtake it meanwhile, so they wait for at most one oversized commit.
@@ -42,8 +42,7 @@ impl OversizedCommits {
 }
 
 fn is_oversized(shared: &Shared, writes: &WriteSet) -> bool {
-    let journaled = writes.parts().iter().filter(|part| !part.is_large(&shared.options));
-    journaled.map(|part| part.map.bytes()).sum::<usize>() > shared.options.group_bytes
+    writes.parts().iter().map(|part| part.journaled().bytes()).sum::<usize>() > shared.options.group_bytes
 }
 
 /// Returns true if a tree has a full memtable, and makes sure that it is flushed.

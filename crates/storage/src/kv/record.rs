@@ -28,6 +28,10 @@ use std::sync::Arc;
 
 const MAGIC: &[u8; 4] = b"ATPT";
 const FORMAT: u32 = 1;
+/// The format of the [intent](intent_of_changes) of an ingestion.
+const INTENT_FORMAT: u32 = 2;
+/// The start of the keys of such intents. The name of a transaction has no zero byte.
+pub(super) const INTENT_PREFIX: &str = "\0large commit ";
 const HEADER: usize = 12;
 
 /// The size in bytes at which a piece is closed.
@@ -103,6 +107,19 @@ impl Entry<'_> {
 /// Returns the storage key of a piece. Names contain no zero byte, so the pieces of one record are contiguous.
 fn piece_key(name: &str, piece: u32) -> Slice {
     Slice::from([name.as_bytes(), b"\0", &piece.to_be_bytes()].concat())
+}
+
+/// Returns the key and the value that mark the changes of an [ingestion](super::bulk) as not committed. They look like a
+/// record of a later format, so that a release which cannot undo the changes refuses the store.
+pub(super) fn intent_of_changes(stamp: u64) -> (Slice, Slice) {
+    let value = [MAGIC.as_slice(), &INTENT_FORMAT.to_le_bytes(), &stamp.to_le_bytes()].concat();
+    (piece_key(&format!("{INTENT_PREFIX}{stamp}"), LAST_PIECE), value.into())
+}
+
+/// Returns the stamp in the value of an [intent](intent_of_changes).
+pub(super) fn parse_intent(value: &[u8]) -> Option<u64> {
+    let stamp = value.strip_prefix(MAGIC)?.strip_prefix(&INTENT_FORMAT.to_le_bytes())?;
+    stamp.try_into().ok().map(u64::from_le_bytes)
 }
 
 /// A record that is being written.

@@ -8,6 +8,7 @@
 //!   protected commit. Tests: `prepared_writes_locks_and_sizes_persist_until_finished`,
 //!   `protected_commit_ignores_read_sets_and_keeps_locks_on_failure`.
 
+use super::ingestion::Ingestion;
 use super::locks::LockOwner;
 use super::prepared::Staged;
 use super::reads::ReadSet;
@@ -26,6 +27,8 @@ pub(crate) enum Task {
     Prepare(Arc<str>),
     /// Validates a serializable transaction that stays open, and protects its reads while the value exists.
     Stage(Arc<Staged>),
+    /// Builds the ingestion of a transaction that stays open.
+    Build(Arc<Ingestion>),
     /// Commits or rolls back the prepared transaction with this name.
     Finish { name: Arc<str>, commit: bool, time: Option<CommitTime> },
     /// Begins the epoch of the request's `locks`, which fences the transactions of earlier cluster coordinators. No
@@ -81,7 +84,7 @@ impl Request {
     pub(crate) fn name(&self) -> Option<&Arc<str>> {
         match &self.task {
             Task::Prepare(name) | Task::Finish { name, .. } => Some(name),
-            Task::Commit | Task::Stage(_) | Task::BeginEpoch => None,
+            Task::Commit | Task::Stage(_) | Task::Build(_) | Task::BeginEpoch => None,
         }
     }
 

@@ -19,7 +19,8 @@ impl Responder {
     #[inline]
     pub(super) fn respond(&mut self, request: Request, result: Result<u64>) {
         let min_bytes = probes::threshold("store: bytes that another thread releases", 48 << 10, MIN_LARGE_BYTES);
-        if request.locks.bytes() + request.writes.bytes() < min_bytes {
+        // Deleting the spill files of a load takes long too.
+        if request.locks.bytes() + request.writes.bytes() < min_bytes && request.writes.ingestion().is_none() {
             request.respond(result);
         } else {
             self.respond_on_thread(request, result);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use atoll_model::{Error, ErrorKind, Result};
@@ -62,8 +62,6 @@ pub(crate) struct Shared {
     pub(crate) tracker: Arc<Tracker>,
     pub(crate) queue: Mutex<Queue>,
     pub(crate) wake: Condvar,
-    /// The threads of the loads that `bulk::start_early` has started.
-    pub(crate) early_loads: Mutex<Vec<Weak<()>>>,
     /// The error with which writes are rejected, once the store has stopped accepting them.
     pub(crate) write_error: OnceLock<Error>,
     pub(crate) damage: Arc<Damage>,
@@ -192,6 +190,11 @@ impl Shared {
     /// Causes a commit round without waiting for it.
     pub(crate) fn request_round(&self) {
         self.submit(self.no_op(oneshot::channel().0));
+    }
+
+    /// Like [`Shared::execute_standalone`], but does not wait.
+    pub(crate) fn submit_standalone(&self, task: Task, epoch: u64) {
+        self.submit(Request::empty(task, self.locks.owner(epoch), oneshot::channel().0));
     }
 
     fn no_op(&self, reply: oneshot::Sender<Result<u64>>) -> Request {

@@ -8,7 +8,6 @@ use fjall::Slice;
 
 use super::keys::KeySpan;
 use super::load::BulkLoadBuffer;
-use super::options::StoreOptions;
 use super::sorted::SortedMap;
 use super::space::Space;
 use crate::error::io_error;
@@ -25,6 +24,8 @@ pub(crate) struct SiteWriteSet {
     pub(crate) bulk_load: BulkLoadBuffer,
     /// The number of new keys that `map` has received since the last savepoint.
     pub(crate) new_keys: usize,
+    /// Once an ingestion has taken `map`, the later writes. They are in `map` too.
+    pub(crate) after_ingestion: Option<Arc<SortedMap>>,
 }
 
 impl SiteWriteSet {
@@ -52,9 +53,19 @@ impl SiteWriteSet {
         }
     }
 
-    /// Returns true if the write map is ingested as SSTables.
-    pub(crate) fn is_large(&self, options: &StoreOptions) -> bool {
-        self.fresh && (self.map.len() >= options.bulk_keys || !self.bulk_load.is_empty())
+    /// Returns the writes that the commit passes through the journal.
+    pub(crate) fn journaled(&self) -> &SortedMap {
+        self.after_ingestion.as_ref().unwrap_or(&self.map)
+    }
+
+    /// Returns true if some keys are known to have no committed version.
+    pub(crate) fn is_load(&self) -> bool {
+        self.fresh || !self.bulk_load.is_empty()
+    }
+
+    /// Returns true if some keys may have a committed version.
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.fresh && !self.map.is_empty()
     }
 }
 

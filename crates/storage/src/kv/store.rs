@@ -113,7 +113,8 @@ impl Store {
         inventory.open(&db, &journal);
         let clock = read_u64(&metadata, CLOCK_KEY, &lsm)?;
         let epoch = read_u64(&metadata, EPOCH_KEY, &lsm)?;
-        bulk::recover(&db, &metadata).map_err(|e| lsm_error("undoing an unfinished load in", &lsm, &e))?;
+        bulk::recover(&db, &metadata, &records, &versions)
+            .map_err(|e| lsm_error("undoing an unfinished commit in", &lsm, &e))?;
         let mut committer = Committer::new(clock, epoch);
         let snapshots = Snapshots::new(options.cache_bytes);
         let shared = Arc::new(Shared {
@@ -137,7 +138,6 @@ impl Store {
             sizes: Sizes::default(),
             queue: Mutex::default(),
             wake: Condvar::new(),
-            early_loads: Mutex::default(),
             write_error: OnceLock::new(),
             damage: Arc::default(),
             serializable: AtomicUsize::new(0),
@@ -195,6 +195,12 @@ impl Store {
     /// neither this store nor one that imports from it can return to that release.
     pub fn allow_large_values(&self) {
         self.shared.format.allows_large_values.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets large updates and deletes bypass the journal. Release 0.5.0 refuses a store that has crashed while it
+    /// installed their files, so call it once the store need not return to that release.
+    pub fn allow_ingested_changes(&self) {
+        self.shared.write_limits.allows_ingested_changes.store(true, Ordering::Relaxed);
     }
 
     /// Returns the key space of a site, creating it on first use.

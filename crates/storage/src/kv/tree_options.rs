@@ -19,7 +19,7 @@ const PARTITIONED_LEVELS: [bool; 3] = [false, false, true];
 
 /// The size of Bloom filters, which gives 1 % false positives. The engine's default for level 0 is twice as large, and
 /// takes twice as long to build.
-const FILTER_BITS_PER_KEY: f32 = 10.0;
+pub(super) const FILTER_BITS_PER_KEY: f32 = 10.0;
 
 /// Returns the options of a new tree.
 pub(super) fn for_new_tree(memtable_bytes: u64) -> KeyspaceCreateOptions {

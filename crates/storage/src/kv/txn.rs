@@ -11,6 +11,7 @@
 //! Tests: `lost_update_per_level`, `write_skew_per_level`.
 
 mod background;
+mod building;
 mod copy;
 mod replication;
 mod versions;

@@ -46,7 +46,7 @@ impl StoredValue {
     }
 
     /// Returns the timestamp of the commit that wrote the value, or `None` for the transaction's own write. A value
-    /// from [`Txn::put_new`](super::Txn::put_new) may have an earlier timestamp, which no other commit has.
+    /// of a large commit may have an earlier timestamp, which no other commit has.
     pub fn timestamp(&self) -> Option<u64> {
         let head = self.bytes.get(..self.start)?;
         head.try_into().ok().map(u64::from_le_bytes)

@@ -5,9 +5,11 @@
 //!
 //! Once a transaction has written `bulk_keys` new keys to a site or used an eighth of its [share](WriteSet::share) of
 //! memory, its new keys go to a bulk-load buffer ([`BulkLoadBuffer`]). A thread spills the buffers to disk whenever they
-//! reach a quarter of the share. Changes to committed keys stay in memory because they must be committed in one batch.
+//! reach a quarter of the share. Changes to committed keys stay in memory.
+//!
+//! The buffers and the large maps commit as an [`Ingestion`], and the other maps through the journal.
 
-use super::ingest::Ingestion;
+use super::ingestion::{Ingestion, IngestionHandle};
 use super::keys::MAX_KEY;
 use super::load::BulkLoadBuffer;
 use super::options::StoreOptions;
@@ -26,11 +28,15 @@ use fjall::Slice;
 use std::io;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 /// The smallest share of a transaction. With less, a load would write too many spill files.
 pub(crate) const MIN_SHARE_BYTES: usize = 16 << 20;
+
+/// The size from which a map is ingested, however few keys it has.
+const MIN_INGESTED_BYTES: usize = 16 << 20;
 
 /// The number of keys in [`Versioning::inserted`], and the length of each.
 const MAX_LISTED_KEYS: usize = 256;
@@ -43,13 +49,16 @@ pub(crate) struct WriteLimits {
     max_share_bytes: usize,
     bulk_keys: usize,
     disk_reserve: u64,
+    /// See [`Store::allow_ingested_changes`](super::Store::allow_ingested_changes).
+    pub(super) allows_ingested_changes: AtomicBool,
 }
 
 impl WriteLimits {
     pub(super) fn new(dir: PathBuf, options: &StoreOptions) -> Self {
         let StoreOptions { transaction_bytes, bulk_keys, disk_reserve, .. } = *options;
         let max_share_bytes = probes::threshold("store: memory for the buffers of a load", 32 << 10, transaction_bytes);
-        WriteLimits { dir, transaction_bytes, max_share_bytes, bulk_keys, disk_reserve }
+        let allows_ingested_changes = AtomicBool::new(false);
+        WriteLimits { dir, transaction_bytes, max_share_bytes, bulk_keys, disk_reserve, allows_ingested_changes }
     }
 }
 
@@ -103,8 +112,9 @@ pub(crate) struct WriteSet {
     pub(crate) min_bulk_keys: usize,
     /// The thread that is spilling the bulk-load buffers. Its result may be discarded at any time.
     spilling: Option<JoinHandle<io::Result<Vec<BulkLoadBuffer>>>>,
-    /// The SSTables of a load that has asked to commit. Declared last, so that it is the last owner of the buffers.
-    pub(crate) ingestion: OnceLock<Ingestion>,
+    ingestion: Option<IngestionHandle>,
+    /// True if an ingestion of changes to committed keys has proved unusable.
+    journals_changes: bool,
 }
 
 impl WriteSet {
@@ -154,6 +164,60 @@ impl WriteSet {
 
     pub(crate) fn parts(&self) -> &[SiteWriteSet] {
         &self.parts
+    }
+
+    pub(crate) fn ingestion(&self) -> Option<&Arc<Ingestion>> {
+        self.ingestion.as_ref().map(IngestionHandle::get)
+    }
+
+    /// Returns true if some writes should bypass the journal, and have no ingestion yet.
+    pub(crate) fn needs_ingestion(&self, limits: &WriteLimits) -> bool {
+        self.ingestion.is_none()
+            && self.parts.iter().any(|part| !part.bulk_load.is_empty() || self.ingests_map(limits, part))
+    }
+
+    fn ingests_map(&self, limits: &WriteLimits, part: &SiteWriteSet) -> bool {
+        let min_bytes = probes::threshold("store: bytes of a map that is ingested", 48 << 10, MIN_INGESTED_BYTES);
+        let is_large = |min_keys: usize| part.map.len() >= min_keys || part.map.bytes() >= min_bytes;
+        if part.fresh {
+            return is_large(limits.bulk_keys) || !part.bulk_load.is_empty();
+        }
+        is_large(limits.bulk_keys.max(self.min_bulk_keys))
+            && limits.allows_ingested_changes.load(Ordering::Relaxed)
+            && !self.journals_changes
+            // These writes need the stamp of the commit. Placeholders sort after all other keys.
+            && self.versioning.imported.is_empty()
+            && !part.map.last_key().is_some_and(is_stamped)
+    }
+
+    /// Returns the ingestion of the writes that should bypass the journal, if there are any. Plans one unless a usable
+    /// one exists.
+    pub(crate) fn plan_ingestion(&mut self, limits: &WriteLimits) -> Option<Arc<Ingestion>> {
+        if self.ingestion().is_some_and(|ingestion| ingestion.needs_journal()) {
+            probes::rare("store: the changes of an ingestion go through the journal after all");
+            self.discard_ingestion();
+            self.journals_changes = true;
+        }
+        if self.needs_ingestion(limits) {
+            let mut ingested = Vec::new();
+            for index in 0..self.parts.len() {
+                let ingests_map = self.ingests_map(limits, &self.parts[index]);
+                let part = &mut self.parts[index];
+                if ingests_map {
+                    ingested.push(part.clone());
+                    part.after_ingestion = Some(Arc::default());
+                } else if !part.bulk_load.is_empty() {
+                    ingested.push(SiteWriteSet { map: Arc::default(), ..part.clone() });
+                }
+            }
+            self.ingestion = Some(IngestionHandle::new(ingested, self.load_priority.clone()));
+        }
+        self.ingestion().cloned()
+    }
+
+    pub(crate) fn discard_ingestion(&mut self) {
+        self.ingestion = None;
+        self.parts.iter_mut().for_each(|part| part.after_ingestion = None);
     }
 
     /// Returns a copy of the keys and payloads that shares their memory, and does not reflect later writes.
@@ -206,9 +270,9 @@ impl WriteSet {
         let fresh = state != KeyState::Unknown;
         let size = key.len() + payload.map_or(0, <[u8]>::len);
         invariant!(!(fresh && is_stamped(key)), "a stamped key is never bulk-loaded");
-        if fresh {
-            // SSTables that were started early would lack the key.
-            self.ingestion.take();
+        if fresh && self.ingestion.is_some() {
+            // The key may join a bulk-load buffer, of which the SSTables have an earlier copy.
+            self.discard_ingestion();
         }
         if let Some(thread) = &self.spilling
             && (thread.is_finished() || self.buffered() > memory / 8 * 3 || self.bytes() + size > limit)
@@ -233,6 +297,7 @@ impl WriteSet {
                     fresh: true,
                     bulk_load: BulkLoadBuffer::default(),
                     new_keys: 0,
+                    after_ingestion: None,
                 });
                 self.parts.len() - 1
             }
@@ -271,6 +336,9 @@ impl WriteSet {
             let undo = Undo { part_index, key: Slice::new(key), before };
             self.undo_bytes += undo.bytes();
             self.undo.push(undo);
+        }
+        if let Some(later_writes) = &mut part.after_ingestion {
+            Arc::make_mut(later_writes).set(key, payload);
         }
         // An open scan may share the map. Copy-on-write preserves its view.
         Arc::make_mut(&mut part.map).set(key, payload);
@@ -353,7 +421,7 @@ impl WriteSet {
     pub(crate) fn rollback_to(&mut self, savepoint: u64) {
         let Some(position) = usize::try_from(savepoint).ok().filter(|m| *m < self.savepoints.len()) else { return };
         self.savepoints.truncate(position + 1);
-        self.ingestion.take();
+        self.discard_ingestion();
         // Other transactions may insert the keys whose locks are released.
         self.versioning.inserted.clear();
         // If the spill has failed, its layers are still in memory.

@@ -243,6 +243,7 @@ async fn load_child() -> TestResult {
     let store = Store::open(dir, options())?;
     let sites = [store.space("north")?, store.space("south")?];
     let count = store.space("count")?;
+    store.allow_ingested_changes();
     let mut n = read_number(&store.begin(TxnOptions::default()), &count, b"n")?;
     loop {
         n += 1;
@@ -253,6 +254,7 @@ async fn load_child() -> TestResult {
                 txn.put_new(site, &[i.to_be_bytes(), n.to_be_bytes()].concat(), &[7; 40])?;
             }
         }
+        (0..KEYS_PER_LOAD).try_for_each(|i| txn.put(&count, &i.to_be_bytes(), &n.to_le_bytes()))?;
         txn.put(&count, b"n", &n.to_le_bytes())?;
         txn.commit().await?;
         println!("\nacknowledged {n}");
@@ -279,6 +281,9 @@ async fn killed_loads_are_atomic() -> TestResult {
         for site in &sites {
             let rows = txn.scan(site, Bound::Unbounded, Bound::Unbounded, false).count() as i64;
             assert_eq!(rows, recovered * KEYS_PER_LOAD, "round {round}");
+        }
+        for i in [0, KEYS_PER_LOAD - 1] {
+            assert_eq!(read_number(&txn, &count, &i.to_be_bytes())?, recovered, "round {round}");
         }
     }
     assert!(acknowledged > 3, "{acknowledged}");

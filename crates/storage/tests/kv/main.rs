@@ -1,5 +1,6 @@
 //! Tests for the guarantees of the key-value layer.
 
+mod builds;
 mod durability;
 mod epochs;
 mod isolation;

@@ -50,6 +50,7 @@ struct Fixture {
 impl Fixture {
     fn open(dir: &Path) -> Result<Fixture> {
         let store = Store::open(dir, StoreOptions { min_undo_age: Duration::ZERO, ..options() })?;
+        store.allow_ingested_changes();
         Ok(Fixture { space: store.space("main")?, store })
     }
 

@@ -6,7 +6,6 @@
 //!   Test: `imports_reproduce_random_transactions`.
 
 use super::Txn;
-use crate::kv::bulk;
 use crate::kv::export::{CopiedRange, Export};
 use crate::kv::piece::{self, Item};
 use crate::kv::prepared::Staged;
@@ -47,24 +46,6 @@ impl Txn {
             return Err(Error::transaction_ended());
         }
         (state.staged, state.reads) = (Some(staged), None);
-        Ok(())
-    }
-
-    /// Lets a bulk load that is about to commit write its SSTables while its pieces are logged. A later insert or
-    /// rollback to a savepoint wastes that work.
-    ///
-    /// # Errors
-    /// As [`Txn::commit`].
-    pub async fn start_ingestion(&self) -> Result<()> {
-        if !bulk::may_start_early(&self.shared, &self.state.lock().writes) {
-            return Ok(());
-        }
-        // This request has no effect, and no commit gets its timestamp.
-        let stamp = self.shared.execute_standalone(Task::BeginEpoch, 0).await?;
-        let state = self.state.lock();
-        if bulk::may_start_early(&self.shared, &state.writes) {
-            bulk::start_early(&self.shared, &state.writes, stamp);
-        }
         Ok(())
     }
 

@@ -33,6 +33,10 @@ pub(super) fn event_key(generation: u64, stamp: u64, number: u64) -> Vec<u8> {
     [event_prefix(generation).as_slice(), &stamp.to_be_bytes(), &number.to_be_bytes()].concat()
 }
 
+pub(super) fn record_prefix(generation: u64) -> Vec<u8> {
+    [generation.to_be_bytes().as_slice(), &[RECORD]].concat()
+}
+
 fn prefix_bytes(space: &Space) -> usize {
     size_of::<u64>() + space.name.len() + 2
 }
@@ -68,9 +72,20 @@ pub(super) fn split(record_key: &[u8]) -> (&[u8], &[u8]) {
     record_key.split_at(record_key.len().saturating_sub(TIME_BYTES))
 }
 
+/// Returns the name of the space and the key that a record refers to.
+pub(super) fn parse_record_key(record_key: &[u8]) -> Option<(&str, Slice)> {
+    let rest = split(record_key).0.get(size_of::<u64>() + 1..)?;
+    let (name, key) = rest.split_at(rest.iter().position(|byte| *byte == 0)?);
+    Some((std::str::from_utf8(name).ok()?, unescape(key.get(1..key.len().checked_sub(2)?)?)))
+}
+
 /// Returns the key that a head refers to.
 pub(super) fn key_of(space: &Space, head: &[u8]) -> Slice {
-    let mut escaped = head.get(prefix_bytes(space)..head.len().saturating_sub(2)).unwrap_or_default().iter();
+    unescape(head.get(prefix_bytes(space)..head.len().saturating_sub(2)).unwrap_or_default())
+}
+
+fn unescape(escaped: &[u8]) -> Slice {
+    let mut escaped = escaped.iter();
     let mut key = Vec::with_capacity(escaped.len());
     while let Some(&byte) = escaped.next() {
         key.push(byte);

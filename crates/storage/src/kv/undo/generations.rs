@@ -7,7 +7,7 @@
 //! - The horizon is at least the time of everything discarded. Test: `retention_discards_only_unneeded_versions`.
 
 use crate::kv::options::StoreOptions;
-use atoll_model::{CommitTime, Error, ErrorKind, Result, costly_invariant, probes};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, costly_invariant, invariant, probes};
 use fjall::Slice;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -94,6 +94,15 @@ impl RecentKey {
     }
 }
 
+/// The generation of a large commit, whose records are already in the tree.
+pub(super) struct BuiltGeneration {
+    /// The stamp of its build, which the commit's values have.
+    pub(super) number: u64,
+    pub(super) time: CommitTime,
+    pub(super) bytes: u64,
+    pub(super) replicas: Vec<ReplicaId>,
+}
+
 /// What a commit round adds to a generation.
 #[derive(Default)]
 pub(super) struct Additions {
@@ -102,6 +111,7 @@ pub(super) struct Additions {
     pub(super) records: Vec<(ReplicaId, Extent)>,
     pub(super) events: Vec<(ReplicaId, CommitTime, Event)>,
     pub(super) keys: Vec<RecentKey>,
+    pub(super) built: Vec<BuiltGeneration>,
     /// The highest time of a record that is missing from `keys`.
     pub(super) unlisted: CommitTime,
 }
@@ -189,12 +199,15 @@ impl Generations {
 
     /// Adds to the newest generation, or opens the next one.
     pub(super) fn add(&mut self, number: u64, additions: Additions) {
-        let Additions { bytes, latest, records, events, keys, unlisted } = additions;
+        let Additions { bytes, latest, records, events, keys, built, unlisted } = additions;
         let now = Instant::now();
         if self.list.back().is_none_or(|newest| newest.number != number) {
             costly_invariant!(self.list.back().is_none_or(|newest| newest.number < number), "generations ascend");
             self.list.push_back(Generation { opened: Some((now, latest)), ..Generation::restored(number, latest, 0) });
             self.saved_through = CommitTime::default();
+        }
+        for generation in built {
+            self.insert_built(generation, now);
         }
         let Some(newest) = self.list.back_mut() else { return };
         (newest.bytes, newest.latest, newest.written_at) = (newest.bytes + bytes, newest.latest.max(latest), now);
@@ -220,6 +233,19 @@ impl Generations {
             }
             self.recent.push_back((self.latest, key));
         }
+    }
+
+    fn insert_built(&mut self, built: BuiltGeneration, now: Instant) {
+        let BuiltGeneration { number, time, bytes, replicas } = built;
+        let position = self.list.partition_point(|other| other.number < number);
+        invariant!(position < self.list.len(), "the generation of a large commit is never the newest");
+        let extent = Extent { latest: time, first_stamp: number };
+        let records = replicas.into_iter().map(|replica| (replica, extent)).collect();
+        let generation = Generation { opened: Some((now, time)), records, ..Generation::restored(number, time, bytes) };
+        self.list.insert(position, generation);
+        self.bytes += bytes;
+        self.unlisted = self.unlisted.max(time);
+        self.saved_through = CommitTime::default();
     }
 
     /// Returns false if a read can still see a record of the same key with a later time.

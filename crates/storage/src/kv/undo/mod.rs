@@ -8,7 +8,8 @@
 //! is that of its oldest record after T, or else the current one. A load has no records. Its stamp is hidden instead.
 //!
 //! The records are in a tree of their own, ordered by *generation*, key and time. Only the newest generation is
-//! written, and the oldest is discarded as a whole. Discarding raises the *horizon*, below which reads fail.
+//! written, and the oldest is discarded as a whole. Discarding raises the *horizon*, below which reads fail. A large
+//! commit brings a generation of its own ([`built`]).
 //!
 //! A read at T also fails if a later commit to its fragment was too large for the log, or if the replica has since been
 //! purged.
@@ -19,16 +20,19 @@
 //! - A generation's files are dropped only once the horizon that excludes it is durable.
 //!   Test: `disk_limit_discards_the_oldest_versions`.
 
+mod built;
 mod clock;
 mod format;
 mod generations;
 mod overlay;
 mod past;
+mod previous;
 mod recorder;
 mod saved;
 mod validate;
 
 pub(super) use self::validate::validate_reads;
+pub(super) use built::{Previous, build_records, read_records};
 pub(super) use overlay::Overlay;
 pub(super) use past::Past;
 pub(super) use recorder::{Recorder, RecorderContext};

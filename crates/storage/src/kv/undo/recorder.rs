@@ -1,19 +1,20 @@
 //! Writes the undo records of a commit round, on the committer's thread.
 //!
 //! The records join the round's batch. Those of a large round are written ahead in chunks, which bounds its memory. If
-//! the round then fails to commit, they are harmless, because they hold the values that remain current.
+//! the round then fails to commit, they are harmless, because they hold the values that remain current. The records of
+//! an ingestion are [already written](super::built), and only need to be listed.
 //!
 //! Invariant: a previous value that cannot be kept fails earlier reads of its replica, but never the commit.
 //! Test: `oversized_change_fails_only_earlier_reads_of_its_fragment`.
 
 use super::UndoLog;
-use super::generations::{Additions, Event, Extent, RecentKey, ReplicaId};
+use super::generations::{Additions, BuiltGeneration, Event, Extent, RecentKey, ReplicaId};
+use super::previous::{scan_keys, scan_previous};
 use super::saved::{self, SavedEvent};
 use super::{format, fragment_of};
 use crate::kv::backpressure::wait_for_room;
 use crate::kv::compactor::Compactor;
-use crate::kv::cursor;
-use crate::kv::ingest::Ingestion;
+use crate::kv::ingestion::Ingestion;
 use crate::kv::keys::MAX_KEY;
 use crate::kv::options::StoreOptions;
 use crate::kv::site_writes::SiteWriteSet;
@@ -24,7 +25,6 @@ use crate::kv::versioning::{ImportedWrite, Versioning};
 use crate::kv::writes::WriteSet;
 use atoll_model::{CommitTime, probes};
 use fjall::{Database, Keyspace, OwnedWriteBatch, Slice};
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// The size of the records that are written ahead at a time.
@@ -35,12 +35,6 @@ const EVENT_BYTES: u64 = 16 << 10;
 
 /// The number of keys per fragment from which a commit that only inserts is recorded as a load.
 const MIN_LOAD_KEYS: usize = 128;
-
-/// The number of keys whose previous values are first sought with one scan.
-const SCAN_KEYS: usize = 128;
-/// That scan may pass this many entries, and further ones for each key that it reaches.
-const FREE_SCAN_ENTRIES: usize = 16;
-const SCAN_ENTRIES_PER_KEY: usize = 4;
 
 /// The length of the longest key that is listed in memory.
 const MAX_RECENT_KEY_BYTES: usize = 1024;
@@ -92,12 +86,14 @@ pub(crate) struct Recorder<'a, W> {
 }
 
 impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
-    /// Starts the round whose first stamp is `stamp`, and discards the generations that are due.
+    /// Starts the round whose first stamp is `stamp`, and discards the generations that are due. `has_built_changes`
+    /// must be true if one of its ingestions has undo records.
     pub(crate) fn new(
         context: RecorderContext<'a>,
         before: Arc<Published>,
         stamp: u64,
         free_bytes: u64,
+        has_built_changes: bool,
         write_ahead: W,
     ) -> Self {
         let mut generations = context.undo.generations.write();
@@ -112,7 +108,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             context,
             write_ahead,
             before,
-            generation: generations.writable(context.options, limit).unwrap_or(stamp),
+            generation: generations.writable(context.options, limit).filter(|_| !has_built_changes).unwrap_or(stamp),
             first_kept: has_discarded.then(|| generations.list.front().map_or(stamp, |oldest| oldest.number)),
             room: limit / 2,
             batch,
@@ -138,7 +134,35 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         let Some(time) = self.context.undo.clock.assign(*timing, stamp).filter(|_| imported.is_empty()) else {
             return Ok(());
         };
+        if let Some(ingestion) = writes.ingestion().filter(|ingestion| ingestion.has_changes()) {
+            self.record_built(writes, ingestion, time, stamp)?;
+        }
         writes.parts().iter().try_for_each(|part| self.record_part(writes, part, time, stamp))
+    }
+
+    /// Lists the generation that the build of an ingestion has written.
+    fn record_built(
+        &mut self,
+        writes: &WriteSet,
+        ingestion: &Ingestion,
+        time: CommitTime,
+        stamp: u64,
+    ) -> fjall::Result<()> {
+        let Some((number, built)) = ingestion.built() else { return Ok(()) };
+        let mut sources = Vec::new();
+        for SiteWriteSet { space, .. } in ingestion.parts.iter().filter(|part| part.has_changes()) {
+            let fragments = writes.deltas().keys().filter(|(index, _)| *index == space.index);
+            sources.extend(fragments.map(|(_, fragment)| Source { space, fragment: *fragment, time, stamp }));
+        }
+        let bytes = built.undo_bytes;
+        if bytes > self.room {
+            return sources.into_iter().try_for_each(|source| self.skip(source));
+        }
+        self.room -= bytes;
+        let replicas = sources.iter().map(Source::replica).collect();
+        self.additions.built.push(BuiltGeneration { number, time, bytes, replicas });
+        // This opens the generation that follows it.
+        self.count(time, EVENT_BYTES)
     }
 
     fn record_part(
@@ -149,10 +173,12 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         stamp: u64,
     ) -> fjall::Result<()> {
         let space = &part.space;
-        let is_ingested = part.is_large(self.context.options) || !part.bulk_load.is_empty();
         let min_load_keys = probes::threshold("undo: keys of a load", 2, MIN_LOAD_KEYS);
-        if is_ingested || (part.fresh && part.map.len() >= min_load_keys * writes.deltas().len()) {
-            let load = writes.ingestion.get().filter(|_| is_ingested).map_or(stamp, Ingestion::stamp);
+        let load = match writes.ingestion().and_then(|ingestion| ingestion.part(space).zip(ingestion.stamp.get())) {
+            Some((ingested, build_stamp)) => ingested.is_load().then_some(*build_stamp),
+            None => (part.fresh && part.map.len() >= min_load_keys * writes.deltas().len()).then_some(stamp),
+        };
+        if let Some(load) = load {
             for (_, fragment) in writes.deltas().keys().filter(|(index, _)| *index == space.index) {
                 self.add_event(Source { space, fragment: *fragment, time, stamp }, Event::Loaded(load))?;
             }
@@ -160,7 +186,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
                 return Ok(());
             }
         }
-        let mut keys = part.map.iter().map(|(key, _)| key).peekable();
+        let mut keys = part.journaled().iter().map(|(key, _)| key).peekable();
         let mut run = Vec::new();
         while let Some(key) = keys.next() {
             let Some(fragment) = fragment_of(key) else { continue };
@@ -179,25 +205,14 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
 
     /// Records ascending keys of one fragment.
     fn record_run(&mut self, source: Source<'_>, keys: &[&[u8]], is_new: impl Fn(&[u8]) -> bool) -> fjall::Result<()> {
-        let mut remaining = keys.iter().copied().peekable();
-        let mut are_absent = false;
-        // A large commit often writes adjacent keys, which a scan reads much faster than lookups do.
-        if keys.len() == scan_keys() && self.skipped != Some((source.replica(), source.time)) {
-            let range = (Bound::Included(Slice::new(keys[0])), Bound::Included(Slice::new(keys[keys.len() - 1])));
-            let mut entries = cursor::open(source.space, &self.before, range, false);
-            let mut budget = FREE_SCAN_ENTRIES;
-            while budget > 0 {
-                budget -= 1;
-                let entry = entries.next();
-                are_absent = entry.is_none();
-                let Some(Ok((found, value))) = entry else { break };
-                while let Some(key) = remaining.next_if(|key| **key <= found[..]) {
-                    budget += SCAN_ENTRIES_PER_KEY;
-                    self.add_record(source, key, Some((*key == found[..]).then(|| value.clone())))?;
-                }
-            }
+        if self.skipped == Some((source.replica(), source.time)) {
+            return Ok(());
         }
-        remaining.try_for_each(|key| self.add_record(source, key, (are_absent || is_new(key)).then_some(None)))
+        let mut scanned = scan_previous(source.space, &self.before, keys).into_iter();
+        keys.iter().try_for_each(|key| {
+            let known = scanned.next().or_else(|| is_new(key).then_some(None));
+            self.add_record(source, key, known)
+        })
     }
 
     /// Adds the record of a key. Reads its previous value unless that is `known`.
@@ -274,15 +289,11 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     /// Returns the start of the round's batch. If a generation comes with it, the caller must sync the batch and then
     /// [release](UndoLog::release_before) the earlier ones.
     pub(crate) fn finish(mut self) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
-        if !self.batch.is_empty() {
+        if !self.batch.is_empty() || self.additions.bytes > 0 {
             self.complete_batch(self.first_kept.is_some())?;
         }
         Ok((self.batch, self.first_kept))
     }
-}
-
-fn scan_keys() -> usize {
-    probes::threshold("undo: keys that one scan reads", 2, SCAN_KEYS)
 }
 
 fn new_batch(db: &Database) -> OwnedWriteBatch {

@@ -1,0 +1,45 @@
+//! Builds the SSTables of a large transaction before it asks to commit, which then takes only a few syncs.
+//!
+//! The transaction may go on to write other keys, which pass through the journal. A later insert or a rollback to a
+//! savepoint discards the files, and the commit builds them again.
+//!
+//! Invariant: a build does not change what a commit stores. Tests: `built_changes_are_invisible_until_they_commit`,
+//! `load_that_is_ingested_early_commits_its_final_writes`.
+
+use super::Txn;
+use crate::kv::ingestion::Ingestion;
+use crate::kv::request::Task;
+use atoll_model::Result;
+use std::sync::Arc;
+
+impl Txn {
+    /// Returns true if the writes so far are large, and have not been given to a build.
+    pub fn needs_build(&self) -> bool {
+        self.state.lock().writes.needs_ingestion(&self.shared.write_limits)
+    }
+
+    /// Builds the SSTables of a large transaction. All earlier commits of the keys that it inserts must be visible, and
+    /// no other may write those keys until it ends. Dropping the future does not stop the build.
+    ///
+    /// # Errors
+    /// As [`Txn::commit`]. The transaction stays open, and its commit builds again.
+    pub async fn build(&self) -> Result<()> {
+        let Some(ingestion) = self.plan_ingestion() else { return Ok(()) };
+        let result = self.shared.execute_standalone(Task::Build(ingestion), self.options.epoch).await;
+        result.map(drop).inspect_err(|_| self.state.lock().writes.discard_ingestion())
+    }
+
+    /// Like [`Txn::build`], but returns once the committer has seen the request. The commit reports a failed build.
+    ///
+    /// # Errors
+    /// As [`Txn::commit`].
+    pub async fn start_ingestion(&self) -> Result<()> {
+        let Some(ingestion) = self.plan_ingestion() else { return Ok(()) };
+        self.shared.submit_standalone(Task::Build(ingestion), self.options.epoch);
+        self.shared.execute_standalone(Task::BeginEpoch, 0).await.map(drop)
+    }
+
+    pub(crate) fn plan_ingestion(&self) -> Option<Arc<Ingestion>> {
+        self.state.lock().writes.plan_ingestion(&self.shared.write_limits)
+    }
+}
