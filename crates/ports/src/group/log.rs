@@ -15,7 +15,7 @@
 //! - It applies only batches that are durable in its own log, and that a request has declared committed.
 //! - It deletes batches only up to the checkpoint of an applied position that is durable in the store.
 
-use super::batch::{Blob, CommitMarker};
+use super::batch::{Blob, CommitMarker, Pieces};
 use super::copy::{CopiedPiece, CopyRange, FragmentOutline};
 use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};
@@ -182,6 +182,12 @@ pub enum LogCommand {
     SaveCopy(Blob),
     /// Deletes the checkpoint.
     EndCopy,
+    /// Builds the commit of a transaction that has no entry yet, while the applier continues. Returns once the member
+    /// could apply that commit quickly. Fails with `NotInPrerequisiteState` unless it has applied the parts.
+    ///
+    /// The build is not durable, and changes no rows. It continues if the request is cancelled.
+    /// Release 0.5.0 lacks this command.
+    Build(Pieces),
 }
 
 /// The response to a [`LogRequest`].
@@ -237,6 +243,8 @@ pub enum PhysicalRequest {
     Definitions,
     /// Returns the `Markers` in the branch's view.
     Markers,
+    /// Does the long part of an exported branch's commit, and returns `Done`. Release 0.5.0 lacks this request.
+    Build,
 }
 
 /// The response to a [`PhysicalRequest`].

@@ -27,7 +27,7 @@ impl EmbeddedBranch {
                 // This fails if the branch has lost its writes or its locks, which the export would then lack.
                 keys.mark(txn, marker).await?;
                 // A prepared transaction is more likely to abort.
-                if export.has_load() && !with_locks {
+                if !with_locks && txn.needs_build() {
                     txn.start_ingestion().await?;
                 }
                 self.next_piece(export, probes::threshold("member: bytes of a first piece", 64, PIECE_BYTES)).await
@@ -54,6 +54,7 @@ impl EmbeddedBranch {
             PhysicalRequest::Applied => keys.applied(txn).map(PhysicalResponse::Applied),
             PhysicalRequest::Definitions => keys.definitions(txn).map(PhysicalResponse::Definitions),
             PhysicalRequest::Markers => keys.markers(txn).map(PhysicalResponse::Markers),
+            PhysicalRequest::Build => txn.build().await.map(|()| PhysicalResponse::Done),
         }
     }
 

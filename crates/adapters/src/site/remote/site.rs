@@ -204,6 +204,7 @@ impl EmbeddedStore for RemoteSite {
             LogRequest::Fenced(_, LogCommand::BeginCopy { .. } | LogCommand::Stage(_) | LogCommand::SaveCopy(_)) => {
                 true
             }
+            LogRequest::Fenced(_, LogCommand::Build(_)) => true,
             _ => false,
         };
         let request = SiteRequest::MemberLog(MemberId { group, site: self.id }, request);

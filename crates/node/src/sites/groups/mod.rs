@@ -34,6 +34,12 @@
 //! order, and its markers tell which entries it has. A transaction that spans groups logs a prepare entry in each,
 //! which is that group's vote ([`atoll_protocol::parallel`]).
 //!
+//! # A large commit
+//!
+//! In the node log, a large transaction has two more steps before it gets its timestamp and its entry. Its writes are
+//! logged in *parts*, between which the batches of other commits pass. Then the members *build* the commit in the
+//! background, so that applying its entry is quick (`transactions/builds.rs`).
+//!
 //! # Epochs and sealing
 //!
 //! Each driver has an *epoch*, which is greater than those of earlier drivers. A new driver first *seals* the members:

@@ -16,6 +16,7 @@ mod distance;
 mod entries;
 mod fixture;
 mod idle;
+mod large_commits;
 mod late_commits;
 mod late_errors;
 mod late_purges;

@@ -149,12 +149,16 @@ async fn commit_separately(
         probes::rare("member: a batch has several commits, some with parts");
     }
     for (commit, pieces) in commits {
-        let txn = Arc::new(member.begin());
+        let built = member.take_build(&pieces).await;
+        let needs_import = built.is_none();
+        let txn = built.unwrap_or_else(|| Arc::new(member.begin()));
         if keys.take_marker(&txn, commit.marker).await? {
             txn.rollback();
         } else {
-            txn.set_load_priority(priority.clone());
-            member.import_commit(&txn, pieces).await?;
+            if needs_import {
+                txn.set_load_priority(priority.clone());
+                member.import_commit(&txn, pieces).await?;
+            }
             set_time(&txn, commit);
             keys.mark(&txn, commit.marker).await?;
             txn.commit().await?;

@@ -5,6 +5,7 @@
 //! cancelled. Test: `seal_fences_earlier_sessions`.
 
 mod applier;
+mod builds;
 mod copy;
 mod import;
 mod observer;
@@ -23,15 +24,15 @@ use super::member_keys::MemberKeys;
 use super::storage::SiteStorage;
 use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::group::{
-    Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES, UNSURE_BIT,
+    Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, Pieces, TRANSFER_BYTES, UNSURE_BIT,
 };
-use atoll_ports::task::{self, TaskError, TaskScope};
+use atoll_ports::task::{self, Task, TaskError, TaskScope};
 use atoll_storage::kv::Priority;
 use atoll_storage::log::{LogChange, LogId, StoredLog};
 use atoll_storage::{Store, Txn, TxnOptions};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,6 +52,13 @@ struct Applier {
     inherited_markers: Option<HashSet<CommitMarker>>,
 }
 
+/// A large commit that is built before its entry arrives. Dropping it abandons the work, which can block the thread.
+struct Build {
+    pieces: Pieces,
+    /// Yields the transaction that has the writes, without a time and a marker.
+    task: Task<Result<Arc<Txn>>>,
+}
+
 struct Member {
     store: Arc<Store>,
     id: LogId,
@@ -64,6 +72,8 @@ struct Member {
     applier: AsyncMutex<Applier>,
     /// The pieces of a copy since its last checkpoint.
     staged: Mutex<Option<Txn>>,
+    /// By the index of their first parts.
+    builds: Mutex<BTreeMap<u64, Build>>,
     workers: TaskScope,
 }
 
@@ -165,6 +175,7 @@ impl Member {
                 let member = self.clone();
                 self.exclusively(fence, async move { member.purge_rows(fragment.0, Priority::default()).await }).await
             }
+            LogCommand::Build(pieces) => Box::pin(self.build(fence, pieces)).await,
             LogCommand::Remove => {
                 let member = self.clone();
                 self.exclusively(fence, async move { member.remove_contents(ANY_EPOCH).await }).await

@@ -98,6 +98,7 @@ impl Member {
     async fn stop_applier(&self) -> MutexGuard<'_, Applier> {
         self.progress.send_modify(Progress::stop);
         self.revision.fetch_add(1, Ordering::SeqCst);
+        self.discard_builds(..).await;
         let mut applier = self.applier.lock().await;
         *applier = Applier::default();
         applier

@@ -127,6 +127,7 @@ impl Members {
             seal_lock: AsyncMutex::default(),
             applier: AsyncMutex::default(),
             staged: Mutex::default(),
+            builds: Mutex::default(),
             workers: self.workers.clone().unwrap_or_else(TaskScope::current),
         });
         applier::spawn(&member);

@@ -379,3 +379,64 @@ async fn commits_of_one_batch_keep_their_own_times() -> TestResult {
     }
     Ok(())
 }
+
+/// Appends a part with row 1 as the first batch. Returns the pieces of its transaction, which also inserts row 2.
+async fn append_part(fixture: &Fixture) -> Result<Pieces> {
+    let header = LogHeader { epoch: FENCE.epoch, is_part: true, ..LogHeader::default() };
+    let part = [header.encode()?, fixture.insert(1)?.1.0.to_vec()].concat();
+    fixture.append(1, vec![part.into()]).await?;
+    Ok(Pieces { parts: vec![1], last: fixture.insert(2)?.1 })
+}
+
+#[tokio::test]
+async fn later_entries_overtake_a_build() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::create(dir.path()).await?;
+    let pieces = append_part(&fixture).await?;
+    let build = LogCommand::Build(pieces.clone());
+    assert_eq!(error_kind(fixture.run(build.clone()).await), Some(ErrorKind::NotInPrerequisiteState));
+    fixture.apply(1).await?;
+    fixture.run(build).await?;
+
+    let small = LogEntry::Commit(commit(3, OTHER_SITE), Pieces { parts: vec![], last: fixture.insert(3)?.1 });
+    let large = LogEntry::Commit(commit(1, OTHER_SITE), pieces);
+    fixture.append(2, vec![batch(0, &small)?, batch(0, &large)?]).await?;
+    let member = fixture.0.members.member(ID)?;
+    assert_eq!(fixture.apply(2).await?, (vec![3], 1));
+    assert_eq!(member.builds.lock().len(), 1);
+    assert_eq!(fixture.apply(3).await?, (vec![1, 2, 3], 3));
+    assert!(member.builds.lock().is_empty());
+    assert!(member.keys.markers(&member.begin())?.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn build_ends_with_its_transaction_or_with_the_rows() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::create(dir.path()).await?;
+    let member = fixture.0.members.member(ID)?;
+    let pieces = append_part(&fixture).await?;
+    let build = LogCommand::Build(pieces.clone());
+    fixture.apply(1).await?;
+    fixture.run(build.clone()).await?;
+    assert!(member.take_build(&Pieces { last: fixture.insert(3)?.1, ..pieces }).await.is_none());
+
+    fixture.run(build.clone()).await?;
+    fixture.restart(Applied::default()).await?;
+    assert!(member.builds.lock().is_empty());
+
+    append_part(&fixture).await?;
+    fixture.apply(1).await?;
+    fixture.run(build.clone()).await?;
+    // The checkpoint of this batch passes the part, so its transaction has aborted.
+    fixture.append(2, vec![batch(2, &LogEntry::Outcomes(vec![]))?]).await?;
+    assert_eq!(fixture.apply(2).await?, (vec![], 0));
+    let discarded = async {
+        while !member.builds.lock().is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), discarded).await?;
+    assert_eq!(error_kind(fixture.run(build).await), Some(ErrorKind::NotInPrerequisiteState));
+    Ok(())
+}

@@ -244,7 +244,12 @@ impl Leader {
         };
         let handle = self.handle.clone();
         let marker = self.handle.driver.next_marker();
+        let started_at = Instant::now();
         self.export(log, &*branch, &mut work, marker, is_prepare).await?;
+        // A client can keep a branch prepared for any time, so its build would only tie up memory and disk.
+        if work.first_part().is_some() && !prepared_as.is_some_and(is_held) {
+            Box::pin(self.build(log, &*branch, &work, started_at)).await?;
+        }
         let mut serializable = None;
         if options.isolation == Isolation::Serializable && !handle.driver.latest_setup().is_local(handle.member.id()) {
             let confirmation = self.serializable.confirm(log.id, branch.clone_branch(), marker);

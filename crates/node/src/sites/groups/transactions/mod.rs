@@ -1,6 +1,7 @@
 //! Transactions on a group's leader, from the first statement of a [`branch`] to its [`commit`].
 
 pub(super) mod branch;
+mod builds;
 pub(super) mod commit;
 pub(super) mod held;
 pub(super) mod inquiry;

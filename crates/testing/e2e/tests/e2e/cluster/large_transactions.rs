@@ -54,3 +54,30 @@ fn member_that_was_down_applies_large_transaction() -> TestResult {
     assert_eq!(rows(&mut cluster.node(3).connect()?, summary), expected);
     Ok(())
 }
+
+#[test]
+fn large_commits_beside_small_ones_reach_all_members() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    let mut small = cluster.node(1).connect()?;
+    let mut large = cluster.node(2).connect()?;
+    run(&mut small, "CREATE TABLE counter (id int PRIMARY KEY, n int); CREATE TABLE t (id int PRIMARY KEY, body text)");
+    run(&mut small, "INSERT INTO counter VALUES (1, 0)");
+    for statement in [
+        "INSERT INTO t SELECT g, md5(g::text) FROM generate_series(1, 30000) g",
+        "UPDATE t SET body = body || 'x'",
+        "CREATE INDEX ON t (body)",
+        "DELETE FROM t WHERE id > 5000",
+    ] {
+        // The followers build a commit only while another transaction uses the group.
+        run(&mut small, "BEGIN; UPDATE counter SET n = n + 1");
+        run(&mut large, statement);
+        run(&mut small, "COMMIT");
+    }
+    assert_eq!(verify_findings(&mut small, "VERIFY ALL"), [""; 0]);
+
+    cluster.kill(1);
+    let summary = "SELECT count(*), sum(length(body)), (SELECT n FROM counter) FROM t";
+    cluster.eventually("the groups have leaders", |client| client.query(summary).map(|_| true))?;
+    assert_eq!(rows(&mut cluster.node(3).connect()?, summary), ["5000,165000,4"]);
+    Ok(())
+}

@@ -1,0 +1,121 @@
+//! Builds a large commit before its entry is logged, so that the applier does not stall at that entry.
+//!
+//! A build is an open transaction with the commit's writes. It is only a cache: it is not durable, and the applier
+//! repeats the parts of a commit that has none.
+//!
+//! Invariants:
+//! - A build starts only after its parts are applied. The leader has locked its keys before it has logged the parts, so
+//!   no entry between them and the commit writes those keys. Test: `later_entries_overtake_a_build`.
+//! - A build is used only for an entry with the same pieces, and never after the rows were replaced.
+//!   Test: `build_ends_with_its_transaction_or_with_the_rows`.
+
+use super::progress::Progress;
+use super::{Build, Member, blocking};
+use atoll_model::{Error, ErrorKind, Result, probes};
+use atoll_ports::group::{Fence, Pieces};
+use atoll_ports::task::delay_point;
+use atoll_storage::Txn;
+use std::ops::RangeBounds;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::sync::watch::Receiver;
+use tokio::time::timeout;
+
+/// The number of builds that a member keeps.
+const MAX_BUILDS: usize = 8;
+/// The time after which a build is discarded. Another transaction can hold back the checkpoint that shows its abort.
+const BUILD_LIFETIME: Duration = Duration::from_secs(600);
+
+impl Member {
+    /// See [`LogCommand::Build`](atoll_ports::group::LogCommand::Build).
+    pub(super) async fn build(self: &Arc<Self>, fence: Fence, pieces: Pieces) -> Result<()> {
+        self.check_fence(fence)?;
+        let outcome = self.start_build(pieces)?;
+        outcome.await.unwrap_or_else(|_| Err(declined("it was discarded")))
+    }
+
+    fn start_build(self: &Arc<Self>, pieces: Pieces) -> Result<oneshot::Receiver<Result<()>>> {
+        let (Some(&first_part), Some(&last_part)) = (pieces.parts.iter().min(), pieces.parts.iter().max()) else {
+            return Err(declined("it has no parts"));
+        };
+        // A member that stops after this check needs the lock to discard its builds, and so finds the new one.
+        let mut builds = self.builds.lock();
+        let progress = self.progress.borrow().clone();
+        if progress.position().index < last_part || is_obsolete(&progress, first_part) {
+            return Err(declined("the member is not between its parts and its end"));
+        }
+        if builds.contains_key(&first_part) || builds.len() >= probes::threshold("member: builds", 1, MAX_BUILDS) {
+            probes::rare("member: there is no room for a build");
+            return Err(declined("the member has too many builds"));
+        }
+        let (reply, outcome) = oneshot::channel();
+        let task = self.workers.spawn(run(self.clone(), pieces.clone(), reply)).abort_on_drop();
+        builds.insert(first_part, Build { pieces, task });
+        drop(builds);
+        self.workers.spawn(expire(Arc::downgrade(self), self.progress.subscribe(), first_part));
+        Ok(outcome)
+    }
+
+    /// Removes the build of a commit, and waits for its transaction. Returns `None` if there is none, or if it fails.
+    pub(super) async fn take_build(&self, pieces: &Pieces) -> Option<Arc<Txn>> {
+        let first_part = pieces.parts.iter().min()?;
+        let build = self.builds.lock().remove(first_part).filter(|build| build.pieces == *pieces)?;
+        let txn = build.task.result().await.ok()?;
+        probes::rare("member: the applier uses a build");
+        Some(txn)
+    }
+
+    /// Discards the builds whose first parts are in a range.
+    pub(super) async fn discard_builds(&self, first_parts: impl RangeBounds<u64>) {
+        let discarded = self.remove_builds(first_parts);
+        if discarded.is_empty() {
+            return;
+        }
+        probes::rare("member: a build is discarded");
+        let release = move || {
+            drop(discarded);
+            Ok(())
+        };
+        // This fails only if the runtime is shutting down, which also drops them.
+        let _ = blocking(release).await;
+    }
+
+    fn remove_builds(&self, first_parts: impl RangeBounds<u64>) -> Vec<Build> {
+        let mut builds = self.builds.lock();
+        let keys: Vec<u64> = builds.range(first_parts).map(|(first_part, _)| *first_part).collect();
+        keys.iter().filter_map(|first_part| builds.remove(first_part)).collect()
+    }
+}
+
+async fn run(member: Arc<Member>, pieces: Pieces, reply: oneshot::Sender<Result<()>>) -> Result<Arc<Txn>> {
+    let txn = Arc::new(member.begin());
+    let mut outcome = member.import_commit(&txn, pieces).await;
+    if outcome.is_ok() {
+        outcome = txn.build().await;
+        delay_point("member: after a build").await;
+    }
+    // The leader waits only for a quorum.
+    let _ = reply.send(outcome.clone());
+    outcome.map(|()| txn)
+}
+
+/// Discards a build that the applier has not taken, once it is obsolete or old.
+async fn expire(member: Weak<Member>, mut receiver: Receiver<Progress>, first_part: u64) {
+    let lifetime = probes::threshold("member: lifetime of a build", Duration::from_millis(5), BUILD_LIFETIME);
+    let _ = timeout(lifetime, receiver.wait_for(|progress| is_obsolete(progress, first_part))).await;
+    if let Some(member) = member.upgrade() {
+        member.discard_builds(first_part..=first_part).await;
+    }
+}
+
+/// Returns true if a transaction can no longer commit here, or if a failed applier may need the memory of its build.
+fn is_obsolete(progress: &Progress, first_part: u64) -> bool {
+    progress.is_stopped
+        || progress.error.is_some()
+        || progress.applied.is_none_or(|applied| applied.checkpoint >= first_part)
+}
+
+fn declined(reason: &str) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, format!("could not build a commit in advance: {reason}"))
+}
