@@ -1,21 +1,27 @@
 //! The options of the LSM engine's trees.
 //!
-//! While a compaction builds an unpartitioned index, its keys keep their input blocks in memory. In a compressed level
-//! (the third and deeper), that can be many times the size of the file.
+//! Every level but level 0 is compressed, and has partitioned indexes and filters. Files move to deeper levels unchanged
+//! whenever they overlap none there, so the options of level 1 apply to much of a tree. An unpartitioned index would stay
+//! in memory, and an unpartitioned filter is too large for the cache of a tree that exceeds memory. While a compaction
+//! builds an unpartitioned index, its keys also keep their input blocks in memory.
 //!
 //! fjall stores a tree's options at its creation, and has no call to change them. It keeps them in a tree of its own,
-//! which this module updates before fjall opens it. Each file records its kind of index, so old files stay readable.
+//! which this module updates before fjall opens it. Each file records its own options, so old files stay readable.
 //!
-//! Invariant: compactions into compressed levels write partitioned indexes, whichever release created the tree.
-//! Test: `existing_trees_get_partitioned_indexes`.
+//! Invariant: compactions write such files, whichever release created the tree.
+//! Test: `existing_trees_get_the_options_of_new_ones`.
 
-use fjall::KeyspaceCreateOptions;
-use fjall::config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
+use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
+use fjall::{CompressionType, KeyspaceCreateOptions};
+use lsm_tree::coding::Encode as _;
 use lsm_tree::{AbstractTree as _, Guard as _, SeqNo, SequenceNumberCounter};
 use std::path::Path;
 
-/// Whether each level has partitioned indexes. The last entry also applies to deeper levels.
-const PARTITIONED_LEVELS: [bool; 3] = [false, false, true];
+/// Whether each level has partitioned indexes and filters. The last entry also applies to deeper levels.
+const PARTITIONED_LEVELS: [bool; 2] = [false, true];
+
+/// The compression of each level's data, likewise.
+const LEVEL_COMPRESSION: [CompressionType; 2] = [CompressionType::None, CompressionType::Lz4];
 
 /// The size of Bloom filters, which gives 1 % false positives. The engine's default for level 0 is twice as large, and
 /// takes twice as long to build.
@@ -28,6 +34,8 @@ pub(super) fn for_new_tree(memtable_bytes: u64) -> KeyspaceCreateOptions {
         .max_memtable_size(memtable_bytes)
         .filter_policy(FilterPolicy::all(filter))
         .index_block_partitioning_policy(PartitioningPolicy::new(PARTITIONED_LEVELS))
+        .filter_block_partitioning_policy(PartitioningPolicy::new(PARTITIONED_LEVELS))
+        .data_block_compression_policy(CompressionPolicy::new(LEVEL_COMPRESSION))
 }
 
 /// Returns the options of a new undo log. It is read only by ranges, which use no Bloom filter.
@@ -35,8 +43,8 @@ pub(super) fn for_new_undo_tree(memtable_bytes: u64) -> KeyspaceCreateOptions {
     for_new_tree(memtable_bytes).filter_policy(FilterPolicy::disabled())
 }
 
-/// Gives all trees in the engine's directory the partitioning of new ones, in one atomic write. The engine must be
-/// closed, and the caller must hold the lock on the data directory.
+/// Gives all trees in the engine's directory the partitioning and compression of new ones, in one atomic write. The
+/// engine must be closed, and the caller must hold the lock on the data directory.
 pub(super) fn update_stored(lsm: &Path) -> lsm_tree::Result<()> {
     let path = lsm.join("keyspaces/0");
     // Without this file, opening the tree would create an empty one.
@@ -46,13 +54,22 @@ pub(super) fn update_stored(lsm: &Path) -> lsm_tree::Result<()> {
     let seqno = SequenceNumberCounter::default();
     let options = lsm_tree::Config::new(path, seqno.clone(), SequenceNumberCounter::default()).open()?;
     // A key is `c`, the tree's ID and the option's name. A policy is its length, followed by its entries.
-    let mut policy = vec![PARTITIONED_LEVELS.len() as u8];
-    policy.extend(PARTITIONED_LEVELS.map(u8::from));
+    let mut partitioning = vec![PARTITIONED_LEVELS.len() as u8];
+    partitioning.extend(PARTITIONED_LEVELS.map(u8::from));
+    let mut compression = vec![LEVEL_COMPRESSION.len() as u8];
+    compression.extend(LEVEL_COMPRESSION.iter().flat_map(CompressionType::encode_into_vec));
+    let policies = [
+        ("index_block_partitioning_policy", partitioning.as_slice()),
+        ("filter_block_partitioning_policy", partitioning.as_slice()),
+        ("data_block_compression_policy", compression.as_slice()),
+    ];
     let mut outdated = Vec::new();
     for entry in options.prefix("c", SeqNo::MAX, None) {
         let (key, value) = entry.into_inner()?;
-        if key.ends_with(b"index_block_partitioning_policy") && value[..] != policy[..] {
-            outdated.push(key);
+        if let Some((_, policy)) = policies.iter().find(|(name, _)| key.ends_with(name.as_bytes()))
+            && value[..] != **policy
+        {
+            outdated.push((key, *policy));
         }
     }
     if outdated.is_empty() {
@@ -60,20 +77,20 @@ pub(super) fn update_stored(lsm: &Path) -> lsm_tree::Result<()> {
     }
     seqno.set(options.get_highest_seqno().map_or(0, |highest| highest + 1));
     let mut ingestion = options.ingestion()?;
-    for key in outdated {
-        ingestion.write(key, policy.as_slice())?;
+    for (key, policy) in outdated {
+        ingestion.write(key, policy)?;
     }
     ingestion.finish()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::PARTITIONED_LEVELS;
+    use super::{LEVEL_COMPRESSION, PARTITIONED_LEVELS};
     use crate::kv::{Store, StoreOptions};
     use fjall::{Database, KeyspaceCreateOptions};
 
     #[test]
-    fn existing_trees_get_partitioned_indexes() -> Result<(), Box<dyn std::error::Error>> {
+    fn existing_trees_get_the_options_of_new_ones() -> Result<(), Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         // Each round adds a tree with the engine's defaults, which also compacts the stored options.
         for round in 0..4 {
@@ -83,6 +100,8 @@ mod tests {
             for earlier in 0..round {
                 let tree = open(earlier)?;
                 assert_eq!(tree.config.index_block_partitioning_policy[..], PARTITIONED_LEVELS);
+                assert_eq!(tree.config.filter_block_partitioning_policy[..], PARTITIONED_LEVELS);
+                assert_eq!(tree.config.data_block_compression_policy[..], LEVEL_COMPRESSION);
                 assert!(tree.contains_key("key")?);
             }
             open(round)?.insert("key", "value")?;
