@@ -3,23 +3,23 @@
 //! forever.
 //!
 //! Each tree that needs it gets a thread, which ends when the tree has no compaction debt.
+//! [`Levels`] chooses the steps.
 //!
 //! Invariant: a compaction here keeps what open snapshots read. Test: `crowded_level_0_is_compacted_without_workers`.
 
+use super::levels::{Levels, Step};
 use super::tables::Tables;
+use atoll_model::probes;
 use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, PersistMode};
 use lsm_tree::MemtableId;
-use lsm_tree::compaction::CompactionStrategy;
+use lsm_tree::compaction::{CompactionStrategy, MoveDown, PullDown};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-
-/// The number of level-0 runs above which deeper levels have to wait.
-const MAX_RELAXED_L0_RUNS: usize = 4;
 
 /// A ratio between the sizes of levels with which only the first two can be full.
 const BOUNDLESS_RATIO: f32 = 10_000.0;
@@ -33,6 +33,17 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(2);
 /// Returns true if a compaction of the tree is in progress.
 pub(super) fn is_compacting(keyspace: &Keyspace) -> bool {
     matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
+}
+
+/// Waits until a running compaction of the tree has ended, or the tree has changed. Returns false if none is running.
+pub(super) fn wait_for_other_compaction(keyspace: &Keyspace) -> bool {
+    let version = keyspace.tree.current_version().id();
+    let mut has_waited = false;
+    while is_compacting(keyspace) && keyspace.tree.current_version().id() == version {
+        thread::sleep(SETTLE_INTERVAL);
+        has_waited = true;
+    }
+    has_waited
 }
 
 /// The writes that a tree has received up to some moment, on their way to its SSTables.
@@ -71,14 +82,18 @@ pub(crate) struct Compactor {
     db: Database,
     /// The last thread of each tree, by the tree's ID.
     threads: Mutex<BTreeMap<u64, JoinHandle<()>>>,
+    /// For each tree, a lock that is held from the choice of a step to its end, so that no other step changes its levels.
+    turns: Mutex<BTreeMap<u64, Arc<Mutex<()>>>>,
+    /// Held while files join level 0, and while it is parked.
+    level_0: Mutex<()>,
     is_stopped: AtomicBool,
     has_failed: AtomicBool,
 }
 
 impl Compactor {
     pub(super) fn new(db: Database) -> Arc<Compactor> {
-        let (threads, is_stopped, has_failed) = Default::default();
-        Arc::new(Compactor { db, threads, is_stopped, has_failed })
+        let (threads, turns, level_0, is_stopped, has_failed) = Default::default();
+        Arc::new(Compactor { db, threads, turns, level_0, is_stopped, has_failed })
     }
 
     /// Starts to compact a tree, unless that is in progress. A thread that is just ending misses the request, so a
@@ -99,7 +114,9 @@ impl Compactor {
     /// [Installs](Tables::install) files, and starts to compact their tree.
     pub(super) fn install(self: &Arc<Self>, keyspace: &Keyspace, tables: &Tables) -> fjall::Result<()> {
         if tables.file_bytes() > 0 {
+            let level_0 = self.level_0.lock();
             tables.install(keyspace).inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
+            drop(level_0);
             self.request(keyspace);
         }
         Ok(())
@@ -132,10 +149,10 @@ impl Compactor {
 
     fn run(&self, keyspace: &Keyspace) {
         while !self.is_stopped.load(Ordering::Relaxed) {
-            match self.step(keyspace) {
+            match self.catch_up(keyspace) {
                 Ok(true) => {}
                 // The engine's job may leave more to do.
-                Ok(false) if is_compacting(keyspace) => thread::sleep(SETTLE_INTERVAL),
+                Ok(false) if wait_for_other_compaction(keyspace) => {}
                 Ok(false) => return,
                 Err(error) => {
                     tracing::error!(tree = %keyspace.name(), %error, "compaction failed");
@@ -147,26 +164,82 @@ impl Compactor {
     }
 
     /// Runs the most urgent compaction. Returns false if the tree has not changed.
-    fn step(&self, keyspace: &Keyspace) -> fjall::Result<bool> {
-        if keyspace.tree.l0_run_count() > MAX_RELAXED_L0_RUNS {
-            self.compact(keyspace, Leveled::default().with_level_ratio_policy(vec![BOUNDLESS_RATIO]))
-        } else {
-            self.compact(keyspace, Leveled::default())
+    fn catch_up(&self, keyspace: &Keyspace) -> fjall::Result<bool> {
+        Ok(self.park(keyspace)?
+            || self.step(keyspace, |levels| Some(levels.catch_up()))?
+            || self.step(keyspace, Levels::flatten)?)
+    }
+
+    fn park(&self, keyspace: &Keyspace) -> fjall::Result<bool> {
+        if Levels::of(keyspace).park().is_none() {
+            return Ok(false);
+        }
+        let turn = self.turn(keyspace);
+        let _turn = turn.lock();
+        // The engine would move a second run along, and treat both as one.
+        let _flushes = keyspace.tree.get_flush_lock();
+        let _ingestions = self.level_0.lock();
+        Levels::of(keyspace).park().map_or(Ok(false), |step| self.compact(keyspace, step))
+    }
+
+    /// Runs the step that `choose` returns, which must not park. Returns false if the tree has not changed.
+    pub(super) fn step(
+        &self,
+        keyspace: &Keyspace,
+        choose: impl FnOnce(&Levels) -> Option<Step>,
+    ) -> fjall::Result<bool> {
+        let turn = self.turn(keyspace);
+        let _turn = turn.lock();
+        match choose(&Levels::of(keyspace)) {
+            None => Ok(false),
+            // The engine would decline it with a warning if the other compaction uses one of its files.
+            Some(Step::MergeDown(_)) if is_compacting(keyspace) => Ok(false),
+            Some(step) => self.compact(keyspace, step),
         }
     }
 
-    /// Runs the compaction that a strategy chooses. Returns false if the tree has not changed.
-    fn compact(&self, keyspace: &Keyspace, strategy: impl CompactionStrategy + 'static) -> fjall::Result<bool> {
+    fn turn(&self, keyspace: &Keyspace) -> Arc<Mutex<()>> {
+        self.turns.lock().entry(keyspace.id()).or_default().clone()
+    }
+
+    fn compact(&self, keyspace: &Keyspace, step: Step) -> fjall::Result<bool> {
         let before = keyspace.tree.current_version().id();
         let watermark = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        keyspace.tree.compact(Arc::new(strategy), watermark)?;
+        keyspace.tree.compact(strategy_of(step), watermark)?;
         Ok(keyspace.tree.current_version().id() != before)
+    }
+}
+
+/// Returns one of the engine's strategies that takes a step.
+///
+/// The leveled one compacts the level that most exceeds its limit. That of level 0 is a number of files, the threshold.
+/// That of the top is the size of as many full files, and the ratios give those of the deeper levels.
+fn strategy_of(step: Step) -> Arc<dyn CompactionStrategy> {
+    let leveled = |threshold: u8, ratios: &[f32]| {
+        Arc::new(Leveled::default().with_l0_threshold(threshold).with_level_ratio_policy(ratios.to_vec()))
+    };
+    match step {
+        Step::Balance => Arc::new(Leveled::default()),
+        Step::RelieveLevel0 => leveled(4, &[BOUNDLESS_RATIO]),
+        Step::ClearLevel0 => leveled(1, &[BOUNDLESS_RATIO]),
+        Step::Park(level) => {
+            probes::rare("store: a huge run is parked");
+            Arc::new(MoveDown(0, level as u8))
+        }
+        Step::MergeLevel0(level) => Arc::new(PullDown(0, level as u8)),
+        Step::MergeDown(level) => Arc::new(PullDown(level as u8, level as u8 + 1)),
+        Step::Shrink => leveled(4, &[1.0, 10.0]),
+        // The engine cannot slice a file that reaches beyond the next level. A level has at most two of them.
+        Step::DrainUpper => leveled(3, &[1.0]),
+        // Every level in use exceeds its limit infinitely, and the last of them is chosen.
+        Step::DrainDeepest => leveled(0, &[1.0]),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::levels::MAX_RELAXED_L0_RUNS;
     use fjall::{KeyspaceCreateOptions, Readable as _, Slice};
 
     #[test]
@@ -185,6 +258,28 @@ mod tests {
         assert_eq!(keyspace.tree.l0_run_count(), 0);
         for (run, snapshot) in snapshots.iter().enumerate() {
             assert_eq!(snapshot.get(&keyspace, "key")?, Some(Slice::new(&run.to_le_bytes())));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn parked_run_keeps_its_place_among_the_versions() -> fjall::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
+        let keyspace = db.keyspace("main", KeyspaceCreateOptions::default)?;
+        let compactor = Compactor::new(db.clone());
+        let levels_in_use = || Levels::of(&keyspace).bytes.map(|bytes| u8::from(bytes > 0));
+        for (keys, step) in [(3_u8, Step::Balance), (2, Step::Park(5)), (1, Step::MergeLevel0(4))] {
+            let mut writer = keyspace.start_ingestion()?;
+            (0..keys).try_for_each(|key| writer.write([key], [keys]))?;
+            writer.finish()?;
+            assert!(compactor.compact(&keyspace, step)?);
+        }
+        assert_eq!(levels_in_use(), [0, 0, 0, 0, 1, 1, 1]);
+        compactor.run(&keyspace);
+        assert_eq!(levels_in_use(), [0, 0, 0, 0, 0, 1, 1]);
+        for key in 0..3_u8 {
+            assert_eq!(keyspace.get([key])?, Some(Slice::new(&[key + 1])));
         }
         Ok(())
     }

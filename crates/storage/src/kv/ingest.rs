@@ -12,9 +12,10 @@
 //! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `built_changes_are_invisible_until_they_commit`.
 
 use super::backpressure::{MAX_L0_RUNS_FOR_INGESTION, relieve_level_0};
-use super::compactor::{Compactor, Flush};
+use super::compactor::{Compactor, Flush, wait_for_other_compaction};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::{BuildFailure, Built, Ingestion};
+use super::levels::{Levels, huge_bytes};
 use super::load::Chunk;
 use super::site_writes::SiteWriteSet;
 use super::snapshots::Published;
@@ -39,6 +40,9 @@ const MIN_RANGE_SAMPLES: usize = 32;
 
 /// The interval at which a build checks whether level 0 has room.
 const ROOM_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The number of compactions with which a build tries to empty level 0. Other commits may keep filling it.
+const MAX_CLEARING_STEPS: usize = 16;
 
 /// The work that one thread does at a time.
 enum Work {
@@ -90,6 +94,9 @@ impl Builder {
             flush.wait(&self.compactor).map_err(failure_in(flush.keyspace))?;
         }
         for (tree, tables) in self.trees().zip(&built.tables).chain([(&self.undo, &undo_tables)]) {
+            if tables.file_bytes() >= huge_bytes() {
+                self.clear_level_0(tree)?;
+            }
             if tables.file_bytes() > 0 {
                 self.wait_for_level_0(tree)?;
             }
@@ -111,6 +118,20 @@ impl Builder {
         while relieve_level_0(&self.compactor, tree, MAX_L0_RUNS_FOR_INGESTION).map_err(failure_in(tree))? {
             self.check_wanted()?;
             thread::sleep(ROOM_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Tries to empty level 0, because only its sole run can be [parked](super::levels).
+    fn clear_level_0(&self, tree: &Keyspace) -> Result<(), BuildFailure> {
+        for _ in 0..MAX_CLEARING_STEPS {
+            self.check_wanted()?;
+            if Levels::of(tree).level_0_runs == 0 {
+                break;
+            }
+            if !self.compactor.step(tree, Levels::clear_level_0).map_err(failure_in(tree))? {
+                wait_for_other_compaction(tree);
+            }
         }
         Ok(())
     }

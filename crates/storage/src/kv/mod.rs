@@ -39,6 +39,7 @@ mod journal;
 mod journal_end;
 mod journal_file;
 mod keys;
+mod levels;
 mod load;
 mod locks;
 mod lookups;
