@@ -6,7 +6,7 @@
 //! worker is free, and no urgent purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
 
 use super::keys::KeyBounds;
-use atoll_model::clock;
+use atoll_model::{clock, probes};
 use atoll_scheduler::{BulkThread, Priority};
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 use fjall::{AbstractTree as _, AnyTree, Keyspace};
@@ -43,7 +43,8 @@ pub(super) fn can_compact_whole(keyspace: &Keyspace) -> bool {
 
 /// Like [`can_compact_whole`], for a tree of which only `kept_bytes` have to be written again.
 pub(super) fn can_compact_to(keyspace: &Keyspace, kept_bytes: u64) -> bool {
-    keyspace.approximate_len() <= MAX_WHOLE_ENTRIES && kept_bytes <= MAX_WHOLE_BYTES
+    let max_entries = probes::threshold("store: entries of a tree that one job compacts", 0, MAX_WHOLE_ENTRIES);
+    keyspace.approximate_len() <= max_entries && kept_bytes <= MAX_WHOLE_BYTES
 }
 
 /// Keys that compactions discard while this exists. Nothing may write values to them meanwhile.

@@ -61,6 +61,7 @@ mod row_cache;
 mod salvage;
 mod scan;
 mod shared;
+mod sink;
 mod site_writes;
 mod snapshots;
 mod sorted;
