@@ -82,7 +82,7 @@ pub(crate) struct Compactor {
     db: Database,
     /// The last thread of each tree, by the tree's ID.
     threads: Mutex<BTreeMap<u64, JoinHandle<()>>>,
-    /// For each tree, a lock that is held from the choice of a step to its end, so that no other step changes its levels.
+    /// For each tree, a lock that is held from the choice of a step to its end, so that the choice stays valid.
     turns: Mutex<BTreeMap<u64, Arc<Mutex<()>>>>,
     /// Held while files join level 0, and while it is parked.
     level_0: Mutex<()>,

@@ -109,8 +109,8 @@ fn piece_key(name: &str, piece: u32) -> Slice {
     Slice::from([name.as_bytes(), b"\0", &piece.to_be_bytes()].concat())
 }
 
-/// Returns the key and the value that mark the changes of an [ingestion](super::bulk) as not committed. They look like a
-/// record of a later format, so that a release which cannot undo the changes refuses the store.
+/// Returns the key and the value that mark the changes of an [ingestion](super::bulk) as not committed. They look like
+/// a record of a later format, so that a release which cannot undo the changes refuses the store.
 pub(super) fn intent_of_changes(stamp: u64) -> (Slice, Slice) {
     let value = [MAGIC.as_slice(), &INTENT_FORMAT.to_le_bytes(), &stamp.to_le_bytes()].concat();
     (piece_key(&format!("{INTENT_PREFIX}{stamp}"), LAST_PIECE), value.into())

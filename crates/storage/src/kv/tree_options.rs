@@ -1,9 +1,9 @@
 //! The options of the LSM engine's trees.
 //!
-//! Every level but level 0 is compressed, and has partitioned indexes and filters. Files move to deeper levels unchanged
-//! whenever they overlap none there, so the options of level 1 apply to much of a tree. An unpartitioned index would stay
-//! in memory, and an unpartitioned filter is too large for the cache of a tree that exceeds memory. While a compaction
-//! builds an unpartitioned index, its keys also keep their input blocks in memory.
+//! Every level but level 0 is compressed, and has partitioned indexes and filters. Files move to deeper levels
+//! unchanged whenever they overlap none there, so the options of level 1 apply to much of a tree. An unpartitioned
+//! index would stay in memory, and the unpartitioned filters of a large tree would not fit in the cache. While a
+//! compaction builds an unpartitioned index, its keys also keep their input blocks in memory.
 //!
 //! fjall stores a tree's options at its creation, and has no call to change them. It keeps them in a tree of its own,
 //! which this module updates before fjall opens it. Each file records its own options, so old files stay readable.

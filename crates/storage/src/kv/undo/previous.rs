@@ -1,5 +1,5 @@
-//! Reads the previous values of many keys. A large commit often writes adjacent keys, which a scan reads much faster than
-//! lookups do.
+//! Reads the previous values of many keys. A large commit often writes adjacent keys, which a scan reads much faster
+//! than lookups do.
 
 use crate::kv::cursor;
 use crate::kv::snapshots::Published;
