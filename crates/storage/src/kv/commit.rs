@@ -308,7 +308,7 @@ impl Committer {
         }
     }
 
-    /// Returns the running build or the backlog of a tree for which a request must wait, if there is one.
+    /// Returns the running build, the backlog or the commit for which a request must wait, if there is one.
     fn wait_before_validation(&self, shared: &Shared, request: &Request) -> Result<Option<Wait>> {
         let Some(writes) = self.committed_writes(request) else { return Ok(None) };
         if writes.ingestion().is_some_and(|ingestion| ingestion.is_running()) {
@@ -324,7 +324,7 @@ impl Committer {
                 return Ok(Some(Wait::Backlog(space.clone(), backlog)));
             }
         }
-        Ok(None)
+        Ok(self.deferred.precedes(writes).then_some(Wait::EarlierCommit))
     }
 
     /// Returns the build or the flush for which a valid request must wait because of its size, if there is one.

@@ -1,13 +1,15 @@
 //! The requests that the committer cannot accept yet. They have no place in the commit order, so others overtake them.
 //! The committer tries them again at short intervals.
 //!
-//! Invariant: the commits that wait for the backlog of a tree keep their order, and no later commit to that tree
-//! overtakes them. A caller that writes without locks may have abandoned one of them.
-//! Test: `crowded_tree_delays_only_its_own_commits`.
+//! Invariant: no commit overtakes another that changes the same key. Locks ensure that for most, but a caller that
+//! writes without them may have stopped waiting for its commit.
+//! Tests: `crowded_tree_delays_only_its_own_commits`, `writer_without_locks_is_not_overtaken_on_its_keys`.
 
 use super::backpressure::{Backlog, MIN_LOGGED_STALL};
+use super::ingestion::share_key;
 use super::request::Request;
 use super::space::Space;
+use super::writes::WriteSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +23,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) enum Wait {
     /// Its own SSTables.
     Ingestion,
+    /// A deferred commit of the same key.
+    EarlierCommit,
     /// The flush of the last [oversized](super::oversized) commit to a tree.
     OversizedFlush(Arc<Space>),
     /// A tree that accepts no commits.
@@ -43,10 +47,16 @@ impl Deferred {
         self.crowded.iter().find(|(index, _)| *index == space.index).map(|(_, backlog)| *backlog)
     }
 
+    /// Returns true if a deferred commit without locks writes one of the same keys.
+    pub(super) fn precedes(&self, writes: &WriteSet) -> bool {
+        let mut unlocked = self.requests.iter().filter(|earlier| earlier.locks.is_empty());
+        unlocked.any(|earlier| share_key(earlier.writes.parts(), writes.parts()))
+    }
+
     pub(super) fn push(&mut self, mut request: Request, wait: Wait) {
         let now = Instant::now();
         match wait {
-            Wait::Ingestion => request.stalled_since = None,
+            Wait::Ingestion | Wait::EarlierCommit => request.stalled_since = None,
             Wait::OversizedFlush(space) => self.record_stall(&mut request, &space, Backlog::Flush, now),
             Wait::Backlog(space, backlog) => {
                 self.record_stall(&mut request, &space, backlog, now);

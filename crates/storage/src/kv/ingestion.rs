@@ -99,9 +99,7 @@ impl Ingestion {
     /// Records the writes of a commit that overtakes this one. The files would not replace them, because their sequence
     /// number is older. Only writers without locks can cause that.
     pub(super) fn record_commit(&self, written: &[SiteWriteSet]) {
-        let shares_key =
-            |other: &SiteWriteSet| self.part(&other.space).is_some_and(|own| intersect(&own.map, &other.map));
-        if written.iter().any(shares_key) {
+        if share_key(&self.parts, written) {
             self.is_overwritten.store(true, Ordering::Relaxed);
         }
     }
@@ -133,7 +131,11 @@ impl Drop for IngestionHandle {
     }
 }
 
-/// Returns true if two maps have a key in common.
+/// Returns true if the maps of two transactions have a key in common.
+pub(super) fn share_key(a: &[SiteWriteSet], b: &[SiteWriteSet]) -> bool {
+    a.iter().any(|a| b.iter().any(|b| a.space.index == b.space.index && intersect(&a.map, &b.map)))
+}
+
 fn intersect(a: &SortedMap, b: &SortedMap) -> bool {
     let (small, large) = if a.len() < b.len() { (a, b) } else { (b, a) };
     if small.len() * SEARCH_RATIO < large.len() {

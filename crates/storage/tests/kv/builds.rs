@@ -134,6 +134,18 @@ async fn build_that_another_commit_overwrites_still_wins() -> TestResult {
 }
 
 #[tokio::test]
+async fn writer_without_locks_is_not_overtaken_on_its_keys() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    let large = update(&store, &space, 0..ROWS, 1)?;
+    let first_key = key(0);
+    let (large_at, small_at) = tokio::join!(biased; large.commit(), put(&store, &space, &first_key, 2));
+    assert!(large_at? < small_at?);
+    assert_eq!(runs(&store.view(space))?, [(2, 1), (1, ROWS as usize - 1)]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn abandoned_build_leaves_no_files() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
