@@ -229,6 +229,7 @@ fn undo(db: &Database, metadata: &Keyspace, load: &Load<'_>) -> fjall::Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::keys::ANCHOR_KEY;
     use crate::kv::tables::TableWriter;
     use crate::kv::{Store, StoreOptions, TxnOptions};
     use std::ops::Bound;
@@ -248,12 +249,37 @@ mod tests {
     fn contents(store: &Store) -> TestResult<Vec<(Vec<u8>, Vec<u8>)>> {
         let mut contents = Vec::new();
         for site in SITES {
-            for entry in store.view(store.space(site)?).scan(Bound::Unbounded, Bound::Unbounded, false) {
+            for entry in store.view(store.space(site)?).scan(Bound::Excluded(ANCHOR_KEY), Bound::Unbounded, false) {
                 let (key, value) = entry?;
                 contents.push((key.to_vec(), value.bytes().to_vec()));
             }
         }
         Ok(contents)
+    }
+
+    #[tokio::test]
+    async fn deleted_keys_do_not_return_from_the_journal() -> TestResult {
+        let dir = tempfile::tempdir()?;
+        let store = open(dir.path())?;
+        let space = store.space(SITES[0])?;
+        for row in 1..=10 {
+            let txn = store.begin(TxnOptions::default());
+            txn.put(&space, &[row], b"journaled")?;
+            txn.commit().await?;
+        }
+        let txn = store.begin(TxnOptions::default());
+        (1..=10).try_for_each(|row| txn.delete(&space, &[row]))?;
+        txn.record_size_change(&space, 1, -10, 0);
+        assert!(txn.needs_build());
+        txn.commit().await?;
+        drop(txn);
+        // The engine now finds that no snapshot needs the deleted values.
+        store.shared.metadata.rotate_memtable_and_wait()?;
+        space.keyspace.major_compact()?;
+        assert_eq!(space.keyspace.approximate_len(), 1);
+        drop((space, store));
+        assert!(contents(&open(dir.path())?)?.is_empty());
+        Ok(())
     }
 
     #[tokio::test]
@@ -269,6 +295,7 @@ mod tests {
                 (0..10).try_for_each(|row| txn.delete(&space, &[row, 0]))?;
                 (20..40).try_for_each(|row| txn.put(&space, &[row, 0], b"changed"))?;
                 (0..30).try_for_each(|row| txn.put_new(&space, &[row, 1], b"loaded"))?;
+                txn.record_size_change(&space, 1, 0, 0);
             }
             first.commit().await?;
             drop(first);

@@ -247,6 +247,7 @@ mod tests {
 
         let delete = store.begin(TxnOptions::default());
         (0..MIN_TOMBSTONES).try_for_each(|key| delete.delete(&space, &key.to_be_bytes()))?;
+        delete.record_size_change(&space, 0, 0, 0);
         delete.commit().await?;
         drop(delete);
         assert!(is_due());
@@ -254,8 +255,8 @@ mod tests {
         let cleaned = space.clone();
         tokio::task::spawn_blocking(move || clean(&shared, &cleaned, &AtomicBool::new(false))).await?;
         assert!(!is_due());
-        // The cleanup adds one tombstone.
-        assert_eq!(space.keyspace.approximate_len(), 2);
+        // The delete adds the anchor, and the cleanup a tombstone.
+        assert_eq!(space.keyspace.approximate_len(), 3);
         Ok(())
     }
 }

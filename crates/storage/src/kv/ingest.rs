@@ -7,14 +7,18 @@
 //! - Recovery replays the journal from a tree's highest number in an SSTable, and needs nothing below this one.
 //! - Later commits have higher numbers, but write other keys, because the transaction holds its locks.
 //!
-//! Invariant: the SSTables of sites join their trees only in the committer. Those of the undo log join here, because no
-//! read finds them before the commit lists their generation.
-//! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `built_changes_are_invisible_until_they_commit`.
+//! Invariants:
+//! - The SSTables of sites join their trees only in the committer. Those of the undo log join here, because no read
+//!   finds them before the commit lists their generation.
+//!   Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `built_changes_are_invisible_until_they_commit`.
+//! - A tree keeps that sequence number after compactions have dropped the tombstones, so recovery does not replay the
+//!   deleted keys. Test: `deleted_keys_do_not_return_from_the_journal`.
 
 use super::backpressure::{MAX_L0_RUNS_FOR_INGESTION, relieve_level_0};
 use super::compactor::{Compactor, Flush, wait_for_other_compaction};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::{BuildFailure, Built, Ingestion};
+use super::keys::ANCHOR_KEY;
 use super::levels::{Levels, huge_bytes};
 use super::load::Chunk;
 use super::site_writes::SiteWriteSet;
@@ -48,6 +52,8 @@ const MAX_CLEARING_STEPS: usize = 16;
 enum Work {
     /// The entries of a part in a range of keys.
     Entries { part: usize, from: Option<Slice>, before: Option<Slice> },
+    /// A value of [`ANCHOR_KEY`] for a part that deletes keys. Its file is its own, because it is far from the others.
+    Anchor { part: usize },
     /// The previous values of the keys in a part's map.
     UndoRecords { part: usize },
 }
@@ -171,7 +177,7 @@ impl Builder {
         for result in results {
             for (work, written) in result? {
                 match work {
-                    Work::Entries { part, .. } => tables[*part].append(written),
+                    Work::Entries { part, .. } | Work::Anchor { part } => tables[*part].append(written),
                     Work::UndoRecords { .. } => undo_tables.append(written),
                 }
             }
@@ -190,6 +196,7 @@ impl Builder {
                     let upper = before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
                     self.write_entries(&parts[*part], lower, upper, progress.seqno)?
                 }
+                Work::Anchor { part } => write_anchor(&parts[*part].space.keyspace, progress.seqno)?,
                 Work::UndoRecords { part } => self.write_undo_records(&parts[*part], progress)?,
             };
             results.push((work, tables));
@@ -247,6 +254,14 @@ impl Builder {
     }
 }
 
+fn write_anchor(tree: &Keyspace, seqno: SeqNo) -> Result<Tables, BuildFailure> {
+    let mut writer = TableWriter::new(tree, seqno);
+    // With the stamp of the build, recovery could delete it as a part of a load.
+    let value = stamped(0, &[], &mut Vec::new());
+    writer.write(Slice::new(ANCHOR_KEY), Some(value)).map_err(failure_in(tree))?;
+    writer.finish().map_err(failure_in(tree))
+}
+
 fn failure_in(tree: &Keyspace) -> impl Fn(fjall::Error) -> BuildFailure {
     move |error| BuildFailure::Failed(lsm_error("writing", tree.path(), &error))
 }
@@ -256,6 +271,9 @@ fn divide(parts: &[SiteWriteSet], threads: usize) -> Vec<Work> {
     let changed = (0..parts.len()).filter(|part| parts[*part].has_changes());
     let mut work: Vec<Work> = changed.map(|part| Work::UndoRecords { part }).collect();
     for (part, writes) in parts.iter().enumerate() {
+        if writes.has_changes() && writes.has_deletes() {
+            work.push(Work::Anchor { part });
+        }
         let samples = writes.bulk_load.samples();
         let count = threads.div_ceil(parts.len()).min(samples.len() / MIN_RANGE_SAMPLES).max(1);
         let boundary = |nth| (1..count).contains(&nth).then(|| Slice::new(samples[nth * samples.len() / count]));

@@ -7,6 +7,10 @@ use fjall::Slice;
 /// The LSM engine's maximum key length.
 pub(crate) const MAX_KEY: usize = u16::MAX as usize;
 
+/// The lowest key, which belongs to no fragment. Its value holds a tree's highest flushed sequence number when keys go
+/// away without the journal. Recovery replays the journal from that number, and would otherwise restore them.
+pub(super) const ANCHOR_KEY: &[u8] = &[0];
+
 /// The lower and the upper bound of a range.
 pub(super) type KeyBounds = (Bound<Slice>, Bound<Slice>);
 

@@ -16,7 +16,7 @@ use super::backpressure::relieve_level_0;
 use super::compaction::{MAX_PACED_L0_RUNS, can_compact_whole};
 use super::compactor::{Flush, is_compacting};
 use super::error::lsm_error;
-use super::keys::KeyBounds;
+use super::keys::{ANCHOR_KEY, KeyBounds};
 use super::shared::Shared;
 use super::space::Space;
 use super::store::Store;
@@ -35,9 +35,6 @@ const CHUNK_KEYS: usize = 2_000;
 
 /// The number of rows from which deleting them one by one costs more than a flush, however small they are.
 const MIN_LARGE_ROWS: u64 = 50_000;
-
-/// A key of no fragment, which is rewritten to hold a higher sequence number than the dropped SSTables.
-const ANCHOR_KEY: &[u8] = &[0];
 
 /// The number of entries that take as long to compact as one key takes to delete, including its later compactions.
 const DELETE_COST: usize = 6;

@@ -63,6 +63,11 @@ impl SiteWriteSet {
         self.fresh || !self.bulk_load.is_empty()
     }
 
+    /// Returns true if the map deletes a key. This reads all of it.
+    pub(crate) fn has_deletes(&self) -> bool {
+        self.map.iter().any(|(_, payload)| payload.is_none())
+    }
+
     /// Returns true if some keys may have a committed version.
     pub(crate) fn has_changes(&self) -> bool {
         !self.fresh && !self.map.is_empty()

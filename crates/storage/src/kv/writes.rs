@@ -10,7 +10,7 @@
 //! The buffers and the large maps commit as an [`Ingestion`], and the other maps through the journal.
 
 use super::ingestion::{Ingestion, IngestionHandle};
-use super::keys::MAX_KEY;
+use super::keys::{ANCHOR_KEY, MAX_KEY};
 use super::load::BulkLoadBuffer;
 use super::options::StoreOptions;
 use super::site_writes::SiteWriteSet;
@@ -188,6 +188,12 @@ impl WriteSet {
             // These writes need the stamp of the commit. Placeholders sort after all other keys.
             && self.versioning.imported.is_empty()
             && !part.map.last_key().is_some_and(is_stamped)
+            && (self.may_write_anchor(part) || !part.has_deletes())
+    }
+
+    /// Returns true if a site is known to consist of fragments, so that no scan meets [`ANCHOR_KEY`].
+    fn may_write_anchor(&self, part: &SiteWriteSet) -> bool {
+        self.deltas.keys().any(|(index, _)| *index == part.space.index) && part.map.first_key() != Some(ANCHOR_KEY)
     }
 
     /// Returns the ingestion of the writes that should bypass the journal, if there are any. Plans one unless a usable

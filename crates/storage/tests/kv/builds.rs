@@ -38,7 +38,7 @@ async fn commit_at(txn: Txn, time: u64) -> Result<u64> {
 /// Returns the values of consecutive rows, each with the number of rows that have it. Lookups must agree with the scan.
 fn runs(view: &View) -> Result<Vec<(i64, usize)>> {
     let mut values = Vec::new();
-    for entry in view.scan(Bound::Unbounded, Bound::Unbounded, false) {
+    for entry in view.scan(Bound::Included(key(0).as_slice()), Bound::Unbounded, false) {
         values.push(parse(entry?.1.payload()));
     }
     let mut found = Vec::new();
