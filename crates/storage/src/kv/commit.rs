@@ -112,6 +112,8 @@ pub(crate) struct Committer {
     space_left: u64,
     /// The timestamp from which a round saves all changed fragment sizes.
     sizes_due_at: u64,
+    /// True once the tree of the prepare records has had entries.
+    has_used_records: bool,
     scratch: Vec<u8>,
 }
 
@@ -133,6 +135,7 @@ impl Committer {
             space_checked: None,
             space_left: u64::MAX,
             sizes_due_at: 0,
+            has_used_records: false,
             scratch: Vec::new(),
         };
         committer.tick();
@@ -600,6 +603,13 @@ impl Committer {
             self.install(shared, round, batch)?;
         }
         self.add_writes(shared, &round.accepted, batch);
+        // Like the sizes, this is due once a second.
+        if self.clock >= self.sizes_due_at {
+            self.has_used_records = self.has_used_records || shared.records.approximate_len() > 0;
+            if self.has_used_records {
+                record::keep_flushable(shared, batch);
+            }
+        }
         self.add_due_sizes(shared, &round.accepted, batch);
         for name in &round.prepared {
             if let Some(prepared) = self.prepared.get_mut(name) {

@@ -122,6 +122,14 @@ pub(super) fn parse_intent(value: &[u8]) -> Option<u64> {
     stamp.try_into().ok().map(u64::from_le_bytes)
 }
 
+/// Adds a write that changes nothing to the tree of the records.
+///
+/// The LSM engine deletes a journal only while each tree that it has written has a later entry in an SSTable. A
+/// compaction can empty this tree, and only a memtable that is not empty can be flushed.
+pub(super) fn keep_flushable(shared: &Shared, batch: &mut OwnedWriteBatch) {
+    batch.remove(&shared.records, INTENT_PREFIX);
+}
+
 /// A record that is being written.
 struct Writer<'a> {
     shared: &'a Shared,
