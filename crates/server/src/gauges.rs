@@ -41,7 +41,7 @@ async fn update_store(store: Weak<Store>, directory: PathBuf, open_transactions:
     describe_counter!("atoll_storage_skipped_entries_total", "Deleted keys and other versions that scans have passed");
     describe_counter!(
         "atoll_storage_cleanups_total",
-        "Compactions that were started by slow scans or by deleted large values"
+        "Compactions that were started by slow scans, or by deleted rows or large values"
     );
     describe_counter!("atoll_copied_bytes_total", "Bytes of rebuilds and moves, as they count toward copy_rate_limit");
     describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");

@@ -390,8 +390,8 @@ impl Committer {
         }
     }
 
-    /// Validates a request and orders it after those already in the round. Returns what it must first wait
-    /// for, if anything.
+    /// Validates a request and orders it after those already in the round. Returns what it must first wait for, if
+    /// anything.
     fn accept(&mut self, shared: &Shared, round: &mut Round, request: &mut Request) -> Result<Option<Wait>> {
         // A write may have failed while the request was deferred.
         if let Some(error) = shared.write_error.get() {

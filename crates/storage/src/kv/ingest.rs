@@ -14,7 +14,7 @@
 //! - A tree keeps that sequence number after compactions have dropped the tombstones, so recovery does not replay the
 //!   deleted keys. Test: `deleted_keys_do_not_return_from_the_journal`.
 
-use super::backpressure::{MAX_L0_RUNS_FOR_INGESTION, relieve_level_0};
+use super::backpressure::{Backlog, MAX_L0_RUNS_FOR_INGESTION, MIN_LOGGED_STALL, relieve_level_0};
 use super::compactor::{Compactor, Flush, wait_for_other_compaction};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::{BuildFailure, Built, Ingestion};
@@ -34,7 +34,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The maximum number of threads for one build.
 const MAX_THREADS: usize = 4;
@@ -121,8 +121,15 @@ impl Builder {
     }
 
     fn wait_for_level_0(&self, tree: &Keyspace) -> Result<(), BuildFailure> {
+        let started_at = Instant::now();
+        let mut log_after = MIN_LOGGED_STALL;
         while relieve_level_0(&self.compactor, tree, MAX_L0_RUNS_FOR_INGESTION).map_err(failure_in(tree))? {
             self.check_wanted()?;
+            let waited = started_at.elapsed();
+            if waited >= log_after {
+                Backlog::Compaction.log_stall(tree, waited);
+                log_after = 2 * waited;
+            }
             thread::sleep(ROOM_INTERVAL);
         }
         Ok(())
