@@ -5,6 +5,7 @@ mod as_of;
 mod concurrent_ddl;
 mod implicit_blocks;
 pub(crate) mod isolation;
+mod large_changes;
 mod list_append;
 mod online_ddl;
 mod rewrites;
