@@ -10,7 +10,7 @@
 //! Builds are not in the log. A member that has none, for example after a crash, repeats the parts at the entry.
 //!
 //! Invariant: followers delay a commit only for a bounded time, and never make it fail.
-//! Test: `large_commit_does_not_wait_for_stuck_followers`.
+//! Tests: `large_commit_does_not_wait_for_stuck_followers`, `patience_leaves_most_of_the_timeouts_to_the_leader`.
 
 use super::leader::Leader;
 use crate::sites::groups::embedded::node_log::NodeLog;
@@ -32,6 +32,8 @@ use tokio::time::{Instant, timeout};
 /// The time that a commit waits for its followers, as a multiple of the time that the leader has needed for it.
 const PATIENCE_FACTOR: u32 = 2;
 const MIN_PATIENCE: Duration = Duration::from_secs(1);
+/// The longest wait of a commit without an allowance. It is a third of the timeouts of a coordinator and of a read.
+const MAX_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Leader {
     /// Builds an exported transaction that has parts, and waits until enough followers for a quorum are ready for it.
@@ -51,8 +53,7 @@ impl Leader {
         if can_build {
             handle.call(branch.physical(log.id, PhysicalRequest::Build)).await?;
         }
-        let min_patience = probes::threshold("groups: wait for the builds", Duration::from_millis(1), MIN_PATIENCE);
-        let patience = min_patience.max(export_started_at.elapsed() * PATIENCE_FACTOR);
+        let patience = patience_for(export_started_at.elapsed(), work.writes.allowance);
         let waiting = waits::during(WaitEvent::Follower, timeout(patience, followers));
         let has_timed_out = handle.call(async { Ok(waiting.await.is_err()) }).await?;
         if has_timed_out {
@@ -62,6 +63,14 @@ impl Leader {
         delay_point("groups: between the builds and their commit").await;
         Ok(())
     }
+}
+
+/// Returns the time for which a commit waits for its followers. Its other participants may be prepared meanwhile. Their
+/// readers and the coordinator fail after their timeouts and the `allowance`, so the wait takes only a third of that.
+fn patience_for(leader_time: Duration, allowance: Duration) -> Duration {
+    let shortest = probes::threshold("groups: wait for the builds", Duration::from_millis(1), MIN_PATIENCE);
+    let longest = MAX_PATIENCE + allowance / 3;
+    (leader_time * PATIENCE_FACTOR).clamp(shortest, longest)
 }
 
 /// Waits until enough followers for a quorum are ready, or all others have failed.
@@ -94,4 +103,17 @@ async fn await_follower(driver: Arc<Driver>, follower: Arc<Member>, pieces: Piec
         return Err(error);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patience_leaves_most_of_the_timeouts_to_the_leader() {
+        for (leader_time, allowance, expected) in [(0, 0, 1), (3, 0, 6), (12, 0, 10), (12, 60, 24), (40, 60, 30)] {
+            let patience = patience_for(Duration::from_secs(leader_time), Duration::from_secs(allowance));
+            assert_eq!(patience, Duration::from_secs(expected), "{leader_time}, {allowance}");
+        }
+    }
 }
