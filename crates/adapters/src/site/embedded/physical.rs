@@ -43,6 +43,8 @@ impl EmbeddedBranch {
                 self.next_piece(export, probes::threshold("member: bytes of a piece", 1024, usual_bytes)).await
             }
             PhysicalRequest::Import(piece) => {
+                // A new leader may have built this transaction as a follower, and may lack the memory for both copies.
+                self.engine.members.discard_builds(member).await;
                 done(txn.import(&keys.space, &piece.0).and_then(|()| txn.import_locks(&piece.0)))
             }
             PhysicalRequest::Overlay(piece) => {

@@ -107,6 +107,14 @@ impl Members {
         Ok(())
     }
 
+    /// Discards the builds of a member, if it is open.
+    pub(in crate::site::embedded) async fn discard_builds(&self, id: MemberId) {
+        let member = self.open.lock().get(&id).cloned();
+        if let Some(member) = member {
+            member.discard_builds(..).await;
+        }
+    }
+
     fn close_if_unused(&self, id: MemberId) {
         self.open.lock().retain(|other, member| *other != id || !member.is_unused());
     }

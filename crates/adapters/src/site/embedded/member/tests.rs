@@ -3,8 +3,10 @@
 use super::*;
 use crate::site::embedded::EmbeddedEngine;
 use atoll_model::{CommitTime, FragmentId, ParticipantId, SiteId};
-use atoll_ports::group::{CommitMarker, CopyRange, LogEntry, LogHeader, LogRequest, LogResponse, LoggedCommit, Pieces};
-use atoll_ports::site::PreparedName;
+use atoll_ports::group::{
+    CommitMarker, CopyRange, LogEntry, LogHeader, LogRequest, LogResponse, LoggedCommit, PhysicalRequest, Pieces,
+};
+use atoll_ports::site::{BranchOptions, PreparedName};
 use atoll_storage::StoreOptions;
 use atoll_storage::log::DIRECTORY;
 use atoll_storage::rows::key_prefix;
@@ -438,5 +440,21 @@ async fn build_ends_with_its_transaction_or_with_the_rows() -> TestResult {
     };
     tokio::time::timeout(Duration::from_secs(60), discarded).await?;
     assert_eq!(error_kind(fixture.run(build).await), Some(ErrorKind::NotInPrerequisiteState));
+    Ok(())
+}
+
+#[tokio::test]
+async fn new_leader_discards_its_builds_before_it_inherits_a_prepare() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::create(dir.path()).await?;
+    let member = fixture.0.members.member(ID)?;
+    let pieces = append_part(&fixture).await?;
+    fixture.apply(1).await?;
+    fixture.run(LogCommand::Build(pieces.clone())).await?;
+    assert_eq!(member.builds.lock().len(), 1);
+
+    let branch = fixture.0.begin(BranchOptions::default(), 0);
+    branch.physical(ID, PhysicalRequest::Import(pieces.last)).await?;
+    assert!(member.builds.lock().is_empty());
     Ok(())
 }
