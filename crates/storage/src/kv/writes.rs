@@ -113,8 +113,8 @@ pub(crate) struct WriteSet {
     /// The thread that is spilling the bulk-load buffers. Its result may be discarded at any time.
     spilling: Option<JoinHandle<io::Result<Vec<BulkLoadBuffer>>>>,
     ingestion: Option<IngestionHandle>,
-    /// True if an ingestion of changes to committed keys has proved unusable.
-    journals_changes: bool,
+    /// True if the changes to committed keys need the stamp of the commit, or their ingestion has proved unusable.
+    pub(crate) journals_changes: bool,
 }
 
 impl WriteSet {

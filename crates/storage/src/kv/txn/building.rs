@@ -39,7 +39,38 @@ impl Txn {
         self.shared.execute_standalone(Task::BeginEpoch, 0).await.map(drop)
     }
 
+    /// Makes the values of later calls of [`Txn::put`] store the timestamp of the commit, however large that is. Built
+    /// values store an earlier one.
+    pub(crate) fn require_commit_timestamp(&self) {
+        self.state.lock().writes.journals_changes = true;
+    }
+
     pub(crate) fn plan_ingestion(&self) -> Option<Arc<Ingestion>> {
         self.state.lock().writes.plan_ingestion(&self.shared.write_limits)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+
+    #[tokio::test]
+    async fn large_change_stores_the_commit_timestamp_on_request() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store =
+            Store::open(dir.path(), StoreOptions { bulk_keys: 10, disk_reserve: 0, ..StoreOptions::default() })?;
+        store.allow_ingested_changes();
+        let space = store.space("main")?;
+        for is_required in [false, true] {
+            let txn = store.begin(TxnOptions::default());
+            if is_required {
+                txn.require_commit_timestamp();
+            }
+            (1..=20_u8).try_for_each(|key| txn.put(&space, &[key], b"value"))?;
+            let committed_at = txn.commit().await?;
+            let stored = store.view(space.clone()).get(&[1])?.ok_or("the key should exist")?;
+            assert_eq!(stored.timestamp() == Some(committed_at), is_required);
+        }
+        Ok(())
     }
 }

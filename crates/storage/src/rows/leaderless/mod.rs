@@ -280,6 +280,10 @@ impl LeaderlessReplica {
             (PriorRowState::Absent, true) => return txn.put_new(&self.space, &self.key(VERSIONS, key), &encoded),
             _ => {}
         }
+        if !is_live {
+            // With an earlier timestamp, the tombstone could be purged before all replicas have it.
+            txn.require_commit_timestamp();
+        }
         txn.put(&self.space, &self.key(if is_live { VERSIONS } else { TOMBSTONES }, key), &encoded)
     }
 }
