@@ -159,7 +159,7 @@ fn compact(shared: &Shared, space: &Arc<Space>, is_stopped: &AtomicBool) -> Resu
     Flush::start(keyspace).and_then(|flush| flush.wait(&shared.compactor)).map_err(failed)?;
     let kept_bytes = keyspace.disk_space().min(shared.sizes.row_bytes(space.index));
     if can_compact_to(keyspace, kept_bytes) && has_room(shared, keyspace.disk_space()) && wait_until_settled(keyspace) {
-        keyspace.major_compact().map_err(failed)?;
+        shared.compactor.exclusively(keyspace, || keyspace.major_compact()).map_err(failed)?;
     } else {
         probes::rare("store: a tree is cleaned in slices");
         let may_write = |bytes: u64| !is_stopped.load(Ordering::Relaxed) && has_room(shared, bytes);

@@ -198,6 +198,14 @@ impl Compactor {
         }
     }
 
+    /// Runs a job for which the engine excludes the tree's other compactions. Parking must not wait for such a job in
+    /// the engine, because it holds locks that flushes and the committer need.
+    pub(super) fn exclusively<T>(&self, keyspace: &Keyspace, job: impl FnOnce() -> T) -> T {
+        let turn = self.turn(keyspace);
+        let _turn = turn.lock();
+        job()
+    }
+
     fn turn(&self, keyspace: &Keyspace) -> Arc<Mutex<()>> {
         self.turns.lock().entry(keyspace.id()).or_default().clone()
     }

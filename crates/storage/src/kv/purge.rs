@@ -287,7 +287,8 @@ impl FilePurge {
     fn run(&self) -> Result<()> {
         let keyspace = &self.keyspace;
         let failed = |error: fjall::Error| lsm_error("purging", keyspace.path(), &error);
-        Flush::start(keyspace).and_then(|flush| flush.wait(&self.shared.compactor)).map_err(failed)?;
+        let compactor = &self.shared.compactor;
+        Flush::start(keyspace).and_then(|flush| flush.wait(compactor)).map_err(failed)?;
         let _discarding = self.shared.compactions.discard(keyspace, self.keys.clone(), self.priority.clone());
         // The engine waits for the running compactions itself, but blocks its workers meanwhile. A busy tree has no
         // better moment, and deleting its keys one by one would cost far more.
@@ -295,10 +296,11 @@ impl FilePurge {
         if !self.wait_until(is_settled) {
             probes::rare("store: a purge drops the files of a busy tree");
         }
-        keyspace.tree.drop_range::<Slice, _>(self.keys.clone()).map_err(|error| failed(error.into()))?;
+        let drop_files = || keyspace.tree.drop_range::<Slice, _>(self.keys.clone());
+        compactor.exclusively(keyspace, drop_files).map_err(|error| failed(error.into()))?;
         self.publish()?;
         if self.is_worth_compacting() && self.wait_until(is_settled) {
-            keyspace.major_compact().map_err(failed)?;
+            compactor.exclusively(keyspace, || keyspace.major_compact()).map_err(failed)?;
         }
         self.publish()
     }
