@@ -450,9 +450,10 @@ impl Store {
         self.shared.queue.lock().closing = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.committer.lock().take() {
+            // The committer waits for its builds, which may be compacting.
+            self.shared.compactions.hurry();
             // The thread catches its own panics and records them as a write error.
             let _ = thread.join();
-            self.shared.compactions.hurry();
             self.shared.compactor.stop();
             self.shared.inventory.close(&self.shared.db, &self.shared.journal);
         }
