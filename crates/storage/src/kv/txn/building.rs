@@ -39,7 +39,7 @@ impl Txn {
         self.shared.execute_standalone(Task::BeginEpoch, 0).await.map(drop)
     }
 
-    /// Makes the values of later calls of [`Txn::put`] store the timestamp of the commit, however large that is. Built
+    /// Makes later calls of [`Txn::put`] store the timestamp of the commit, even if the transaction is large. Built
     /// values store an earlier one.
     pub(crate) fn require_commit_timestamp(&self) {
         self.state.lock().writes.journals_changes = true;
