@@ -69,6 +69,15 @@ impl BulkLoadBuffer {
         self.layers.iter().map(layer_bytes).sum()
     }
 
+    /// Returns inclusive key ranges that together contain all keys.
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.layers.iter().flat_map(|layer| match layer {
+            Layer::Memory(map) => Vec::from_iter(map.first_key().zip(map.last_key())),
+            Layer::Unsorted(map) => map.bounds().collect(),
+            Layer::Spilled(spill, _) => Vec::from_iter(spill.bounds()),
+        })
+    }
+
     /// Iterates over the keys that have not been spilled, in no particular order.
     pub(crate) fn buffered_keys<'a>(&'a self) -> impl Iterator<Item = &'a [u8]> {
         self.layers.iter().flat_map(|layer| -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {

@@ -250,6 +250,11 @@ impl SortedMap {
         self.pages.last().map(|directory_entry| directory_entry.page.last_key())
     }
 
+    /// Returns the first key at or after `key`.
+    pub(crate) fn first_key_from(&self, key: &[u8]) -> Option<&[u8]> {
+        self.entry_at(self.position(key, false)).map(|(key, _)| key)
+    }
+
     /// Returns `None` if the key is absent, and `Some(None)` if it has no payload.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let DirectoryEntry { page, .. } = self.pages.get(self.page_of(key))?;

@@ -94,6 +94,11 @@ impl Spill {
         self.blocks.iter().step_by((self.blocks.len() / count).max(1)).map(|block| &*block.first)
     }
 
+    /// Returns the first and last key.
+    pub(crate) fn bounds(&self) -> Option<(&[u8], &[u8])> {
+        Some((&self.blocks.first()?.first, &self.blocks.last()?.last))
+    }
+
     /// Looks up the payload of a key.
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         let (word, bits) = filter_bits(key, self.filter.len());

@@ -7,7 +7,7 @@
 //! - `last_commit` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
 //!   store was opened. It therefore grows with every such commit and never repeats. Checked in `apply`. Backups
 //!   rely on it, so a write of a row advances it even without a size change.
-//!   Test: `any_write_of_a_row_is_a_new_version`.
+//!   Tests: `any_write_of_a_row_is_a_new_version`, `large_commit_is_a_new_version_of_its_fragments`.
 //! - `last_commit` is set *before* the commit is published. If a reader takes a snapshot and then finds `last_commit`
 //!   no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit left it.
 //!   Checked in `commit::round`.
@@ -200,6 +200,36 @@ mod tests {
         assert_eq!(versions[2..], [versions[1]; 2], "an index and another fragment do not count");
         store.purge_fragment(&space, 7, 0).await?;
         assert_ne!(version(), Some(versions[1]));
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn large_commit_is_a_new_version_of_its_fragments() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let options = StoreOptions { bulk_keys: 10, disk_reserve: 0, ..StoreOptions::default() };
+        let store = Store::open(dir.path(), options)?;
+        store.allow_ingested_changes();
+        let space = store.space("main")?;
+        let versions = || [1, 2, 3, 4].map(|fragment| store.fragment_version(&space, fragment));
+        for is_load in [true, false] {
+            let txn = store.begin(TxnOptions::default());
+            txn.put(&space, &[0, 0, 0, 1], b"precedes the rows")?;
+            for (fragment, index) in [(1, 0), (2, 1), (3, 0)] {
+                for row in 0..30 {
+                    let key = [0, 0, 0, fragment, 0, index, row];
+                    if is_load {
+                        txn.put_new(&space, &key, b"loaded")?;
+                    } else {
+                        txn.put(&space, &key, b"changed")?;
+                    }
+                }
+            }
+            assert!(txn.needs_build());
+            txn.build().await?;
+            let before = versions();
+            let committed_at = txn.commit().await?;
+            assert_eq!(versions(), [committed_at, before[1], committed_at, before[3]], "load: {is_load}");
+        }
         Ok(())
     }
 

@@ -120,7 +120,7 @@ impl UnsortedMap {
     }
 
     /// Returns the lowest and highest key of each group.
-    fn bounds(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.groups.values().map(|group| (group.lowest.as_slice(), group.highest.as_slice()))
     }
 

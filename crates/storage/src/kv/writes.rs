@@ -14,7 +14,7 @@ use super::keys::{ANCHOR_KEY, MAX_KEY};
 use super::load::BulkLoadBuffer;
 use super::options::StoreOptions;
 use super::site_writes::SiteWriteSet;
-use super::sorted::{MAX_PAYLOAD, NewEntry};
+use super::sorted::{MAX_PAYLOAD, NewEntry, SortedMap};
 use super::space::Space;
 use super::stamped::is_stamped;
 use super::stats::Deltas;
@@ -235,12 +235,12 @@ impl WriteSet {
         &self.deltas
     }
 
-    /// Returns the space and the fragment of each written row whose fragment has no recorded size change. Of a
+    /// Returns the space and the number of each fragment that has a written row, but no recorded size change. Of a
     /// bulk-load buffer, only the bounds count.
     pub(super) fn uncounted_fragments(&self) -> impl Iterator<Item = (u32, u32)> {
         let fragments = self.parts.iter().flat_map(|part| {
             let loaded_keys = part.bulk_load.bounds().flat_map(|(first, last)| [first, last]);
-            let keys = part.map.iter().map(|(key, _)| key).chain(loaded_keys);
+            let keys = first_keys_of_fragments(&part.map).chain(loaded_keys);
             keys.filter_map(fragment_of_row).map(move |fragment| (part.space.index, fragment))
         });
         fragments.filter(move |fragment| !self.deltas.contains_key(fragment))
@@ -449,6 +449,23 @@ impl WriteSet {
         self.memory = Reservation::default();
         self.memory.resize(self.bytes());
     }
+}
+
+/// Returns some keys of a map, among them the first row of each fragment. It skips the others, because the committer
+/// must not read all keys of a large commit.
+fn first_keys_of_fragments(map: &SortedMap) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(map.first_key(), move |key| {
+        let fragment = u32::from_be_bytes(std::array::from_fn(|index| key.get(index).copied().unwrap_or_default()));
+        let precedes_rows = *key < start_of_rows(fragment).as_slice();
+        let next = if precedes_rows { fragment } else { fragment.checked_add(1)? };
+        map.first_key_from(&start_of_rows(next))
+    })
+}
+
+fn start_of_rows(fragment: u32) -> [u8; 6] {
+    let mut prefix = [0; 6];
+    prefix[..4].copy_from_slice(&fragment.to_be_bytes());
+    prefix
 }
 
 /// Returns the fragment of a key in index 0, which has the rows.
