@@ -8,10 +8,13 @@
 //! damage stays detectable. Test: `only_the_fragment_of_a_damaged_block_is_given_up`.
 
 use super::error::{lsm_error, panic_text};
+use super::keys::ANCHOR_KEY;
+use super::record;
 use super::salvage::{fragment_of, read_blocks};
-use super::space::SITE_PREFIX;
+use super::space::{RECORDS_TREE, SITE_PREFIX};
 use super::survey::{OPENING_TABLE_BYTES, Survey};
 use super::tree_files::{LSM_DIRECTORY, TableFile};
+use super::value::stamped;
 use crate::log;
 use crate::paced_reader::{PacedReader, open_file};
 use atoll_model::{Error, ErrorKind, Result, catch_library_panic};
@@ -51,10 +54,11 @@ impl StoppedSpace {
     /// # Errors
     /// `DiskFull`, `Io`.
     pub fn delete(&self, keys: &BTreeSet<Vec<u8>>) -> Result<()> {
-        // Only the committer writes to the journal. The new table also has the tree's highest sequence number, which a
-        // lost block must not lower: recovery replays the journal from there.
+        // Only the committer writes to the journal. The anchor also keeps the tree's highest sequence number, which a
+        // lost block or a dropped tombstone must not lower: recovery replays the journal from there.
         let ingest = || -> fjall::Result<()> {
             let mut ingestion = self.keyspace.start_ingestion()?;
+            ingestion.write(ANCHOR_KEY, stamped(0, &[], &mut Vec::new()))?;
             keys.iter().try_for_each(|key| ingestion.write_tombstone(key.as_slice()))?;
             ingestion.finish()
         };
@@ -68,8 +72,8 @@ impl StoppedSpace {
 /// `give_up` gets each space that loses entries, with their fragments.
 ///
 /// # Errors
-/// `NotInPrerequisiteState` if no table is damaged, or if the damage is not confined to single fragments of sites. The
-/// error of any other damaged file, or of `give_up`. `DiskFull`, `Io`.
+/// `NotInPrerequisiteState` if no table is damaged, if the damage is not confined to single fragments of sites, or if a
+/// large commit must still be undone. The error of any other damaged file, or of `give_up`. `DiskFull`, `Io`.
 pub fn repair_tables(
     dir: &Path,
     is_suspect: &dyn Fn(&str) -> bool,
@@ -85,6 +89,10 @@ pub fn repair_tables(
     }
     survey.prepare_directory()?;
     let db = open_without_workers(&dir.join(LSM_DIRECTORY))?;
+    // Undoing them could restore the keys that `give_up` deletes, such as the position of a member.
+    if has_interrupted_changes(&db).map_err(|error| lsm_error("reading", dir, &error))? {
+        return Err(refusal("a large commit was interrupted"));
+    }
     for (tree, site, replacements) in &spaces {
         let keyspace = db.keyspace(tree, KeyspaceCreateOptions::default).map_err(|e| lsm_error("opening", dir, &e))?;
         let lost: BTreeSet<u32> = replacements.iter().flat_map(|replacement| &replacement.lost).copied().collect();
@@ -133,6 +141,13 @@ fn open_without_workers(lsm: &Path) -> Result<Database> {
     let opened = catch_library_panic(|| Database::builder(lsm).worker_threads_unchecked(0).open());
     let opened = opened.map_err(|payload| refusal(panic_text(payload.as_ref())))?;
     opened.map_err(|error| lsm_error("opening", lsm, &error))
+}
+
+/// Returns true if the next start [restores](super::bulk) the previous values of a large commit.
+fn has_interrupted_changes(db: &Database) -> fjall::Result<bool> {
+    let records = db.keyspace(RECORDS_TREE, KeyspaceCreateOptions::default)?;
+    let intent = records.prefix(record::INTENT_PREFIX).next();
+    Ok(intent.map(fjall::Guard::key).transpose()?.is_some())
 }
 
 fn refusal(reason: &str) -> Error {
@@ -212,6 +227,7 @@ mod tests {
     use super::*;
     use crate::kv::tree_files::{list_tables, tree_path};
     use crate::kv::{Store, StoreOptions, TxnOptions};
+    use fjall::{OwnedWriteBatch, PersistMode};
     use std::ops::Bound;
 
     type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -226,9 +242,8 @@ mod tests {
         [fragment.to_be_bytes(), row.to_be_bytes()].concat()
     }
 
-    /// Creates a store with one table for the fragments 1 to 3, and damages the block of a row.
-    async fn create_damaged(dir: &Path, fragment: u32, row: u32) -> TestResult {
-        let store = open(dir)?;
+    /// Gives a new store one table for the fragments 1 to 3, closes it, and damages the block of a row.
+    async fn fill_and_damage(store: Store, dir: &Path, fragment: u32, row: u32) -> TestResult {
         let space = store.space("main")?;
         let txn = store.begin(TxnOptions::default());
         for key in (1..=3).flat_map(|fragment| (0..ROWS).map(move |row| key(fragment, row))) {
@@ -249,7 +264,7 @@ mod tests {
     #[tokio::test]
     async fn only_the_fragment_of_a_damaged_block_is_given_up() -> TestResult {
         let dir = tempfile::tempdir()?;
-        create_damaged(dir.path(), 2, ROWS / 2).await?;
+        fill_and_damage(open(dir.path())?, dir.path(), 2, ROWS / 2).await?;
         assert!(repair_tables(dir.path(), &|_| false, &mut |_, _| Err(refusal("it is the only copy"))).is_err());
         assert_eq!(open(dir.path()).err().map(|error| error.kind()), Some(ErrorKind::DataCorrupted));
 
@@ -267,14 +282,31 @@ mod tests {
         for entry in store.view(store.space("main")?).scan(Bound::Unbounded, Bound::Unbounded, false) {
             rows[fragment_of(&entry?.0) as usize] += 1;
         }
+        assert_eq!(rows[0], 1, "the anchor outlasts the tombstones");
         assert!(rows[1] == ROWS && (ROWS / 2..ROWS).contains(&rows[2]) && rows[3] == ROWS - 1, "{rows:?}");
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn store_with_an_interrupted_large_commit_is_not_repaired() -> TestResult {
+        let dir = tempfile::tempdir()?;
+        let store = open(dir.path())?;
+        let (key, value) = record::intent_of_changes(1);
+        let mut intent = OwnedWriteBatch::with_capacity(store.shared.db.clone(), 1);
+        intent.insert(&store.shared.records, key, value);
+        store.shared.journal.commit(intent.durability(Some(PersistMode::SyncData)), true)?;
+        fill_and_damage(store, dir.path(), 2, ROWS / 2).await?;
+
+        let outcome = repair_tables(dir.path(), &|_| false, &mut |_, _| Ok(()));
+        let error = outcome.err().ok_or("the repair should be refused")?;
+        assert_eq!(error.message(), "a large commit was interrupted");
         Ok(())
     }
 
     #[tokio::test]
     async fn damage_between_two_fragments_is_not_repaired() -> TestResult {
         let dir = tempfile::tempdir()?;
-        create_damaged(dir.path(), 2, 0).await?;
+        fill_and_damage(open(dir.path())?, dir.path(), 2, 0).await?;
         let outcome = repair_tables(dir.path(), &|_| false, &mut |_, _| Ok(()));
         assert_eq!(outcome.map_err(|error| error.kind()), Err(ErrorKind::NotInPrerequisiteState));
         Ok(())

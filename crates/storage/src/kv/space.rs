@@ -14,8 +14,9 @@ pub(crate) const CLOCK_KEY: &[u8] = b"clock";
 /// The metadata key of the latest epoch. A new epoch begins when the cluster's coordinator changes.
 pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 
-/// The names of the trees with the store's metadata and with the undo log.
+/// The names of the trees with the store's metadata, with the prepare records and with the undo log.
 pub(super) const METADATA_TREE: &str = "atoll";
+pub(super) const RECORDS_TREE: &str = "prepared";
 pub(super) const UNDO_TREE: &str = "undo";
 
 /// The start of the name of a site's tree.

@@ -36,7 +36,7 @@ use super::request::Task;
 use super::row_cache;
 use super::shared::Shared;
 use super::snapshots::Snapshots;
-use super::space::{CLOCK_KEY, EPOCH_KEY, METADATA_TREE, Space, UNDO_TREE};
+use super::space::{CLOCK_KEY, EPOCH_KEY, METADATA_TREE, RECORDS_TREE, Space, UNDO_TREE};
 use super::stats::{FragmentSize, Sizes};
 use super::survey::Survey;
 use super::tracking::{Opening, Tracker};
@@ -593,7 +593,8 @@ fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) 
         .open()
         .map_err(open_error)?;
     let metadata = db.keyspace(METADATA_TREE, || tree_options::for_new_tree(1 << 20)).map_err(open_error)?;
-    let records = db.keyspace("prepared", || tree_options::for_new_tree(options.memtable_bytes)).map_err(open_error)?;
+    let records =
+        db.keyspace(RECORDS_TREE, || tree_options::for_new_tree(options.memtable_bytes)).map_err(open_error)?;
     let undo_options = || tree_options::for_new_undo_tree(options.memtable_bytes / 2);
     let undo = db.keyspace(UNDO_TREE, undo_options).map_err(open_error)?;
     compactions.register(&undo);
