@@ -46,6 +46,26 @@ async fn a_crash_keeps_the_segments_and_their_logs() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_crash_keeps_the_keys_of_a_built_commit_in_the_logs() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let crashed = tempfile::tempdir()?;
+    drop(Fixture::built(dir.path(), manual()).await?);
+    let fixture = Fixture::open(dir.path(), StoreOptions { bulk_keys: 10, ..manual() })?;
+    fixture.store.allow_ingested_changes();
+    let txn = fixture.begin(Isolation::ReadCommitted);
+    fixture.write(&txn, (0..256).step_by(32), Some(5)).await?;
+    fixture.write(&txn, (1..256).step_by(64), None).await?;
+    assert!(txn.needs_build());
+    txn.commit().await?;
+    copy_directory(dir.path(), crashed.path())?;
+    let recovered = Fixture::open(crashed.path(), manual())?;
+    recovered.check()?;
+    let changed: Vec<u64> = recovered.segments.list().iter().map(|segment| segment.changed_rows).collect();
+    assert_eq!(changed, [3; 4]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn crashes_keep_segments_while_their_records_are_saved_again() -> TestResult {
     // A checkpoint starts after about six commits.
     let options = || StoreOptions { segments: SegmentOptions { log_bytes: 4096, ..manual().segments }, ..manual() };

@@ -180,6 +180,19 @@ fn size_spreads_tables_on_three_nodes_only_if_it_is_stored() -> serde_json::Resu
 }
 
 #[test]
+fn changed_split_threshold_or_copy_rate_limit_needs_format_13() {
+    let script = &mut cluster(3);
+    for (settings, format) in [
+        (ClusterSettings { split_threshold: None, ..ClusterSettings::NEW_CLUSTER }, 13),
+        (ClusterSettings { copy_rate_limit: None, ..ClusterSettings::NEW_CLUSTER }, 13),
+        (ClusterSettings::NEW_CLUSTER, 12),
+    ] {
+        script.ok(CatalogCommand::SetClusterSettings(settings));
+        assert_eq!(script.catalog.format, format);
+    }
+}
+
+#[test]
 fn settings_accept_their_own_text_and_reject_invalid_values() -> Result<()> {
     let unusual = ClusterSettings {
         default_replicas: 5,
