@@ -165,8 +165,10 @@ impl Committer {
                 if group.is_empty() {
                     return self.sync(shared);
                 }
+                let requests = group.len();
                 self.round(shared, group);
                 self.start_builds(shared);
+                self.deferred.end_round(requests);
             }));
             if let Err(payload) = outcome {
                 // The panic dropped the round's requests, so their clients get an indeterminate error.

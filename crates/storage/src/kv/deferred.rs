@@ -37,6 +37,8 @@ pub(super) struct Deferred {
     requests: Vec<Request>,
     /// The indexes of the spaces for whose backlog they wait.
     crowded: Vec<(u32, Backlog)>,
+    /// The number of resumed requests that are still at the front of the committer's queue.
+    resumed: usize,
     resume_at: Option<Instant>,
     logged_at: Option<Instant>,
 }
@@ -82,8 +84,51 @@ impl Deferred {
     pub(super) fn resume(&mut self, queue: &mut VecDeque<Request>) -> Option<Instant> {
         if self.resume_at.take_if(|due| *due <= Instant::now()).is_some() {
             self.crowded.clear();
+            self.resumed += self.requests.len();
             self.requests.drain(..).rev().for_each(|request| queue.push_front(request));
         }
         self.resume_at
+    }
+
+    /// Records that the committer has handled the first `requests` of its queue. The interval begins only after the
+    /// resumed ones. If trying them takes longer than that, they would otherwise keep all others from their turn.
+    pub(super) fn end_round(&mut self, requests: usize) {
+        if self.resumed > 0 {
+            self.resumed = self.resumed.saturating_sub(requests);
+            self.resume_at = self.resume_at.map(|_| Instant::now() + POLL_INTERVAL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::locks::LockTable;
+    use crate::kv::request::Task;
+    use std::thread;
+    use tokio::sync::oneshot;
+
+    #[test]
+    fn slow_retries_leave_an_interval_for_other_requests() {
+        let table = LockTable::new(0);
+        let mut deferred = Deferred::default();
+        let mut queue = VecDeque::new();
+        for _ in 0..2 {
+            deferred.push(Request::empty(Task::BeginEpoch, table.owner(0), oneshot::channel().0), Wait::Ingestion);
+        }
+        thread::sleep(POLL_INTERVAL);
+        assert_eq!(deferred.resume(&mut queue), None);
+
+        let mut retried_at = Instant::now();
+        for request in queue {
+            thread::sleep(POLL_INTERVAL);
+            retried_at = Instant::now();
+            deferred.push(request, Wait::Ingestion);
+            deferred.end_round(1);
+        }
+        let due = deferred.resume_at;
+        assert!(due >= Some(retried_at + POLL_INTERVAL));
+        deferred.end_round(1);
+        assert_eq!(deferred.resume_at, due, "other requests do not postpone the retry");
     }
 }
