@@ -96,6 +96,13 @@ impl Levels {
         self.top().filter(|top| *top > 1 && self.bytes[*top] >= huge_bytes()).map(|top| Step::MergeLevel0(top - 1))
     }
 
+    /// Returns the step that rewrites the last level, if the top is the level above it. The job then occupies the top,
+    /// so no new file can sink. The engine could otherwise move one into a gap that the job's output covers. It ignores
+    /// such a second run when it drops tombstones, and deleted keys would return.
+    pub(super) fn rewrite_last_level(&self) -> Option<Step> {
+        self.top().filter(|top| *top == LAST_LEVEL - 1).map(Step::MergeDown)
+    }
+
     /// Returns the step toward fewer levels, if the tree has more than it needs.
     pub(super) fn flatten(&self) -> Option<Step> {
         let top = self.top().filter(|top| top + 1 < LAST_LEVEL)?;
@@ -130,6 +137,13 @@ mod tests {
         assert_eq!(levels(5, [90, 0, 0, 4000, 1200, 2000, 9000]).catch_up(), Step::MergeLevel0(2));
         assert_eq!(levels(0, [0, 0, 90, 2500, 2700, 2000, 9000]).flatten(), Some(Step::Shrink));
         assert_eq!(levels(0, [0, 0, 90, 250, 2500, 4400, 9000]).flatten(), Some(Step::MergeDown(2)));
+    }
+
+    #[test]
+    fn last_level_is_rewritten_only_together_with_the_top() {
+        assert_eq!(levels(1, [9, 0, 0, 0, 0, 60, 9000]).rewrite_last_level(), Some(Step::MergeDown(5)));
+        assert_eq!(levels(1, [9, 0, 0, 0, 0, 0, 9000]).rewrite_last_level(), None);
+        assert_eq!(levels(1, [9, 0, 0, 0, 300, 60, 9000]).rewrite_last_level(), None);
     }
 
     #[test]

@@ -39,8 +39,7 @@ pub(super) fn sink(compactor: &Compactor, keyspace: &Keyspace, may_write: impl F
     // The engine cannot slice a file that reaches beyond the last level, so one job must rewrite all of that level.
     let is_worth_a_rewrite = || keyspace.tree.tombstone_count() > tombstones / 2 && may_write(keyspace.disk_space());
     for _ in (0..MIN_STEPS).take_while(|_| is_worth_a_rewrite()) {
-        if compactor.step(keyspace, |_| Some(Step::MergeDown(LAST_LEVEL - 1)))? || !wait_for_other_compaction(keyspace)
-        {
+        if compactor.step(keyspace, Levels::rewrite_last_level)? || !wait_for_other_compaction(keyspace) {
             break;
         }
     }
