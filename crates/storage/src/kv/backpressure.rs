@@ -56,7 +56,8 @@ impl Backlog {
         if level_0_runs > MAX_L0_RUNS_FOR_COMMITS {
             return Some(Backlog::Compaction);
         }
-        (keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES).then_some(Backlog::Flush)
+        let max_sealed = probes::threshold("store: sealed memtables above which commits wait", 0, MAX_SEALED_MEMTABLES);
+        (keyspace.sealed_memtable_count() > max_sealed).then_some(Backlog::Flush)
     }
 
     pub(super) fn log_stall(self, tree: &Keyspace, waited: Duration) {
@@ -76,7 +77,8 @@ impl Space {
             return None;
         }
         // A compaction may have ended since the last commit.
-        delay_for(self.count_level_0_runs().saturating_sub(max_runs_for_writers()), rows)
+        let delay = delay_for(self.count_level_0_runs().saturating_sub(max_runs_for_writers()), rows);
+        delay.inspect(|_| probes::rare("store: a writer is slowed for a crowded tree"))
     }
 
     fn count_level_0_runs(&self) -> usize {
@@ -98,7 +100,8 @@ fn delay_for(excess_runs: usize, rows: usize) -> Option<Duration> {
     }
     let doublings = excess_runs.min(MAX_L0_RUNS_FOR_COMMITS - MAX_L0_RUNS_FOR_WRITERS) * 3 / 4;
     let delay = Duration::from_micros((rows as u64).saturating_mul(1 << doublings));
-    (delay >= MIN_DELAY).then(|| delay.min(MAX_DELAY))
+    let min_delay = probes::threshold("store: shortest delay of a writer", Duration::from_micros(1), MIN_DELAY);
+    (delay >= min_delay).then(|| delay.min(MAX_DELAY))
 }
 
 /// Waits until one of the trees that all sites share accepts more writes.

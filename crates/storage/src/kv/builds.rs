@@ -7,12 +7,15 @@ use super::ingest::Builder;
 use super::ingestion::{BuildFailure, Ingestion};
 use super::shared::Shared;
 use super::writes::WriteSet;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, probes};
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 
 /// The number of builds that run at the same time.
 const MAX_RUNNING_BUILDS: usize = 4;
+
+/// The size that the undo records of a build may have, however much disk space is free.
+const MAX_UNDO_BYTES: u64 = 1 << 40;
 
 /// Dropping it waits for the builds, because they keep the LSM engine open.
 #[derive(Default)]
@@ -55,7 +58,8 @@ impl Builds {
         let mut startable = std::mem::take(&mut self.wanted);
         if !startable.is_empty() {
             self.threads.retain(|thread| !thread.is_finished());
-            startable.truncate(MAX_RUNNING_BUILDS.saturating_sub(self.threads.len()));
+            let max_running = probes::threshold("store: running builds", 1, MAX_RUNNING_BUILDS);
+            startable.truncate(max_running.saturating_sub(self.threads.len()));
         }
         startable
     }
@@ -64,6 +68,7 @@ impl Builds {
     pub(super) fn start(&mut self, shared: &Shared, ingestion: &Arc<Ingestion>, stamp: u64, free_bytes: u64) {
         ingestion.stamp.get_or_init(|| stamp);
         self.started.push((stamp, Arc::downgrade(ingestion)));
+        let max_undo_bytes = probes::threshold("store: bytes of the undo records of a build", 1 << 10, MAX_UNDO_BYTES);
         let builder = Builder {
             ingestion: ingestion.clone(),
             stamp,
@@ -71,7 +76,7 @@ impl Builds {
             compactor: shared.compactor.clone(),
             metadata: shared.metadata.clone(),
             undo: shared.undo.keyspace.clone(),
-            undo_room: free_bytes.saturating_sub(shared.options.disk_reserve) / 2,
+            undo_room: max_undo_bytes.min(free_bytes.saturating_sub(shared.options.disk_reserve) / 2),
         };
         let before = shared.published.load_full();
         match thread::Builder::new().name("atoll-ingest".into()).spawn(move || builder.run(before)) {

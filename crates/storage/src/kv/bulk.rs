@@ -31,6 +31,7 @@ use super::record;
 use super::shared::Shared;
 use super::space::keyspace_name;
 use super::undo::{Previous, read_records};
+use crate::delay::delay_point;
 use atoll_model::{invariant, probes};
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, SeqNo, Slice};
 use std::collections::BTreeMap;
@@ -79,7 +80,10 @@ pub(super) fn begin<'a>(shared: &'a Shared, ingestions: &[&Ingestion], batch: &m
 /// Adds the SSTables of a round's ingestions to their trees.
 pub(super) fn install(shared: &Shared, ingestions: &[&Ingestion]) -> fjall::Result<()> {
     let mut parts = ingestions.iter().flat_map(|ingestion| ingestion.built_parts());
-    parts.try_for_each(|(part, tables)| shared.compactor.install(&part.space.keyspace, tables))
+    parts.try_for_each(|(part, tables)| {
+        delay_point("store: before a part of a large commit is installed");
+        shared.compactor.install(&part.space.keyspace, tables)
+    })
 }
 
 /// Adds the removal of the intent records to the batch that commits the round.
@@ -126,6 +130,10 @@ pub(crate) fn recover(
     Ok(())
 }
 
+fn undo_chunk() -> usize {
+    probes::threshold("store: keys that recovery undoes in a batch", 16, UNDO_CHUNK)
+}
+
 fn read_intents(tree: &Keyspace, prefix: &[u8]) -> fjall::Result<Vec<(Slice, Slice)>> {
     tree.prefix(prefix).map(fjall::Guard::into_inner).collect()
 }
@@ -165,7 +173,7 @@ fn restore(db: &Database, metadata: &Keyspace, versions: &Keyspace, stamp: u64) 
             None => batch.remove(&tree, key),
         }
         site = Some((space, tree));
-        if batch.len() >= UNDO_CHUNK || bytes >= UNDO_CHUNK_BYTES {
+        if batch.len() >= undo_chunk() || bytes >= UNDO_CHUNK_BYTES {
             std::mem::replace(&mut batch, synced_batch(db)).commit()?;
             bytes = 0;
         }
@@ -219,7 +227,7 @@ fn undo(db: &Database, metadata: &Keyspace, load: &Load<'_>) -> fjall::Result<()
         if entry.value.starts_with(&load.stamp.to_le_bytes()) && load.keys.contains(&key) {
             to_delete.push(Slice::new(key));
         }
-        if to_delete.len() >= UNDO_CHUNK {
+        if to_delete.len() >= undo_chunk() {
             remove(&mut to_delete)?;
         }
     }

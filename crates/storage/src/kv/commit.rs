@@ -329,7 +329,8 @@ impl Committer {
                 return Ok(Some(Wait::Backlog(space.clone(), backlog)));
             }
         }
-        Ok(self.deferred.precedes(writes).then_some(Wait::EarlierCommit))
+        let wait = self.deferred.precedes(writes).then_some(Wait::EarlierCommit);
+        Ok(wait.inspect(|_| probes::rare("store: a request waits for a deferred writer of its keys")))
     }
 
     /// Returns the build or the flush for which a valid request must wait because of its size, if there is one.

@@ -234,8 +234,14 @@ fn strategy_of(step: Step) -> Arc<dyn CompactionStrategy> {
             probes::rare("store: a huge run is parked");
             Arc::new(MoveDown(0, level as u8))
         }
-        Step::MergeLevel0(level) => Arc::new(PullDown(0, level as u8)),
-        Step::MergeDown(level) => Arc::new(PullDown(level as u8, level as u8 + 1)),
+        Step::MergeLevel0(level) => {
+            probes::rare("store: level 0 is merged into a spare level");
+            Arc::new(PullDown(0, level as u8))
+        }
+        Step::MergeDown(level) => {
+            probes::rare("store: a whole level is merged into the next");
+            Arc::new(PullDown(level as u8, level as u8 + 1))
+        }
         Step::Shrink => leveled(4, &[1.0, 10.0]),
         // The engine cannot slice a file that reaches beyond the next level. A level has at most two of them.
         Step::DrainUpper => leveled(3, &[1.0]),

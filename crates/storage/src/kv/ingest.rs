@@ -26,7 +26,8 @@ use super::snapshots::Published;
 use super::tables::{TableWriter, Tables};
 use super::undo;
 use super::value::stamped;
-use atoll_model::Error;
+use crate::delay::delay_point;
+use atoll_model::{Error, probes};
 use atoll_scheduler::BulkThread;
 use fjall::{Database, Keyspace, SeqNo, Slice};
 use std::ops::Bound;
@@ -93,6 +94,7 @@ impl Builder {
     fn build(&self, before: Arc<Published>) -> Result<Built, BuildFailure> {
         // The flush adds a run too.
         self.trees().try_for_each(|tree| self.wait_for_level_0(tree))?;
+        delay_point("store: before a build takes its sequence number");
         let seqno = self.db.supervisor.seqno.next();
         let flushes = self.start_flushes()?;
         let (built, undo_tables) = self.write_files(seqno, before)?;
@@ -107,8 +109,10 @@ impl Builder {
                 self.wait_for_level_0(tree)?;
             }
         }
+        delay_point("store: after the files of a build are written");
         self.check_wanted()?;
         self.compactor.install(&self.undo, &undo_tables).map_err(failure_in(&self.undo))?;
+        delay_point("store: after the undo records of a build are installed");
         Ok(built)
     }
 
@@ -117,7 +121,11 @@ impl Builder {
     }
 
     fn check_wanted(&self) -> Result<(), BuildFailure> {
-        if self.ingestion.is_abandoned() { Err(BuildFailure::Abandoned) } else { Ok(()) }
+        if self.ingestion.is_abandoned() {
+            probes::rare("store: a running build is abandoned");
+            return Err(BuildFailure::Abandoned);
+        }
+        Ok(())
     }
 
     fn wait_for_level_0(&self, tree: &Keyspace) -> Result<(), BuildFailure> {

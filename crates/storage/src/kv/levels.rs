@@ -32,6 +32,10 @@ pub(super) fn huge_bytes() -> u64 {
     probes::threshold("store: bytes of a run that is parked", 1 << 10, HUGE_BYTES)
 }
 
+fn max_relaxed_runs() -> usize {
+    probes::threshold("store: runs in level 0 that wait for deeper levels", 0, MAX_RELAXED_L0_RUNS)
+}
+
 /// One compaction. Those without a level may find nothing to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
@@ -81,7 +85,7 @@ impl Levels {
 
     /// Returns the step that is most urgent for writers and readers.
     pub(super) fn catch_up(&self) -> Step {
-        if self.level_0_runs <= MAX_RELAXED_L0_RUNS {
+        if self.level_0_runs <= max_relaxed_runs() {
             return Step::Balance;
         }
         self.merge_above_huge_top().unwrap_or(Step::RelieveLevel0)

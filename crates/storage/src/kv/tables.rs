@@ -7,6 +7,7 @@
 
 use super::keys::Prefix;
 use super::tree_options::FILTER_BITS_PER_KEY;
+use atoll_model::probes;
 use fjall::config::BloomConstructionPolicy;
 use fjall::{AbstractTree as _, CompressionType, Keyspace, SeqNo, Slice};
 use lsm_tree::file::TABLES_FOLDER;
@@ -103,7 +104,8 @@ impl<'a> TableWriter<'a> {
     /// Writes a value, or a tombstone for `None`.
     pub(super) fn write(&mut self, key: Slice, value: Option<Slice>) -> fjall::Result<()> {
         let prefix: Option<Prefix> = key.first_chunk().copied();
-        if self.open.as_ref().is_some_and(|open| open.prefix != prefix && open.bytes >= MIN_SEPARATE_BYTES) {
+        let min_bytes = || probes::threshold("store: bytes of an index with its own files", 256, MIN_SEPARATE_BYTES);
+        if self.open.as_ref().is_some_and(|open| open.prefix != prefix && open.bytes >= min_bytes()) {
             self.finish_file()?;
         }
         let open = match self.open {
