@@ -17,12 +17,13 @@ pub async fn set_up_cluster(shape: Shape, cx: &mut Context) -> Verdict {
         for site in EXTRA_SITES {
             cx.client.query(&format!("CREATE SITE {site}")).await?;
         }
-        return Ok(());
+        return set_limits(cx).await;
     }
     wait_until_formed(cx).await?;
     for setting in draw_settings(shape, &mut cx.rng) {
         cx.client.query(&format!("ALTER CLUSTER SET {setting}")).await?;
     }
+    set_limits(cx).await?;
     if cx.rng.chance(150) {
         workload::record_short_retention();
         let seconds = cx.rng.between(1, 5);
@@ -46,11 +47,27 @@ pub async fn partition_tables(cx: &mut Context) -> Verdict {
     Ok(())
 }
 
+/// Draws the limits that a standalone server has too.
+async fn set_limits(cx: &mut Context) -> Verdict {
+    let statements = [
+        (150, format!("ALTER CLUSTER SET split_threshold = '{}B'", one_of(&mut cx.rng, &[500, 2000]))),
+        (200, format!("ALTER CLUSTER SET copy_rate_limit = '{}'", one_of(&mut cx.rng, &["1MB", "1MB", "off"]))),
+        // All nodes share the accounts of roles, and a kill returns nothing to them. No limit may therefore be reached.
+        (150, "ALTER ROLE ALL SET atoll.max_bulk_statements = 10000".to_owned()),
+        (150, "ALTER ROLE ALL SET atoll.memory_limit = '1TB'".to_owned()),
+    ];
+    for (share, statement) in statements {
+        if cx.rng.chance(share) {
+            cx.client.query(&statement).await?;
+        }
+    }
+    Ok(())
+}
+
 fn draw_settings(shape: Shape, rng: &mut Rng) -> Vec<String> {
     let settings = [
         (150, "default_layout = 'spread'".to_owned()),
         (200, format!("spread_threshold = '{}B'", one_of(rng, &[1, 200, 1000]))),
-        (100, format!("split_threshold = '{}B'", one_of(rng, &[500, 2000]))),
         (150, "leaders_follow_clients = off".to_owned()),
         (250, format!("replace_after = '{}s'", rng.between(1, 6))),
         (150, format!("max_concurrent_repairs = {}", one_of(rng, &[1, 8]))),
