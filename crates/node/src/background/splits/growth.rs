@@ -49,6 +49,8 @@ type FreeSpace = BTreeMap<Option<NodeId>, u64>;
 struct PlannedSplit {
     table: RelationId,
     fragment: FragmentId,
+    /// The size of the fragment when it was chosen.
+    bytes: u64,
     /// The lowest key of the upper half of a range.
     at: Option<Key>,
     drain: Drain,
@@ -90,6 +92,11 @@ impl SizeSplitter {
     async fn run_round(&mut self, manager: &SplitManager) -> Result<()> {
         let node = &manager.node;
         let mut has_room = Ok(());
+        // Each attempt stops the writers, which is in vain once a new threshold or DDL has ruled the split out.
+        self.planned = self
+            .planned
+            .take()
+            .filter(|split| find_large_fragment(&node.catalog.latest(), split.fragment, split.bytes).is_some());
         if self.planned.is_none() {
             self.measured_at = Instant::now();
             let catalog = node.catalog.latest();
@@ -105,7 +112,7 @@ impl SizeSplitter {
         // An error would delay the next round, so the lack of space is reported only while there is nothing to do.
         let Some(mut split) = self.planned.take() else { return has_room };
         let tables = spread::tables_of_switch(&node.catalog.latest(), split.table);
-        let change = Box::pin(begin(node, split.fragment, split.at.clone()));
+        let change = Box::pin(begin(node, split.fragment, split.bytes, split.at.clone()));
         let has_begun = split.drain.try_run(node, &tables, change).await;
         if matches!(has_begun, Ok(false)) && split.planned_at.elapsed() < MAX_WAIT_FOR_WRITERS {
             self.planned = Some(split);
@@ -153,6 +160,7 @@ impl SizeSplitter {
         Ok(Some(PlannedSplit {
             table: root.id,
             fragment: chosen.id,
+            bytes: chosen.bytes,
             at,
             drain: Drain::default(),
             planned_at: Instant::now(),
@@ -286,16 +294,20 @@ fn nodes_of(catalog: &Catalog, table: &Table) -> BTreeSet<Option<NodeId>> {
     sites.filter(|site| site.engine == SiteEngine::Embedded).map(|site| site.node()).collect()
 }
 
+/// Returns the table and the position of a fragment, if the catalog calls for its split at a size of `bytes`.
+fn find_large_fragment(catalog: &Catalog, fragment: FragmentId, bytes: u64) -> Option<(&Arc<Table>, usize)> {
+    let max_bytes = catalog.cluster_settings().split_threshold?;
+    let (root, position) = catalog.placement().fragment_by_id(fragment)?;
+    (bytes > max_bytes && catalog.placement().splits_by_size(root)).then_some((root, position))
+}
+
 /// Starts the split of a fragment, unless a change since the decision has ruled it out.
-async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, at: Option<Key>) -> Result<()> {
+async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, bytes: u64, at: Option<Key>) -> Result<()> {
     let txn = Txn::begin_yielding(node);
     txn.lock_definitions(&[]).await?;
     let catalog = txn.catalog();
-    let Some((root, position)) = catalog.placement().fragment_by_id(fragment) else { return Ok(()) };
-    if catalog.cluster_settings().split_threshold.is_none()
-        || !catalog.placement().splits_by_size(root)
-        || !can_begin(node, &catalog, root)
-    {
+    let Some((root, position)) = find_large_fragment(&catalog, fragment, bytes) else { return Ok(()) };
+    if !can_begin(node, &catalog, root) {
         return Ok(());
     }
     let fragment = root.fragments[position].name.clone();
@@ -310,7 +322,7 @@ async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, at: Option<Key>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use atoll_model::{CatalogCommand, NewColumn, NewTable, SqlType};
+    use atoll_model::{CatalogCommand, ClusterSettings, NewColumn, NewTable, SqlType};
 
     #[test]
     fn fragment_without_room_gives_way_to_a_smaller_one() -> Result<()> {
@@ -323,6 +335,21 @@ mod tests {
         assert_eq!(has_room.map_err(|error| error.kind()), Err(ErrorKind::DiskFull));
         let chosen = GrowthPolicy::default().choose(Duration::ZERO, &fragments, 1);
         assert_eq!(chosen.map(|fragment| fragment.bytes), Some(50));
+        Ok(())
+    }
+
+    #[test]
+    fn higher_threshold_rules_out_a_planned_split() -> Result<()> {
+        let mut table = NewTable::new("t", vec![NewColumn::new("k".to_owned(), SqlType::Int8)]);
+        table.fragments = Some(2);
+        table.auto_split = true;
+        let catalog = Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(table)))?;
+        let id = catalog.table("t").expect("the table was created").fragments[1].id;
+        for (split_threshold, expected) in [(Some(99), Some(1)), (Some(100), None), (None, None)] {
+            let settings = ClusterSettings { split_threshold, ..ClusterSettings::default() };
+            let changed = catalog.apply(&CatalogCommand::SetClusterSettings(settings))?;
+            assert_eq!(find_large_fragment(&changed, id, 100).map(|(_, position)| position), expected);
+        }
         Ok(())
     }
 }
