@@ -25,7 +25,7 @@ use atoll_model::{
     probes,
 };
 use atoll_ports::cluster::{
-    CatalogAccess as _, CommitControl as _, MoveInfo, SchemaChanges as _, SiteInfo, TableLock, TableLocks as _,
+    CatalogAccess as _, CommitControl as _, MoveInfo, Release, SchemaChanges as _, SiteInfo, TableLock, TableLocks as _,
 };
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
 use atoll_ports::task::delay_point;
@@ -231,6 +231,10 @@ impl RepartitionTask {
 
     /// Stores the progress if the next step continues the copy of a fragment. No skipped row precedes such a step.
     async fn save_checkpoint(&mut self, manager: &SplitManager) -> Result<()> {
+        // Release 0.5.0 does not know this record.
+        if !manager.node.role.all_nodes_run(Release::V0_6) {
+            return Ok(());
+        }
         let Some(TaskStep::Copy { table, fragment_index, range }) = self.steps.front() else { return Ok(()) };
         let Bound::Excluded(last_key) = &range.lower else { return Ok(()) };
         let rows = manager.in_progress.lock().get(&self.id).map_or(0, |info| info.rows);
