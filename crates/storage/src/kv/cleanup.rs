@@ -15,8 +15,9 @@
 use super::compaction::can_compact_to;
 use super::compactor::{Flush, is_compacting};
 use super::error::lsm_error;
+use super::levels::SLICE_BYTES;
 use super::shared::Shared;
-use super::sink::{SLICE_BYTES, sink};
+use super::sink::sink;
 use super::space::Space;
 use super::stamped::RESERVED_KEY;
 use super::writes::{KeyState, WriteSet};

@@ -6,6 +6,7 @@
 //! worker is free, and no urgent purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
 
 use super::keys::KeyBounds;
+use super::levels::SLICE_BYTES;
 use atoll_model::{clock, probes};
 use atoll_scheduler::{BulkThread, Priority};
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
@@ -41,10 +42,11 @@ pub(super) fn can_compact_whole(keyspace: &Keyspace) -> bool {
     can_compact_to(keyspace, keyspace.disk_space())
 }
 
-/// Like [`can_compact_whole`], for a tree of which only `kept_bytes` have to be written again.
+/// Like [`can_compact_whole`], for a tree of which only `kept_bytes` have to be written again. The job still reads all
+/// of it.
 pub(super) fn can_compact_to(keyspace: &Keyspace, kept_bytes: u64) -> bool {
     let max_entries = probes::threshold("store: entries of a tree that one job compacts", 0, MAX_WHOLE_ENTRIES);
-    keyspace.approximate_len() <= max_entries && kept_bytes <= MAX_WHOLE_BYTES
+    keyspace.approximate_len() <= max_entries && kept_bytes <= MAX_WHOLE_BYTES && keyspace.disk_space() <= SLICE_BYTES
 }
 
 /// Keys that compactions discard while this exists. Nothing may write values to them meanwhile.

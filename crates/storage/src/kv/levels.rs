@@ -25,6 +25,10 @@ const LEVEL_RATIO: u64 = 10;
 /// The size from which a run or a level is too large for one job with level 0.
 const HUGE_BYTES: u64 = 512 << 20;
 
+/// The most bytes that one job of a cleanup should read, because level 0 may have to wait for it. The engine limits a
+/// slice to 50 files of the next level, which is a little less.
+pub(super) const SLICE_BYTES: u64 = 4 << 30;
+
 /// The number of level-0 runs above which deeper levels have to wait.
 pub(super) const MAX_RELAXED_L0_RUNS: usize = 4;
 
@@ -103,8 +107,11 @@ impl Levels {
     /// Returns the step that rewrites the last level, if the top is the level above it. The job then occupies the top,
     /// so no new file can sink. The engine could otherwise move one into a gap that the job's output covers. It ignores
     /// such a second run when it drops tombstones, and deleted keys would return.
+    ///
+    /// Level 0 is not compacted during the job, so there is no such step for levels that are larger than a slice.
     pub(super) fn rewrite_last_level(&self) -> Option<Step> {
-        self.top().filter(|top| *top == LAST_LEVEL - 1).map(Step::MergeDown)
+        let is_small = self.bytes[LAST_LEVEL - 1] + self.bytes[LAST_LEVEL] <= SLICE_BYTES;
+        self.top().filter(|top| *top == LAST_LEVEL - 1 && is_small).map(Step::MergeDown)
     }
 
     /// Returns the step toward fewer levels, if the tree has more than it needs.
@@ -145,9 +152,16 @@ mod tests {
 
     #[test]
     fn last_level_is_rewritten_only_together_with_the_top() {
-        assert_eq!(levels(1, [9, 0, 0, 0, 0, 60, 9000]).rewrite_last_level(), Some(Step::MergeDown(5)));
-        assert_eq!(levels(1, [9, 0, 0, 0, 0, 0, 9000]).rewrite_last_level(), None);
-        assert_eq!(levels(1, [9, 0, 0, 0, 300, 60, 9000]).rewrite_last_level(), None);
+        assert_eq!(levels(1, [9, 0, 0, 0, 0, 60, 900]).rewrite_last_level(), Some(Step::MergeDown(5)));
+        assert_eq!(levels(1, [9, 0, 0, 0, 0, 0, 900]).rewrite_last_level(), None);
+        assert_eq!(levels(1, [9, 0, 0, 0, 300, 60, 900]).rewrite_last_level(), None);
+    }
+
+    #[test]
+    fn last_level_is_rewritten_only_up_to_the_size_of_a_slice() {
+        let rewrite = |top: u64, last: u64| levels(0, [0, 0, 0, 0, 0, top, last]).rewrite_last_level();
+        assert_eq!(rewrite(96, 4000), Some(Step::MergeDown(5)));
+        assert_eq!([rewrite(97, 4000), rewrite(60, 20_000), rewrite(20_000, 60)], [None; 3]);
     }
 
     #[test]

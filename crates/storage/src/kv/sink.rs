@@ -1,14 +1,14 @@
 //! Compacts a tree of any size into its last level, where tombstones end and take the deleted values with them. It
 //! works in slices, so the tree's other compactions continue, and it needs little free space.
 //!
+//! The engine cannot slice a file that reaches beyond the last level, or spans more of it than a slice. If the tree is
+//! too large to be rewritten in one job, such a file keeps its tombstones until later writes have split it.
+//!
 //! Invariant: it changes no value, and ends however busy the tree is. Test: `sinking_frees_deleted_keys`.
 
 use super::compactor::{Compactor, wait_for_other_compaction};
-use super::levels::{LAST_LEVEL, Levels, Step};
+use super::levels::{LAST_LEVEL, Levels, SLICE_BYTES, Step};
 use fjall::{AbstractTree as _, Keyspace};
-
-/// The free space that a slice needs. The engine limits one to 50 files of the next level.
-pub(super) const SLICE_BYTES: u64 = 4 << 30;
 
 /// The most steps of one kind, for each file of the tree and in addition.
 const STEPS_PER_FILE: usize = 8;
@@ -36,7 +36,7 @@ pub(super) fn sink(compactor: &Compactor, keyspace: &Keyspace, may_write: impl F
     }
     let has_upper_files = |levels: &Levels| levels.bytes[LAST_LEVEL - 1] > 0;
     repeat(&|levels| has_upper_files(levels).then_some(Step::DrainDeepest))?;
-    // The engine cannot slice a file that reaches beyond the last level, so one job must rewrite all of that level.
+    // Only a rewrite of the whole last level takes in the files that cannot be sliced.
     let is_worth_a_rewrite = || keyspace.tree.tombstone_count() > tombstones / 2 && may_write(keyspace.disk_space());
     for _ in (0..MIN_STEPS).take_while(|_| is_worth_a_rewrite()) {
         if compactor.step(keyspace, Levels::rewrite_last_level)? || !wait_for_other_compaction(keyspace) {
