@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+use tracing::{Dispatch, dispatcher};
 
 /// A ratio between the sizes of levels with which only the first two can be full.
 const BOUNDLESS_RATIO: f32 = 10_000.0;
@@ -194,6 +195,12 @@ impl Compactor {
             None => Ok(false),
             // The engine would decline it with a warning if the other compaction uses one of its files.
             Some(Step::MergeDown(_)) if is_compacting(keyspace) => Ok(false),
+            // This step cannot wait for an idle tree, because it is meant to run beside the slices of the top. Only the
+            // engine knows whether its own job has taken level 0. It then declines the step, which is harmless, but
+            // logs a request for a bug report. Errors still reach the caller.
+            Some(step @ Step::MergeLevel0(_)) => {
+                dispatcher::with_default(&Dispatch::none(), || self.compact(keyspace, step))
+            }
             Some(step) => self.compact(keyspace, step),
         }
     }
@@ -254,7 +261,65 @@ fn strategy_of(step: Step) -> Arc<dyn CompactionStrategy> {
 mod tests {
     use super::*;
     use crate::kv::levels::MAX_RELAXED_L0_RUNS;
+    use fjall::compaction::filter::{
+        CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
+    };
     use fjall::{KeyspaceCreateOptions, Readable as _, Slice};
+    use std::sync::Barrier;
+
+    /// Makes a compaction meet the test twice before it installs its output.
+    #[derive(Clone)]
+    struct Pause(Arc<Barrier>);
+
+    impl Factory for Pause {
+        fn name(&self) -> &str {
+            "pause"
+        }
+
+        fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+            Box::new(self.clone())
+        }
+    }
+
+    impl CompactionFilter for Pause {
+        fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+            Ok(Verdict::Keep)
+        }
+
+        fn finish(self: Box<Self>) {
+            self.0.wait();
+            self.0.wait();
+        }
+    }
+
+    #[test]
+    fn merge_of_level_0_yields_to_the_engines_job() -> fjall::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let barrier = Arc::new(Barrier::new(2));
+        let pause: Arc<dyn Factory> = Arc::new(Pause(barrier.clone()));
+        let db = Database::builder(dir.path())
+            .worker_threads_unchecked(0)
+            .with_compaction_filter_factories(Arc::new(move |_: &str| Some(pause.clone())))
+            .open()?;
+        let keyspace = db.keyspace("main", KeyspaceCreateOptions::default)?;
+        for run in 0..4_u8 {
+            let mut writer = keyspace.start_ingestion()?;
+            writer.write("key", [run])?;
+            writer.finish()?;
+        }
+        let compactor = Compactor::new(db.clone());
+        let has_merged = thread::scope(|scope| {
+            scope.spawn(|| assert!(keyspace.tree.compact(strategy_of(Step::Balance), 0).is_ok()));
+            barrier.wait();
+            let has_merged = compactor.step(&keyspace, |_| Some(Step::MergeLevel0(5)));
+            barrier.wait();
+            has_merged
+        })?;
+        assert!(!has_merged);
+        assert_eq!(Levels::of(&keyspace).bytes.map(|bytes| u8::from(bytes > 0)), [0, 0, 0, 0, 0, 0, 1]);
+        assert_eq!(keyspace.get("key")?, Some(Slice::new(&[3])));
+        Ok(())
+    }
 
     #[test]
     fn crowded_level_0_is_compacted_without_workers() -> fjall::Result<()> {
