@@ -213,6 +213,13 @@ impl Compactor {
         job()
     }
 
+    /// Like [`Compactor::exclusively`], but returns `None` instead of waiting for a step or another such job.
+    pub(super) fn try_exclusively<T>(&self, keyspace: &Keyspace, job: impl FnOnce() -> T) -> Option<T> {
+        let turn = self.turn(keyspace);
+        let _turn = turn.try_lock()?;
+        Some(job())
+    }
+
     fn turn(&self, keyspace: &Keyspace) -> Arc<Mutex<()>> {
         self.turns.lock().entry(keyspace.id()).or_default().clone()
     }

@@ -40,14 +40,14 @@ pub(super) use saved::restore;
 
 use self::clock::Clock;
 use self::generations::{Generations, ReplicaId};
-use super::compactor::is_compacting;
+use super::compactor::{Compactor, is_compacting};
 use super::error::lsm_error;
 use super::options::StoreOptions;
 use atoll_model::{CommitTime, Result};
 use fjall::{AbstractTree as _, Keyspace, Slice};
 use parking_lot::RwLock;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Returns the fragment to which a key belongs.
 pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
@@ -60,12 +60,14 @@ pub(crate) struct UndoLog {
     generations: Arc<RwLock<Generations>>,
     /// The generation before which files can be dropped, or 0 if that has been done.
     obsolete_before: AtomicU64,
+    /// The store's compactor. The [`Recorder`] sets it when it first discards a generation.
+    compactor: OnceLock<Weak<Compactor>>,
 }
 
 impl UndoLog {
     pub(super) fn new(keyspace: Keyspace) -> UndoLog {
         let (clock, generations, obsolete_before) = Default::default();
-        UndoLog { keyspace, clock, generations, obsolete_before }
+        UndoLog { keyspace, clock, generations, obsolete_before, compactor: OnceLock::new() }
     }
 
     /// Returns a time after which a replica has not changed.
@@ -92,8 +94,12 @@ impl UndoLog {
         if obsolete_before.load(Ordering::Relaxed) == 0 || is_compacting(keyspace) {
             return Ok(false);
         }
-        let end = format::generation_start(obsolete_before.swap(0, Ordering::Relaxed));
-        let dropped = keyspace.tree.drop_range::<Slice, _>(..end);
+        let Some(compactor) = self.compactor.get().and_then(Weak::upgrade) else { return Ok(false) };
+        let drop_files = || {
+            let end = format::generation_start(obsolete_before.swap(0, Ordering::Relaxed));
+            keyspace.tree.drop_range::<Slice, _>(..end)
+        };
+        let Some(dropped) = compactor.try_exclusively(keyspace, drop_files) else { return Ok(false) };
         dropped.map_err(|error| lsm_error("trimming", keyspace.path(), &fjall::Error::from(error)))?;
         Ok(true)
     }
@@ -122,5 +128,31 @@ impl UndoLog {
             generations.has_local_times = is_local;
             generations.start = stamp;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fjall::{Database, KeyspaceCreateOptions};
+
+    #[test]
+    fn files_are_dropped_only_between_the_compactors_jobs() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
+        let keyspace = db.keyspace("undo", KeyspaceCreateOptions::default)?;
+        let mut writer = keyspace.start_ingestion()?;
+        writer.write(format::generation_start(1), "record")?;
+        writer.finish()?;
+        let compactor = Compactor::new(db.clone());
+        let undo = UndoLog::new(keyspace.clone());
+        undo.compactor.get_or_init(|| Arc::downgrade(&compactor));
+        undo.release_before(2);
+
+        assert!(!compactor.exclusively(&keyspace, || undo.drop_obsolete_files())?);
+        assert_eq!(keyspace.table_count(), 1);
+        assert!(undo.drop_obsolete_files()?);
+        assert_eq!(keyspace.table_count(), 0);
+        Ok(())
     }
 }

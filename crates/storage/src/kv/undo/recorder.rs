@@ -100,6 +100,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         let mut batch = new_batch(context.db);
         let has_discarded = generations.discard(context.options, free_bytes);
         if has_discarded {
+            context.undo.compactor.get_or_init(|| Arc::downgrade(context.compactor));
             // This key outlives the dropped files. The engine keeps its journals until a tree has a newer file.
             batch.insert(&context.undo.keyspace, format::generation_start(stamp), Slice::new(&[]));
         }
