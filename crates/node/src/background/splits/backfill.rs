@@ -13,7 +13,7 @@
 use super::checkpoint::CopyCheckpoint;
 use super::drain::{self, Drain};
 use super::execute::SWITCH_LOCK_TIMEOUT;
-use super::{RepartitionId, SplitManager, execute, layout, spread};
+use super::{RepartitionId, SplitManager, execute, growth, layout, spread};
 use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
@@ -25,7 +25,8 @@ use atoll_model::{
     probes,
 };
 use atoll_ports::cluster::{
-    CatalogAccess as _, CommitControl as _, MoveInfo, Release, SchemaChanges as _, SiteInfo, TableLock, TableLocks as _,
+    CatalogAccess as _, CommitControl as _, MoveInfo, Release, SchemaChanges as _, SiteInfo, TableLock,
+    TableLocks as _, TransactionSettings as _,
 };
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
 use atoll_ports::task::delay_point;
@@ -192,7 +193,7 @@ impl RepartitionTask {
             steps,
             down_since: None,
             waiting_since: None,
-            drain: Drain::default(),
+            drain: if root.is_splitting_by_size() { Drain::brief() } else { Drain::default() },
             checkpointed_at: None,
             has_checkpoint: false,
         }
@@ -333,7 +334,7 @@ impl RepartitionTask {
                 self.set_phase(manager, "switching");
                 delay_point("repartition: between the verification and the switch").await;
                 if self.root.yields_to_clients() {
-                    return self.try_switch_between_clients(&manager.node).await.map(|()| outcome);
+                    return self.try_switch_between_clients(manager).await.map(|()| outcome);
                 }
                 return self.switch(&manager.node).await.map(|()| outcome);
             }
@@ -413,24 +414,34 @@ impl RepartitionTask {
         } else {
             Txn::begin(node, BranchOptions { lock_timeout: SWITCH_LOCK_TIMEOUT, ..maintenance_options() })
         };
+        if self.root.is_splitting_by_size() {
+            txn.set_lock_timeout(drain::BRIEF_HOLD);
+        }
         txn.lock_definitions(&[]).await?;
         self.table(&txn, self.root.id)?;
         Ok(txn)
     }
 
     /// Switches, or pauses if that would disturb clients.
-    async fn try_switch_between_clients(&mut self, node: &Arc<NodeContext>) -> Result<()> {
+    async fn try_switch_between_clients(&mut self, manager: &SplitManager) -> Result<()> {
+        let node = &manager.node;
         // An outage during the wait must repeat the verification.
         layout::check_reachable(node, layout::target_sites(&self.root)).await?;
         let since = *self.waiting_since.get_or_insert_with(Instant::now);
-        if spread::check_snapshots(node, since).await.is_ok() {
+        let obstacle = if spread::check_snapshots(node, since).await.is_ok() {
             let tables = spread::tables_of_switch(&node.catalog.latest(), self.root.id);
-            let mut drain = std::mem::take(&mut self.drain);
+            let mut drain = self.drain.clone();
             if drain.try_run(node, &tables, Box::pin(self.switch(node))).await? {
                 return Ok(());
             }
             probes::rare("spreading: writers delay the switch");
             self.drain = drain;
+            self.drain.obstacle()
+        } else {
+            Some("a long transaction may still read the fragment")
+        };
+        if let Some(obstacle) = obstacle.filter(|_| self.root.is_splitting_by_size()) {
+            manager.delayed_switches.lock().insert(self.id, growth::delayed_error(&self.root, obstacle));
         }
         tokio::time::sleep(drain::CHECK_INTERVAL).await;
         Ok(())

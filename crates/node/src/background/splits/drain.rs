@@ -3,7 +3,8 @@
 //! It first times the current writers, which delays nobody. It then stops new writers at the
 //! [gates](crate::concurrency::writer_gate) for about twice that time, or until the others have ended.
 //!
-//! Invariant: new writers wait for at most [`MAX_HOLD`] before the locks are requested.
+//! Invariant: new writers wait for at most [`MAX_HOLD`] before the locks are requested, or for [`BRIEF_HOLD`] if the
+//! drain is [brief](Drain::brief).
 
 use crate::cluster::term::NodeRequest;
 use crate::concurrency::deadlocks::ClusterTxnId;
@@ -24,8 +25,14 @@ use tokio::time::{Instant, sleep, timeout};
 const MIN_HOLD: Duration = Duration::from_secs(2);
 const MAX_HOLD: Duration = Duration::from_secs(60);
 
+/// The time that they get from a split by size. A table spreads once, but it splits for as long as it grows.
+pub(super) const BRIEF_HOLD: Duration = Duration::from_millis(500);
+
 /// The pause after a failed attempt, as a multiple of the time for which it has stopped writers.
 const PAUSE_FACTOR: u32 = 4;
+
+/// The number of times that a brief drain doubles this pause.
+const MAX_DOUBLINGS: u32 = 4;
 
 /// Interval between checks for writers while the gates are closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,9 +46,23 @@ pub(super) struct Drain {
     /// The writers that are being timed, and the time at which they were first seen.
     timed: Option<(BTreeSet<ClusterTxnId>, Instant)>,
     paused_until: Option<Instant>,
+    is_brief: bool,
+    attempts: u32,
+    /// What has last kept the change from running.
+    obstacle: Option<&'static str>,
 }
 
 impl Drain {
+    /// Returns a drain that stops writers for at most [`BRIEF_HOLD`], even if it therefore never succeeds.
+    pub(super) fn brief() -> Drain {
+        Drain { is_brief: true, ..Drain::default() }
+    }
+
+    /// Returns the reason why clients are in the way. Writers that are only being timed are no reason at first.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        self.obstacle
+    }
+
     /// Runs `change` while `tables` have no writers. Returns false if clients are in the way. The caller then tries
     /// again after [`CHECK_INTERVAL`].
     pub(super) async fn try_run(
@@ -55,8 +76,11 @@ impl Drain {
         }
         let Some(duration) = self.time_writers(writers(node, tables).await) else { return Ok(false) };
         let Ok(_operator) = timeout(CHECK_INTERVAL, node.writer_gate.operator.lock()).await else { return Ok(false) };
-        match self.attempt(node, tables, hold_time(duration), change).await {
-            Err(error) if error.kind() == ErrorKind::LockTimeout => Ok(false),
+        match self.attempt(node, tables, self.hold(duration), change).await {
+            Err(error) if error.kind() == ErrorKind::LockTimeout => {
+                self.obstacle = Some("other transactions have not released their locks in time");
+                Ok(false)
+            }
             outcome => outcome.map(|()| true),
         }
     }
@@ -64,7 +88,23 @@ impl Drain {
     /// Returns the time that the timed writers took, once none of them is among the `current` ones.
     fn time_writers(&mut self, current: BTreeSet<ClusterTxnId>) -> Option<Duration> {
         self.timed.get_or_insert_with(|| (current.clone(), Instant::now()));
-        self.timed.take_if(|(timed, _)| timed.is_disjoint(&current)).map(|(_, since)| since.elapsed())
+        let ended = self.timed.take_if(|(timed, _)| timed.is_disjoint(&current));
+        if self.timed.as_ref().is_some_and(|(_, since)| since.elapsed() >= CHECK_INTERVAL) {
+            self.obstacle = Some("a long transaction has written to the table, or to a related one");
+        }
+        ended.map(|(_, since)| since.elapsed())
+    }
+
+    /// Returns the time for which new writers are stopped, if earlier ones took `duration`.
+    fn hold(&self, duration: Duration) -> Duration {
+        if self.is_brief { BRIEF_HOLD } else { hold_time(duration) }
+    }
+
+    /// Counts an attempt that has stopped the writers for `held`, and returns the pause before the next one.
+    fn record_attempt(&mut self, held: Duration) -> Duration {
+        let doublings = if self.is_brief { self.attempts.min(MAX_DOUBLINGS) } else { 0 };
+        self.attempts = self.attempts.saturating_add(1);
+        held * (PAUSE_FACTOR << doublings)
     }
 
     async fn attempt(
@@ -98,12 +138,13 @@ impl Drain {
         };
         let (outcome, ()) = join(work, renewal).await;
         close_gates(node, &[]).await;
-        self.paused_until = Some(Instant::now() + closed_at.elapsed().min(hold) * PAUSE_FACTOR);
+        let pause = self.record_attempt(closed_at.elapsed().min(hold));
+        self.paused_until = Some(Instant::now() + pause);
         outcome
     }
 }
 
-/// Returns the time for which new writers are stopped, if earlier ones took `duration`.
+/// Returns the time within which writers that usually take `duration` can be expected to end.
 fn hold_time(duration: Duration) -> Duration {
     if duration > MAX_HOLD { MIN_HOLD } else { (MIN_HOLD + duration * 2).min(MAX_HOLD) }
 }
@@ -141,5 +182,13 @@ mod tests {
     fn writers_are_stopped_for_long_only_if_that_can_succeed() {
         let holds = [0, 5, 50, 600].map(|seconds| hold_time(Duration::from_secs(seconds)).as_secs());
         assert_eq!(holds, [2, 12, 60, 2]);
+    }
+
+    #[test]
+    fn brief_drain_backs_off_instead_of_stopping_writers_for_longer() {
+        let mut drain = Drain::brief();
+        assert_eq!(drain.hold(Duration::from_secs(50)), BRIEF_HOLD);
+        let pauses = [BRIEF_HOLD; 6].map(|held| drain.record_attempt(held).as_secs());
+        assert_eq!(pauses, [2, 4, 8, 16, 32, 32]);
     }
 }

@@ -2,11 +2,12 @@
 //! table of that size to the job that spreads tables.
 //!
 //! Invariant: such a split yields to clients, as [spreading](super::spread) does. It begins and switches in a gap
-//! between the writers, and a table whose split would block them for the whole copy is left alone.
+//! between the writers, for which it stops them only briefly. A table whose split would block them for the whole copy is
+//! left alone.
 
-use super::drain::{CHECK_INTERVAL, Drain};
+use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain};
 use super::growth_policy::{GrowthPolicy, LargeFragment, Readiness};
-use super::{SplitManager, execute, load, spread};
+use super::{RepartitionId, SplitManager, execute, load, spread};
 use crate::rows::Key;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
@@ -14,7 +15,9 @@ use atoll_model::{
     Catalog, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, NodeId, RelationId, RepartitionOp,
     RepartitionStep, Result, SiteEngine, SiteId, Table, probes,
 };
-use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, Release, SchemaChanges as _, SiteInfo as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, Release, SchemaChanges as _, SiteInfo as _, TransactionSettings as _,
+};
 use atoll_ports::monitor::Monitor;
 use atoll_ports::site::FragmentStatistics;
 use atoll_ports::supervisor::JobHandle;
@@ -72,13 +75,29 @@ pub(super) async fn run(manager: Weak<SplitManager>, monitor: Weak<dyn Monitor>,
     let mut splitter =
         SizeSplitter { monitor, policy: GrowthPolicy::default(), started_at: now, measured_at: now, planned: None };
     let mut delay = CHECK_INTERVAL;
+    let mut last_round = Ok(());
     loop {
         ticks::pause(delay).await;
         let Some(manager) = manager.upgrade() else { return };
         if splitter.is_due(&manager.node) {
-            delay = job.record_round(Box::pin(splitter.run_round(&manager)).await, CHECK_INTERVAL);
+            last_round = Box::pin(splitter.run_round(&manager)).await;
         }
+        delay = job.record_round(last_round.clone().and_then(|()| check_switches(&manager)), CHECK_INTERVAL);
     }
+}
+
+/// Fails if clients delay the switch of a split. Its own task does not fail, because it would repeat the verification.
+fn check_switches(manager: &SplitManager) -> Result<()> {
+    let running: BTreeSet<RepartitionId> = manager.in_progress.lock().keys().copied().collect();
+    let mut delayed = manager.delayed_switches.lock();
+    delayed.retain(|id, _| running.contains(id));
+    delayed.values().next().cloned().map_or(Ok(()), Err)
+}
+
+/// Returns the error with which `atoll.jobs` shows that clients delay a split.
+pub(super) fn delayed_error(table: &Table, obstacle: &str) -> Error {
+    let message = format!("cannot split a large fragment of table \"{}\" yet: {obstacle}", table.name);
+    Error::new(ErrorKind::LockTimeout, message).hint("Shorten the transactions, or raise split_threshold.")
 }
 
 impl SizeSplitter {
@@ -113,11 +132,15 @@ impl SizeSplitter {
         let Some(mut split) = self.planned.take() else { return has_room };
         let tables = spread::tables_of_switch(&node.catalog.latest(), split.table);
         let change = Box::pin(begin(node, split.fragment, split.bytes, split.at.clone()));
-        let has_begun = split.drain.try_run(node, &tables, change).await;
-        if matches!(has_begun, Ok(false)) && split.planned_at.elapsed() < MAX_WAIT_FOR_WRITERS {
+        if split.drain.try_run(node, &tables, change).await? {
+            return Ok(());
+        }
+        let table = node.catalog.latest().tables().get(&split.table).cloned();
+        let delayed = table.zip(split.drain.obstacle()).map(|(table, obstacle)| delayed_error(&table, obstacle));
+        if split.planned_at.elapsed() < MAX_WAIT_FOR_WRITERS {
             self.planned = Some(split);
         }
-        has_begun.map(drop)
+        delayed.map_or(Ok(()), Err)
     }
 
     async fn free_space(&self) -> FreeSpace {
@@ -162,7 +185,7 @@ impl SizeSplitter {
             fragment: chosen.id,
             bytes: chosen.bytes,
             at,
-            drain: Drain::default(),
+            drain: Drain::brief(),
             planned_at: Instant::now(),
         }))
     }
@@ -304,6 +327,7 @@ fn find_large_fragment(catalog: &Catalog, fragment: FragmentId, bytes: u64) -> O
 /// Starts the split of a fragment, unless a change since the decision has ruled it out.
 async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, bytes: u64, at: Option<Key>) -> Result<()> {
     let txn = Txn::begin_yielding(node);
+    txn.set_lock_timeout(BRIEF_HOLD);
     txn.lock_definitions(&[]).await?;
     let catalog = txn.catalog();
     let Some((root, position)) = find_large_fragment(&catalog, fragment, bytes) else { return Ok(()) };

@@ -80,6 +80,8 @@ fn large_fragment_waits_for_a_long_writer_without_stopping_others() {
         run(&mut client, "UPDATE t SET pad = pad WHERE id = 2");
         std::thread::sleep(Duration::from_millis(100));
     }
+    let reason = "SELECT last_error LIKE '%a long transaction%' FROM atoll.jobs WHERE kind = 'splits by size'";
+    await_query_result(&mut client, reason, &["t"]);
     run(&mut long_writer, "ROLLBACK");
     await_query_result(&mut client, "SELECT count(*) FROM atoll.fragments WHERE table_name = 't'", &["2"]);
 }
