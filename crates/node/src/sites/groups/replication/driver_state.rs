@@ -73,6 +73,8 @@ pub(crate) struct DriverState {
     pub(crate) written_bytes: u64,
     /// A sample of batch indexes, each with the byte offset at which it ends. Used to bound the log size.
     size_samples: VecDeque<(u64, Index)>,
+    /// The last sampled batch that more than `max_log` bytes follow.
+    overdue_batch: Index,
     commit_waiters: VecDeque<(Index, Arc<dyn CommitWaiter>)>,
     /// For each batch, the number of entries that the leader has not finished committing locally.
     pending_on_leader: BTreeMap<Index, usize>,
@@ -154,6 +156,7 @@ impl DriverState {
             batch_memory: Reservation::default(),
             written_bytes: 0,
             size_samples: VecDeque::new(),
+            overdue_batch: 0,
             commit_waiters: VecDeque::new(),
             pending_on_leader: BTreeMap::new(),
         }
@@ -389,10 +392,17 @@ impl DriverState {
         while let Some((_, index)) =
             self.size_samples.pop_front_if(|(bytes, _)| self.written_bytes - *bytes > max_log_bytes)
         {
+            self.overdue_batch = index;
             if !has_rebuilding_member {
                 self.log.expire(index);
             }
         }
+    }
+
+    /// Returns true if all members retain more than `max_log` bytes of this epoch's batches.
+    pub(crate) fn exceeds_max_log(&self) -> bool {
+        let members = self.log.config().members.iter().filter_map(|member| self.log.progress(*member));
+        members.map(|progress| progress.trimmed).max().unwrap_or(0) < self.overdue_batch
     }
 
     /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if
@@ -559,6 +569,21 @@ mod tests {
             let header = state.recent_batches.back().expect("a batch was created").1.header()?;
             assert_eq!((header.checkpoint, header.resolved_through()), (checkpoint, checkpoint));
         }
+        Ok(())
+    }
+
+    #[test]
+    fn log_exceeds_its_limit_until_it_is_trimmed() -> Result<()> {
+        let members = [1, 2, 3].map(SiteId);
+        let mut state = aligned_state(members);
+        for is_exceeded in [false, false, true] {
+            state.enqueue(Some(Entry::Abort(PreparedName::new("atoll_1")?)), vec![0; 6000], waiter());
+            state.create_batch(10_000)?;
+            assert_eq!(state.exceeds_max_log(), is_exceeded);
+        }
+        state.log.handle_response(members[0], &Request::Append { first: 1, last: 3 }, MemberResponse::Appended(3));
+        state.log.handle_response(members[0], &Request::Trim(1), MemberResponse::Done);
+        assert!(!state.exceeds_max_log());
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use crate::sites::groups::replication::driver::{Driver, DriverState, MemberState};
 use crate::sites::groups::replication::member::Member;
-use atoll_model::{ErrorKind, Result};
+use atoll_model::{ErrorKind, Result, probes};
 use atoll_ports::scheduler;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -37,10 +37,13 @@ pub(super) fn check_donor<T>(driver: &Driver, donor: &Member, read: Result<T>) -
     })
 }
 
-/// Pauses after a step that has copied `bytes`. The rate is not limited while commits wait for the rebuild.
+/// Pauses after a step that has copied `bytes`. The rate is not limited while commits wait for the rebuild, or once the
+/// log exceeds `max_log`. No member trims its log during a rebuild, so a slow one could fill all their disks.
 pub(super) async fn pause_after(driver: &Driver, worked: Duration, bytes: usize) {
     scheduler::pace(worked).await;
-    if driver.with_state(|state| state.log.has_quorum()) {
+    if driver.with_state(DriverState::exceeds_max_log) {
+        probes::rare("groups: a long log lifts the rate limit of a rebuild");
+    } else if driver.with_state(|state| state.log.has_quorum()) {
         driver.setup.node.copy_limiter.pause_after(bytes).await;
     }
 }
