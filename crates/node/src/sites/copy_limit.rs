@@ -3,6 +3,8 @@
 //! A copy reports its bytes after it has written them, and then waits until the limit has allowed as many. Copies
 //! therefore continue in the order of their reports, and a step of any size can proceed.
 
+use atoll_model::probes;
+use atoll_ports::task::delay_point;
 use metrics::counter;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -12,6 +14,9 @@ use tokio::time::{Instant, sleep};
 const MIN_SLEEP: Duration = Duration::from_millis(1);
 const MAX_SLEEP: Duration = Duration::from_millis(500);
 
+/// The idle time whose bytes a copy may use at once.
+const MAX_BURST: Duration = Duration::from_secs(1);
+
 /// Delays the copies of a node. It has no limit until one is set.
 pub(crate) struct CopyLimiter(Mutex<Account>);
 
@@ -19,7 +24,7 @@ struct Account {
     bytes_per_second: Option<u64>,
     /// The total of the reported bytes.
     copied: u64,
-    /// The total of the bytes that the limit has allowed. It exceeds `copied` by at most those of one second.
+    /// The total of the bytes that the limit has allowed. It exceeds `copied` by at most those of [`MAX_BURST`].
     allowed: u64,
     updated_at: Instant,
 }
@@ -30,7 +35,9 @@ impl Account {
         self.updated_at = now;
         self.allowed = self.bytes_per_second.map_or(self.copied, |rate| {
             let earned = (elapsed.as_secs_f64() * rate as f64) as u64;
-            self.allowed.saturating_add(earned).min(self.copied.saturating_add(rate))
+            let burst = probes::threshold("copies: burst above the rate limit", Duration::ZERO, MAX_BURST);
+            let saved = (burst.as_secs_f64() * rate as f64) as u64;
+            self.allowed.saturating_add(earned).min(self.copied.saturating_add(saved))
         });
     }
 
@@ -61,6 +68,7 @@ impl CopyLimiter {
         let total = self.record(bytes as u64);
         while let Some(delay) = self.time_until(total) {
             sleep(delay.clamp(MIN_SLEEP, MAX_SLEEP)).await;
+            delay_point("copies: after a wait for the rate limit").await;
         }
     }
 
