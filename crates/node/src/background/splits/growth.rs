@@ -2,8 +2,8 @@
 //! table of that size to the job that spreads tables.
 //!
 //! Invariant: such a split yields to clients, as [spreading](super::spread) does. It begins and switches in a gap
-//! between the writers, for which it stops them only briefly. A table whose split would block them for the whole copy is
-//! left alone.
+//! between the writers, for which it stops them only briefly. A table whose split would block them for the whole copy
+//! is left alone.
 
 use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain};
 use super::growth_policy::{GrowthPolicy, LargeFragment, Readiness};
