@@ -12,7 +12,7 @@ use crate::rows::Key;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, NodeId, RelationId, RepartitionOp,
+    Catalog, Error, ErrorKind, Family, Fragment, FragmentBounds, FragmentId, NodeId, RelationId, RepartitionOp,
     RepartitionStep, Result, SiteEngine, SiteId, Table, probes,
 };
 use atoll_ports::cluster::{
@@ -254,15 +254,20 @@ fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table) -> bool {
             && table.indexes.iter().all(|index| !index.invalid)
             && table.fragments.iter().all(is_healthy)
     };
-    // Two tables of a family could otherwise send the same values to different groups.
-    let families = catalog.families();
-    let is_family_changing = || {
-        let Some(member) = families.member(root) else { return false };
-        families.all().get(&member.family).is_some_and(|family| family.is_changing())
+    // The newest fragments decide where a family's values belong. The halves must not overrule another table's change.
+    let awaits_family = || {
+        family_of(catalog, root).is_some_and(|family| {
+            family.is_changing() || family.realignments().iter().any(|step| step.table.id == root.id)
+        })
     };
     root.fragments.len() < MAX_FRAGMENTS
         && catalog.placement().co_located_tables(root.id).iter().all(is_ready)
-        && !is_family_changing()
+        && !awaits_family()
+}
+
+fn family_of<'a>(catalog: &'a Catalog, table: &'a Table) -> Option<Family<'a>> {
+    let member = catalog.families().member(table)?;
+    catalog.families().all().remove(&member.family)
 }
 
 /// Returns the size of the rows in a fragment, and in the fragments that are co-located with it.
@@ -338,7 +343,11 @@ async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, bytes: u64, at: Op
     probes::rare("splits: a large fragment is split");
     tracing::info!(table = %root.name, fragment, "splitting a fragment because of its size");
     let operation = RepartitionOp::Split { fragment, at };
-    let down_sites = catalog.sites().keys().copied().filter(|site| node.sites.is_down(*site)).collect();
+    // Related tables would follow a half to another group, by repartitions that do not yield to clients. If all sites
+    // count as down, both halves stay where the fragment is.
+    let has_related_tables = family_of(&catalog, root).is_some_and(|family| family.members.len() > 1);
+    let down_sites =
+        catalog.sites().keys().copied().filter(|site| has_related_tables || node.sites.is_down(*site)).collect();
     txn.apply(execute::step_command(&root.name, RepartitionStep::BeginBySize { operation, down_sites })).await?;
     txn.commit().await.map(drop)
 }

@@ -129,6 +129,30 @@ fn sharded_cluster_shortens_keys_that_then_yield_to_ddl() {
 }
 
 #[test]
+fn split_by_size_leaves_related_tables_alone() {
+    let cluster = Cluster::start_spread(3);
+    let client = &mut connect(cluster.node(2));
+    run(
+        client,
+        "CREATE TABLE a (tenant int, id int, pad text, PRIMARY KEY (tenant, id));
+         CREATE TABLE b (LIKE a INCLUDING ALL);
+         INSERT INTO a SELECT g % 20, g, repeat(md5(g::text), 8) FROM generate_series(1, 200) g;
+         INSERT INTO b SELECT tenant, id FROM a",
+    );
+    run(client, "ALTER CLUSTER SET spread_threshold = '20kB'");
+    await_query_result(client, LAYOUTS, &["a,hash (tenant),12", "b,hash (tenant),12"]);
+    let grow = "INSERT INTO a SELECT g, 0, repeat(md5(g::text), 8) FROM generate_series(1001, 3400) g
+        WHERE atoll.locate('a', g::text) = atoll.locate('a', '1')";
+    run(client, grow);
+    run(client, "ALTER CLUSTER SET split_threshold = '40kB'");
+    await_query_result(client, "SELECT count(*) > 12 FROM atoll.fragments WHERE table_name = 'a'", &["t"]);
+    let groups_of_new_rows = "SELECT count(DISTINCT sites) FROM atoll.fragments WHERE table_name = 'a'
+        AND name IN (SELECT atoll.locate('a', tenant::text) FROM a WHERE id = 0)";
+    assert_eq!(rows(client, groups_of_new_rows), ["1"]);
+    assert_eq!(rows(client, "SELECT count(*) FROM atoll.fragments WHERE table_name = 'b'"), ["12"]);
+}
+
+#[test]
 fn row_without_a_key_prefers_a_group_of_its_transaction() {
     let cluster = Cluster::start_spread(3);
     let client = &mut connect(cluster.node(2));
