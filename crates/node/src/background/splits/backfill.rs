@@ -414,7 +414,7 @@ impl RepartitionTask {
         } else {
             Txn::begin(node, BranchOptions { lock_timeout: SWITCH_LOCK_TIMEOUT, ..maintenance_options() })
         };
-        if self.root.is_splitting_by_size() {
+        if self.drain.is_brief() {
             txn.set_lock_timeout(drain::BRIEF_HOLD);
         }
         txn.lock_definitions(&[]).await?;
@@ -427,6 +427,10 @@ impl RepartitionTask {
         let node = &manager.node;
         // An outage during the wait must repeat the verification.
         layout::check_reachable(node, layout::target_sites(&self.root)).await?;
+        let founder = self.root.target_layout().and_then(|layout| layout.allocation.family);
+        if self.root.is_spreading_automatically() && spread::needs_brief_drain(node, &self.root, founder) {
+            self.drain.make_brief();
+        }
         let since = *self.waiting_since.get_or_insert_with(Instant::now);
         let obstacle = if spread::check_snapshots(node, since).await.is_ok() {
             let tables = spread::tables_of_switch(&node.catalog.latest(), self.root.id);
@@ -440,8 +444,13 @@ impl RepartitionTask {
         } else {
             Some("a long transaction may still read the fragment")
         };
-        if let Some(obstacle) = obstacle.filter(|_| self.root.is_splitting_by_size()) {
-            manager.delayed_switches.lock().insert(self.id, growth::delayed_error(&self.root, obstacle));
+        if let Some(obstacle) = obstacle.filter(|_| self.drain.is_brief()) {
+            let error = if self.root.is_splitting_by_size() {
+                growth::delayed_error(&self.root, obstacle)
+            } else {
+                growth::delayed_spreading_error(&self.root, obstacle)
+            };
+            manager.delayed_switches.lock().insert(self.id, error);
         }
         tokio::time::sleep(drain::CHECK_INTERVAL).await;
         Ok(())

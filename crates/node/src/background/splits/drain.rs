@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 const MIN_HOLD: Duration = Duration::from_secs(2);
 const MAX_HOLD: Duration = Duration::from_secs(60);
 
-/// The time that they get from a split by size. A table spreads once, but it splits for as long as it grows.
+/// The time that they get from a change that `split_threshold` has caused. Such a change is never urgent.
 pub(super) const BRIEF_HOLD: Duration = Duration::from_millis(500);
 
 /// The pause after a failed attempt, as a multiple of the time for which it has stopped writers.
@@ -56,6 +56,15 @@ impl Drain {
     /// Returns a drain that stops writers for at most [`BRIEF_HOLD`], even if it therefore never succeeds.
     pub(super) fn brief() -> Drain {
         Drain { is_brief: true, ..Drain::default() }
+    }
+
+    /// Makes the following attempts [brief](Drain::brief).
+    pub(super) fn make_brief(&mut self) {
+        self.is_brief = true;
+    }
+
+    pub(super) fn is_brief(&self) -> bool {
+        self.is_brief
     }
 
     /// Returns the reason why clients are in the way. Writers that are only being timed are no reason at first.

@@ -82,12 +82,14 @@ pub(super) async fn run(manager: Weak<SplitManager>, monitor: Weak<dyn Monitor>,
         if splitter.is_due(&manager.node) {
             last_round = Box::pin(splitter.run_round(&manager)).await;
         }
-        delay = job.record_round(last_round.clone().and_then(|()| check_switches(&manager)), CHECK_INTERVAL);
+        delay = job.record_round(last_round.clone().and_then(|()| check_delays(&manager)), CHECK_INTERVAL);
     }
 }
 
-/// Fails if clients delay the switch of a split. Its own task does not fail, because it would repeat the verification.
-fn check_switches(manager: &SplitManager) -> Result<()> {
+/// Fails if clients delay a step that another task takes for `split_threshold`. That task does not fail, because it
+/// would repeat its verification, or keep other tables from spreading.
+fn check_delays(manager: &SplitManager) -> Result<()> {
+    manager.delayed_spreading.lock().clone().map_or(Ok(()), Err)?;
     let running: BTreeSet<RepartitionId> = manager.in_progress.lock().keys().copied().collect();
     let mut delayed = manager.delayed_switches.lock();
     delayed.retain(|id, _| running.contains(id));
@@ -98,6 +100,12 @@ fn check_switches(manager: &SplitManager) -> Result<()> {
 pub(super) fn delayed_error(table: &Table, obstacle: &str) -> Error {
     let message = format!("cannot split a large fragment of table \"{}\" yet: {obstacle}", table.name);
     Error::new(ErrorKind::LockTimeout, message).hint("Shorten the transactions, or raise split_threshold.")
+}
+
+/// Like [`delayed_error`], for a table that spreads.
+pub(super) fn delayed_spreading_error(table: &Table, obstacle: &str) -> Error {
+    let message = format!("cannot spread table \"{}\" yet: {obstacle}", table.name);
+    Error::new(ErrorKind::LockTimeout, message).hint("Shorten the transactions.")
 }
 
 impl SizeSplitter {

@@ -74,7 +74,9 @@ pub(crate) struct SplitManager {
     finished: Mutex<VecDeque<(RepartitionId, MoveInfo, Option<Error>)>>,
     /// The unspread tables that exceeded `split_threshold` when [`growth`] last measured, and that have room to spread.
     outgrown_tables: Mutex<BTreeSet<RelationId>>,
-    /// The splits by size whose switch waits for clients, each with the error that [`growth`] reports for it.
+    /// The error that [`growth`] reports while clients keep such a table, or a related one, from starting to spread.
+    delayed_spreading: Mutex<Option<Error>>,
+    /// The changes with a brief drain whose switch waits for clients, each with the error that [`growth`] reports.
     delayed_switches: Mutex<BTreeMap<RepartitionId, Error>>,
     /// Notified when the catalog changes.
     changed: Arc<Notify>,
@@ -90,6 +92,7 @@ impl SplitManager {
             in_progress: Mutex::default(),
             finished: Mutex::default(),
             outgrown_tables: Mutex::default(),
+            delayed_spreading: Mutex::default(),
             delayed_switches: Mutex::default(),
             changed: Arc::default(),
         })

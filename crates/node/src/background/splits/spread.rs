@@ -8,11 +8,11 @@
 //! Invariant: spreading yields to clients. It requests a table's lock only while the table has no writers. DDL on the
 //! table aborts it, and the job tries again later.
 
-use super::drain::{CHECK_INTERVAL, Drain};
+use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain};
 use super::relocation::Relocation;
 use super::saturation::{self, LedFragment, Relief};
 use super::spread_plan::{Sample, SpreadPlanner};
-use super::{SplitManager, execute, layout, load};
+use super::{SplitManager, execute, growth, layout, load};
 use crate::cluster::saturation::Saturation;
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
@@ -21,7 +21,7 @@ use atoll_model::{
     Catalog, CatalogVersion, Error, ErrorKind, Fragment, LayoutRequest, NodeId, RelationId, Result, SiteId,
     SpreadCause, SpreadPlan, SpreadThreshold, Table, clock, probes,
 };
-use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
+use atoll_ports::cluster::{Release, SiteInfo as _, TransactionInfo, TransactionSettings as _};
 use atoll_ports::site::{FragmentStatistics, Isolation};
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
@@ -72,6 +72,8 @@ struct Spreader {
     backoffs: BTreeMap<RelationId, Backoff>,
     /// The tables that are due, but have writers.
     drains: BTreeMap<RelationId, Drain>,
+    /// The reason why a brief drain has not succeeded in the last round.
+    delayed: Option<Error>,
     /// The size above which an unspread table spreads.
     spread_size: Option<u64>,
     /// A copy of [`SplitManager::outgrown_tables`].
@@ -106,6 +108,7 @@ pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
         }
         spreader.outgrown_tables.clone_from(&manager.outgrown_tables.lock());
         delay = job.record_round(Box::pin(spreader.start_due_tables(&manager.node)).await, CHECK_INTERVAL);
+        *manager.delayed_spreading.lock() = spreader.delayed.take();
     }
 }
 
@@ -122,10 +125,19 @@ impl Spreader {
             }
             let Some(change) = self.due_change(node, &catalog, table).await else { continue };
             let mut drain = drains.remove(&table.id).unwrap_or_default();
-            let has_begun = drain.try_run(node, &[table.id], Box::pin(begin(node, table, change))).await;
+            if let Change::Spread(plan) = &change
+                && needs_brief_drain(node, table, plan.as_ref().map(|plan| plan.family))
+            {
+                drain.make_brief();
+            }
+            let is_brief = drain.is_brief();
+            let has_begun = drain.try_run(node, &[table.id], Box::pin(begin(node, table, change, is_brief))).await;
             match has_begun {
                 Ok(true) => running += 1,
                 Ok(false) => {
+                    if let Some(obstacle) = drain.obstacle().filter(|_| is_brief) {
+                        self.delayed = Some(growth::delayed_spreading_error(table, obstacle));
+                    }
                     self.drains.insert(table.id, drain);
                     continue;
                 }
@@ -325,13 +337,33 @@ fn stored_size(node: &NodeContext, catalog: &Catalog, table: &Table) -> Fragment
     size
 }
 
-async fn begin(node: &Arc<NodeContext>, table: &Table, change: Change) -> Result<()> {
+/// Returns true if `split_threshold` may be why a table spreads, because of its own size or that of a table in the
+/// family of `founder`. The catalog does not record the cause, so each coordinator infers it from the sizes.
+pub(super) fn needs_brief_drain(node: &NodeContext, table: &Table, founder: Option<RelationId>) -> bool {
+    let catalog = node.catalog.latest();
+    let has_spread_size = catalog.placement().spread_size().is_some();
+    if has_spread_size || table.repartitioning.auto || !node.role.all_nodes_run(Release::V0_6) {
+        return false;
+    }
+    let Some(max_bytes) = catalog.placement().max_unspread_size() else { return false };
+    catalog.tables().values().any(|other| {
+        let is_related = catalog.families().member(other).is_some_and(|member| Some(member.family.founder) == founder);
+        // Sizes are estimates, and the fresh copy of a table may be smaller than the one that exceeded the threshold.
+        (other.id == table.id || is_related) && stored_size(node, &catalog, other).bytes > max_bytes / 2
+    })
+}
+
+async fn begin(node: &Arc<NodeContext>, table: &Table, change: Change, is_brief: bool) -> Result<()> {
     let plan = match change {
         Change::Spread(plan) => plan,
         Change::Move(relocation) => return relocation.begin(node, table).await,
     };
     let request = LayoutRequest { plan, ..LayoutRequest::spreading(SpreadCause::Automatic) };
-    let started = layout::begin_in(node, Txn::begin_yielding(node), table, request).await?;
+    let txn = Txn::begin_yielding(node);
+    if is_brief {
+        txn.set_lock_timeout(BRIEF_HOLD);
+    }
+    let started = layout::begin_in(node, txn, table, request).await?;
     let layout = node.catalog.latest().placement().describe_layout(&started.with_target_layout());
     tracing::info!(table = %table.name, layout, "spreading a table over all nodes");
     Ok(())
@@ -350,7 +382,7 @@ pub(super) async fn before_load(manager: &SplitManager, id: RelationId) -> Resul
         && node.deadlocks().writers(&tables_of_switch(&catalog, id)).await.is_empty()
     {
         let plan = SpreadPlanner::new(&catalog, &BTreeSet::new()).follow(table);
-        outcome = begin(node, table, Change::Spread(plan.filter(|_| chooses_keys(&catalog)))).await;
+        outcome = begin(node, table, Change::Spread(plan.filter(|_| chooses_keys(&catalog))), false).await;
     }
     // A concurrent load may have begun the change instead.
     let started = node.catalog.latest().tables().get(&id).filter(|table| table.is_spreading_automatically()).cloned();

@@ -198,6 +198,21 @@ fn large_fragment_spreads_and_then_splits_under_a_writer() -> TestResult {
 }
 
 #[test]
+fn spreading_by_split_threshold_shows_what_it_waits_for() -> TestResult {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, pad text)");
+    run(client, "INSERT INTO t SELECT g, repeat('x', 100) FROM generate_series(1, 300) g");
+    let long_writer = &mut connect(cluster.node(3));
+    run(long_writer, "BEGIN; DELETE FROM t WHERE id = 1");
+    run(client, "ALTER CLUSTER SET split_threshold = '20kB'");
+    let reason = "SELECT 1 FROM atoll.jobs WHERE last_error LIKE '%cannot spread table%a long transaction%'";
+    cluster.eventually("the delay is shown", |client| Ok(!client.query(reason)?.rows.is_empty()))?;
+    run(long_writer, "ROLLBACK");
+    Ok(await_spread(&cluster, "t")?)
+}
+
+#[test]
 fn large_loads_spread_their_empty_tables_first() -> TestResult {
     let cluster = Cluster::start(3);
     let client = &mut connect(cluster.node(2));
