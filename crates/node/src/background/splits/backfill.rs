@@ -13,7 +13,7 @@
 use super::checkpoint::CopyCheckpoint;
 use super::drain::{self, Drain};
 use super::execute::SWITCH_LOCK_TIMEOUT;
-use super::{RepartitionId, SplitManager, execute, growth, layout, spread};
+use super::{RepartitionId, SplitManager, execute, layout, spread};
 use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
@@ -446,9 +446,9 @@ impl RepartitionTask {
         };
         if let Some(obstacle) = obstacle.filter(|_| self.drain.is_brief()) {
             let error = if self.root.is_splitting_by_size() {
-                growth::delayed_error(&self.root, obstacle)
+                drain::delayed_split_error(&self.root, obstacle)
             } else {
-                growth::delayed_spreading_error(&self.root, obstacle)
+                drain::delayed_spreading_error(&self.root, obstacle)
             };
             manager.delayed_switches.lock().insert(self.id, error);
         }

@@ -11,7 +11,7 @@ use crate::concurrency::deadlocks::ClusterTxnId;
 use crate::concurrency::writer_gate::LEASE;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
-use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_model::{Error, ErrorKind, RelationId, Result, Table};
 use atoll_ports::cluster::{CommitControl as _, SchemaChanges as _};
 use atoll_ports::join::join_all;
 use futures::future::{BoxFuture, join};
@@ -151,6 +151,18 @@ impl Drain {
         self.paused_until = Some(Instant::now() + pause);
         outcome
     }
+}
+
+/// Returns the error with which `atoll.jobs` shows that clients delay a split.
+pub(super) fn delayed_split_error(table: &Table, obstacle: &str) -> Error {
+    let message = format!("cannot split a large fragment of table \"{}\" yet: {obstacle}", table.name);
+    Error::new(ErrorKind::LockTimeout, message).hint("Shorten the transactions, or raise split_threshold.")
+}
+
+/// Like [`delayed_split_error`], for a table that spreads.
+pub(super) fn delayed_spreading_error(table: &Table, obstacle: &str) -> Error {
+    let message = format!("cannot spread table \"{}\" yet: {obstacle}", table.name);
+    Error::new(ErrorKind::LockTimeout, message).hint("Shorten the transactions.")
 }
 
 /// Returns the time within which writers that usually take `duration` can be expected to end.

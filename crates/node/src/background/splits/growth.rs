@@ -5,7 +5,7 @@
 //! between the writers, for which it stops them only briefly. A table whose split would block them for the whole copy
 //! is left alone.
 
-use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain};
+use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain, delayed_split_error};
 use super::growth_policy::{GrowthPolicy, LargeFragment, Readiness};
 use super::{RepartitionId, SplitManager, execute, load, spread};
 use crate::rows::Key;
@@ -96,18 +96,6 @@ fn check_delays(manager: &SplitManager) -> Result<()> {
     delayed.values().next().cloned().map_or(Ok(()), Err)
 }
 
-/// Returns the error with which `atoll.jobs` shows that clients delay a split.
-pub(super) fn delayed_error(table: &Table, obstacle: &str) -> Error {
-    let message = format!("cannot split a large fragment of table \"{}\" yet: {obstacle}", table.name);
-    Error::new(ErrorKind::LockTimeout, message).hint("Shorten the transactions, or raise split_threshold.")
-}
-
-/// Like [`delayed_error`], for a table that spreads.
-pub(super) fn delayed_spreading_error(table: &Table, obstacle: &str) -> Error {
-    let message = format!("cannot spread table \"{}\" yet: {obstacle}", table.name);
-    Error::new(ErrorKind::LockTimeout, message).hint("Shorten the transactions.")
-}
-
 impl SizeSplitter {
     fn is_due(&self, node: &NodeContext) -> bool {
         let max_bytes = node.catalog.latest().cluster_settings().split_threshold.unwrap_or(u64::MAX);
@@ -144,7 +132,7 @@ impl SizeSplitter {
             return Ok(());
         }
         let table = node.catalog.latest().tables().get(&split.table).cloned();
-        let delayed = table.zip(split.drain.obstacle()).map(|(table, obstacle)| delayed_error(&table, obstacle));
+        let delayed = table.zip(split.drain.obstacle()).map(|(table, obstacle)| delayed_split_error(&table, obstacle));
         if split.planned_at.elapsed() < MAX_WAIT_FOR_WRITERS {
             self.planned = Some(split);
         }

@@ -8,11 +8,11 @@
 //! Invariant: spreading yields to clients. It requests a table's lock only while the table has no writers. DDL on the
 //! table aborts it, and the job tries again later.
 
-use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain};
+use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain, delayed_spreading_error};
 use super::relocation::Relocation;
 use super::saturation::{self, LedFragment, Relief};
 use super::spread_plan::{Sample, SpreadPlanner};
-use super::{SplitManager, execute, growth, layout, load};
+use super::{SplitManager, execute, layout, load};
 use crate::cluster::saturation::Saturation;
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
@@ -136,7 +136,7 @@ impl Spreader {
                 Ok(true) => running += 1,
                 Ok(false) => {
                     if let Some(obstacle) = drain.obstacle().filter(|_| is_brief) {
-                        self.delayed = Some(growth::delayed_spreading_error(table, obstacle));
+                        self.delayed = Some(delayed_spreading_error(table, obstacle));
                     }
                     self.drains.insert(table.id, drain);
                     continue;
