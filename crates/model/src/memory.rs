@@ -180,8 +180,8 @@ pub fn set_quota_source(source: fn() -> Option<Arc<Quota>>) {
 
 /// One consumer's part of the budget. Dropping it releases that part.
 ///
-/// From its first [`Reservation::try_resize`] for a role, it also counts in that role's [`Quota`]. The buffers that
-/// roles share cannot be refused, and so never count there.
+/// From its first attempt to grow for a role, it also counts in that role's [`Quota`]. The buffers that roles share
+/// cannot be refused, and so never count there.
 #[derive(Debug)]
 pub struct Reservation {
     budget: &'static Budget,
@@ -210,14 +210,35 @@ impl Reservation {
         Ok(())
     }
 
-    fn try_grow(&mut self, additional: usize) -> Result<()> {
+    /// Sets the size regardless of the node's limit, but within the role's quota.
+    ///
+    /// # Errors
+    /// 53200 if the quota does not allow that size.
+    #[inline]
+    pub fn try_resize_in_quota(&mut self, bytes: usize) -> Result<()> {
+        let bytes = bytes - bytes % UNIT_BYTES;
+        if bytes > self.bytes {
+            self.take_from_quota(bytes - self.bytes)?;
+            self.budget.add(bytes - self.bytes);
+            self.bytes = bytes;
+        }
+        self.resize(bytes);
+        Ok(())
+    }
+
+    fn take_from_quota(&mut self, additional: usize) -> Result<()> {
         if self.quota.is_none() {
             self.quota = QUOTA_SOURCE.get().and_then(|source| source());
             self.quota.iter().for_each(|quota| quota.add(self.bytes));
         }
-        if let Some(quota) = self.quota.as_ref().filter(|quota| !quota.try_add(additional)) {
-            return Err(quota.shortage());
+        match &self.quota {
+            Some(quota) if !quota.try_add(additional) => Err(quota.shortage()),
+            _ => Ok(()),
         }
+    }
+
+    fn try_grow(&mut self, additional: usize) -> Result<()> {
+        self.take_from_quota(additional)?;
         if !self.budget.try_add(additional, self.bytes + additional) {
             self.quota.iter().for_each(|quota| quota.subtract(additional));
             if !std::mem::replace(&mut self.is_refused, true) {
@@ -241,6 +262,14 @@ impl Reservation {
             self.quota.iter().for_each(|quota| quota.subtract(self.bytes - bytes));
         }
         self.bytes = bytes;
+    }
+
+    /// Sets the size after the work that was refused has been undone, so that others no longer expect its memory.
+    pub fn reset(&mut self, bytes: usize) {
+        self.resize(bytes);
+        if std::mem::take(&mut self.is_refused) {
+            self.budget.refused.fetch_sub(1, Relaxed);
+        }
     }
 
     /// Returns by how much the reservation could grow now.
@@ -271,10 +300,7 @@ impl Clone for Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.resize(0);
-        if self.is_refused {
-            self.budget.refused.fetch_sub(1, Relaxed);
-        }
+        self.reset(0);
     }
 }
 

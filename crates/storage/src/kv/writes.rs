@@ -137,12 +137,15 @@ impl WriteSet {
         // A commit must not fail, so this includes the copy that it makes for the memtable.
         let copied = self.sum(|part| if part.fresh { 0 } else { part.map.bytes() });
         let bytes = self.bytes() + additional;
-        // Appends to a replica group's log are small, and the transactions that hold the memory wait for them.
-        if bytes > SMALL_BYTES && !self.is_essential {
-            return self.memory.try_resize(bytes + copied);
+        if self.is_essential {
+            self.memory.resize(bytes + copied);
+            Ok(())
+        } else if bytes > SMALL_BYTES {
+            self.memory.try_resize(bytes + copied)
+        } else {
+            // Appends to a replica group's log are small, and the transactions that hold the memory wait for them.
+            self.memory.try_resize_in_quota(bytes + copied)
         }
-        self.memory.resize(bytes + copied);
-        Ok(())
     }
 
     pub(crate) fn bytes_without_bulk_loads(&self) -> usize {
@@ -446,8 +449,7 @@ impl WriteSet {
                 None => map.remove(&entry.key),
             }
         }
-        self.memory = Reservation::default();
-        self.memory.resize(self.bytes());
+        self.memory.reset(self.bytes());
     }
 }
 

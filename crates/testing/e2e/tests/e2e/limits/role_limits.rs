@@ -88,6 +88,31 @@ fn limits_of_a_role_hold_on_every_node() {
 }
 
 #[test]
+fn small_transactions_share_the_memory_of_their_role() {
+    let insert = |first: u32| {
+        format!("INSERT INTO t SELECT {first} + g, repeat(md5(g::text), 25) FROM generate_series(1, 100) g")
+    };
+    let cluster = Cluster::start(3);
+    let admin = &mut connect(cluster.node(1));
+    run(admin, "CREATE ROLE analyst LOGIN; CREATE TABLE t (id int PRIMARY KEY, s text); GRANT ALL ON t TO analyst");
+    run(admin, "ALTER ROLE analyst SET atoll.memory_limit = '4MB'");
+    // Together they write twice the limit. Each of them alone would fit.
+    let mut clients = [(); 8].map(|()| connect_analyst(cluster.node(2)));
+    let mut outcomes = vec![];
+    for (number, client) in (0..).zip(&mut clients) {
+        await_query_result(client, "SHOW atoll.memory_limit", &["4MB"]);
+        run(client, "BEGIN");
+        let written = (0..13).try_for_each(|step| client.query(&insert(number * 10_000 + step * 100)).map(drop));
+        let kept = written.and_then(|()| client.query("SAVEPOINT s; DELETE FROM t WHERE id = 0; ROLLBACK TO s"));
+        outcomes.push(kept.err().and_then(|error| error.sqlstate().map(str::to_owned)));
+    }
+    assert_eq!(outcomes[0], None);
+    assert_eq!(outcomes[7].as_deref(), Some("53200"), "{outcomes:?}");
+    drop(clients);
+    await_query_result(admin, "SELECT node FROM atoll.role_usage WHERE user_name = 'analyst'", &[]);
+}
+
+#[test]
 fn operator_connects_beyond_the_limit() {
     let cluster = Cluster::start_with(1, &|_| vec![("ATOLL_LIMITS_CONNECTIONS", "32".to_owned())]);
     let server = cluster.node(1);
