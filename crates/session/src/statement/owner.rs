@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// The interval at which a waiting statement checks its timeout, and whether it blocks a transaction of this node.
+/// The interval at which a waiting statement checks its timeout and its role's limit, and whether it blocks a
+/// transaction of this node.
 const LOCAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Owner for SessionState {
@@ -72,6 +73,10 @@ impl SessionState {
     async fn times_out_or_blocks_locally(&self) {
         while !self.canceller.has_timed_out(Instant::now()) && !self.blocks_others() {
             sleep(LOCAL_CHECK_INTERVAL).await;
+            // A higher limit must reach the queue even if the role starts no other statement.
+            if let Some(account) = &self.account {
+                account.follow(&self.shared.cluster.catalog());
+            }
         }
     }
 }

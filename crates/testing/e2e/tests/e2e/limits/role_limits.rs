@@ -51,6 +51,14 @@ fn check_bulk_statements(cluster: &Cluster) {
         thread::scope(|scope| {
             scope.spawn(|| run(&mut second, &plain));
             await_query_result(admin, WAITING, &["Resource"]);
+            run(admin, "ALTER ROLE analyst SET atoll.max_bulk_statements = 2");
+        });
+        run(admin, "ALTER ROLE analyst SET atoll.max_bulk_statements = 1");
+        await_query_result(&mut second, "SHOW atoll.max_bulk_statements", &["1"]);
+
+        thread::scope(|scope| {
+            scope.spawn(|| run(&mut second, &plain));
+            await_query_result(admin, WAITING, &["Resource"]);
             run(admin, "SELECT pg_advisory_unlock(1)");
         });
     });
