@@ -138,6 +138,10 @@ impl Task {
                     Err(Failure::Statement(error)) if error.kind() == ErrorKind::UndefinedObject => {
                         probes::rare("workload membership: an interrupted removal has succeeded");
                     }
+                    // A concurrent layout change has put a replica on the drained node.
+                    Err(Failure::Statement(error)) if error.kind() == ErrorKind::DependentObjects => {
+                        return Err(Failure::Pending(format!("REMOVE NODE {node}: {error}")));
+                    }
                     verdict => verdict?,
                 }
                 cx.roster.retire(node);

@@ -25,6 +25,10 @@ pub enum FragmentChange {
 impl FragmentChange {
     /// Returns a statement for a table that is not co-located with a parent, unless its layout rules the change out.
     pub fn draw_statement(self, shape: Shape, catalog: &Catalog, table: &Table, rng: &mut Rng) -> Option<String> {
+        // A node without a majority shows this site in place of the replicas that it must not use.
+        if catalog.sites().named("(withheld)").is_some() {
+            return None;
+        }
         let fragment = rng.pick(&table.fragments)?;
         let name = qualified_name(table, fragment);
         let wait = rng.chance(600);
