@@ -301,7 +301,11 @@ impl Generations {
                 match event {
                     Event::Loaded(stamp) => changes.loads.push(*stamp),
                     Event::Replaced => return Err(replaced()),
-                    Event::Skipped => return Err(too_old("A later change to the table was too large to be undone.")),
+                    Event::Skipped => {
+                        return Err(too_old(
+                            "The rows that a later change has replaced were too large to keep, or unreadable.",
+                        ));
+                    }
                 }
             }
         }

@@ -138,7 +138,8 @@ pub fn ensure(condition: bool, message: impl FnOnce() -> String) -> Verdict {
 /// Returns true if a conflict or a fault explains the error.
 pub fn is_transient(error: &Error) -> bool {
     let is_disk_error = EXPECTS_DISK_ERRORS.load(Ordering::Relaxed) && DISK_SQLSTATES.contains(&error.sqlstate());
-    let is_damage = error.sqlstate() == "XX001" && world::has_failed_reads();
+    // A commit keeps no version of a row that it cannot read, so earlier snapshots of that fragment end.
+    let is_damage = ["XX001", "72000"].contains(&error.sqlstate()) && world::has_failed_reads();
     // A fault can keep a node from reporting its open snapshots to the others.
     let has_expired = error.sqlstate() == "72000" && HAS_SHORT_RETENTION.load(Ordering::Relaxed);
     is_disk_error || is_damage || has_expired || TRANSIENT_SQLSTATES.contains(&error.sqlstate())
