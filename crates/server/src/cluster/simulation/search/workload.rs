@@ -137,7 +137,7 @@ pub fn ensure(condition: bool, message: impl FnOnce() -> String) -> Verdict {
 
 /// Returns true if a conflict or a fault explains the error.
 pub fn is_transient(error: &Error) -> bool {
-    let is_disk_error = EXPECTS_DISK_ERRORS.load(Ordering::Relaxed) && DISK_SQLSTATES.contains(&error.sqlstate());
+    let is_disk_error = expects_disk_errors() && DISK_SQLSTATES.contains(&error.sqlstate());
     // A commit keeps no version of a row that it cannot read, so earlier snapshots of that fragment end.
     let is_damage = ["XX001", "72000"].contains(&error.sqlstate()) && world::has_failed_reads();
     // A fault can keep a node from reporting its open snapshots to the others.
@@ -148,6 +148,11 @@ pub fn is_transient(error: &Error) -> bool {
 /// Makes the errors of full and failing disks transient for the rest of the run.
 pub fn expect_disk_errors() {
     EXPECTS_DISK_ERRORS.store(true, Ordering::Relaxed);
+}
+
+/// Returns true after [`expect_disk_errors`].
+pub fn expects_disk_errors() -> bool {
+    EXPECTS_DISK_ERRORS.load(Ordering::Relaxed)
 }
 
 /// Makes the expiry of any snapshot transient for the rest of the run.

@@ -3,7 +3,7 @@
 use atoll_model::{Catalog, Row, Value};
 
 use super::catalog;
-use crate::cluster::simulation::search::workload::{Context, Failure, Verdict, ensure};
+use crate::cluster::simulation::search::workload::{Context, Failure, Verdict, ensure, expects_disk_errors};
 use crate::cluster::simulation::world;
 
 /// Describes everything that the catalog does not show, and that recovery must still finish.
@@ -79,6 +79,12 @@ fn has_met_damage(finding: &Row) -> bool {
     world::has_failed_reads() && finding.iter().any(|value| is_read_error(value) || is_segment(value))
 }
 
+/// Returns true if a finding of `VERIFY` only passes on the error of a node whose disk was made to reject a write.
+fn has_met_stopped_store(finding: &Row) -> bool {
+    let is_write_error = |value: &Value| matches!(value, Value::Text(text) if text.contains("writes are disabled"));
+    expects_disk_errors() && finding.iter().any(is_write_error)
+}
+
 /// Checks that the replicas and indexes of `ALL` tables or of a `TABLE t` agree.
 /// Returns [`Failure::Pending`] for findings that a fault explains.
 pub async fn verify(cx: &mut Context, scope: &str) -> Verdict {
@@ -87,7 +93,9 @@ pub async fn verify(cx: &mut Context, scope: &str) -> Verdict {
     ensure(!report.is_empty(), || format!("VERIFY {scope} has checked no table"))?;
     let findings = report.iter().filter(|row| !has_kind(row, "summary"));
     // A commit that a fault delays for a second counts as orphaned until it ends.
-    let is_outage = |row: &&Row| has_kind(row, "unavailable") || has_kind(row, "orphaned") || has_met_damage(row);
+    let is_outage = |row: &&Row| {
+        has_kind(row, "unavailable") || has_kind(row, "orphaned") || has_met_damage(row) || has_met_stopped_store(row)
+    };
     let (outages, defects): (Vec<&Row>, Vec<&Row>) = findings.partition(is_outage);
     ensure(defects.is_empty(), || format!("VERIFY has found {defects:?}"))?;
     if outages.is_empty() { Ok(()) } else { Err(Failure::Pending(format!("VERIFY has found {outages:?}"))) }
