@@ -1,7 +1,9 @@
-//! The progress of long commands, for the views `pg_stat_progress_…`.
+//! The progress of long commands, for the views `atoll.progress` and `pg_stat_progress_…`.
 //!
-//! Invariant: a command is reported only while its [`Progress`] exists, so a failed or cancelled one leaves no row.
+//! Invariant: a command is reported only while its [`Progress`] exists, so it leaves no row after its statement.
 
+use crate::rare_mutex::RareMutex;
+use atoll_model::clock;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
@@ -70,38 +72,173 @@ pub struct ProgressState {
     pub excluded_rows: u64,
 }
 
+/// What a session's long work does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkKind {
+    /// It reads or changes rows.
+    Statement,
+    /// It changes the definition of a table.
+    SchemaChange,
+}
+
+/// How far a session's long work has come. Nodes exchange it, so its fields never change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WorkReport {
+    /// The kind of the outermost work.
+    pub kind: WorkKind,
+    /// The OID of the table, or zero.
+    pub relation: u32,
+    /// The current phase, if the work has named one.
+    pub phase: Option<String>,
+    /// The time since the start of the phase.
+    pub phase_micros: u64,
+    /// The rows that the phase has processed.
+    pub rows: u64,
+    /// The estimated number of rows that the phase will process, or zero.
+    pub total_rows: u64,
+}
+
+struct Tracked {
+    state: ProgressState,
+    phase: Option<&'static str>,
+    /// In microseconds since the Unix epoch.
+    phase_started_at: i64,
+}
+
 /// A command's handle to its state. The default handle discards updates.
 #[derive(Clone, Default)]
-pub struct Progress(Option<Arc<Mutex<ProgressState>>>);
+pub struct Progress(Option<Arc<Mutex<Tracked>>>);
 
 impl Progress {
     /// Changes the state. This takes a lock, so call it for a batch and not for each row.
     pub fn update(&self, change: impl FnOnce(&mut ProgressState)) {
-        if let Some(state) = &self.0 {
-            change(&mut state.lock());
+        if let Some(tracked) = &self.0 {
+            change(&mut tracked.lock().state);
         }
+    }
+
+    /// Starts a phase that will process about `total_rows`, or an unknown number if that is zero.
+    pub fn begin_phase(&self, phase: &'static str, total_rows: u64) {
+        self.set_phase(phase);
+        if let Some(tracked) = &self.0 {
+            let mut tracked = tracked.lock();
+            tracked.phase_started_at = clock::now();
+            tracked.state.rows = 0;
+            tracked.state.total_rows = total_rows;
+        }
+    }
+
+    /// Renames the phase, and keeps its counts.
+    pub fn set_phase(&self, phase: &'static str) {
+        if let Some(tracked) = &self.0 {
+            tracked.lock().phase = Some(phase);
+        }
+    }
+
+    /// Counts a batch of processed rows.
+    pub fn add_rows(&self, rows: u64) {
+        self.update(|state| state.rows += rows);
     }
 }
 
-/// A session's running commands, outermost first. The limit on nested statements bounds their number.
+struct Running {
+    kind: WorkKind,
+    /// Set if a view of PostgreSQL shows the work.
+    command: Option<Command>,
+    tracked: Weak<Mutex<Tracked>>,
+}
+
+/// A session's running commands.
 #[derive(Default)]
-pub struct RunningCommands(Mutex<Vec<(Command, Weak<Mutex<ProgressState>>)>>);
+pub struct RunningCommands {
+    /// Outermost first. The limit on nested statements bounds their number.
+    running: Mutex<Vec<Running>>,
+    /// The command that has done its work, and whose statement may still commit it.
+    finishing: RareMutex<Progress>,
+}
 
 impl RunningCommands {
     /// Reports a command on the table with this OID, until the handle and its clones are dropped.
     #[must_use]
     pub fn start(&self, command: Command, relation: u32) -> Progress {
-        let state = Arc::new(Mutex::new(ProgressState { relation, ..ProgressState::default() }));
-        let mut commands = self.0.lock();
-        commands.retain(|(_, earlier)| earlier.strong_count() > 0);
-        commands.push((command, Arc::downgrade(&state)));
-        Progress(Some(state))
+        let kind = if matches!(command, Command::Index(_)) { WorkKind::SchemaChange } else { WorkKind::Statement };
+        self.register(kind, Some(command), relation)
     }
 
-    /// Returns the outermost command.
+    /// Like [`RunningCommands::start`], for work that only `atoll.progress` shows.
+    #[must_use]
+    pub fn start_work(&self, kind: WorkKind, relation: u32) -> Progress {
+        self.register(kind, None, relation)
+    }
+
+    fn register(&self, kind: WorkKind, command: Option<Command>, relation: u32) -> Progress {
+        self.end_statement();
+        let state = ProgressState { relation, ..ProgressState::default() };
+        let tracked = Arc::new(Mutex::new(Tracked { state, phase: None, phase_started_at: clock::now() }));
+        let mut running = self.running.lock();
+        running.retain(|earlier| earlier.tracked.strong_count() > 0);
+        running.push(Running { kind, command, tracked: Arc::downgrade(&tracked) });
+        Progress(Some(tracked))
+    }
+
+    /// Goes on reporting a command until its statement has ended, or other work starts.
+    pub fn keep_until_commit(&self, progress: Progress) {
+        if progress.0.is_some() {
+            progress.set_phase("committing");
+            *self.finishing.lock() = progress;
+        }
+    }
+
+    /// Stops reporting the command that was [kept](RunningCommands::keep_until_commit).
+    pub fn end_statement(&self) {
+        self.finishing.if_used(std::mem::take);
+    }
+
+    /// Returns the outermost command that a view of PostgreSQL shows.
     pub fn report(&self) -> Option<(Command, ProgressState)> {
-        let (command, state) = self.0.lock().iter().find_map(|(command, state)| Some((*command, state.upgrade()?)))?;
-        let state = *state.lock();
+        let (command, tracked) =
+            self.running.lock().iter().find_map(|own| Some((own.command?, own.tracked.upgrade()?)))?;
+        let state = tracked.lock().state;
         Some((command, state))
+    }
+
+    /// Returns the state of the innermost work.
+    pub fn report_work(&self) -> Option<WorkReport> {
+        let running = self.running.lock();
+        let kind = running.iter().find(|own| own.tracked.strong_count() > 0)?.kind;
+        let tracked = running.iter().rev().find_map(|own| own.tracked.upgrade())?;
+        let tracked = tracked.lock();
+        Some(WorkReport {
+            kind,
+            relation: tracked.state.relation,
+            phase: tracked.phase.map(str::to_owned),
+            phase_micros: u64::try_from(clock::now() - tracked.phase_started_at).unwrap_or(0),
+            rows: tracked.state.rows,
+            total_rows: tracked.state.total_rows,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn innermost_work_is_reported_until_it_ends() {
+        let commands = RunningCommands::default();
+        let shown = || commands.report_work().map(|work| (work.kind, work.phase, work.rows, work.total_rows));
+        let outer = commands.start_work(WorkKind::SchemaChange, 1);
+        outer.begin_phase("outer", 10);
+        outer.add_rows(4);
+        assert!(commands.report().is_none());
+        let inner = commands.start(Command::Analyze, 2);
+        inner.begin_phase("inner", 0);
+        assert_eq!(shown(), Some((WorkKind::SchemaChange, Some("inner".into()), 0, 0)));
+        assert_eq!(commands.report().map(|(_, state)| state.relation), Some(2));
+        drop(inner);
+        commands.keep_until_commit(outer);
+        assert_eq!(shown(), Some((WorkKind::SchemaChange, Some("committing".into()), 4, 10)));
+        commands.end_statement();
+        assert_eq!(shown(), None);
     }
 }

@@ -30,6 +30,7 @@ use atoll_ports::connection::Addresses;
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, Monitor};
+use atoll_ports::progress::RunningCommands;
 use atoll_ports::site::FragmentStatistics;
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -216,6 +217,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn notify(&self, channel: &str, payload: &str) -> Result<()>;
     /// Returns the session's channels and queued notifications.
     fn mailbox(&self) -> &Mailbox;
+    /// Returns the commands whose progress the session reports.
+    fn commands(&self) -> &RunningCommands;
     /// Returns the rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
     /// Returns the rows of `atoll.history`.

@@ -25,7 +25,12 @@ pub(super) fn set_index(progress: &Progress, catalog: &Catalog, table: &Table, n
 
 /// Reports the start of a pass over the rows of a table.
 pub(super) fn begin_pass(progress: &Progress, cx: &StatementContext, table: &Table) {
+    progress.update(|state| state.phase = IndexPhase::Building);
+    progress.begin_phase("computing index values", estimated_rows(cx, table));
+}
+
+/// Returns the number of rows in a table, according to its statistics.
+pub(super) fn estimated_rows(cx: &StatementContext, table: &Table) -> u64 {
     let sites = cx.shared.cluster.sites();
-    let total: u64 = table.fragments.iter().map(|fragment| sites.statistics(table, fragment.id).rows).sum();
-    progress.update(|state| (state.phase, state.rows, state.total_rows) = (IndexPhase::Building, 0, total));
+    table.fragments.iter().map(|fragment| sites.statistics(table, fragment.id).rows).sum()
 }

@@ -14,6 +14,7 @@ mod data_steps;
 mod deferred;
 mod event_triggers;
 pub(crate) mod explain;
+mod index_fill;
 mod index_progress;
 pub(crate) mod large_load;
 mod large_objects;

@@ -301,6 +301,7 @@ impl ActivityHandle {
     }
 
     fn change_state(&self, state: &'static str, settings: &Arc<Settings>, now: i64) -> MutexGuard<'_, Activity> {
+        self.entry.commands.end_statement();
         let mut activity = self.entry.end_state(now);
         activity.state = state;
         if !Arc::ptr_eq(&activity.settings, settings) {

@@ -18,6 +18,7 @@ use atoll_ports::connection::Addresses;
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
+use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::Notice;
 use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
@@ -266,6 +267,10 @@ impl SessionAccess for SessionView {
 
     fn mailbox(&self) -> &Mailbox {
         &self.session.mailbox
+    }
+
+    fn commands(&self) -> &RunningCommands {
+        &self.session.commands
     }
 
     fn statements(&self) -> Vec<StatementTotals> {

@@ -10,8 +10,9 @@ use crate::row::reads::observer::Observer;
 use crate::row::reads::row_source::{RowSource, ScanContext};
 use crate::row::route_kind::RouteSet;
 use crate::system::functions::CallContext;
-use atoll_model::{IndexId, Result, Row, Table};
+use atoll_model::{IndexId, RelationId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::progress::{Progress, WorkKind};
 use atoll_ports::site::FragmentStatistics;
 use atoll_sql::planner::Switches;
 use atoll_sql::types::Settings;
@@ -72,6 +73,12 @@ impl RunContext {
     /// Returns the session for a call, given its [`is_implicit`](atoll_sql::algebra::FunctionCall::is_implicit).
     pub(crate) fn session_for(&self, is_implicit: bool) -> &dyn SessionAccess {
         &**self.owner_session.as_ref().filter(|_| is_implicit).unwrap_or(&self.session)
+    }
+
+    /// Reports work on a table in `atoll.progress`, until the handle and its clones are dropped.
+    #[must_use]
+    pub fn start_work(&self, table: RelationId) -> Progress {
+        self.session.commands().start_work(WorkKind::Statement, table.0)
     }
 
     /// Returns the settings with which a result becomes text, given those of the statement.

@@ -3,16 +3,12 @@
 //!
 //! Invariant: no write makes a row pending. The index is therefore complete once a snapshot has no pending row.
 
-use crate::commands::computed::start_build;
-use crate::commands::{index_progress, phase};
+use crate::commands::{index_fill, index_progress, phase};
 use crate::statement::StatementContext;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, FragmentId, Index, IndexId, RelationId, Result, Table, TableChange,
-    probes,
+    Catalog, CatalogCommand, Error, ErrorKind, Index, IndexId, RelationId, Result, Table, TableChange, probes,
 };
 use atoll_ports::progress::{IndexPhase, Progress};
-use atoll_ports::scheduler;
-use atoll_ports::site::LockWait;
 use atoll_ports::task::delay_point;
 use std::sync::Arc;
 
@@ -63,15 +59,7 @@ impl Target {
             enter(IndexPhase::Building);
             delay_point("index build: after all rows have become pending").await;
         }
-        let has_pending_rows = |cx: StatementContext| async move {
-            let (table, index) = self.resolve(&cx.catalog())?;
-            start_build(&cx, &table, &index)?.has_pending_rows().await
-        };
-        // A pass misses a row that moves to a key or a fragment that it has already read.
-        while phase::shared(cx, has_pending_rows).await? {
-            self.update_rows(cx, progress).await?;
-            enter(IndexPhase::Validating);
-        }
+        index_fill::fill(cx, self.table, self.index, progress).await?;
         enter(IndexPhase::WaitingToValidate);
         delay_point("index build: before the index becomes valid").await;
         self.advance(cx, true).await
@@ -92,44 +80,8 @@ impl Target {
         phase::exclusive(cx, advance).await
     }
 
-    /// Makes one pass over the rows. It takes the fragments by their IDs, so it also covers those that splits create.
+    /// Makes one pass over the rows.
     pub(super) async fn update_rows(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
-        index_progress::begin_pass(progress, cx, &self.resolve(&cx.view.session.committed_catalog())?.0);
-        let mut last = None;
-        loop {
-            let (table, _) = self.resolve(&cx.view.session.committed_catalog())?;
-            last = table.fragments.iter().map(|fragment| fragment.id).filter(|id| Some(*id) > last).min();
-            let Some(fragment) = last else { return Ok(()) };
-            self.update_fragment(cx, fragment, progress).await?;
-        }
-    }
-
-    async fn update_fragment(self, cx: &StatementContext, fragment: FragmentId, progress: &Progress) -> Result<()> {
-        let mut after = None;
-        loop {
-            let start = &after;
-            let update_chunk = |cx: StatementContext| async move {
-                let (table, index) = self.resolve(&cx.catalog())?;
-                let Some(position) = table.fragment_position(fragment) else { return Ok((None, 0, vec![])) };
-                start_build(&cx, &table, &index)?.update_chunk(position, Option::clone(start)).await
-            };
-            let (last, count, skipped) = phase::shared(cx, update_chunk).await?;
-            // A transaction that waits for a row holds no other, so it causes no deadlock.
-            for key in &skipped {
-                probes::rare("index build: waits for a row that it has skipped");
-                let update_row = |cx: StatementContext| async move {
-                    let (table, index) = self.resolve(&cx.catalog())?;
-                    let Some(position) = table.fragment_position(fragment) else { return Ok(vec![]) };
-                    start_build(&cx, &table, &index)?.update_rows(position, vec![key.clone()], LockWait::Wait).await
-                };
-                phase::shared(cx, update_row).await?;
-            }
-            progress.update(|state| state.rows += count);
-            if last.is_none() {
-                return Ok(());
-            }
-            after = last;
-            scheduler::yield_now().await;
-        }
+        index_fill::update_rows(cx, self.table, self.index, progress).await
     }
 }
