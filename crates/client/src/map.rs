@@ -96,7 +96,8 @@ impl RoutingMap {
 /// Parses the value of a key column without rounding it. A map may show an exact column with its base type, so a value
 /// that the base type cannot hold stays exact.
 fn key_value(column: &SqlType, input: &str) -> atoll_model::Result<Value> {
-    let base = column.parameter_type();
+    // The column may have been widened since the map was read. Integers of all widths have the same place.
+    let base = if column.integer_limits().is_some() { SqlType::Int8 } else { column.parameter_type() };
     let exact = base.exact();
     let value = text::parse(&exact, input)?;
     Ok(value.convert_exact(&exact, &base).filter(|_| !column.is_exact()).unwrap_or(value))

@@ -136,7 +136,8 @@ impl LoggedRows {
     /// Returns the changes with the columns of a later definition of the table.
     pub fn into_changes(self, table: &Table) -> Vec<RowChange> {
         let LoggedRows { columns, changes, .. } = self;
-        if table.columns.iter().map(|column| &column.id).eq(&columns) {
+        let is_unchanged = |(column, id): (&Column, &ColumnId)| column.id == *id && column.widened_from.is_none();
+        if table.columns.len() == columns.len() && table.columns.iter().zip(&columns).all(is_unchanged) {
             return changes;
         }
         let sources: Vec<(&Column, Option<usize>)> =
@@ -146,7 +147,9 @@ impl LoggedRows {
                 Some(value) => std::mem::replace(value, Value::Null),
                 None => column.missing.clone(),
             };
-            sources.iter().map(value).collect()
+            let mut converted: Row = sources.iter().map(value).collect();
+            table.widen_row(&mut converted);
+            converted
         };
         let converted = changes.into_iter().map(|change| match change {
             RowChange::Insert(new) => RowChange::Insert(convert(new)),

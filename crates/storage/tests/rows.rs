@@ -797,3 +797,41 @@ async fn sort_keys_of_another_version_disable_only_the_collated_order() -> TestR
     assert!(outdated.find_damaged_indexes(&txn.view(&space), FRAGMENT).await?.is_empty());
     Ok(())
 }
+
+/// Returns a table with the key `(a, b)`, an index on `(b, a)` and one on `a`. Both columns have type `integer`, or have
+/// been widened from it.
+fn integer_table(is_widened: bool) -> Arc<TableCodec> {
+    let ty = if is_widened { SqlType::Int8 } else { SqlType::Int4 };
+    let widened_from = is_widened.then_some(SqlType::Int4);
+    let own = |id, name| Column { widened_from: widened_from.clone(), ..column(id, name, ty.clone(), true) };
+    let indexes = vec![index(1, "b_a", &[1, 0], true), index(2, "a", &[0], false)];
+    codec(table(vec![own(0, "a"), own(1, "b")], &[0, 1], indexes))
+}
+
+#[tokio::test]
+async fn outdated_reader_misses_no_row() -> TestResult {
+    let (_dir, store, space) = store()?;
+    let outdated = integer_table(false);
+    let current = integer_table(true);
+    let txn = store.begin(TxnOptions::default());
+    let rows =
+        [[1, 2], [i64::from(i32::MAX), 3], [4, 1 << 40]].map(|row| Change::Insert(row.map(Value::Int8).to_vec()));
+    current.apply(write_context(&txn, &space), &rows).await?;
+
+    let get = |key: [i32; 2]| outdated.get(&txn, &space, FRAGMENT, &key.map(Value::Int4), ColumnMask::ALL);
+    assert_eq!(get([1, 2])?, Some(vec![Value::Int4(1), Value::Int4(2)]));
+    assert_eq!(get([i32::MIN, 3])?, None);
+    assert_eq!(get([i32::MAX, 3]).map_err(|error| error.kind()), Err(ErrorKind::SerializationFailure));
+
+    let search = |index: u16, values: &[i32]| {
+        let bound = Bound::Included(values.iter().copied().map(Value::Int4).collect::<Row>());
+        let plan = ScanPlan { index, lower: bound.clone(), upper: bound, ..full_scan_plan(2) };
+        let lists = outdated.scan_rows(&txn.view(&space), FRAGMENT, &plan).and_then(Iterator::collect);
+        lists.map(|lists: Vec<Vec<Row>>| lists.concat()).map_err(|error| error.kind())
+    };
+    assert_eq!(search(1, &[3]), Ok(vec![vec![Value::Int4(i32::MAX), Value::Int4(3)]]));
+    assert_eq!(search(0, &[i32::MAX, 3]), Err(ErrorKind::SerializationFailure));
+    assert_eq!(search(1, &[3, i32::MAX]), Err(ErrorKind::SerializationFailure));
+    assert_eq!(search(2, &[4]), Err(ErrorKind::SerializationFailure));
+    Ok(())
+}

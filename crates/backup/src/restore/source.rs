@@ -202,7 +202,9 @@ impl TableInput {
                 Some(position) => std::mem::replace(&mut row[*position], Value::Null),
                 None => column.missing.clone(),
             };
-            sources.iter().map(value).collect::<Row>()
+            let mut converted: Row = sources.iter().map(value).collect();
+            self.table.widen_row(&mut converted);
+            converted
         };
         Ok(rows.into_iter().map(convert).collect())
     }

@@ -59,7 +59,10 @@ pub(crate) fn keeps_replicas(old: &Table, new: &Table) -> bool {
 /// Returns true if the rows that were written under `old` can be read with `new`, and satisfy its NOT NULL constraints.
 pub(crate) fn keeps_columns(old: &Table, new: &Table) -> bool {
     let keeps_column = |column: &Column| match old.columns.iter().find(|earlier| earlier.id == column.id) {
-        Some(earlier) => earlier.ty.widens_to(&column.ty) && (earlier.not_null || !column.not_null),
+        Some(earlier) => {
+            let is_widened = column.is_widened_version_of(earlier) && !old.widening_changes_keys(earlier);
+            (is_widened || earlier.ty.widens_to(&column.ty)) && (earlier.not_null || !column.not_null)
+        }
         None => column.hidden || !column.missing.is_null() || !(column.not_null || column.expression.is_some()),
     };
     old.name == new.name && old.key == new.key && new.columns.iter().all(keeps_column)

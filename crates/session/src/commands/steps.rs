@@ -12,6 +12,7 @@ use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, ObjectCommand, RelationName, Result};
+use atoll_ports::cluster::Release;
 use atoll_ports::session::Notice;
 
 /// Binds a statement and locks its footprint. Binds it again if other DDL has committed in the meantime.
@@ -52,6 +53,7 @@ pub(super) fn bind_once(
     bind(&Binder {
         session: Some(&*cx.view),
         exact_types: true,
+        may_use_new_formats: cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6),
         ..Binder::new(&definitions, cx.identity(), text, &cx.view.session.interrupt)
     })
 }

@@ -30,6 +30,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) interrupt: &'a Interrupt,
     /// True if new columns get exact types, which a table adopted from MySQL cannot have.
     pub(crate) exact_types: bool,
+    /// True if all nodes run this release. Otherwise a statement prefers the stored formats of the previous one.
+    pub(crate) may_use_new_formats: bool,
 }
 
 impl<'a> Binder<'a> {
@@ -48,6 +50,7 @@ impl<'a> Binder<'a> {
             session: None,
             interrupt,
             exact_types: false,
+            may_use_new_formats: false,
         }
     }
 

@@ -102,12 +102,12 @@ fn fixed_width_array(
         (DataType::Int16, 2) => {
             Arc::new(Int16Array::new(offsets.gather(rows, move |offset| value(offset) as i16).into(), nulls))
         }
-        (DataType::Int32, 4) => Arc::new(Int32Array::new(narrow().into(), nulls)),
+        (DataType::Int32, 2 | 4) => Arc::new(Int32Array::new(narrow().into(), nulls)),
         (DataType::Date32, 4) => Arc::new(Date32Array::new(narrow().into(), nulls)),
         (DataType::Float32, 4) => {
             Arc::new(Float32Array::new(narrow().into_iter().map(|bits| f32::from_bits(bits as u32)).collect(), nulls))
         }
-        (DataType::Int64, 8) => Arc::new(Int64Array::new(wide().into(), nulls)),
+        (DataType::Int64, 2 | 4 | 8) => Arc::new(Int64Array::new(wide().into(), nulls)),
         (DataType::Float64, 8) => {
             Arc::new(Float64Array::new(wide().into_iter().map(|bits| f64::from_bits(bits as u64)).collect(), nulls))
         }

@@ -1,15 +1,15 @@
 //! Chooses the encoding of a chunk and computes its bounds. The layout is described in `chunk`.
 //!
-//! Invariant: every encoding keeps the bytes of each cell. The column's type only guides the choice, so a segment is
-//! correct even if it was built with a table definition that was later rolled back.
+//! Invariant: every encoding keeps the bytes of each cell, apart from the width of a widened integer. The column's type
+//! only guides the choice, so a segment is correct even if it was built with a definition that was later rolled back.
 
 use super::chunk::{DICTIONARY, JSONB, OFFSETS, PLAIN};
 use super::footer::{Bounds, Summary};
 use super::packed::{Integers, Strings};
-use crate::rows::Cell;
+use crate::rows::{Cell, integer_cell};
 use arrow_buffer::BooleanBuffer;
-use atoll_model::SqlType;
 use atoll_model::jsonb::{self, Encoder};
+use atoll_model::{Result, SqlType};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A dictionary is used if the average entry occurs at least this often.
@@ -58,6 +58,27 @@ pub(super) fn encode_chunk(cells: &[Cell<'_>], ty: &SqlType) -> EncodedChunk {
         .unwrap_or_else(|| write_plain(cells, &mut bytes));
     let is_text = has_strings && bytes.len() > cells.len() * 4;
     EncodedChunk { bytes, summary: Summary { bounds, has_nulls, has_missing }, is_text }
+}
+
+/// Encodes integers of several widths as those of the greatest among them.
+///
+/// # Errors
+/// `DataCorrupted` if a cell is not an integer.
+pub(super) fn encode_widened_chunk(cells: &[Cell<'_>]) -> Result<EncodedChunk> {
+    let (width, ty) = match cells.iter().filter_map(value_of).map(<[u8]>::len).max() {
+        Some(2) => (2, SqlType::Int2),
+        Some(4) => (4, SqlType::Int4),
+        _ => (8, SqlType::Int8),
+    };
+    let mut values = Vec::with_capacity(cells.len());
+    for cell in cells {
+        values.push(value_of(cell).map_or(Ok(0), integer_cell::<i64>)?.to_le_bytes());
+    }
+    let uniform = cells.iter().zip(&values).map(|(cell, value)| match cell {
+        Cell::Bytes(_) => Cell::Bytes(&value[..width]),
+        Cell::Null | Cell::Missing => *cell,
+    });
+    Ok(encode_chunk(&uniform.collect::<Vec<_>>(), &ty))
 }
 
 fn value_of<'a>(cell: &Cell<'a>) -> Option<&'a [u8]> {

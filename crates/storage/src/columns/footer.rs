@@ -29,7 +29,7 @@ pub(super) struct Footer {
     pub(super) columns: Vec<u16>,
     /// The largest number of slots in a row. All rows predate the columns from this ID on.
     pub(super) slots: usize,
-    /// The index in `columns` and the type of each key column.
+    /// The index in `columns` of each key column, and the type that it is coded as.
     pub(super) key: Vec<(usize, SqlType)>,
     /// The bytes that precede the key columns in every key.
     pub(super) key_prefix: Vec<u8>,

@@ -173,7 +173,7 @@ fn check_damaged_chunks(generator: &mut Generator<'_>, fixture: &Fixture) -> Res
         let rows = Selection::Range(0..cells.len().saturating_sub(generator.below(2)));
         match Chunk::parse(bytes, cells.len()).and_then(|chunk| decode(Some(&chunk), column, &rows)) {
             Ok(array) => assert_eq!((array.len(), array.data_type()), (rows.len(), &column.ty.arrow())),
-            Err(error) => assert_eq!(error.kind(), ErrorKind::DataCorrupted),
+            Err(error) => assert!(crate::rows::fuzzing::is_decoding_error(error.kind())),
         }
     }
     Ok(())

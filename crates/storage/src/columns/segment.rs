@@ -10,7 +10,7 @@ use super::footer::{Block, Footer, SegmentFile, Summary};
 use super::scan::{BlockRows, ChunkSource, ColumnScan};
 use super::statistics::Statistics;
 use crate::rows::large::inline_part;
-use crate::rows::{Cell, RowReader, decode_cell, encode_value};
+use crate::rows::{Cell, RowReader, encode_key_cell};
 use atoll_model::{ColumnId, Error, Result, SqlType};
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -182,7 +182,7 @@ impl Drop for Segment {
 /// Appends the key encoding of a key column's cell.
 pub(super) fn append_key_cell(cell: Cell<'_>, ty: &SqlType, key: &mut Vec<u8>) -> Result<()> {
     let Cell::Bytes(bytes) = cell else { return Err(corrupt("key column without a value")) };
-    encode_value(ty, &decode_cell(ty, bytes)?, false, key)
+    encode_key_cell(ty, bytes, key)
 }
 
 /// Loads each chunk of one block at most once, even if the cache does not admit it.

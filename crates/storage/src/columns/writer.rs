@@ -6,7 +6,7 @@
 
 use super::BLOCK_ROWS;
 use super::cache::ColumnCache;
-use super::encode::encode_chunk;
+use super::encode::{encode_chunk, encode_widened_chunk};
 use super::footer::{Block, Extent, Footer};
 use super::segment::{Segment, append_key_cell};
 use super::statistics::Statistics;
@@ -55,9 +55,10 @@ impl SegmentWriter {
         let file = File::create(&path).map_err(|error| io_error("creating", &path, &error))?;
         let file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
         let columns = codec.slots.iter().map(|(slot, _)| *slot).collect();
+        let key = codec.key.iter().map(|(position, ty)| (*position, ty.coded_as().clone())).collect();
         Ok(SegmentWriter {
             output: Output { path, file, length: 0, is_finished: false },
-            footer: Footer { columns, key: codec.key.clone(), ..Footer::default() },
+            footer: Footer { columns, key, ..Footer::default() },
             codec,
             statistics: Statistics::default(),
             block_rows: block_rows.clamp(1, BLOCK_ROWS),
@@ -146,12 +147,13 @@ impl SegmentWriter {
         let rows = self.spans.drain(..).map(|span| RowReader::new(&payloads[span])).collect::<Result<Vec<_>>>()?;
         let mut cells = Vec::with_capacity(rows.len());
         let mut chunks = Vec::with_capacity(self.codec.slots.len());
-        for (slot, ty) in &self.codec.slots {
+        for ((slot, ty), column) in self.codec.slots.iter().zip(&self.codec.table.columns) {
             cells.clear();
             for row in &rows {
                 cells.push(row.cell(*slot)?);
             }
-            let chunk = encode_chunk(&cells, ty);
+            let chunk =
+                if column.widened_from.is_some() { encode_widened_chunk(&cells)? } else { encode_chunk(&cells, ty) };
             let percent = if chunk.is_text { TEXT_COMPRESSION_PERCENT } else { NUMBER_COMPRESSION_PERCENT };
             chunks.push((self.output.append(&chunk.bytes, percent)?, chunk.summary));
         }

@@ -12,7 +12,8 @@
 //!
 //! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
-use super::key::{PRESENT, byte_range, describe, encode_value, extend_prefix, key_prefix, write_escaped};
+use super::key::{PRESENT, describe, key_prefix, write_escaped};
+use super::key_type::{KeyType, byte_range, extend_prefix};
 use super::row::{RowReader, corrupt, encode_row};
 use atoll_model::{
     ColumnId, ColumnMask, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed,
@@ -33,7 +34,7 @@ pub struct TableCodec {
     /// Slot (the column ID, which is the column's index in a stored row) and type of each live column.
     pub(crate) slots: Vec<(u16, SqlType)>,
     /// Position and type of each key column.
-    pub(crate) key: Vec<(usize, SqlType)>,
+    pub(crate) key: Vec<(usize, KeyType)>,
     pub(crate) indexes: Vec<IndexCodec>,
     /// The positions at which a stored row can have a reference to a large value.
     pub(super) large: Vec<usize>,
@@ -50,7 +51,7 @@ pub(crate) struct IndexCodec {
     is_inverted: bool,
     /// The position of the packed terms.
     pub(super) terms: Option<usize>,
-    pub(crate) columns: Vec<(usize, SqlType)>,
+    pub(crate) columns: Vec<(usize, KeyType)>,
     /// The definition, if the index is invalid.
     pub(super) invalid: Option<Index>,
     /// The positions of the values in the payload of a covering index. Empty for other indexes.
@@ -90,11 +91,11 @@ impl TableCodec {
     /// # Errors
     /// Returns `Internal` if the key or an index refers to a column that does not exist.
     pub fn new(table: Arc<Table>) -> Result<Self> {
-        let column = |id: &ColumnId| -> Result<(usize, SqlType)> {
+        let column = |id: &ColumnId| -> Result<(usize, KeyType)> {
             let position = table
                 .position(*id)
                 .ok_or_else(|| Error::internal(format!("table \"{}\" has no column {id}", table.name)))?;
-            Ok((position, table.columns[position].ty.clone()))
+            Ok((position, KeyType::of(&table.columns[position])))
         };
         let index = |index: &Index| -> Result<IndexCodec> {
             let terms = index.hidden_column(HiddenValue::Terms);
@@ -172,7 +173,7 @@ impl TableCodec {
         }
         let mut key = key_prefix(fragment, 0);
         for ((_, ty), value) in self.key.iter().zip(values) {
-            encode_value(ty, value, false, &mut key)?;
+            ty.encode(value, false, &mut key)?;
         }
         Ok(key)
     }
@@ -182,7 +183,7 @@ impl TableCodec {
         self.check_column_count(row)?;
         let mut key = key_prefix(fragment, 0);
         for (position, ty) in &self.key {
-            encode_value(ty, &row[*position], false, &mut key)?;
+            ty.encode(&row[*position], false, &mut key)?;
         }
         Ok(key)
     }
@@ -300,7 +301,7 @@ impl TableCodec {
         let mut null = false;
         for ((_, ty), value) in index.columns.iter().zip(values) {
             null |= value.is_null();
-            encode_value(ty, value, true, &mut key)?;
+            ty.encode(value, true, &mut key)?;
         }
         // Omit the row key's prefix, which can be reconstructed from the entry's.
         let row_key = &row_key[prefix..];
@@ -334,7 +335,9 @@ impl TableCodec {
         payload: &[u8],
     ) -> Result<Vec<u8>> {
         if !index.covered.is_empty() {
-            return self.key_of(fragment, &self.decode(payload)?);
+            let values = self.decode(payload)?;
+            self.check_covered_key(payload, &values)?;
+            return self.key_of(fragment, &values);
         }
         let tail = row_key_in_entry(key, payload).map_err(|error| self.with_table_name(error))?;
         let mut row_key = key_prefix(fragment, 0);
@@ -362,7 +365,7 @@ impl TableCodec {
         }
         let mut key = key_prefix(fragment, index.id);
         for ((_, ty), value) in index.columns.iter().zip(values) {
-            encode_value(ty, value, true, &mut key)?;
+            ty.encode(value, true, &mut key)?;
         }
         Ok(Some(key))
     }

@@ -9,7 +9,7 @@
 //! Test: `collated_scans_agree_with_sorting`.
 
 use super::codec::{IndexCodec, IndexEntry, ROW_KEY_IN_PAYLOAD, TableCodec};
-use super::key::{ByteRange, after_prefix, byte_range_with, encode_collated, encode_value, key_prefix};
+use super::key::{ByteRange, after_prefix, byte_range_with, encode_collated, key_prefix};
 use super::row::corrupt;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{Scan, StoredValue, View};
@@ -36,13 +36,17 @@ impl IndexCodec {
     }
 
     /// Encodes the leading values of a full key.
-    fn collated_prefix<'v>(&self, fragment: u32, values: impl IntoIterator<Item = &'v Value>) -> Result<Vec<u8>> {
+    pub(super) fn collated_prefix<'v>(
+        &self,
+        fragment: u32,
+        values: impl IntoIterator<Item = &'v Value>,
+    ) -> Result<Vec<u8>> {
         let mut key = key_prefix(fragment, self.id);
         let mut columns = self.columns.iter().zip(&self.locales);
         for value in values {
             match columns.next() {
                 Some((_, Some(locale))) => encode_collated(locale, value, &mut key)?,
-                Some(((_, ty), None)) => encode_value(ty, value, true, &mut key)?,
+                Some(((_, ty), None)) => ty.encode(value, true, &mut key)?,
                 None => return Err(Error::internal("key range bound has more columns than the key")),
             }
         }

@@ -3,7 +3,7 @@
 //! Invariant: each appended value equals the result of [`super::RowReader::value`] for the same cell, in the Arrow
 //! representation given by [`SqlType::arrow`].
 
-use super::row::{Cell, corrupt, encode_row, fixed, next_element, numeric, utf8};
+use super::row::{Cell, corrupt, encode_row, fixed, integer_cell, next_element, numeric, utf8};
 use arrow_array::builder::{
     BinaryBuilder, BooleanBuilder, Date32Builder, Decimal128Builder, Float32Builder, Float64Builder, Int16Builder,
     Int32Builder, Int64Builder, IntervalMonthDayNanoBuilder, StringBuilder, Time64MicrosecondBuilder,
@@ -138,9 +138,9 @@ impl TypedBuilder {
     fn push(&mut self, bytes: Option<&[u8]>) -> Result<()> {
         match self {
             TypedBuilder::Bool(b) => scalar!(b, bytes, |x| fixed::<1>(x).map(|x| x[0] != 0)),
-            TypedBuilder::Int2(b) => scalar!(b, bytes, |x| fixed(x).map(i16::from_le_bytes)),
-            TypedBuilder::Int4(b) => scalar!(b, bytes, |x| fixed(x).map(i32::from_le_bytes)),
-            TypedBuilder::Int8(b) => scalar!(b, bytes, |x| fixed(x).map(i64::from_le_bytes)),
+            TypedBuilder::Int2(b) => scalar!(b, bytes, integer_cell::<i16>),
+            TypedBuilder::Int4(b) => scalar!(b, bytes, integer_cell::<i32>),
+            TypedBuilder::Int8(b) => scalar!(b, bytes, integer_cell::<i64>),
             TypedBuilder::Float4(b) => scalar!(b, bytes, |x| fixed(x).map(f32::from_le_bytes)),
             TypedBuilder::Float8(b) => scalar!(b, bytes, |x| fixed(x).map(f64::from_le_bytes)),
             TypedBuilder::Numeric(b) => scalar!(b, bytes, numeric),

@@ -4,7 +4,8 @@
 
 use super::codec::{TableCodec, row_key_in_entry};
 use super::key::NULL;
-use super::row::{corrupt, fixed};
+use super::key_type::{KeyType, is_code_of_limit};
+use super::row::{corrupt, fixed, integer_cell};
 use super::write::KEY_PREFIX_LEN;
 use atoll_model::{Result, Row, SqlType, UNCONSTRAINED_SCALE, Value};
 
@@ -22,18 +23,20 @@ pub(super) struct EntryDecoder {
     /// The position of the index in the codec.
     index: usize,
     sources: Vec<Source>,
+    /// The position of each column in the table.
+    positions: Vec<usize>,
 }
 
 impl EntryDecoder {
     /// Returns `None` unless the keys have all these columns. See [`atoll_model::Table::entry_positions`].
     pub(super) fn new(codec: &TableCodec, index: usize, columns: &[usize]) -> Option<EntryDecoder> {
         let own = &codec.indexes[index];
-        if !own.covered.is_empty() || !codec.key.iter().all(|(_, ty)| ty.has_decodable_keys()) {
+        if !own.covered.is_empty() || !codec.key.iter().all(|(_, key)| key.ty.has_decodable_keys()) {
             return None;
         }
         // A collated order has the string of a computed key, and not the bytes of its hidden column.
         let is_decodable = |nth: &usize| {
-            let (_, ty) = &own.columns[*nth];
+            let ty = &own.columns[*nth].1.ty;
             ty.has_decodable_keys() && !(*ty == SqlType::Bytea && has_sort_key(&own.locales, *nth))
         };
         let decodable = (0..own.columns.len()).take_while(is_decodable).count();
@@ -42,20 +45,29 @@ impl EntryDecoder {
             let in_key = codec.key.iter().position(|(position, _)| position == wanted).map(Source::RowKey);
             in_key.or_else(|| indexed.position(|(position, _)| position == wanted).map(Source::Indexed))
         };
-        Some(EntryDecoder { index, sources: columns.iter().map(source).collect::<Option<_>>()? })
+        let sources = columns.iter().map(source).collect::<Option<_>>()?;
+        Some(EntryDecoder { index, sources, positions: columns.to_vec() })
     }
 
-    pub(super) fn decode(&self, codec: &TableCodec, key: &[u8], payload: &[u8]) -> Result<Row> {
+    pub(super) fn positions(&self) -> &[usize] {
+        &self.positions
+    }
+
+    /// Returns `None` if the values must be read from the row. That is so if the entry holds a limit of an integer
+    /// type, whose code is longer if the column has been widened since the reader loaded its definition.
+    pub(super) fn decode(&self, codec: &TableCodec, key: &[u8], payload: &[u8]) -> Result<Option<Row>> {
         let indexed = key.get(KEY_PREFIX_LEN..).ok_or_else(|| corrupt("index entry"))?;
         let index = &codec.indexes[self.index];
         let mut row = Vec::with_capacity(self.sources.len());
         for source in &self.sources {
-            row.push(match *source {
+            let value = match *source {
                 Source::Indexed(nth) => last_value(&index.columns[..=nth], &index.locales, true, indexed)?,
                 Source::RowKey(nth) => last_value(&codec.key[..=nth], &[], false, row_key_in_entry(key, payload)?)?,
-            });
+            };
+            let Some(value) = value else { return Ok(None) };
+            row.push(value);
         }
-        Ok(row)
+        Ok(Some(row))
     }
 }
 
@@ -63,22 +75,38 @@ fn has_sort_key(locales: &[Option<String>], nth: usize) -> bool {
     locales.get(nth).is_some_and(Option::is_some)
 }
 
-/// Decodes the last of the columns with which a key starts. A string that has a locale follows its sort key.
+/// Decodes the last of the columns with which a key starts. A string that has a locale follows its sort key. Returns
+/// `None` like [`EntryDecoder::decode`].
 fn last_value(
-    columns: &[(usize, SqlType)],
+    columns: &[(usize, KeyType)],
     locales: &[Option<String>],
     nullable: bool,
     mut key: &[u8],
-) -> Result<Value> {
+) -> Result<Option<Value>> {
     let mut last = None;
-    for (nth, (_, ty)) in columns.iter().enumerate() {
+    for (nth, (_, column)) in columns.iter().enumerate() {
+        let mut ty = column.coded_as();
         let mut bytes = split_value(ty, nullable, &mut key)?;
         if bytes.is_some() && has_sort_key(locales, nth) {
             bytes = split_value(ty, false, &mut key)?;
         }
-        last = bytes.map(|bytes| (ty, bytes));
+        if matches!(ty, SqlType::Int2 | SqlType::Int4) && bytes.is_some_and(is_code_of_limit) {
+            if column.widened_from.is_none() {
+                return Ok(None);
+            }
+            ty = &SqlType::Int8;
+            bytes = split_value(ty, false, &mut key)?;
+        }
+        last = bytes.map(|bytes| (column, ty, bytes));
     }
-    last.map_or(Ok(Value::Null), |(ty, bytes)| decode_value(ty, bytes))
+    let Some((column, ty, bytes)) = last else { return Ok(Some(Value::Null)) };
+    let mut value = decode_value(ty, bytes)?;
+    match value {
+        _ if column.widened_from.is_none() => {}
+        Value::Int8(wide) if column.ty == SqlType::Int4 => value = Value::Int4(integer_cell(&wide.to_le_bytes())?),
+        _ => value.widen_to(&column.ty),
+    }
+    Ok(Some(value))
 }
 
 /// Splits the next value off a key. Returns its bytes without marker and terminator, or `None` for NULL. The type must
@@ -134,14 +162,13 @@ fn unescaped(bytes: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::encode_value;
 
     #[test]
     fn keys_restore_their_values() -> Result<()> {
         let cases = [
             (SqlType::Bool, Value::Bool(true)),
             (SqlType::Int2, Value::Int2(-2)),
-            (SqlType::Int4, Value::Int4(i32::MIN)),
+            (SqlType::Int4, Value::Int4(i32::MIN + 1)),
             (SqlType::Int4, Value::Null),
             (SqlType::Int8, Value::Int8(1 << 40)),
             (SqlType::Numeric(Some((10, 2))), Value::Numeric(-150, 2)),
@@ -153,11 +180,18 @@ mod tests {
             (SqlType::Timestamp(None), Value::Timestamp(i64::MAX)),
             (SqlType::TimestampTz(None), Value::TimestampTz(-5)),
         ];
-        let columns: Vec<(usize, SqlType)> = cases.iter().map(|(ty, _)| (0, ty.clone())).collect();
+        let mut cases = Vec::from(cases.map(|(ty, value)| (KeyType { ty, widened_from: None }, value)));
+        for value in [i32::MIN, -32768, -32767, 32766, 32767, 32768] {
+            cases.push((KeyType { ty: SqlType::Int4, widened_from: Some(SqlType::Int2) }, Value::Int4(value)));
+        }
+        for value in [i64::MIN, i32::MIN.into(), 0, i32::MAX.into(), 1 << 40] {
+            cases.push((KeyType { ty: SqlType::Int8, widened_from: Some(SqlType::Int4) }, Value::Int8(value)));
+        }
+        let columns: Vec<(usize, KeyType)> = cases.iter().map(|(ty, _)| (0, ty.clone())).collect();
         let mut key = Vec::new();
-        cases.iter().try_for_each(|(ty, value)| encode_value(ty, value, true, &mut key))?;
+        cases.iter().try_for_each(|(ty, value)| ty.encode(value, true, &mut key))?;
         for (nth, (_, value)) in cases.iter().enumerate() {
-            assert_eq!(last_value(&columns[..=nth], &[], true, &key)?, *value);
+            assert_eq!(last_value(&columns[..=nth], &[], true, &key)?.as_ref(), Some(value));
         }
         for length in 0..key.len() {
             assert!(last_value(&columns, &[], true, &key[..length]).is_err(), "{length}");

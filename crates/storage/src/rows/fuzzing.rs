@@ -6,7 +6,8 @@
 
 use super::batch::BatchBuilder;
 use super::codec::TableCodec;
-use super::key::{byte_range, encode_value, key_prefix};
+use super::key::{encode_value, key_prefix};
+use super::key_type::{KeyType, byte_range};
 use super::row::{RowReader, encode_row};
 use arrow_array::cast::AsArray as _;
 use arrow_array::types::{
@@ -305,12 +306,17 @@ pub fn row_encoding_properties_hold(data: &[u8]) {
     check_corrupt_row(&columns, generator.0);
 }
 
+/// A damaged integer can look like that of a widened column.
+pub(crate) fn is_decoding_error(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::DataCorrupted | ErrorKind::SerializationFailure)
+}
+
 /// Decodes arbitrary bytes through every read path and checks that the results agree.
 fn check_corrupt_row(columns: &[(u16, SqlType)], stored: &[u8]) {
     let codec = codec(columns, vec![]);
     let values = codec.decode(stored);
     if let Err(error) = &values {
-        assert_eq!(error.kind(), ErrorKind::DataCorrupted);
+        assert!(is_decoding_error(error.kind()));
     }
     for (position, (slot, ty)) in columns.iter().enumerate() {
         let value = RowReader::new(stored).and_then(|reader| reader.value(*slot, ty, &Value::Null));
@@ -326,7 +332,7 @@ fn check_corrupt_row(columns: &[(u16, SqlType)], stored: &[u8]) {
                 assert!(key.is_ok() || matches!(ty, SqlType::Exact(_)), "{ty}: {value:?} has no key: {key:?}");
             }
             (Err(value), Err(arrow)) => {
-                assert_eq!((value.kind(), arrow.kind()), (ErrorKind::DataCorrupted, ErrorKind::DataCorrupted))
+                assert!(value.kind() == arrow.kind() && is_decoding_error(value.kind()))
             }
             (value, arrow) => panic!("{ty}: value decoding returned {value:?}, but Arrow decoding returned {arrow:?}"),
         }
@@ -385,8 +391,10 @@ pub fn key_encoding_properties_hold(data: &[u8]) {
     };
     let lower = bound(&tuples[1]);
     let upper = bound(&tuples[2]);
+    let key_types: Vec<_> =
+        types.iter().map(|(at, ty)| (*at, KeyType { ty: ty.clone(), widened_from: None })).collect();
     let (from, to) =
-        byte_range(&prefix, &types, nullable, &lower, &upper).expect("the bounds should match the key types");
+        byte_range(&prefix, &key_types, nullable, &lower, &upper).expect("the bounds should match the key types");
     for (values, key) in tuples.iter().zip(&encoded) {
         // `zip` compares only as many columns as the bound has.
         let above = match &lower {

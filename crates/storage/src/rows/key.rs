@@ -164,43 +164,10 @@ pub(crate) fn after_prefix(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     None
 }
 
-/// Appends the values of the leading key columns to `prefix`.
-///
-/// # Errors
-/// See [`encode_value`].
-pub(super) fn extend_prefix(
-    mut prefix: Vec<u8>,
-    types: &[(usize, SqlType)],
-    nullable: bool,
-    values: &[Value],
-) -> Result<Vec<u8>> {
-    if values.len() > types.len() {
-        return Err(Error::internal("key range bound has more columns than the key"));
-    }
-    for ((_, ty), value) in types.iter().zip(values) {
-        encode_value(ty, value, nullable, &mut prefix)?;
-    }
-    Ok(prefix)
-}
-
 /// A byte range with an inclusive start and an optional exclusive end.
 pub(crate) type ByteRange = (Vec<u8>, Option<Vec<u8>>);
 
-/// Converts a key range to a byte range under `prefix`. Each bound holds values for the leading key columns.
-///
-/// # Errors
-/// See [`encode_value`].
-pub(crate) fn byte_range(
-    prefix: &[u8],
-    types: &[(usize, SqlType)],
-    nullable: bool,
-    lower: &Bound<Vec<Value>>,
-    upper: &Bound<Vec<Value>>,
-) -> Result<ByteRange> {
-    byte_range_with(prefix, |values| extend_prefix(prefix.to_vec(), types, nullable, values), lower, upper)
-}
-
-/// Like [`byte_range`], with a function that returns `prefix` followed by the keys of some values.
+/// Converts a key range to a byte range, given a function that returns `prefix` followed by the keys of some values.
 pub(super) fn byte_range_with(
     prefix: &[u8],
     encode: impl Fn(&[Value]) -> Result<Vec<u8>>,
@@ -225,12 +192,14 @@ pub(super) fn byte_range_with(
 }
 
 /// Formats columns as `(a, b)=(1, x)` for the DETAIL of a constraint violation.
-pub(crate) fn describe<'a>(columns: impl Iterator<Item = (&'a str, &'a SqlType, &'a Value)>) -> String {
+pub(crate) fn describe<'a, T: AsRef<SqlType> + 'a>(
+    columns: impl Iterator<Item = (&'a str, &'a T, &'a Value)>,
+) -> String {
     let mut names = Vec::new();
     let mut values = Vec::new();
     for (name, ty, value) in columns {
         names.push(name);
-        values.push(text::to_text(ty, value));
+        values.push(text::to_text(ty.as_ref(), value));
     }
     format!("({})=({})", names.join(", "), values.join(", "))
 }

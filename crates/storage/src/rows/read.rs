@@ -7,7 +7,7 @@ use super::batch::{BatchBuilder, FIRST_ROWS, GROWTH, max_bytes};
 use super::codec::TableCodec;
 use super::collated::CollatedScan;
 use super::entry::EntryDecoder;
-use super::large::{LargeValues, SplitRow};
+use super::large::{LargeValues, SplitRow, inline_part};
 use super::row::{RowReader, corrupt, encode_row};
 use super::terms::TermScan;
 use super::write::KEY_PREFIX_LEN;
@@ -150,8 +150,8 @@ impl TableCodec {
         needed: ColumnMask,
         projection: ColumnMask,
     ) -> Result<Option<Row>> {
-        let key = self.row_key(fragment, key)?;
-        match txn.get(space, &key)? {
+        match txn.get(space, &self.row_key(fragment, key)?)? {
+            None => self.check_key_coding(|| txn.view(space), fragment, 0, key).map(|()| None),
             Some(stored) if is_whole(&stored) => {
                 count_row(&stored);
                 self.decode_columns(stored.payload(), projection).map(Some)
@@ -172,7 +172,9 @@ impl TableCodec {
         needed: ColumnMask,
         projection: ColumnMask,
     ) -> Result<Option<Row>> {
-        let Some(stored) = view.get(&self.row_key(fragment, key)?)? else { return Ok(None) };
+        let Some(stored) = view.get(&self.row_key(fragment, key)?)? else {
+            return self.check_key_coding(|| view.clone(), fragment, 0, key).map(|()| None);
+        };
         count_row(&stored);
         if is_whole(&stored) {
             return self.decode_columns(stored.payload(), projection).map(Some);
@@ -277,6 +279,7 @@ impl TableCodec {
             if plan.index == 0 && is_whole_key && lower == upper {
                 return Ok(None);
             }
+            self.check_bounds(view, fragment, plan.index, [lower, upper])?;
             let (Bound::Included(lower), Bound::Excluded(upper)) = self.range(fragment, plan.index, lower, upper)?
             else {
                 return Ok(None);
@@ -314,6 +317,7 @@ impl TableCodec {
         if let Some(scan) = self.search_terms(view, fragment, plan)? {
             return Ok(StoredRows::new(self, fragment, Some(Entries::Terms(Box::new(scan))), remaining));
         }
+        self.check_bounds(view, fragment, plan.index, [&plan.lower, &plan.upper])?;
         let (scan, only_row) = match plan.fixed_values() {
             Some(key) if plan.index == 0 && key.len() == self.key.len() => {
                 (None, view.get(&self.row_key(fragment, key)?).transpose())
@@ -427,6 +431,30 @@ impl StoredRows {
         StoredRows { codec: codec.clone(), fragment, rows: None, scan, only_row: None, ahead, remaining }
     }
 
+    /// Returns the values of an index entry.
+    #[inline]
+    fn decode_entry(&mut self, decoder: &EntryDecoder, key: &[u8], payload: &[u8]) -> Result<Row> {
+        match decoder.decode(&self.codec, key, payload)? {
+            Some(values) => Ok(values),
+            None => self.read_row_of_entry(decoder.positions(), key, payload),
+        }
+    }
+
+    /// Reads key columns from the row to which an index entry points.
+    #[cold]
+    fn read_row_of_entry(&mut self, positions: &[usize], key: &[u8], payload: &[u8]) -> Result<Row> {
+        let codec = &self.codec;
+        let (rows, index) = self.rows.as_mut().expect("only the entries of a secondary index are decoded");
+        let row_key = codec.row_key_of_entry(&codec.indexes[*index], self.fragment, key, payload)?;
+        let row = rows.get(row_key)?.ok_or_else(|| corrupt("index entry without row"))?;
+        let value = |position: &usize| {
+            let column = &codec.table.columns[*position];
+            let reader = RowReader::new(inline_part(row.payload(), column.id.0)?)?;
+            reader.value(column.id.0, &column.ty, &missing_value(column)?)
+        };
+        positions.iter().map(value).collect()
+    }
+
     /// Returns a decoder if the scan would look up rows for columns that the keys of its index have.
     fn entry_decoder(&self, columns: &[usize]) -> Option<EntryDecoder> {
         let (_, index) = self.rows.as_ref()?;
@@ -515,7 +543,7 @@ impl RowBatches {
                 && let Some((key, stored)) = self.source.next_entry()?
             {
                 count_row(&stored);
-                let values = decoder.decode(&self.source.codec, &key, stored.payload())?;
+                let values = self.source.decode_entry(decoder, &key, stored.payload())?;
                 self.builder.push_values(types, &values)?;
             }
             return Ok(());
@@ -597,7 +625,7 @@ impl DecodedRows {
         if let Some(decoder) = &self.entries {
             let Some((key, stored)) = self.source.next_entry()? else { return Ok(None) };
             count_row(&stored);
-            let row = decoder.decode(&self.source.codec, &key, stored.payload())?;
+            let row = self.source.decode_entry(decoder, &key, stored.payload())?;
             return Ok(Some((row, key.len() + stored.payload().len())));
         }
         self.source.read_ahead(wanted)?;

@@ -9,8 +9,10 @@
 //! that column's `missing` value. The slot of a dropped column is skipped. The end offsets give a projection direct
 //! access to its columns. All numbers are little-endian. Version 2 is a row with [large values](super::large).
 //!
-//! Invariant: decoding arbitrary bytes returns a value or `DataCorrupted` and never panics. Property tests and fuzzing
-//! check this.
+//! The cell of an integer has the width that its column had when the row was written.
+//!
+//! Invariant: decoding arbitrary bytes returns a value or an error and never panics. Property tests and fuzzing check
+//! this.
 
 use super::key::{is_same_kind, rescale_exact};
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value};
@@ -273,6 +275,26 @@ pub(crate) fn fixed<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
     bytes.try_into().map_err(|_| corrupt("invalid value length"))
 }
 
+/// Decodes an integer of any width.
+///
+/// # Errors
+/// `SerializationFailure` if the value does not fit, which means that the reader's definition predates a widening.
+#[inline]
+pub(crate) fn integer_cell<T: TryFrom<i64>>(bytes: &[u8]) -> Result<T> {
+    let value = match *bytes {
+        [a, b] => i16::from_le_bytes([a, b]).into(),
+        [a, b, c, d] => i32::from_le_bytes([a, b, c, d]).into(),
+        _ => i64::from_le_bytes(fixed(bytes)?),
+    };
+    T::try_from(value).map_err(|_| widened_error())
+}
+
+#[cold]
+pub(super) fn widened_error() -> Error {
+    Error::new(ErrorKind::SerializationFailure, "an integer column was widened after the statement began")
+        .hint("Retry the transaction.")
+}
+
 #[inline]
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|_| corrupt("invalid UTF-8"))
@@ -306,9 +328,9 @@ pub(crate) fn next_element<'a>(bytes: &mut &'a [u8]) -> Result<Option<Option<&'a
 pub(crate) fn decode_cell(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     Ok(match ty {
         SqlType::Bool => Value::Bool(fixed::<1>(bytes)?[0] != 0),
-        SqlType::Int2 => Value::Int2(i16::from_le_bytes(fixed(bytes)?)),
-        SqlType::Int4 => Value::Int4(i32::from_le_bytes(fixed(bytes)?)),
-        SqlType::Int8 => Value::Int8(i64::from_le_bytes(fixed(bytes)?)),
+        SqlType::Int2 => Value::Int2(integer_cell(bytes)?),
+        SqlType::Int4 => Value::Int4(integer_cell(bytes)?),
+        SqlType::Int8 => Value::Int8(integer_cell(bytes)?),
         SqlType::Float4 => Value::Float4(f32::from_le_bytes(fixed(bytes)?)),
         SqlType::Float8 => Value::Float8(f64::from_le_bytes(fixed(bytes)?)),
         SqlType::Numeric(limits) => {

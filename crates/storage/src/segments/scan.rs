@@ -81,6 +81,9 @@ impl MergedScan {
         filters: &[Filter],
     ) -> Result<MergedScan> {
         let span = segment_span(&replica, plan)?;
+        if span.is_some() {
+            replica.codec.check_bounds(&view, replica.fragment, 0, [&plan.lower, &plan.upper])?;
+        }
         let reader = (!filters.is_empty()).then(|| BlockReader::new(&replica.codec, &plan.columns, filters));
         let mut scan = MergedScan {
             directory,

@@ -11,6 +11,7 @@ pub(super) mod replica_sync;
 pub(super) mod spread;
 pub(super) mod storage;
 pub(super) mod visibility;
+mod widening;
 
 use super::capture::Capture;
 use super::catalog::CatalogState;
@@ -188,6 +189,9 @@ impl SchemaChange<'_> {
             }
             _ => self.storage.define_replicas(&ddl.current, &next).await?,
         }
+        if widening::may_widen(&command) {
+            Box::pin(widening::rewrite_changed_keys(&self.storage, &ddl.current, &next)).await?;
+        }
         self.adoption.process_adopted_replicas(&ddl.current, &next, &command).await?;
         self.check_truncated_sites_reachable(&ddl.current, &command).await?;
         self.storage.build_new_indexes(&ddl.current, &next).await?;
@@ -238,7 +242,7 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
                 | ObjectCommand::FinishRebuild { .. }
                 | ObjectCommand::Rename { object: ObjectId::Constraint(..) | ObjectId::Index(..), .. }
         ) | CatalogCommand::AlterTable { change: TableChange::ReplaceIndex { .. } | TableChange::RenewIndex(_), .. }
-    )
+    ) || widening::may_widen(command)
 }
 
 /// Returns the tables that must not be written to until a command is committed.
@@ -255,7 +259,8 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
             | CatalogCommand::Layout { step: LayoutStep::Finish, .. }
             | CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })
             | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }
-    ) {
+    ) || widening::may_widen(command)
+    {
         let references = changed.iter().flat_map(|parent| next.tags().references_to(*parent));
         let children: Vec<RelationId> = references.map(|(child, _)| child.id).collect();
         changed.extend(children);

@@ -108,7 +108,7 @@ impl StorageChange<'_> {
     }
 
     /// Returns true if the site is a replica group that logs a missing or outdated definition with a write.
-    async fn defines_on_first_write(&self, catalog: &Catalog, site: SiteId) -> Result<bool> {
+    pub(super) async fn defines_on_first_write(&self, catalog: &Catalog, site: SiteId) -> Result<bool> {
         if !catalog.sites().is_group(site) {
             return Ok(false);
         }

@@ -3,6 +3,7 @@
 //! Invariant: all type changes of a statement read the same old row, and rewrite the table at most once. Afterwards,
 //! every default, index and constraint on a changed column has been bound and validated for its new type.
 
+use super::widening;
 use crate::ddl::admin::dependents;
 use crate::ddl::clauses::{collation, expression, types, validation};
 use crate::ddl::steps::CatalogPreview;
@@ -128,7 +129,8 @@ impl TypeChange {
     }
 
     /// Returns true if the stored values and index entries remain valid.
-    fn keeps_storage(&self, catalog: &Catalog, table: &Table) -> bool {
+    fn keeps_storage(&self, binder: &Binder<'_>, table: &Table) -> bool {
+        let catalog = binder.catalog;
         // An external database has its own copy of the type.
         let replicas = table.fragments.iter().flat_map(atoll_model::Fragment::all_replicas);
         let mut sites =
@@ -136,10 +138,21 @@ impl TypeChange {
         let is_embedded = sites.all(|site| site.engine == SiteEngine::Embedded);
         let old = &self.old;
         let new = &self.new;
+        let is_widened = || self.widens_integer() && widening::is_possible(binder, table, old);
         self.is_cast
             && old.declared.map(|declared| declared.ty) == new.declared.map(|declared| declared.ty)
             && old.collation == new.collation
-            && (old.ty == new.ty || (is_embedded && old.ty.widens_to(&new.ty)))
+            && (old.ty == new.ty || (is_embedded && (old.ty.widens_to(&new.ty) || is_widened())))
+    }
+
+    fn widens_integer(&self) -> bool {
+        self.old.declared.is_none() && self.old.ty.is_narrower_integer_than(&self.new.ty)
+    }
+
+    /// Returns true if a constraint on a column that [keeps its storage](Self::keeps_storage) must be validated again.
+    fn can_violate(&self, table: &Table, constraint: &str) -> bool {
+        let check = table.checks.iter().find(|check| check.name == constraint);
+        self.widens_integer() && check.is_some_and(|check| !widening::ignores_width(&check.expression, &self.old.name))
     }
 }
 
@@ -161,33 +174,26 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
         }
         for dependent in dependents::of(binder, &ObjectId::Column(table.id, change.old.id)) {
             check_dependent(binder, change, &dependent)?;
-            affected.insert(dependent);
+            let may_be_violated = match &dependent {
+                ObjectId::Constraint(id, name) => *id == table.id && change.can_violate(table, name),
+                _ => false,
+            };
+            if may_be_violated || !change.keeps_storage(binder, table) {
+                affected.insert(dependent);
+            }
         }
     }
     let mut preview = CatalogPreview::new(binder, bound);
     for change in changes {
         sequence::follow_column_type(binder, table, &change.old, &change.new.ty, bound)?;
     }
-    let (kept, rewritten): (Vec<_>, Vec<_>) = changes.iter().partition(|c| c.keeps_storage(binder.catalog, table));
+    let (kept, rewritten): (Vec<_>, Vec<_>) = changes.iter().partition(|c| c.keeps_storage(binder, table));
     kept.iter().for_each(|change| bound.alter(table, TableChange::SetType(change.new.clone())));
-    if rewritten.is_empty() {
+    if !rewritten.is_empty() {
+        rewrite(binder, table, &rewritten, bound)?;
+    } else if affected.is_empty() {
         return Ok(());
     }
-    rewritten.iter().try_for_each(|change| change.check_keeps_parents(binder.catalog, table))?;
-    let mut layout = rebuild::layout_of(table);
-    let mut retyped = table.clone();
-    for TypeChange { old, new, .. } in &rewritten {
-        for column in retyped.columns.iter_mut().filter(|column| column.id == old.id) {
-            (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
-        }
-        layout.columns.push(new.clone());
-    }
-    validation::with_stored_path(binder, |binder| {
-        layout.indexes.iter_mut().try_for_each(|index| index::bind(binder, &retyped, index))
-    })?;
-    let values: Vec<_> = rewritten.iter().map(|change| (change.old.name.clone(), change.value.clone())).collect();
-    let role = if rewritten.iter().all(|change| change.is_cast) { CopyRole::Owner } else { CopyRole::Caller };
-    rebuild::rebuild(binder, table, layout, &values, role, bound);
     let catalog = preview.after(bound)?.catalog;
     for old in binder.catalog.placement().co_located_tables(table.id).iter().skip(1) {
         if catalog.tables().get(&old.id).is_some_and(|new| new.fragmentation != old.fragmentation) {
@@ -203,6 +209,26 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
             bound.steps.extend(validation::constraint(catalog, table, name, catalog.security().owner_of(table.id))?);
         }
     }
+    Ok(())
+}
+
+/// Appends the steps that copy the table with new values in some columns.
+fn rewrite(binder: &Binder<'_>, table: &Table, rewritten: &[&TypeChange], bound: &mut BoundDdl) -> Result<()> {
+    rewritten.iter().try_for_each(|change| change.check_keeps_parents(binder.catalog, table))?;
+    let mut layout = rebuild::layout_of(table);
+    let mut retyped = table.clone();
+    for TypeChange { old, new, .. } in rewritten {
+        for column in retyped.columns.iter_mut().filter(|column| column.id == old.id) {
+            (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
+        }
+        layout.columns.push(new.clone());
+    }
+    validation::with_stored_path(binder, |binder| {
+        layout.indexes.iter_mut().try_for_each(|index| index::bind(binder, &retyped, index))
+    })?;
+    let values: Vec<_> = rewritten.iter().map(|change| (change.old.name.clone(), change.value.clone())).collect();
+    let role = if rewritten.iter().all(|change| change.is_cast) { CopyRole::Owner } else { CopyRole::Caller };
+    rebuild::rebuild(binder, table, layout, &values, role, bound);
     Ok(())
 }
 

@@ -16,3 +16,4 @@ pub(super) mod partition_member;
 mod replica_identity;
 pub(super) mod topic;
 pub(super) mod view;
+mod widening;

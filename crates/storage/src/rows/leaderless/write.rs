@@ -6,10 +6,11 @@
 use super::requests::Increments;
 use super::{EncodedVersion, LOG, LeaderlessReplica, PriorRowState, VERSIONS, decode, scan_prefix};
 use crate::kv::{LockMode, LockWait, Txn};
+use crate::rows::key_type::KeyType;
 use crate::rows::write::KEY_PREFIX_LEN;
 use crate::rows::{Change, TableCodec};
 use atoll_model::leaderless::{Dot, ReplicaRole, TransferItemKind};
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, Value};
 
 /// Maximum size of a row in bytes. The row's version must fit in one message, even if a network partition has produced
 /// one sibling per replica.
@@ -38,7 +39,7 @@ impl TableCodec {
             );
             Err(Error::new(ErrorKind::ProgramLimit, message).table(&self.table.name))
         };
-        let size = |(position, _): &(usize, SqlType)| key_size(&row[*position]);
+        let size = |(position, _): &(usize, KeyType)| key_size(&row[*position]);
         if row.iter().map(Value::size).sum::<usize>() > MAX_ROW_BYTES {
             return too_long("row".to_owned(), MAX_ROW_BYTES);
         }

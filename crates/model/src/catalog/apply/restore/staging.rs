@@ -47,6 +47,7 @@ fn stored_form(source: &Table, id: RelationId, name: RelationName) -> Table {
         not_null: column.not_null,
         missing: column.missing.clone(),
         hidden: column.hidden,
+        widened_from: column.widened_from.clone(),
         ..Column::new(column.id, &column.name, column.ty.clone())
     };
     let columns = source.columns.iter().map(column).collect();

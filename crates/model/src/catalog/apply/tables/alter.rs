@@ -5,7 +5,7 @@
 use super::create::add_check;
 use super::foreign_keys::is_derivation_key;
 use super::indexes::take_number;
-use super::{columns, create, foreign_keys, global_indexes, indexes, leaderless, rebuild};
+use super::{columns, create, foreign_keys, global_indexes, indexes, leaderless, rebuild, widening};
 use crate::catalog::apply::errors::duplicate_constraint_error;
 use crate::catalog::apply::{remove, rename, sequences};
 use crate::catalog::objects::names;
@@ -63,7 +63,7 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         TableChange::SetExpression { column, expression } => {
             column_mut(&mut table, column)?.expression = Some(expression.clone())
         }
-        TableChange::SetType(new) => rebuild::set_type(column_mut(&mut table, &new.name)?, new),
+        TableChange::SetType(new) => set_type(&mut table, new)?,
         TableChange::DropExpression(column) => column_mut(&mut table, column)?.expression = None,
         TableChange::AddCheck { name, expression } => add_check(&mut table, name, expression)?,
         TableChange::AddForeignKey(key) => {
@@ -117,6 +117,15 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         }
     }
     catalog.tables.insert(table.id, Arc::new(table));
+    Ok(())
+}
+
+fn set_type(table: &mut Table, new: &NewColumn) -> Result<()> {
+    let position = visible_column_position(table, &new.name)?;
+    if table.columns[position].ty.is_narrower_integer_than(&new.ty) {
+        widening::widen_column(table, position, &new.ty)?;
+    }
+    rebuild::set_type(&mut table.columns[position], new);
     Ok(())
 }
 

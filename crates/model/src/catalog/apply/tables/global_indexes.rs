@@ -38,16 +38,22 @@ impl Shape {
         let is_stored = |id: &ColumnId| located.contains(id) || table.key.contains(id) || placing.contains(id);
         let stored_form = |column: &Column| Column {
             not_null: key.contains(&column.id),
+            widened_from: column.widened_from.clone(),
             ..Column::new(column.id, &column.name, column.ty.clone())
         };
         let columns = table.columns.iter().filter(|column| is_stored(&column.id)).map(stored_form).collect();
         Some(Shape { columns, located, key })
     }
 
-    /// Returns true if an entry table has this shape, apart from the names of its columns.
-    fn fits(&self, entries: &Table) -> bool {
-        let own = self.columns.iter().map(|column| (column.id, &column.ty));
-        own.eq(entries.columns.iter().map(|column| (column.id, &column.ty)))
+    /// Returns true if an entry table has this shape, apart from the names of its columns. A widening rewrites the
+    /// entries of the rows whose keys it changes, so it requires that the entries are complete.
+    fn fits(&self, entries: &Table, is_complete: bool) -> bool {
+        let is_kept = |(own, stored): (&Column, &Column)| {
+            (own.id, &own.ty, &own.widened_from) == (stored.id, &stored.ty, &stored.widened_from)
+                || (is_complete && own.is_widened_version_of(stored))
+        };
+        self.columns.len() == entries.columns.len()
+            && self.columns.iter().zip(&entries.columns).all(is_kept)
             && entries.key == self.key
             && entries.fragmentation.columns() == self.located
     }
@@ -79,7 +85,7 @@ fn choice(table: &Table, index: Option<IndexId>, command: &CatalogCommand) -> Op
     global_parameter(parameters).filter(|_| table.primary_key.as_ref() == Some(index))
 }
 
-/// Drops the entry tables that a command has invalidated, and renames the columns of the others.
+/// Drops the entry tables that a command has invalidated, and updates the columns of the others.
 pub(crate) fn reconcile(catalog: &mut Catalog, before: &Catalog, command: &CatalogCommand) {
     let changed = before.tables.updated_since(&catalog.tables).map(|(_, table)| table);
     let changed: Vec<Arc<Table>> = changed.filter(|table| !table.global_indexes.is_empty()).cloned().collect();
@@ -91,8 +97,11 @@ pub(crate) fn reconcile(catalog: &mut Catalog, before: &Catalog, command: &Catal
                 .as_ref()
                 .filter(|new| new.global_indexes.contains(global) && choice(new, global.index, command) != Some(false))
                 .and_then(|new| Shape::of(new, global.index));
+            let is_complete = catalog.global_indexes().is_complete(global);
             match shape.zip(catalog.tables.get(&global.entries).cloned()) {
-                Some((shape, entries)) if shape.fits(&entries) => rename_columns(catalog, &entries, shape.columns),
+                Some((shape, entries)) if shape.fits(&entries, is_complete) => {
+                    update_columns(catalog, &entries, shape.columns)
+                }
                 _ => drop_global_index(catalog, old.id, global),
             }
         }
@@ -109,8 +118,8 @@ fn keeps_rows(before: &Catalog, old: &Table, new: &Table) -> bool {
         && new.fragments.iter().all(|fragment| owner(fragment).is_none_or(|owner| owner == old.id))
 }
 
-/// Keeps the names of the columns current, because the error for a duplicate shows them.
-fn rename_columns(catalog: &mut Catalog, entries: &Table, columns: Vec<Column>) {
+/// Keeps the widths of the columns current, and their names, which the error for a duplicate shows.
+fn update_columns(catalog: &mut Catalog, entries: &Table, columns: Vec<Column>) {
     if entries.columns != columns {
         catalog.tables.insert(entries.id, Arc::new(Table { columns, ..entries.clone() }));
     }

@@ -13,6 +13,7 @@ pub(super) mod leaderless;
 pub(super) mod materialized;
 pub(super) mod partition_oids;
 pub(super) mod rebuild;
+mod widening;
 
 pub use fragments::check_bounds;
 pub use leaderless::check_mergeable;

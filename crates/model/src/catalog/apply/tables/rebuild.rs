@@ -55,7 +55,10 @@ pub(crate) fn begin_rebuild(
             None => columns::add_column(catalog, &mut new, column)?,
         }
     }
-    new.columns.iter_mut().for_each(|column| column.missing = Value::Null);
+    for column in &mut new.columns {
+        column.missing = Value::Null;
+        column.widened_from = None;
+    }
     for index in old.index_names() {
         catalog.names.remove(&name.sibling(index));
     }

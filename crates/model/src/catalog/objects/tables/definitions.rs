@@ -115,6 +115,10 @@ pub struct NewColumn {
     /// True for the column that holds an expression of a partition key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
+    /// See [`Column::widened_from`](crate::Column::widened_from). A table that has it can become a partition of a
+    /// widened table without a rewrite.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub widened_from: Option<SqlType>,
 }
 
 impl NewColumn {
@@ -132,6 +136,7 @@ impl NewColumn {
             identity: None,
             merge: None,
             hidden: false,
+            widened_from: None,
         }
     }
 
@@ -311,7 +316,7 @@ pub enum TableChange {
         cascade: bool,
     },
 
-    /// Gives the column with the same name a type that has the same stored values.
+    /// Gives the column with the same name a type that has the same stored values, or a wider integer type.
     SetType(NewColumn),
     /// ALTER COLUMN DROP EXPRESSION
     DropExpression(String),

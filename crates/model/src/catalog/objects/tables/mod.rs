@@ -21,6 +21,7 @@ mod sort_keys;
 mod subpartitions;
 pub(crate) mod table;
 pub(crate) mod vector_index;
+mod widening;
 
 pub use collated_order::{CollatedOrder, SORT_KEY_VERSION};
 pub use constraint::{Check, Deferral, ForeignKey, ForeignKeyOptions, PartitionMember, ReferentialAction};

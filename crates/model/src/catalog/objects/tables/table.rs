@@ -101,6 +101,10 @@ pub struct Column {
     pub generated: Option<Generated>,
     /// True for an internal column: [`ROW_ID_COLUMN`], the row version, or [that of an index](Index::hidden).
     pub hidden: bool,
+    /// The narrower integer type that the column had at first, unless the table has been rewritten since. It determines
+    /// the coding of the column in keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub widened_from: Option<SqlType>,
 }
 
 impl Column {
@@ -119,6 +123,7 @@ impl Column {
             expression: None,
             generated: None,
             hidden: false,
+            widened_from: None,
         }
     }
 
