@@ -50,6 +50,7 @@ pub mod services;
 pub mod session;
 pub mod site;
 pub mod splits;
+pub mod spool;
 pub mod statistics;
 pub mod supervisor;
 pub mod task;

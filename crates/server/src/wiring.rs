@@ -218,7 +218,9 @@ impl Standalone {
         let node = Node::open(Box::new(environment)).await?;
         let scrubbed = Arc::downgrade(&node);
         scrub::start(config, engine, move || scrubbed.upgrade());
-        let database = atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
+        let workspace = workspace(config)?;
+        node.set_spill_space(workspace.spill_space());
+        let database = atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace, config)));
         let disk = Arc::new(DiskProbe::default());
         let open_transactions = Backend::Standalone(node.clone()).transaction_counter();
         // An idle server leaves its disk alone.

@@ -65,6 +65,7 @@ use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_ports::slots::ReplicationSlots;
 use atoll_ports::splits::Splitter;
+use atoll_ports::spool::SpillSpace;
 use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, RpcStream};
@@ -191,6 +192,7 @@ impl Node {
             snapshots: Default::default(),
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
+            spill: Default::default(),
             writer_gate: WriterGate::default(),
             prepared: PreparedLookup::default(),
             reader_gates,
@@ -204,6 +206,11 @@ impl Node {
             None => node.context.sites.ownership.await_takeover(is_relocated).await,
         }
         Ok(node)
+    }
+
+    /// Tells the node where its transactions keep what does not fit in memory. Only the first call has an effect.
+    pub fn set_spill_space(&self, space: Arc<dyn SpillSpace>) {
+        self.context.spill.set(space);
     }
 
     /// Creates the services and starts their background tasks.

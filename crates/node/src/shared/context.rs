@@ -13,6 +13,7 @@ use super::recent_transactions::RecentTransactions;
 use super::sequence_ranges::SequenceRanges;
 use super::sequences::Sequences;
 use super::serving::ServingReplicas;
+use super::spill_space::NodeSpillSpace;
 use super::transaction_status::TransactionStatuses;
 use crate::cluster::role::ClusterRole;
 use crate::concurrency::active_transactions::ActiveTransactions;
@@ -52,6 +53,7 @@ pub(crate) struct NodeContext {
     pub(crate) serving: ServingReplicas,
     pub(crate) commits: CommitOrder,
     pub(crate) meters: Meters,
+    pub(crate) spill: NodeSpillSpace,
     pub(crate) writer_gate: WriterGate,
     pub(crate) prepared: PreparedLookup,
     pub(crate) statuses: TransactionStatuses,

@@ -18,5 +18,6 @@ pub(crate) mod recent_transactions;
 pub(crate) mod sequence_ranges;
 pub(crate) mod sequences;
 pub(crate) mod serving;
+pub(crate) mod spill_space;
 pub(crate) mod transaction_status;
 mod vector_graphs;

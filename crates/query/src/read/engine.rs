@@ -18,6 +18,7 @@ use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::session::BatchStream;
+use atoll_ports::spool::{self, SpillSpace as _};
 use atoll_sql::eval::{MemoryPool, SpillFile};
 use datafusion_expr::LogicalPlan;
 use datafusion_optimizer::Optimizer;
@@ -171,6 +172,15 @@ impl Engine {
     /// Returns the memory beyond which an operator of the row evaluator should spill now.
     pub(crate) fn spill_threshold(&self) -> usize {
         operators::spill_threshold(&*self.workspace.runtime.memory_pool, self.workspace.memory_limit)
+    }
+
+    /// Returns the memory that one spool may use.
+    pub(crate) fn max_spool_bytes(&self) -> usize {
+        self.workspace.spool_files().max_buffer_bytes()
+    }
+
+    pub(crate) fn create_spool_file(&self, database: atoll_model::DatabaseId) -> Result<Arc<dyn spool::SpillFile>> {
+        self.workspace.spool_files().create(Some(Subject::Database(database)))
     }
 
     /// Creates a spill file for the row evaluator or for COPY.

@@ -7,12 +7,14 @@ use super::error::map_error;
 use super::operators::{self, QueryPool, RolePool};
 use super::physical;
 use super::plan_work::PlanWork;
+use super::row_spill::SpoolFiles;
 use super::size::reads_few_rows;
 use super::transport::registry::TaskRegistry;
 use atoll_model::{Result, effort};
 use atoll_ports::counters::Subject;
 use atoll_ports::scheduler::{self, RoleAccount};
 use atoll_ports::session::BatchStream;
+use atoll_ports::spool::SpillSpace;
 use atoll_ports::work;
 use atoll_sql::eval::MemoryPool;
 use datafusion_execution::TaskContext;
@@ -133,6 +135,15 @@ impl Workspace {
             always_parallel: options.always_parallel,
             tasks: None,
         })
+    }
+
+    /// Returns the space for the spools of a node, which shares the directory and the limit of the queries.
+    pub fn spill_space(&self) -> Arc<dyn SpillSpace> {
+        Arc::new(self.spool_files())
+    }
+
+    pub(super) fn spool_files(&self) -> SpoolFiles {
+        SpoolFiles { disk: self.runtime.disk_manager.clone(), memory_limit: self.memory_limit }
     }
 
     /// Returns a share of the pool for the operators of the row evaluator.

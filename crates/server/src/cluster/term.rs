@@ -125,6 +125,7 @@ impl TermManager {
 
     /// Makes `node` current and returns the database for sessions, which is shared by all terms.
     pub(super) fn database(&self, node: &Arc<Node>) -> Arc<dyn Database> {
+        node.set_spill_space(self.workspace.spill_space());
         let mut sessions = self.sessions.lock();
         if let Some((current, database)) = &*sessions {
             current.replace(node.clone());

@@ -52,6 +52,7 @@ impl TestServer {
             result_cache_bytes: 1 << 20,
         };
         let workspace = Workspace::new(WorkspaceOptions { parallelism: 2, ..workspace })?;
+        node.set_spill_space(workspace.spill_space());
         Ok(TestServer { _dir: dir, engine: SqlEngine::with_services(node, workspace, options, None) })
     }
 

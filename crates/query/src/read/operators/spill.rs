@@ -51,8 +51,8 @@ pub(in crate::read) struct SpillFile {
     /// The writer, and the length of the file.
     writer: Mutex<(Box<dyn spill_file::SpillWriter>, u64)>,
     spilled_bytes: Count,
-    /// The database in whose statistics the file counts.
-    database: Subject,
+    /// The database in whose statistics the file counts, if any.
+    database: Option<Subject>,
     /// The quota of the role, in which the length of the file counts.
     quota: Option<Arc<Quota>>,
     /// Counts the file toward the limit on spill space.
@@ -71,7 +71,7 @@ pub(in crate::read) struct Page {
 impl SpillFile {
     pub fn create(
         disk: &Arc<DiskManager>,
-        database: Subject,
+        database: impl Into<Option<Subject>>,
         account: Option<Arc<RoleAccount>>,
         spilled_bytes: Count,
     ) -> Result<Arc<Self>> {
@@ -80,7 +80,10 @@ impl SpillFile {
         let reader = File::open(path)?;
         let writer = space.open_writer()?;
         fs::remove_file(path)?;
-        counters::record(database, Event::TempFile);
+        let database: Option<Subject> = database.into();
+        if let Some(database) = database {
+            counters::record(database, Event::TempFile);
+        }
         let quota = account.map(|account| account.spill.clone());
         Ok(Arc::new(SpillFile {
             reader,
@@ -124,7 +127,9 @@ impl SpillFile {
         writer.1 += bytes.len() as u64;
         self.spilled_bytes.add(bytes.len());
         crate::metrics::record_spill(bytes.len());
-        counters::add(self.database, &[(Event::TempByte, bytes.len() as u64)]);
+        if let Some(database) = self.database {
+            counters::add(database, &[(Event::TempByte, bytes.len() as u64)]);
+        }
         Ok(offset)
     }
 

@@ -14,6 +14,7 @@ use atoll_model::{IndexId, RelationId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::progress::{Progress, WorkKind};
 use atoll_ports::site::FragmentStatistics;
+use atoll_ports::spool::{SpillFile, SpillSpace};
 use atoll_sql::planner::Switches;
 use atoll_sql::types::Settings;
 use std::sync::{Arc, LazyLock};
@@ -67,6 +68,20 @@ pub struct RunContext {
     pub past: Vec<RunContext>,
     /// Present under EXPLAIN ANALYZE.
     pub observer: Option<Arc<Observer>>,
+}
+
+impl SpillSpace for RunContext {
+    fn max_buffer_bytes(&self) -> usize {
+        self.engine.max_spool_bytes()
+    }
+
+    fn create_file(&self) -> Result<Arc<dyn SpillFile>> {
+        self.engine.create_spool_file(self.txn.counters().database())
+    }
+
+    fn check_interrupt(&self) -> Result<()> {
+        self.interrupt.check()
+    }
 }
 
 impl RunContext {
