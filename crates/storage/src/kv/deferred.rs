@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn slow_retries_leave_an_interval_for_other_requests() {
-        let table = LockTable::new(0);
+        let table = LockTable::for_tests();
         let mut deferred = Deferred::default();
         let mut queue = VecDeque::new();
         for _ in 0..2 {

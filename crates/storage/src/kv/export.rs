@@ -7,7 +7,7 @@
 //! it groups them into transactions. Test: `imports_reproduce_random_transactions`.
 
 use super::load::Chunk;
-use super::locks::LockOwner;
+use super::locks::{HeldLock, LockMode, LockOwner};
 use super::piece::{Item, PieceWriter};
 use super::site_writes::{SiteWriteSet, spill_read_error};
 use super::sorted::{Cursor, PageRun, SortedMap};
@@ -52,13 +52,18 @@ impl Export {
     pub(super) fn of_transaction(writes: &WriteSet, space: &Space, locks: Option<&LockOwner>) -> Export {
         let deltas = writes.deltas().iter().filter(|((index, _), _)| *index == space.index);
         let sizes: Vec<_> = deltas.map(|((_, fragment), delta)| Item::Size(*fragment, *delta)).collect();
-        let others = sizes.into_iter().chain(locks.map(lock_items).into_iter().flatten()).map(Step::Item).map(Ok);
+        let others = sizes.into_iter().map(Ok).chain(locks.map(lock_items).into_iter().flatten());
+        let others = others.map(|item| item.map(Step::Item));
         let part = writes.for_site(space).cloned();
         let avoids_load = writes.min_bulk_keys > 0 && part.as_ref().is_some_and(|part| part.bulk_load.is_empty());
         let threshold = avoids_load.then_some(Item::MinBulkKeys(writes.min_bulk_keys as u64));
         let changes = threshold.into_iter().map(Step::Item).map(Ok).chain(part.into_iter().flat_map(write_steps));
         let steps: Steps = Box::new(changes.chain(others));
-        Export { new_keys: None, steps: steps.peekable(), has_load: writes.has_bulk_load() }
+        Export {
+            new_keys: None,
+            steps: steps.peekable(),
+            has_load: writes.has_bulk_load() || locks.is_some_and(|locks| locks.spilled() > 0),
+        }
     }
 
     /// Exports ranges of a view. `last_change` returns the time of a fragment's last change.
@@ -128,15 +133,22 @@ fn write_steps(part: SiteWriteSet) -> impl Iterator<Item = Result<Step>> {
     }))
 }
 
-fn lock_items(locks: &LockOwner) -> impl Iterator<Item = Item<Slice>> + use<> {
-    let mut items: Vec<_> = locks.explicit_locks().map(|(space, key, mode)| Item::Lock(space, key, mode)).collect();
-    for range in locks.ranges() {
-        items.push(Item::RangeEnd(range.space, range.first, range.mode));
-        items.push(Item::RangeEnd(range.space, range.last, range.mode));
-    }
-    let run_items =
-        |(space, keys): (u64, SortedMap)| entries(Arc::new(keys)).map(move |(key, _)| Item::RunLock(space, key));
-    items.into_iter().chain(locks.runs().into_iter().flat_map(run_items))
+fn lock_items(locks: &LockOwner) -> impl Iterator<Item = Result<Item<Slice>>> + Send + use<> {
+    let limits = locks.limits();
+    locks.held_locks().flat_map(move |lock| {
+        let (first, second) = match lock {
+            Ok(HeldLock::Implicit(space, key, LockMode::Exclusive)) => (Ok(Item::RunLock(space, key)), None),
+            Ok(HeldLock::Implicit(space, key, mode) | HeldLock::Explicit(space, key, mode)) => {
+                (Ok(Item::Lock(space, key, mode)), None)
+            }
+            Ok(HeldLock::Range(space, range)) => {
+                let last = Item::RangeEnd(space, range.last, range.mode);
+                (Ok(Item::RangeEnd(space, range.first, range.mode)), Some(Ok(last)))
+            }
+            Err(error) => (Err(limits.read_error(&error)), None),
+        };
+        iter::once(first).chain(second)
+    })
 }
 
 fn range_items(view: &View, range: CopiedRange) -> impl Iterator<Item = Result<Item<Slice>>> + use<> {

@@ -1,4 +1,4 @@
-//! In-memory row locks, sharded by key and held until the transaction ends or rolls back to an earlier savepoint.
+//! Row locks, sharded by key and held until the transaction ends or rolls back to an earlier savepoint.
 //!
 //! Invariants:
 //! * Conflicting waiters are served in FIFO order. An upgrade goes first and waits only for holders, because the other
@@ -10,50 +10,57 @@
 //! * Wait-for edges are derived from the live queues and never stored, so they cannot be stale. A waiter waits for the
 //!   conflicting holders and for the conflicting waiters ahead of it (Özsu & Valduriez, section 5.2.3).
 //!   Tests: `two_upgrades_are_a_deadlock`, `lock_waits_time_out_or_are_cancelled`.
-//! * The lock order is `waits` or `implicit`, then one shard. Two shards are never held together, nor are `waits` and
-//!   `implicit`. Test: `epochs_change_under_load`.
+//! * The lock order is `waits` or `implicit`, then one shard, the layers of one set, and an owner's log. Two shards are
+//!   never held together, nor are `waits` and `implicit`. Test: `epochs_change_under_load`.
 //!
-//! Bulk loads lock their many keys as *runs*, which are sorted key lists without a per-key entry, like InnoDB's
-//! implicit locks on inserted rows. A transaction that needs a key in another's run first makes that lock explicit on
-//! behalf of the run's owner, and then waits as usual.
+//! An *explicit* lock is an entry in the queue of its key. A transaction that locks many keys puts them into a sorted
+//! [`set`] for each lock space instead, which spills to disk. Such a lock is *implicit*, like InnoDB's locks on inserted
+//! rows. A transaction that must wait for one first makes it explicit on behalf of its owner ([`implicit`]).
 //!
-//! The `implicit` read-write lock guards the runs. A lock request holds it shared from checking the runs until joining
-//! the key's queue. A new run holds it exclusively while its keys are compared with all queues. Of two conflicting
-//! owners, one therefore always sees the other. If even runs use too much memory, locks are escalated to [`ranges`].
+//! A request for one key holds `implicit` shared, and the key's shard, from searching the sets until it is granted or
+//! queued. A request for many keys holds `implicit` exclusively. Of two conflicting owners, one therefore always sees
+//! the other.
 //!
 //! A new epoch begins when the cluster's coordinator changes ([`LockTable::admit`]). Transactions of older epochs can
 //! then no longer commit. Their locks are immediately passed to the waiters, and they cannot acquire new ones.
 //! *Prepared* transactions keep their locks.
 
+mod block;
+mod grants;
 mod ids;
+mod implicit;
+mod merge;
 mod mode;
 mod queue;
-mod ranges;
 mod rollback;
+mod run;
 mod savepoints;
+mod set;
+mod spilling;
+mod transfer;
 
 pub use mode::LockMode;
-pub(crate) use ranges::LockedRange;
+pub(crate) use spilling::LockLimits;
+pub(crate) use transfer::HeldLock;
 
 use super::hashing::PrehashedMap;
-use super::sorted::SortedMap;
-use atoll_model::{Error, ErrorKind, Result, costly_invariant, invariant, probes};
-use fjall::Slice;
+use atoll_model::{Error, ErrorKind, Result, invariant, probes};
 use ids::{Holder, LockKey};
+use implicit::{ImplicitLocks, SetDecision};
 use parking_lot::{Mutex, RwLock};
 use queue::{Queue, Waiter};
-use ranges::{OWNER_SPACE, Ranges};
-use savepoints::{LockLog, LogEntry, decode_level};
-use std::collections::hash_map::{Entry, HashMap};
-use std::collections::{BTreeSet, HashSet};
-use std::sync::Arc;
+use savepoints::{LockLog, LogEntry};
+use set::RunReads;
+use spilling::Spiller;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 const SHARDS: usize = 64;
 
-/// The memory cost of a held lock in bytes, counted toward a transaction's memory limit.
+/// The memory cost of an explicit lock in bytes.
 const LOCK_BYTES: usize = 160;
 
 /// The number of released locks from which the shards free their unused capacity.
@@ -76,41 +83,7 @@ pub(crate) fn is_superseded(epoch: u64, newest: u64) -> bool {
     epoch != LOCAL_EPOCH && epoch < newest
 }
 
-/// Keys that one owner holds exclusively, without per-key entries.
-struct Run {
-    owner: Holder,
-    held: Arc<Mutex<LockLog>>,
-    keys: SortedMap,
-}
-
-impl Run {
-    fn contains(&self, key: &[u8]) -> bool {
-        // Check the bounds first, because most runs do not cover the key.
-        self.keys.first_key().is_some_and(|first| first <= key)
-            && self.keys.last_key().is_some_and(|last| key <= last)
-            && self.keys.contains(key)
-    }
-}
-
-/// The locks that have no per-key entry.
-#[derive(Default)]
-struct ImplicitLocks {
-    /// The runs in each lock space.
-    runs: HashMap<u64, Vec<Run>>,
-    ranges: Ranges,
-}
-
-impl ImplicitLocks {
-    fn run_with(&self, space: u64, key: &[u8]) -> Option<&Run> {
-        self.runs.get(&space)?.iter().find(|run| run.contains(key))
-    }
-
-    fn release(&mut self, matches_owner: impl Fn(Holder) -> bool) {
-        self.runs.values_mut().for_each(|runs| runs.retain(|run| !matches_owner(run.owner)));
-        self.runs.retain(|_, runs| !runs.is_empty());
-        self.ranges.release(matches_owner);
-    }
-}
+type Shard = PrehashedMap<LockKey, Queue>;
 
 /// The result of a lock request.
 enum LockRequestResult<'a> {
@@ -118,32 +91,37 @@ enum LockRequestResult<'a> {
     /// Another transaction holds the lock, and the caller does not want to wait.
     WouldBlock,
     Queued(oneshot::Receiver<()>, WaitGuard<'a>),
-    /// The key is within a locked range of this owner.
-    Covered(Holder),
 }
 
 /// The row locks of one store.
 pub(crate) struct LockTable {
     implicit: RwLock<ImplicitLocks>,
-    shards: Vec<Mutex<PrehashedMap<LockKey, Queue>>>,
+    shards: Vec<Mutex<Shard>>,
     waits: Mutex<HashMap<u64, Vec<LockKey>>>,
     /// Generates owner IDs and wait tickets.
     counter: AtomicU64,
     /// The current epoch. Owners of older epochs cannot acquire locks. Changed only while `implicit` is held
     /// exclusively.
     epoch: AtomicU64,
+    limits: Arc<LockLimits>,
 }
 
 impl LockTable {
     /// Creates an empty lock table for `epoch`.
-    pub(crate) fn new(epoch: u64) -> Arc<Self> {
+    pub(crate) fn new(epoch: u64, limits: LockLimits) -> Arc<Self> {
         Arc::new(LockTable {
             implicit: RwLock::default(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             waits: Mutex::new(HashMap::new()),
             counter: AtomicU64::new(1),
             epoch: AtomicU64::new(epoch),
+            limits: Arc::new(limits),
         })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_tests() -> Arc<Self> {
+        LockTable::new(LOCAL_EPOCH, LockLimits::new(std::env::temp_dir(), &super::StoreOptions::default()))
     }
 
     /// Creates a lock owner in `epoch`.
@@ -152,9 +130,11 @@ impl LockTable {
             table: self.clone(),
             holder: Holder { id: self.counter.fetch_add(1, Ordering::Relaxed), epoch },
             held: Arc::default(),
-            run_bytes: AtomicUsize::new(0),
-            request_counts: Mutex::default(),
-            escalated: AtomicBool::new(false),
+            is_large: AtomicBool::new(false),
+            has_sets: AtomicBool::new(false),
+            buffered: AtomicUsize::new(0),
+            indexed: AtomicUsize::new(0),
+            spiller: OnceLock::new(),
             sealed: AtomicBool::new(false),
             protected: AtomicBool::new(false),
         }
@@ -171,7 +151,7 @@ impl LockTable {
         let previous = self.epoch.swap(epoch, Ordering::Relaxed);
         invariant!(previous <= epoch, "epochs never decrease, but {epoch} follows {previous}");
         let is_fenced = |owner: Holder| is_superseded(owner.epoch, epoch) && !prepared.contains(&owner.id);
-        implicit.release(is_fenced);
+        implicit.remove(|set| is_fenced(set.owner));
         for shard in &self.shards {
             shard.lock().retain(|_, queue| {
                 // Dropping a waiter's sender wakes it with an error.
@@ -183,12 +163,12 @@ impl LockTable {
         }
     }
 
-    fn shard(&self, key: &LockKey) -> &Mutex<PrehashedMap<LockKey, Queue>> {
+    fn shard(&self, key: &LockKey) -> &Mutex<Shard> {
         &self.shards[key.shard(SHARDS)]
     }
 
-    /// Frees the capacity that many released locks leave behind. Each new run searches all of it, and blocks other
-    /// requests meanwhile.
+    /// Frees the capacity that many released locks leave behind. A request for many keys searches all of it, and
+    /// blocks other requests meanwhile.
     fn shrink_after(&self, released: usize) {
         if released < MANY_LOCKS {
             return;
@@ -197,17 +177,6 @@ impl LockTable {
             let mut shard = shard.lock();
             let capacity = 2 * shard.len();
             shard.shrink_to(capacity);
-        }
-    }
-
-    /// Creates an explicit entry for one key of a run, so that other transactions can queue on it.
-    fn make_explicit(&self, run: &Run, key: &LockKey) {
-        let mut shard = self.shard(key).lock();
-        let queue = shard.entry(key.clone()).or_default();
-        if queue.mode(run.owner).is_none() {
-            probes::rare("locks: a key of another transaction's run is requested");
-            queue.hold(run.owner, LockMode::Exclusive);
-            run.held.lock().record_at(key.clone(), decode_level(run.keys.get(&key.key).flatten()));
         }
     }
 
@@ -238,30 +207,10 @@ impl LockTable {
         false
     }
 
-    /// Returns those of the sorted `keys` that have an explicit entry. Must be called with `implicit` held exclusively,
-    /// so that no entry is added concurrently.
-    fn keys_with_explicit_locks<'a>(&self, space: u64, keys: &[&'a [u8]]) -> BTreeSet<&'a [u8]> {
-        let entries: usize = self.shards.iter().map(|shard| shard.lock().len()).sum();
-        if entries > keys.len() {
-            let has_entry = |key: &&[u8]| {
-                let key = LockKey::new(space, key);
-                self.shard(&key).lock().contains_key(&key)
-            };
-            return keys.iter().copied().filter(has_entry).collect();
-        }
-        let mut explicit_keys = BTreeSet::new();
-        for shard in &self.shards {
-            for entry in shard.lock().keys().filter(|entry| entry.space == space) {
-                explicit_keys.extend(keys.binary_search(&entry.key.as_ref()).ok().map(|position| keys[position]));
-            }
-        }
-        explicit_keys
-    }
-
-    /// Returns the number of currently locked keys.
+    /// Returns the number of currently locked keys. It is too high if sets have a key twice, or have undone locks.
     pub(crate) fn len(&self) -> usize {
-        let in_runs: usize = self.implicit.read().runs.values().flatten().map(|run| run.keys.len()).sum();
-        in_runs + self.shards.iter().map(|s| s.lock().len()).sum::<usize>()
+        let in_sets: usize = self.implicit.read().all_sets().map(|set| set.key_count()).sum();
+        in_sets + self.shards.iter().map(|s| s.lock().len()).sum::<usize>()
     }
 }
 
@@ -270,12 +219,14 @@ pub(crate) struct LockOwner {
     table: Arc<LockTable>,
     holder: Holder,
     held: Arc<Mutex<LockLog>>,
-    /// The memory used by its runs, in bytes.
-    run_bytes: AtomicUsize,
-    /// True if further locks are recorded as ranges.
-    escalated: AtomicBool,
-    /// The number of locks requested in each lock space since escalation.
-    request_counts: Mutex<HashMap<u64, usize>>,
+    /// True if it has so many explicit locks that it uses a set in each lock space.
+    is_large: AtomicBool,
+    has_sets: AtomicBool,
+    /// The memory of the buffers of its sets, in bytes.
+    buffered: AtomicUsize,
+    /// The other memory of its sets when they were last measured, in bytes.
+    indexed: AtomicUsize,
+    spiller: OnceLock<Box<Spiller>>,
     /// True if no more locks may be acquired, because the lock set is written to a prepare record.
     sealed: AtomicBool,
     /// See [`Txn::protect_commit`](super::Txn::protect_commit).
@@ -309,89 +260,81 @@ impl LockOwner {
     ///
     /// # Errors
     /// `LockTimeout` or `Deadlock`, after which earlier locks are still held. `CoordinatorChanged`, after which they
-    /// are not. `SerializationFailure` once sealed.
+    /// are not. `SerializationFailure` once sealed. `DiskFull`, `Io` or `OutOfMemory` if locks cannot spill.
     pub(crate) async fn lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
-        if self.uses_range(space, 1) && self.lock_in_range(space, key, mode)? {
-            return Ok(true);
+        if self.needs_spill()? {
+            Box::pin(self.start_spill()).await?;
         }
-        loop {
-            let owner_wait = match self.request_lock(space, key, mode, wait)? {
-                LockRequestResult::Granted => return Ok(true),
-                LockRequestResult::WouldBlock => return Ok(false),
-                LockRequestResult::Queued(granted, guard) => {
-                    return self.wait(granted, guard, wait).await.map(|()| true);
-                }
-                LockRequestResult::Covered(_) if wait == LockWait::Never => return Ok(false),
-                LockRequestResult::Covered(owner) => {
-                    self.request_lock(OWNER_SPACE, &owner.id.to_be_bytes(), LockMode::Shared, wait)?
-                }
-            };
-            if let LockRequestResult::Queued(granted, guard) = owner_wait {
-                self.wait(granted, guard, wait).await?;
-            }
+        if self.is_large.load(Ordering::Relaxed) {
+            self.open_set(space);
         }
-    }
-
-    /// Counts `keys` more locks in `space` and returns true if they should be recorded as a range. Even after
-    /// escalation, a lock space uses a range only above a threshold: locking a few rows of another table does not
-    /// justify blocking all keys between them.
-    fn uses_range(&self, space: u64, keys: usize) -> bool {
-        const RANGE_THRESHOLD: usize = 1000;
-        self.escalated.load(Ordering::Relaxed)
-            && *self.request_counts.lock().entry(space).and_modify(|requested| *requested += keys).or_insert(keys)
-                > RANGE_THRESHOLD
-    }
-
-    /// Acquires a lock by extending a range, provided that no other transaction holds or awaits the key.
-    fn lock_in_range(&self, space: u64, key: &[u8], mode: LockMode) -> Result<bool> {
-        let mut implicit = self.table.implicit.write();
-        self.check_can_lock()?;
-        let entry = LockKey::new(space, key);
-        let mut others = implicit.runs.get(&space).into_iter().flatten().filter(|run| run.owner != self.holder);
-        let is_free = !others.any(|run| run.contains(key))
-            && implicit.ranges.conflicting_owner(self.holder, space, key, mode).is_none()
-            && !self.table.shard(&entry).lock().contains_key(&entry);
-        if is_free {
-            implicit.ranges.extend(self.holder, space, key, mode);
+        match self.request_lock(space, key, mode, wait)? {
+            LockRequestResult::Granted => Ok(true),
+            LockRequestResult::WouldBlock => Ok(false),
+            LockRequestResult::Queued(granted, guard) => self.wait(granted, guard, wait).await.map(|()| true),
         }
-        Ok(is_free)
     }
 
     fn request_lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<LockRequestResult<'_>> {
         let key = LockKey::new(space, key);
-        let implicit = self.table.implicit.read();
-        self.check_can_lock()?;
-        if let Some(run) = implicit.run_with(space, &key.key) {
-            if run.owner == self.holder {
-                return Ok(LockRequestResult::Granted);
+        let mut reads = RunReads::default();
+        loop {
+            let implicit = self.table.implicit.read();
+            self.check_can_lock()?;
+            let mut shard = self.table.shard(&key).lock();
+            let decision = match implicit.sets(space) {
+                [] => SetDecision::UseQueue,
+                sets => self.request_in_sets(sets, &mut shard, &key, mode, wait, &mut reads),
+            };
+            match decision {
+                SetDecision::UseQueue => return Ok(self.request_in_queue(&mut shard, key, mode, wait)),
+                SetDecision::Granted => return Ok(LockRequestResult::Granted),
+                SetDecision::WouldBlock => return Ok(LockRequestResult::WouldBlock),
+                SetDecision::NeedsReads => probes::rare("locks: a request reads a run"),
             }
-            self.table.make_explicit(run, &key);
+            drop(shard);
+            drop(implicit);
+            reads.complete(&key.key).map_err(|error| self.table.limits.read_error(&error))?;
         }
-        let mut shard = self.table.shard(&key).lock();
-        let entry = shard.entry(key.clone());
-        let held = if let Entry::Occupied(queue) = &entry { queue.get().mode(self.holder) } else { None };
-        if held.is_some_and(|m| m >= mode) {
-            return Ok(LockRequestResult::Granted);
+    }
+
+    #[inline]
+    fn request_in_queue(
+        &self,
+        shard: &mut Shard,
+        key: LockKey,
+        mode: LockMode,
+        wait: LockWait,
+    ) -> LockRequestResult<'_> {
+        let queue = shard.entry(key.clone()).or_default();
+        let held = queue.mode(self.holder);
+        if held >= Some(mode) {
+            return LockRequestResult::Granted;
         }
-        if let Some(owner) = implicit.ranges.conflicting_owner(self.holder, space, &key.key, mode) {
-            return Ok(LockRequestResult::Covered(owner));
-        }
-        let queue = entry.or_default();
         let is_upgrade = held.is_some();
         if queue.can_grant(self.holder, mode, is_upgrade) {
             queue.acquire(self.holder, mode);
-            self.held.lock().record(&key, held);
-            return Ok(LockRequestResult::Granted);
+            let mut log = self.held.lock();
+            log.record(&key, held);
+            self.check_size(&log);
+            return LockRequestResult::Granted;
         }
         if wait == LockWait::Never {
-            return Ok(LockRequestResult::WouldBlock);
+            return LockRequestResult::WouldBlock;
         }
         let (sender, receiver) = oneshot::channel();
         let ticket = self.table.counter.fetch_add(1, Ordering::Relaxed);
         queue.enqueue(Waiter { ticket, owner: self.holder, mode, is_upgrade, granted: sender });
         // Record the request before it is granted, so that an abandoned wait is cleaned up with the other locks.
         self.held.lock().record(&key, held);
-        Ok(LockRequestResult::Queued(receiver, WaitGuard { owner: self, key, ticket, done: false }))
+        LockRequestResult::Queued(receiver, WaitGuard { owner: self, key, ticket, done: false })
+    }
+
+    /// Makes further locks implicit if there are many explicit ones.
+    fn check_size(&self, log: &LockLog) {
+        if log.entries.len() >= self.table.limits.explicit_locks {
+            self.is_large.store(true, Ordering::Relaxed);
+        }
     }
 
     async fn wait(&self, granted: oneshot::Receiver<()>, mut guard: WaitGuard<'_>, wait: LockWait) -> Result<()> {
@@ -421,62 +364,13 @@ impl LockOwner {
             .hint("Another transaction holds a lock on the row. lock_timeout sets how long to wait."))
     }
 
-    /// Acquires exclusive locks on many keys, which must be sorted and distinct. Returns `Ok(false)` if another
-    /// transaction holds one and `wait` is `Never`.
-    ///
-    /// # Errors
-    /// As [`LockOwner::lock`].
-    pub(crate) async fn lock_run(&self, space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
-        costly_invariant!(keys.is_sorted_by(|a, b| a < b), "the keys of a run are sorted and distinct");
-        let contended = {
-            let ImplicitLocks { runs, ranges } = &mut *self.table.implicit.write();
-            self.check_can_lock()?;
-            let space_runs = runs.entry(space).or_default();
-            let mut contended = self.table.keys_with_explicit_locks(space, keys);
-            for run in space_runs.iter().filter(|run| run.owner != self.holder) {
-                contended.extend(keys.iter().copied().filter(|key| run.contains(key)));
-            }
-            let is_covered =
-                |key: &&[u8]| ranges.conflicting_owner(self.holder, space, key, LockMode::Exclusive).is_some();
-            contended.extend(keys.iter().copied().filter(is_covered));
-            let mut free = keys.iter().filter(|key| contended.is_empty() || !contended.contains(*key));
-            if self.uses_range(space, keys.len()) {
-                for key in [free.next(), free.next_back()].into_iter().flatten() {
-                    ranges.extend(self.holder, space, key, LockMode::Exclusive);
-                }
-            } else if contended.len() < keys.len() {
-                let position = space_runs.iter().position(|run| run.owner == self.holder).unwrap_or(space_runs.len());
-                if position == space_runs.len() {
-                    space_runs.push(Run { owner: self.holder, held: self.held.clone(), keys: SortedMap::default() });
-                }
-                let run = &mut space_runs[position].keys;
-                let before = run.bytes();
-                self.held.lock().extend_run(run, free.copied());
-                self.run_bytes.fetch_add(run.bytes().saturating_sub(before), Ordering::Relaxed);
-            }
-            contended
-        };
-        for key in contended {
-            if !self.lock(space, key, LockMode::Exclusive, wait).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Records further locks as ranges, which use no additional memory.
-    pub(crate) fn escalate(&self) {
-        if !self.escalated.load(Ordering::Relaxed) {
-            self.restore(OWNER_SPACE, &self.holder.id.to_be_bytes(), LockMode::Exclusive);
-            self.escalated.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Releases all locks and wakes their waiters.
+    /// Releases all locks and wakes their waiters. The time does not depend on the number of implicit locks.
     pub(crate) fn release_all(&self) {
-        let escalated = self.escalated.swap(false, Ordering::Relaxed);
-        if self.run_bytes.swap(0, Ordering::Relaxed) > 0 || escalated {
-            self.table.implicit.write().release(|owner| owner == self.holder);
+        self.is_large.store(false, Ordering::Relaxed);
+        if self.has_sets.load(Ordering::Relaxed) {
+            self.has_sets.store(false, Ordering::Relaxed);
+            self.table.remove_sets(|set| set.owner == self.holder);
+            self.measure_sets();
         }
         let held = std::mem::take(&mut *self.held.lock());
         let released = held.entries.len();
@@ -525,56 +419,13 @@ impl LockOwner {
     /// Returns true if no lock has been requested since [`LockOwner::release_all`]. Locks that a rollback to a
     /// savepoint has released still count, because a coordinator that has seen them expects a prepare record.
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes() == 0 && !self.held.lock().has_undone
-    }
-
-    /// Returns the individually locked keys as (lock space, key, mode).
-    pub(crate) fn explicit_locks(&self) -> impl Iterator<Item = (u64, Slice, LockMode)> {
-        // Copy the list first. The lock order is a shard before `held`.
-        let entries = self.held.lock().entries.clone();
-        let keys = entries.into_iter().filter(|entry| entry.previous.is_none()).map(|entry| entry.key);
-        keys.filter(|key| key.space != OWNER_SPACE).filter_map(|key| {
-            let mode = self.table.shard(&key).lock().get(&key)?.mode(self.holder)?;
-            Some((key.space, key.key, mode))
-        })
-    }
-
-    /// Returns the keys locked in runs, by lock space.
-    pub(crate) fn runs(&self) -> Vec<(u64, SortedMap)> {
-        let implicit = self.table.implicit.read();
-        let all = implicit.runs.iter().flat_map(|(space, runs)| runs.iter().map(|run| (*space, run)));
-        all.filter(|(_, run)| run.owner == self.holder).map(|(space, run)| (space, run.keys.clone())).collect()
-    }
-
-    /// Returns the escalated lock ranges.
-    pub(crate) fn ranges(&self) -> Vec<LockedRange> {
-        self.table.implicit.read().ranges.owned_by(self.holder)
-    }
-
-    /// Like [`LockOwner::restore`], for one end of a range.
-    pub(crate) fn restore_range(&self, space: u64, end: &[u8], mode: LockMode) {
-        self.escalate();
-        self.table.implicit.write().ranges.extend(self.holder, space, end, mode);
-    }
-
-    /// Grants a lock without checking for conflicts. The caller must ensure that there are none. A rollback to a
-    /// savepoint does not release the lock.
-    pub(crate) fn restore(&self, space: u64, key: &[u8], mode: LockMode) {
-        let key = LockKey::new(space, key);
-        self.table.shard(&key).lock().entry(key.clone()).or_default().hold(self.holder, mode);
-        self.held.lock().record_at(key, 0);
-    }
-
-    /// Like [`LockOwner::restore`], for a run of keys.
-    pub(crate) fn restore_run(&self, space: u64, keys: SortedMap) {
-        self.run_bytes.fetch_add(keys.bytes(), Ordering::Relaxed);
-        let run = Run { owner: self.holder, held: self.held.clone(), keys };
-        self.table.implicit.write().runs.entry(space).or_default().push(run);
+        self.held.lock().is_empty()
     }
 
     /// Returns the memory used by this owner's locks, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.held.lock().entries.len() * LOCK_BYTES + self.run_bytes.load(Ordering::Relaxed)
+        let in_sets = self.buffered.load(Ordering::Relaxed) + self.indexed.load(Ordering::Relaxed);
+        self.held.lock().entries.len() * LOCK_BYTES + in_sets
     }
 }
 
@@ -635,7 +486,7 @@ mod tests {
 
     #[test]
     fn table_shrinks_after_a_large_transaction() {
-        let table = LockTable::new(LOCAL_EPOCH);
+        let table = LockTable::for_tests();
         let small = table.owner(LOCAL_EPOCH);
         small.restore(2, b"row", LockMode::Exclusive);
         let large = table.owner(LOCAL_EPOCH);
@@ -649,7 +500,7 @@ mod tests {
     #[test]
     fn search_follows_a_waiter_with_a_second_request_for_the_same_key() {
         let closes_cycle = |waiters: &[u64]| {
-            let table = LockTable::new(LOCAL_EPOCH);
+            let table = LockTable::for_tests();
             let key = LockKey::new(1, b"row");
             let holder = |id: u64| Holder { id, epoch: LOCAL_EPOCH };
             let mode = LockMode::NoKeyExclusive;

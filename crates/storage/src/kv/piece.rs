@@ -50,7 +50,7 @@ pub(super) enum Item<B> {
     Lock(u64, B, LockMode),
     /// An exclusive lock that is part of a run.
     RunLock(u64, B),
-    /// The first or the last key of an escalated lock.
+    /// The first or the last key of a range that release 0.5 or an earlier one has locked.
     RangeEnd(u64, B, LockMode),
 }
 

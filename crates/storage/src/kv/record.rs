@@ -12,17 +12,15 @@
 
 use super::backpressure::wait_for_room;
 use super::error::lsm_error;
-use super::locks::{LockMode, LockOwner};
+use super::locks::{HeldLock, LockMode, LockOwner};
 use super::prepared::{Prepared, PreparedSet};
 use super::reads::{Range, ReadSet};
 use super::shared::Shared;
-use super::sorted::SortedMap;
 use super::space::Space;
 use super::stats::Delta;
 use super::writes::{KeyState, WriteSet};
 use atoll_model::{Error, ErrorKind, Result, probes};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
-use std::collections::HashMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -63,7 +61,7 @@ mod tag {
     pub(super) const LOCK_SHARED: u8 = 7;
     /// An exclusive lock on `key` in the lock space with this number. `payload` is empty or `WEAKER_MODE`.
     pub(super) const LOCK_EXCLUSIVE: u8 = 8;
-    /// Like `LOCK_EXCLUSIVE`, held as part of a run (a sorted list of keys that a bulk load locks together).
+    /// Like `LOCK_EXCLUSIVE`, for an implicit lock.
     pub(super) const LOCK_RUN: u8 = 9;
     /// The end of the record. The number is the prepare time, and `payload` is the number of preceding pieces.
     pub(super) const END: u8 = 10;
@@ -202,20 +200,20 @@ impl Writer<'_> {
     }
 
     fn locks(&mut self, locks: &LockOwner) -> fjall::Result<()> {
-        for (lock_space, keys) in locks.runs() {
-            for (key, _) in keys.iter() {
-                self.add(tag::LOCK_RUN, lock_space, key, &[])?;
+        for lock in locks.held_locks() {
+            match lock? {
+                HeldLock::Implicit(space, key, LockMode::Exclusive) => self.add(tag::LOCK_RUN, space, &key, &[])?,
+                HeldLock::Implicit(space, key, mode) | HeldLock::Explicit(space, key, mode) => {
+                    let tag = if mode <= LockMode::Shared { tag::LOCK_SHARED } else { tag::LOCK_EXCLUSIVE };
+                    let is_weaker = matches!(mode, LockMode::KeyShared | LockMode::NoKeyExclusive);
+                    self.add(tag, space, &key, if is_weaker { WEAKER_MODE } else { &[] })?;
+                }
+                HeldLock::Range(space, range) => {
+                    // A range entry has only two modes, so the others are restored as the next stronger one.
+                    let tag = if range.mode <= LockMode::Shared { tag::RANGE_SHARED } else { tag::RANGE_EXCLUSIVE };
+                    self.add(tag, space, &range.first, &range.last)?;
+                }
             }
-        }
-        for range in locks.ranges() {
-            // A range entry has only two modes, so the others are restored as the next stronger one.
-            let tag = if range.mode <= LockMode::Shared { tag::RANGE_SHARED } else { tag::RANGE_EXCLUSIVE };
-            self.add(tag, range.space, &range.first, &range.last)?;
-        }
-        for (lock_space, key, mode) in locks.explicit_locks() {
-            let tag = if mode <= LockMode::Shared { tag::LOCK_SHARED } else { tag::LOCK_EXCLUSIVE };
-            let is_weaker = matches!(mode, LockMode::KeyShared | LockMode::NoKeyExclusive);
-            self.add(tag, lock_space, &key, if is_weaker { WEAKER_MODE } else { &[] })?;
         }
         Ok(())
     }
@@ -325,7 +323,6 @@ struct Reader<'a> {
     writes: WriteSet,
     reads: Option<ReadSet>,
     locks: LockOwner,
-    runs: HashMap<u64, SortedMap>,
     /// The prepare time and the piece count from the `END` entry.
     end: Option<(u64, u32)>,
 }
@@ -341,7 +338,6 @@ impl<'a> Reader<'a> {
             reads: None,
             // This owner requests no further locks, so its epoch is irrelevant.
             locks: shared.locks.owner(0),
-            runs: HashMap::new(),
             end: None,
         }
     }
@@ -416,8 +412,7 @@ supports format {FORMAT}",
                 self.locks.restore(number, key, LockMode::NoKeyExclusive)
             }
             (tag::LOCK_SHARED, _) => self.locks.restore(number, key, LockMode::Shared),
-            (tag::LOCK_EXCLUSIVE, _) => self.locks.restore(number, key, LockMode::Exclusive),
-            (tag::LOCK_RUN, _) => self.runs.entry(number).or_default().set(key, None),
+            (tag::LOCK_EXCLUSIVE | tag::LOCK_RUN, _) => self.locks.restore(number, key, LockMode::Exclusive),
             (tag::RANGE_SHARED | tag::RANGE_EXCLUSIVE, _) => {
                 let mode = if tag == tag::RANGE_SHARED { LockMode::Shared } else { LockMode::Exclusive };
                 [key, payload].into_iter().for_each(|end| self.locks.restore_range(number, end, mode));
@@ -437,9 +432,6 @@ supports format {FORMAT}",
         let Some((prepared_at, pieces)) = self.end else { return Err(self.damaged("the end marker is missing")) };
         if pieces != preceding_pieces {
             return Err(self.damaged(&format!("expected {pieces} pieces but found {preceding_pieces}")));
-        }
-        for (lock_space, keys) in self.runs {
-            self.locks.restore_run(lock_space, keys);
         }
         let prepared = Prepared::new(prepared_at, self.writes, self.reads, Arc::new(self.locks));
         Ok((self.name.into(), Prepared { pieces, ..prepared }))

@@ -25,7 +25,7 @@ use super::format;
 use super::free_space::FreeSpace;
 use super::inventory::InventoryWriter;
 use super::journal::Journal;
-use super::locks::{LockTable, coordinator_changed, is_superseded};
+use super::locks::{LockLimits, LockTable, coordinator_changed, is_superseded};
 use super::memtables;
 use super::options::StoreOptions;
 use super::prepared::PreparedSummary;
@@ -132,9 +132,9 @@ impl Store {
             undo: UndoLog::new(versions),
             tracker: Arc::new(Tracker::new(options.segments.log_bytes)),
             write_limits: WriteLimits::new(dir.clone(), &options),
+            locks: LockTable::new(epoch, LockLimits::new(dir.clone(), &options)),
             dir,
             options,
-            locks: LockTable::new(epoch),
             sizes: Sizes::default(),
             queue: Mutex::default(),
             wake: Condvar::new(),

@@ -26,7 +26,7 @@ use super::snapshots::Published;
 use super::space::Space;
 use super::value::StoredValue;
 use super::view::View;
-use super::writes::{KeyState, MIN_SHARE_BYTES, WriteSet};
+use super::writes::{KeyState, WriteSet};
 use atoll_model::{CommitTime, Error, ErrorKind, Result, probes};
 use fjall::{Readable, Slice};
 use parking_lot::{Mutex, MutexGuard};
@@ -240,10 +240,9 @@ impl Txn {
     /// Returns `Ok(false)` if another transaction holds the lock and `wait` is [`LockWait::Never`].
     ///
     /// # Errors
-    /// `LockTimeout` or `Deadlock`. `OutOfMemory` if the transaction holds too many locks. `CoordinatorChanged` if its
+    /// `LockTimeout` or `Deadlock`. `DiskFull` or `Io` if its locks cannot spill. `CoordinatorChanged` if its
     /// epoch has ended, in which case it has lost its locks and cannot commit.
     pub async fn lock(&self, lock_space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
-        self.check_locks()?;
         self.locks.lock(lock_space, key, mode, wait).await
     }
 
@@ -253,27 +252,7 @@ impl Txn {
     /// # Errors
     /// As `lock`.
     pub async fn lock_run(&self, lock_space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
-        self.check_locks()?;
         self.locks.lock_run(lock_space, keys, wait).await
-    }
-
-    fn check_locks(&self) -> Result<()> {
-        let bytes = self.locks.bytes();
-        let limit = self.shared.options.transaction_bytes;
-        if bytes > limit.min(MIN_SHARE_BYTES) / 4 {
-            let mut state = self.state.lock();
-            if state.writes.has_bulk_load() && bytes > state.writes.share(&self.shared.write_limits) / 4 {
-                drop(state);
-                self.locks.escalate();
-            } else {
-                state.writes.reserve(bytes)?;
-            }
-        }
-        if bytes <= limit || bytes <= self.state.lock().max_bytes {
-            return Ok(());
-        }
-        Err(Error::new(ErrorKind::OutOfMemory, "transaction holds too many row locks")
-            .hint("Commit more often, or raise cache.transaction in the server's configuration."))
     }
 
     /// Returns true if this transaction has written `key`.
@@ -351,8 +330,8 @@ impl Txn {
         state.savepoints.len() as u64 - 1
     }
 
-    /// Undoes all writes, locks and lock upgrades since `savepoint`, which remains valid. The escalated locks of a bulk
-    /// load are retained. An unknown savepoint is ignored.
+    /// Undoes all writes, locks and lock upgrades since `savepoint`, which remains valid. An unknown savepoint is
+    /// ignored.
     pub fn rollback_to(&self, savepoint: u64) {
         let mut state = self.state.lock();
         // A transaction that is committing or prepared must keep its locks.

@@ -84,48 +84,6 @@ async fn spilled_load_supports_reads_updates_savepoints_and_commit() -> TestResu
     Ok(())
 }
 
-#[tokio::test]
-async fn escalated_locks_block_others_and_respect_existing_locks() -> TestResult {
-    use LockMode::{Exclusive, Shared};
-    let dir = tempfile::tempdir()?;
-    let (store, space) = open(dir.path())?;
-    let loader = store.begin(TxnOptions::default());
-    let other = store.begin(TxnOptions::default());
-    let other_key = key(ROWS + 1);
-    let loaded = key(ROWS - 1);
-    assert!(other.lock(1, &other_key, Exclusive, WAIT).await?);
-    load(&loader, &space, 0..ROWS).await?;
-    assert!(store.locked_keys() < ROWS as usize / 2);
-
-    assert!(!other.lock(1, &loaded, Shared, LockWait::Never).await?);
-    assert!(!other.lock_run(1, &[&loaded], LockWait::Never).await?);
-    assert!(other.lock(1, b"outside", Exclusive, LockWait::Never).await?);
-    assert!(other.lock(1, &other_key, Exclusive, LockWait::Never).await?);
-    assert!(!loader.lock(1, &other_key, Shared, LockWait::Never).await?);
-    assert!(!loader.lock_run(1, &[&other_key], LockWait::Never).await?);
-
-    assert!(loader.lock(3, b"a", Exclusive, WAIT).await? && loader.lock(3, b"z", Exclusive, WAIT).await?);
-    assert!(other.lock(3, b"between", Exclusive, LockWait::Never).await?);
-    for n in 0..2000 {
-        assert!(loader.lock(2, &key(n), Shared, WAIT).await?);
-    }
-    assert!(loader.lock(2, b"parent", Shared, WAIT).await?);
-    assert!(other.lock(2, b"parent", Shared, LockWait::Never).await?);
-    assert!(!other.lock(2, b"parent", Exclusive, LockWait::Never).await?);
-
-    let deadlocking_request = async {
-        let outcome = loader.lock(1, &other_key, Exclusive, WAIT).await;
-        loader.rollback();
-        outcome
-    };
-    let (wait_result, deadlock_result) =
-        tokio::join!(biased; other.lock(1, &loaded, Exclusive, WAIT), deadlocking_request);
-    assert_eq!((wait_result?, deadlock_result.map_err(|error| error.kind())), (true, Err(ErrorKind::Deadlock)));
-    other.rollback();
-    assert_eq!(store.locked_keys(), 0);
-    Ok(())
-}
-
 /// Writes keys in the same way as the entries of a non-unique index.
 fn append(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map> {
     let mut writer = txn.writer(space)?;

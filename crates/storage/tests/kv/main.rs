@@ -6,6 +6,7 @@ mod epochs;
 mod isolation;
 mod loads;
 mod lock_modes;
+mod lock_spills;
 mod locking;
 mod model;
 mod prepared;

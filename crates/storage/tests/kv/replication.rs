@@ -80,7 +80,7 @@ async fn spilled_load_is_imported_with_its_locks() -> TestResult {
     let txn = old.begin(TxnOptions::default());
     let recreated = new.begin(TxnOptions::default());
     txn.lock(2, b"parent", LockMode::KeyShared, WAIT).await?;
-    // The first locks form a run, and the last ones are escalated to a range.
+    // Most of these locks spill.
     let keys: Vec<[u8; 4]> = (0..20_000_u32).map(u32::to_be_bytes).collect();
     for chunk in keys.chunks(500) {
         let chunk: Vec<&[u8]> = chunk.iter().map(|key| key.as_slice()).collect();

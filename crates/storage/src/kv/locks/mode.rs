@@ -17,6 +17,9 @@ pub enum LockMode {
 }
 
 impl LockMode {
+    pub(super) const ALL: [LockMode; 4] =
+        [LockMode::KeyShared, LockMode::Shared, LockMode::NoKeyExclusive, LockMode::Exclusive];
+
     pub(super) fn conflicts(self, other: LockMode) -> bool {
         match self {
             LockMode::KeyShared => other == LockMode::Exclusive,

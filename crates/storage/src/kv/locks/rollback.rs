@@ -5,35 +5,25 @@ use std::sync::atomic::Ordering;
 use atoll_model::costly_invariant;
 
 use super::LockOwner;
-use super::savepoints::{LogEntry, decode_level};
+use super::savepoints::LogEntry;
 
 impl LockOwner {
     /// Creates a savepoint. Returns the previous one if nothing has been requested since.
     pub(crate) fn savepoint(&self) -> u32 {
-        let mut log = self.held.lock();
-        let length = log.entries.len();
-        if log.savepoints.last() != Some(&length) || log.run_level == log.level() {
-            log.savepoints.push(length);
-        }
-        log.level() - 1
+        self.held.lock().savepoint()
     }
 
     /// Undoes the locks and upgrades since `savepoint`, which remains valid, and wakes their waiters.
     pub(crate) fn rollback_to(&self, savepoint: u32) {
         costly_invariant!(!self.sealed.load(Ordering::Relaxed), "a prepared transaction keeps all of its locks");
-        // Shrink the runs first. Until then, other transactions can add the keys of a run to the log.
-        let has_newer_runs = self.held.lock().run_level > savepoint;
-        if has_newer_runs {
-            self.shrink_runs(savepoint);
+        let first_undone = self.held.lock().implicit_locks_since(savepoint);
+        if let Some(level) = first_undone {
+            // The other sets lose their undone locks when their runs are merged.
+            self.table.remove_sets(|set| set.owner == self.holder && set.lowest_level() >= level);
+            self.measure_sets();
         }
-        let mut log = self.held.lock();
-        let Some(start) = log.savepoints.get(savepoint as usize).copied() else { return };
-        log.savepoints.truncate(savepoint as usize + 1);
-        log.run_level = log.run_level.min(savepoint);
-        let undone: Vec<LogEntry> = log.entries.extract_if(start.., |entry| entry.level > savepoint).collect();
-        log.has_undone |= has_newer_runs || !undone.is_empty();
         // The lock order is a shard before `held`.
-        drop(log);
+        let undone = self.held.lock().rollback_to(savepoint);
         let released = undone.len();
         for LogEntry { key, previous, .. } in undone.into_iter().rev() {
             let mut shard = self.table.shard(&key).lock();
@@ -50,23 +40,5 @@ impl LockOwner {
             }
         }
         self.table.shrink_after(released);
-    }
-
-    /// Removes the keys that were added to this owner's runs after `savepoint`.
-    fn shrink_runs(&self, savepoint: u32) {
-        let mut implicit = self.table.implicit.write();
-        let mut bytes = 0;
-        for runs in implicit.runs.values_mut() {
-            for run in runs.iter_mut().filter(|run| run.owner == self.holder) {
-                let keys = std::mem::take(&mut run.keys);
-                for (key, payload) in keys.iter().filter(|(_, payload)| decode_level(*payload) <= savepoint) {
-                    run.keys.set(key, payload);
-                }
-                bytes += run.keys.bytes();
-            }
-            runs.retain(|run| !run.keys.is_empty());
-        }
-        implicit.runs.retain(|_, runs| !runs.is_empty());
-        self.run_bytes.store(bytes, Ordering::Relaxed);
     }
 }

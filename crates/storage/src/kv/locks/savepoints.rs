@@ -1,13 +1,32 @@
-//! The log of an owner's locks, with which it can [roll back](super::rollback) to a savepoint.
+//! The log of an owner's explicit locks, with which it can [roll back](super::rollback) to a savepoint.
 //!
-//! The *level* of a lock or an upgrade is the number of savepoints that existed when it was requested.
+//! Each lock or upgrade has the *level* that was current when it was requested. The level rises with each savepoint
+//! and is never reused. A rollback therefore need not change a [set](super::set): it marks levels as undone.
 //!
-//! Invariant: a rollback to savepoint `n` undoes exactly the requests whose level is greater than `n`. Escalated
-//! [ranges](super::ranges) have no level and are never undone. Tests: `rollback_undoes_each_upgrade_and_wakes_waiters`,
-//! `rollback_releases_only_newer_bulk_locks`.
+//! Invariant: a rollback to a savepoint undoes exactly the requests since then.
+//! Tests: `rollback_undoes_each_upgrade_and_wakes_waiters`, `spilled_locks_match_the_model`.
 
+use super::LockMode;
 use super::ids::LockKey;
-use super::{LockMode, SortedMap};
+use std::ops::Range;
+
+pub(super) type Level = u64;
+
+/// The levels that rollbacks have undone, as ascending ranges. There is at most one for each savepoint.
+#[derive(Clone, Default)]
+pub(super) struct UndoneLevels(Vec<Range<Level>>);
+
+impl UndoneLevels {
+    pub(super) fn contains(&self, level: Level) -> bool {
+        self.0.get(self.0.partition_point(|range| range.end <= level)).is_some_and(|range| range.start <= level)
+    }
+
+    /// Adds the levels from that of a savepoint to the current one.
+    pub(super) fn add(&mut self, levels: Range<Level>) {
+        self.0.truncate(self.0.partition_point(|range| range.start < levels.start));
+        self.0.push(levels);
+    }
+}
 
 /// A request for a lock on one key. It may not have been granted.
 #[derive(Clone)]
@@ -15,58 +34,85 @@ pub(super) struct LogEntry {
     pub(super) key: LockKey,
     /// The mode that the owner held before, if the request is an upgrade.
     pub(super) previous: Option<LockMode>,
-    pub(super) level: u32,
+    level: Level,
+}
+
+#[derive(Clone, Copy)]
+struct Savepoint {
+    /// The number of entries before it.
+    entries: usize,
+    /// The first level after it.
+    level: Level,
 }
 
 /// An owner's requests, oldest first.
 #[derive(Default)]
 pub(super) struct LockLog {
     pub(super) entries: Vec<LogEntry>,
-    /// The number of entries at each savepoint.
-    pub(super) savepoints: Vec<usize>,
-    /// An upper bound on the levels of the keys in the owner's runs.
-    pub(super) run_level: u32,
-    /// True if a rollback to a savepoint has undone a request.
-    pub(super) has_undone: bool,
+    savepoints: Vec<Savepoint>,
+    /// The level of the next request.
+    pub(super) level: Level,
+    /// An upper bound on the levels of the implicit locks that are not undone. `None` if there have been none.
+    implicit_level: Option<Level>,
+    pub(super) undone: UndoneLevels,
+    /// True if a rollback to a savepoint has removed an entry.
+    has_removed_entries: bool,
 }
 
 impl LockLog {
-    pub(super) fn level(&self) -> u32 {
-        self.savepoints.len() as u32
+    /// Returns true if no request has been recorded, not even one that is undone.
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.implicit_level.is_none() && !self.has_removed_entries
     }
 
-    /// Records a request at the current level.
+    /// Records an explicit request at the current level.
     pub(super) fn record(&mut self, key: &LockKey, previous: Option<LockMode>) {
-        let level = self.level();
+        self.record_at(key, previous, self.level);
+    }
+
+    pub(super) fn record_at(&mut self, key: &LockKey, previous: Option<LockMode>, level: Level) {
         // An upgrade before the first savepoint cannot be undone, and its key is already recorded.
         if previous.is_none() || level > 0 {
             self.entries.push(LogEntry { key: key.clone(), previous, level });
         }
     }
 
-    /// Records a lock that belongs to the given level instead of the current one.
-    pub(super) fn record_at(&mut self, key: LockKey, level: u32) {
-        self.entries.push(LogEntry { key, previous: None, level });
+    /// Records that a set has received a lock.
+    pub(super) fn record_implicit(&mut self, level: Level) {
+        self.implicit_level = self.implicit_level.max(Some(level));
     }
 
-    /// Adds keys to one of the owner's runs. A key's payload is its level, or empty for level 0.
-    pub(super) fn extend_run<'a>(&mut self, run: &mut SortedMap, keys: impl Iterator<Item = &'a [u8]>) {
-        self.run_level = self.level();
-        let level = self.run_level.to_le_bytes();
-        let payload = if self.run_level == 0 { &level[..0] } else { &level[..] };
-        let entries: Vec<_> = keys.map(|key| (key, payload)).collect();
-        let mut rest = entries.as_slice();
-        while let Some(&(key, _)) = rest.split_off_first() {
-            if self.run_level == 0 || !run.contains(key) {
-                run.set(key, Some(payload));
-            }
-            let count = run.fill_page(rest, &SortedMap::default());
-            rest = &rest[count..];
+    /// Creates a savepoint. Returns the previous one if nothing has been requested since.
+    pub(super) fn savepoint(&mut self) -> u32 {
+        let entries = self.entries.len();
+        if self.savepoints.last().is_none_or(|last| last.entries != entries || self.implicit_level >= Some(last.level))
+        {
+            self.level += 1;
+            self.savepoints.push(Savepoint { entries, level: self.level });
         }
+        self.savepoints.len() as u32 - 1
     }
-}
 
-/// Decodes the payload of a key in a run.
-pub(super) fn decode_level(payload: Option<&[u8]>) -> u32 {
-    payload.and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_le_bytes)
+    /// Returns the first level after a savepoint, if a set has received a lock since then.
+    pub(super) fn implicit_locks_since(&self, savepoint: u32) -> Option<Level> {
+        let level = self.savepoints.get(savepoint as usize)?.level;
+        (self.implicit_level >= Some(level)).then_some(level)
+    }
+
+    /// Undoes the implicit locks since a savepoint. Removes and returns the explicit requests since then.
+    pub(super) fn rollback_to(&mut self, savepoint: u32) -> Vec<LogEntry> {
+        let Some(Savepoint { entries, level }) = self.savepoints.get(savepoint as usize).copied() else {
+            return Vec::new();
+        };
+        self.savepoints.truncate(savepoint as usize + 1);
+        if self.implicit_level >= Some(level) {
+            self.level += 1;
+            self.undone.add(level..self.level);
+            self.implicit_level = Some(level - 1);
+        }
+        // The explicit copy of an older implicit lock stays.
+        let removed: Vec<LogEntry> = self.entries.extract_if(entries.., |entry| entry.level >= level).collect();
+        self.has_removed_entries |= !removed.is_empty();
+        removed
+    }
 }

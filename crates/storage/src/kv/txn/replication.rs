@@ -7,16 +7,16 @@
 
 use super::Txn;
 use crate::kv::export::{CopiedRange, Export};
+use crate::kv::locks::LockMode;
 use crate::kv::piece::{self, Item};
 use crate::kv::prepared::Staged;
 use crate::kv::request::Task;
-use crate::kv::sorted::{NewEntry, SortedMap};
+use crate::kv::sorted::NewEntry;
 use crate::kv::space::Space;
 use crate::kv::versioning::ImportedWrite;
 use crate::kv::writes::{KeyState, WriteSet};
 use atoll_model::{CommitTime, Error, Result};
 use fjall::Slice;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The number of imported inserts that are written together.
@@ -129,19 +129,16 @@ impl Txn {
         if state.finished {
             return Err(Error::transaction_ended());
         }
-        let mut runs = BTreeMap::<u64, SortedMap>::new();
         piece::read(piece, |item| {
             match item {
                 Item::Lock(space, key, mode) => self.locks.restore(space, key, mode),
-                Item::RunLock(space, key) => runs.entry(space).or_default().set(key, None),
+                Item::RunLock(space, key) => self.locks.restore(space, key, LockMode::Exclusive),
                 Item::RangeEnd(space, key, mode) => self.locks.restore_range(space, key, mode),
                 Item::Put(..) | Item::Insert(..) | Item::Delete(_) | Item::Size(..) | Item::Horizon(..) => {}
                 Item::MinBulkKeys(_) => {}
             }
             Ok(())
-        })?;
-        runs.into_iter().for_each(|(space, keys)| self.locks.restore_run(space, keys));
-        Ok(())
+        })
     }
 
     /// Exports ranges of a transaction's snapshot, for a store in which they are empty. The copy of a fragment has no

@@ -1,0 +1,210 @@
+//! Bounds the memory of an owner's locks. A thread writes the largest buffer of its [sets](super::set) to a run, and
+//! merges the runs in tiers.
+//!
+//! Invariants:
+//! * A run replaces its sources in one step, so a lookup misses no lock.
+//!   Test: `concurrent_large_transactions_exclude_each_other`.
+//! * A spill that fails loses no lock. Test: `lock_spill_on_a_full_disk_fails_the_request_and_keeps_the_locks`.
+
+use super::merge::Merge;
+use super::run::Run;
+use super::set::LockSet;
+use super::{LOCK_BYTES, LockOwner};
+use crate::disk_space::available_space;
+use crate::error::io_error;
+use crate::kv::options::StoreOptions;
+use atoll_model::memory::Reservation;
+use atoll_model::{Error, Result, invariant, probes};
+use atoll_scheduler::{BulkThread, Priority};
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::{io, mem, thread};
+
+/// The size of an owner's buffers from which it spills, and the maximum size of a run's filter.
+const MAX_BUFFER_BYTES: usize = 4 << 20;
+
+/// The number of explicit locks from which an owner puts further ones into sets.
+const MAX_EXPLICIT_LOCKS: usize = 4096;
+
+/// The number of runs of one tier that are merged into a run of the next.
+const RUNS_PER_MERGE: usize = 4;
+
+/// The limits on the locks of one owner, and the directory to which they spill.
+pub(crate) struct LockLimits {
+    dir: PathBuf,
+    buffer_bytes: usize,
+    pub(super) explicit_locks: usize,
+    disk_reserve: u64,
+}
+
+impl LockLimits {
+    pub(crate) fn new(dir: PathBuf, options: &StoreOptions) -> LockLimits {
+        let buffer_bytes = MAX_BUFFER_BYTES.min(options.transaction_bytes / 8);
+        let explicit_locks = MAX_EXPLICIT_LOCKS.min(buffer_bytes / LOCK_BYTES);
+        LockLimits {
+            dir,
+            buffer_bytes: probes::threshold("locks: bytes in the buffers of an owner", 64, buffer_bytes),
+            explicit_locks: probes::threshold("locks: explicit locks of an owner", 1, explicit_locks),
+            disk_reserve: options.disk_reserve,
+        }
+    }
+
+    pub(crate) fn read_error(&self, error: &io::Error) -> Error {
+        io_error("reading a temporary file of row locks in", &self.dir, error)
+    }
+
+    fn write_error(&self, error: &io::Error) -> Error {
+        io_error("writing a temporary file of row locks in", &self.dir, error)
+    }
+}
+
+/// The state of an owner that has implicit locks.
+#[derive(Default)]
+pub(super) struct Spiller {
+    memory: Mutex<Reservation>,
+    /// Held during a spill. It has the error of the last one, until a request reports that.
+    turn: Arc<tokio::sync::Mutex<Option<io::Error>>>,
+}
+
+impl LockOwner {
+    pub(crate) fn limits(&self) -> Arc<LockLimits> {
+        self.table.limits.clone()
+    }
+
+    fn spiller(&self) -> &Spiller {
+        self.spiller.get_or_init(Box::default)
+    }
+
+    /// Reserves the memory of the sets. Returns true if their buffers are full.
+    ///
+    /// # Errors
+    /// `OutOfMemory` above the limit of the role.
+    #[inline]
+    pub(super) fn needs_spill(&self) -> Result<bool> {
+        let buffered = self.buffered.load(Ordering::Relaxed);
+        if buffered == 0 {
+            return Ok(false);
+        }
+        self.spiller().memory.lock().try_resize_in_quota(buffered + self.indexed.load(Ordering::Relaxed))?;
+        Ok(buffered > self.table.limits.buffer_bytes)
+    }
+
+    /// Waits for the previous spill, and starts the next.
+    ///
+    /// # Errors
+    /// `DiskFull` or `Io` if the previous one has failed.
+    pub(super) async fn start_spill(&self) -> Result<()> {
+        let mut turn = self.spiller().turn.clone().lock_owned().await;
+        if let Some(error) = turn.take() {
+            return Err(self.table.limits.write_error(&error));
+        }
+        let Some(set) = self.freeze_largest_buffer() else { return Ok(()) };
+        let limits = self.table.limits.clone();
+        let work = move || {
+            let mut thread = BulkThread::enter();
+            let priority = Priority::low();
+            *turn = spill(&set, &limits, &mut || thread.step(&priority)).err();
+        };
+        let spawned = thread::Builder::new().name("atoll-spill".into()).spawn(work);
+        spawned.map(drop).map_err(|error| self.table.limits.write_error(&error))
+    }
+
+    /// Spills on the calling thread if the buffers are full. After a failure the locks stay in memory, because a
+    /// prepared transaction must be restored even on a full disk.
+    pub(super) fn spill_restored_locks(&self) {
+        let limits = &self.table.limits;
+        if self.buffered.load(Ordering::Relaxed) <= limits.buffer_bytes {
+            return;
+        }
+        let Ok(_turn) = self.spiller().turn.try_lock() else { return };
+        let Some(set) = self.freeze_largest_buffer() else { return };
+        let outcome = spill(&set, limits, &mut || ());
+        self.measure_sets();
+        if let Err(error) = outcome {
+            tracing::warn!(error = %limits.write_error(&error), "keeping the locks of a prepared transaction in memory");
+            // The next attempt follows when another buffer's worth has been added.
+            self.indexed.fetch_add(self.buffered.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the set that is to be spilled. If its previous spill has failed, that is repeated instead.
+    fn freeze_largest_buffer(&self) -> Option<Weak<LockSet>> {
+        let set = self.own_sets().into_iter().max_by_key(|set| set.layers.lock().buffer.bytes())?;
+        let mut layers = set.layers.lock();
+        if layers.frozen.is_none() {
+            layers.frozen = Some(Arc::new(mem::take(&mut layers.buffer)));
+        }
+        drop(layers);
+        self.measure_sets();
+        Some(Arc::downgrade(&set))
+    }
+
+    /// Computes the memory of the sets anew.
+    pub(super) fn measure_sets(&self) {
+        let mut buffered = 0;
+        let mut indexed = 0;
+        for set in self.own_sets() {
+            let layers = set.layers.lock();
+            buffered += layers.buffer.bytes();
+            indexed += layers.frozen.as_ref().map_or(0, |map| map.bytes());
+            indexed += layers.runs.iter().map(|(run, _)| run.bytes()).sum::<usize>();
+        }
+        self.buffered.store(buffered, Ordering::Relaxed);
+        self.indexed.store(indexed, Ordering::Relaxed);
+        if let Some(spiller) = self.spiller.get() {
+            spiller.memory.lock().reset(buffered + indexed);
+        }
+    }
+
+    /// Returns the size of the files of this owner's locks, in bytes.
+    pub(crate) fn spilled(&self) -> u64 {
+        let file_bytes = |set: &Arc<LockSet>| set.layers.lock().runs.iter().map(|(run, _)| run.file_bytes).sum::<u64>();
+        self.own_sets().iter().map(file_bytes).sum()
+    }
+}
+
+/// Writes the frozen buffer of a set, and merges each tier that is full. Stops once the set has been released.
+fn spill(weak: &Weak<LockSet>, limits: &LockLimits, step: &mut dyn FnMut()) -> io::Result<()> {
+    loop {
+        let Some(set) = weak.upgrade() else { return Ok(()) };
+        let layers = set.layers.lock();
+        let frozen = layers.frozen.clone();
+        let (runs, tier): (Vec<Arc<Run>>, u32) = match layers.runs.last_chunk::<RUNS_PER_MERGE>() {
+            // Merging first keeps the tiers in order after a merge has failed.
+            Some(newest) if newest.iter().all(|(_, tier)| *tier == newest[0].1) => {
+                probes::rare("locks: runs are merged");
+                (newest.iter().map(|(run, _)| run.clone()).collect(), newest[0].1 + 1)
+            }
+            _ if frozen.is_some() => (Vec::new(), 0),
+            _ => return Ok(()),
+        };
+        let maps = Vec::from_iter(frozen.filter(|_| runs.is_empty()));
+        let kept_runs = layers.runs.len() - runs.len();
+        let run_count = layers.runs.len();
+        let keys: usize = maps.iter().map(|map| map.len()).chain(runs.iter().map(|run| run.keys)).sum();
+        let bytes: u64 = maps.iter().map(|map| map.bytes() as u64).chain(runs.iter().map(|run| run.file_bytes)).sum();
+        let merge = Merge::new(maps, runs, set.held.lock().undone.clone());
+        drop(layers);
+        drop(set);
+
+        // Leave the disk reserve free for the journal.
+        if available_space(&limits.dir).is_ok_and(|free| free < limits.disk_reserve.saturating_add(bytes)) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let entries = merge.take_while(|_| weak.strong_count() > 0).map(|entry| {
+            step();
+            entry.map(|(key, grants)| (key, grants.encode()))
+        });
+        let run = Run::write(entries, keys, limits.buffer_bytes, &limits.dir)?;
+
+        let Some(set) = weak.upgrade() else { return Ok(()) };
+        let mut layers = set.layers.lock();
+        invariant!(layers.runs.len() == run_count, "an owner has one spill at a time");
+        let replaced = (layers.runs.split_off(kept_runs), layers.frozen.take_if(|_| tier == 0));
+        layers.runs.extend(run.map(|run| (Arc::new(run), tier)));
+        drop(layers);
+        drop(replaced);
+    }
+}
