@@ -28,21 +28,24 @@
 //! If T [reads at a time](super::Txn::read_at), it first checks the published commits in the undo log. The committer
 //! then examines only the later ones.
 //!
-//! The read set may be coarser than the actual reads, because a memory limit replaces many ranges with the whole site.
-//! This can only cause additional aborts. When the bounded [`History`] evicts old commits, transactions that would need
-//! them are aborted.
+//! The read set may be coarser than the actual reads, because a memory limit replaces many keys and ranges of one
+//! index of a fragment with their bounds. The keys of a large commit are replaced likewise. This can only cause
+//! additional aborts. When the bounded [`History`] evicts old commits, transactions that would need them are aborted.
 //!
 //! Tests: `serializable_histories_are_serial`, `prevents_write_skew_between_prepared_transactions`.
 
+use super::keys::{common_prefix, is_above, is_below};
 use super::site_writes::SiteWriteSet;
+use super::sorted::INDEX_PREFIX_LEN;
 use super::space::Space;
 use super::writes::WriteSet;
 use atoll_model::{Error, ErrorKind, Result, invariant, probes};
 use fjall::Slice;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::Bound;
 
-/// The number of keys that a transaction may record for one site before it is treated as having read the whole site.
+/// The number of keys that a transaction may record for one site before some are replaced with their bounds.
 /// `MAX_RANGES` is the same limit for ranges.
 const MAX_KEYS: usize = 100_000;
 const MAX_RANGES: usize = 1_000;
@@ -100,14 +103,98 @@ impl ReadSet {
         })
     }
 
-    /// Returns true if `writes` changes anything in this read set.
+    fn has_read_within(&self, space: u32, spans: &WrittenSpans) -> bool {
+        self.spaces.get(&space).filter(|_| !spans.0.is_empty()).is_some_and(|reads| {
+            reads.whole_site
+                || reads.keys.iter().any(|key| spans.contains(key))
+                || reads.ranges.iter().any(|range| spans.overlaps(range))
+        })
+    }
+
+    /// Returns true if `writes` may change anything in this read set.
     pub(crate) fn conflicts_with(&self, writes: &WriteSet) -> bool {
         writes.parts().iter().any(|part| {
-            // A load that has spilled counts as a write of the whole site.
             self.spaces.contains_key(&part.space.index)
-                && (part.bulk_load.file_bytes() > 0
+                && (self.has_read_within(part.space.index, &WrittenSpans::new(spilled_bounds(part)))
                     || part.buffered_keys().any(|key| self.has_read(part.space.index, key)))
         })
+    }
+}
+
+/// Returns first and last keys that cover the spilled writes of a site.
+fn spilled_bounds(part: &SiteWriteSet) -> impl Iterator<Item = (&[u8], &[u8])> {
+    part.bulk_load.bounds().filter(move |_| part.bulk_load.file_bytes() > 0)
+}
+
+/// Returns the leading bytes of a key, which identify a fragment and an index.
+fn index_prefix(key: &[u8]) -> &[u8] {
+    key.get(..INDEX_PREFIX_LEN).unwrap_or(key)
+}
+
+/// Returns the first and last key of each index of a fragment.
+fn bounds_by_index<'a>(keys: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let mut bounds: BTreeMap<&'a [u8], (&'a [u8], &'a [u8])> = BTreeMap::new();
+    for key in keys {
+        let (first, last) = bounds.entry(index_prefix(key)).or_insert((key, key));
+        *first = key.min(*first);
+        *last = key.max(*last);
+    }
+    bounds.into_values()
+}
+
+/// The inclusive bounds of written keys, which ascend and do not overlap.
+struct WrittenSpans(Vec<(Slice, Slice)>);
+
+impl WrittenSpans {
+    fn new<'a>(bounds: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> WrittenSpans {
+        let mut bounds = Vec::from_iter(bounds);
+        bounds.sort_unstable();
+        bounds.dedup_by(|next, previous| {
+            let overlaps = next.0 <= previous.1;
+            if overlaps {
+                previous.1 = previous.1.max(next.1);
+            }
+            overlaps
+        });
+        WrittenSpans(bounds.into_iter().map(|(first, last)| (Slice::new(first), Slice::new(last))).collect())
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        let next = self.0.partition_point(|(_, last)| &last[..] < key);
+        self.0.get(next).is_some_and(|(first, _)| &first[..] <= key)
+    }
+
+    fn overlaps(&self, (lower, upper): &Range) -> bool {
+        let next = self.0.partition_point(|(_, last)| is_below(last, lower));
+        self.0.get(next).is_some_and(|(first, _)| !is_above(first, upper))
+    }
+}
+
+/// The keys and ranges that were read in one index of a fragment.
+#[derive(Default)]
+struct IndexReads {
+    keys: Vec<Slice>,
+    ranges: Vec<Range>,
+}
+
+impl IndexReads {
+    /// Returns a range that covers all of them. Their own bounds must be finite.
+    fn bounds(&self) -> Range {
+        let lowers = self.ranges.iter().filter_map(|(lower, _)| match lower {
+            Bound::Included(key) | Bound::Excluded(key) => Some(key),
+            Bound::Unbounded => None,
+        });
+        let uppers = self.ranges.iter().filter_map(|(_, upper)| match upper {
+            Bound::Included(key) => Some((key, true)),
+            Bound::Excluded(key) => Some((key, false)),
+            Bound::Unbounded => None,
+        });
+        let upper = match uppers.chain(self.keys.iter().map(|key| (key, true))).max() {
+            Some((key, true)) => Bound::Included(key.clone()),
+            Some((key, false)) => Bound::Excluded(key.clone()),
+            None => Bound::Unbounded,
+        };
+        (lowers.chain(&self.keys).min().cloned().map_or(Bound::Unbounded, Bound::Included), upper)
     }
 }
 
@@ -115,6 +202,38 @@ impl SpaceReads {
     fn enforce_limits(&mut self) {
         let max_keys = probes::threshold("store: keys in a read set", 256, MAX_KEYS);
         if self.keys.len() > max_keys || self.ranges.len() > MAX_RANGES {
+            self.coarsen(max_keys / 2, MAX_RANGES / 2);
+        }
+    }
+
+    /// Replaces the reads of the indexes that have the most with their bounds, until the given numbers remain.
+    #[cold]
+    fn coarsen(&mut self, max_keys: usize, max_ranges: usize) {
+        let mut keys = self.keys.len();
+        let mut ranges = self.ranges.len();
+        let mut by_index: BTreeMap<Slice, IndexReads> = BTreeMap::new();
+        for key in self.keys.drain() {
+            by_index.entry(Slice::new(index_prefix(&key))).or_default().keys.push(key);
+        }
+        for range in std::mem::take(&mut self.ranges) {
+            match common_prefix(&range) {
+                Some(prefix) => by_index.entry(Slice::new(&prefix)).or_default().ranges.push(range),
+                None => self.ranges.push(range),
+            }
+        }
+        let mut indexes = Vec::from_iter(by_index.into_values());
+        indexes.sort_by_key(|index| Reverse(index.keys.len() * max_ranges + index.ranges.len() * max_keys));
+        for index in indexes {
+            if keys > max_keys && !index.keys.is_empty() || ranges > max_ranges && index.ranges.len() > 1 {
+                keys -= index.keys.len();
+                ranges = ranges + 1 - index.ranges.len();
+                self.ranges.push(index.bounds());
+            } else {
+                self.keys.extend(index.keys);
+                self.ranges.extend(index.ranges);
+            }
+        }
+        if ranges > max_ranges {
             *self = SpaceReads { whole_site: true, ..SpaceReads::default() };
         }
     }
@@ -132,11 +251,47 @@ pub(super) fn contains((lower, upper): &Range, key: &[u8]) -> bool {
     })
 }
 
+/// What one commit has written, by site.
+#[derive(Default)]
+struct WrittenKeys {
+    keys: Vec<(u32, Slice)>,
+    spans: Vec<(u32, WrittenSpans)>,
+}
+
+impl WrittenKeys {
+    /// Keeps only the bounds of the keys of a site that has more than `max_keys`.
+    fn new(writes: &WriteSet, max_keys: usize) -> WrittenKeys {
+        let mut written = WrittenKeys::default();
+        for part in writes.parts() {
+            let site = part.space.index;
+            let spans = if part.buffered_keys().nth(max_keys).is_some() {
+                WrittenSpans::new(spilled_bounds(part).chain(bounds_by_index(part.buffered_keys())))
+            } else {
+                written.keys.extend(part.buffered_keys().map(|key| (site, Slice::new(key))));
+                WrittenSpans::new(spilled_bounds(part))
+            };
+            if !spans.0.is_empty() {
+                written.spans.push((site, spans));
+            }
+        }
+        written
+    }
+
+    fn key_count(&self) -> usize {
+        self.keys.len() + self.spans.iter().map(|(_, spans)| 2 * spans.0.len()).sum::<usize>()
+    }
+
+    fn conflicts_with(&self, reads: &ReadSet) -> bool {
+        self.keys.iter().any(|(site, key)| reads.has_read(*site, key))
+            || self.spans.iter().any(|(site, spans)| reads.has_read_within(*site, spans))
+    }
+}
+
 /// The keys written by recent commits. Owned by the committer and maintained only while a serializable transaction is
 /// open.
 #[derive(Default)]
 pub(crate) struct History {
-    commits: VecDeque<(u64, Vec<(u32, Slice)>)>,
+    commits: VecDeque<(u64, WrittenKeys)>,
     keys: usize,
     /// Commits up to this timestamp have been evicted.
     floor: u64,
@@ -147,20 +302,15 @@ impl History {
         if writes.is_empty() {
             return;
         }
-        if writes.spilled() > 0 {
-            return self.clear(timestamp);
-        }
-        let keys = |part: &'_ SiteWriteSet| {
-            part.buffered_keys().map(|key| (part.space.index, Slice::new(key))).collect::<Vec<_>>()
-        };
-        let keys: Vec<(u32, Slice)> = writes.parts().iter().flat_map(keys).collect();
+        let max_keys = probes::threshold("store: keys in the commit history", 256, MAX_HISTORY);
+        let written = WrittenKeys::new(writes, max_keys / 4);
         let previous = self.commits.back().map_or(self.floor, |(previous, _)| *previous);
         invariant!(previous < timestamp, "the history is in commit order, but {timestamp} follows {previous}");
-        self.keys += keys.len();
-        self.commits.push_back((timestamp, keys));
-        while self.keys > probes::threshold("store: keys in the commit history", 256, MAX_HISTORY) {
-            let Some((timestamp, keys)) = self.commits.pop_front() else { break };
-            self.keys -= keys.len();
+        self.keys += written.key_count();
+        self.commits.push_back((timestamp, written));
+        while self.keys > max_keys {
+            let Some((timestamp, written)) = self.commits.pop_front() else { break };
+            self.keys -= written.key_count();
             self.floor = timestamp;
         }
     }
@@ -183,7 +333,7 @@ impl History {
                 .iter()
                 .rev()
                 .take_while(|(timestamp, _)| *timestamp > snapshot)
-                .any(|(_, keys)| keys.iter().any(|(space, key)| reads.has_read(*space, key)));
+                .any(|(_, written)| written.conflicts_with(reads));
         if conflict { Err(serialization_failure()) } else { Ok(()) }
     }
 }
