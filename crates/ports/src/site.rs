@@ -52,8 +52,8 @@ pub use crate::scan::{Condition, KeyRange, RowTest, ScanAdvisor, ScanFilter, Sca
 pub use atoll_model::ParticipantId;
 pub use branch::{Branch, Drift, Meta};
 pub use branch_capabilities::{
-    Buffering, CommitTiming, EmbeddedReads, EmbeddedWrites, ExternalTables, Misplaced, PlacementCheck, QueryPushdown,
-    Shipping, UpdatePushdown, Voting,
+    Buffering, CommitTiming, EmbeddedReads, EmbeddedWrites, ExternalTables, LargeCommits, Misplaced, PlacementCheck,
+    QueryPushdown, Shipping, UpdatePushdown, Voting,
 };
 pub use capabilities::{
     EmbeddedStore, Estimation, ExternalDatabase, Introspection, LocalStore, Pushdown, ReplicaGroup, SiteColumn,

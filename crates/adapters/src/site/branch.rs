@@ -286,6 +286,10 @@ macro_rules! common_branch_methods {
             None
         }
 
+        fn large_commits(&self) -> Option<&dyn LargeCommits> {
+            None
+        }
+
         fn voting(&self) -> Option<&dyn Voting> {
             None
         }

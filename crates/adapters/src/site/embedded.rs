@@ -30,6 +30,7 @@ use self::segments::ReplicaSegments;
 use self::storage::SiteStorage;
 use self::vectors::GraphSearch;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
+use super::build_time::BuildTime;
 use atoll_macros::dyn_async;
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
@@ -44,9 +45,9 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, CommitTiming, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation,
     ExternalDatabase, ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection,
-    Isolation, LocalStore, LockMode, LockWait, LockedRow, Meta, NO_LOCK_WAIT, ParticipantId, PreparedBranch,
-    PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk, RowStream, ScanAdvisor,
-    ScanFilter, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
+    Isolation, LargeCommits, LocalStore, LockMode, LockWait, LockedRow, Meta, NO_LOCK_WAIT, ParticipantId,
+    PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk, RowStream,
+    ScanAdvisor, ScanFilter, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
@@ -230,6 +231,7 @@ impl EmbeddedEngine {
             meta_failure: Mutex::default(),
             has_failed: AtomicBool::new(false),
             export: Mutex::default(),
+            build_time: BuildTime::default(),
             commit_waits: OnceLock::new(),
         })
     }
@@ -453,6 +455,7 @@ struct EmbeddedBranch {
     /// True if a call failed and may have written only some of its rows.
     has_failed: AtomicBool,
     export: Mutex<ExportState>,
+    build_time: BuildTime,
     /// Created by the first read at a past time, and shared with the scans.
     commit_waits: OnceLock<Arc<CommitWaits>>,
 }
@@ -767,6 +770,10 @@ impl Branch for EmbeddedBranch {
         None
     }
 
+    fn large_commits(&self) -> Option<&dyn LargeCommits> {
+        Some(self)
+    }
+
     fn voting(&self) -> Option<&dyn Voting> {
         None
     }
@@ -853,6 +860,22 @@ impl EmbeddedWrites for EmbeddedBranch {
             CommitTiming::At(time) => kv::Timing::At(time),
             CommitTiming::After(floor) => kv::Timing::After(floor),
         });
+    }
+}
+
+#[dyn_async]
+impl LargeCommits for EmbeddedBranch {
+    fn is_large(&self) -> bool {
+        self.txn.needs_build()
+    }
+
+    async fn build_commit(&self, _: bool) -> Result<()> {
+        self.rollback_if_failed()?;
+        self.build_time.measure(self.txn.build()).await
+    }
+
+    fn commit_allowance(&self) -> Duration {
+        self.build_time.commit_allowance()
     }
 }
 

@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 mod batcher;
 mod branch;
+mod build_time;
 mod changes;
 mod clock;
 mod columns;

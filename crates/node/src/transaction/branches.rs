@@ -116,6 +116,10 @@ impl BranchSet {
         self.state.lock().branches.iter().any(|(_, branch)| branch.has_writes())
     }
 
+    pub(super) fn has_large_branch(&self) -> bool {
+        self.state.lock().branches.iter().any(|(_, branch)| branch.is_large())
+    }
+
     /// Returns true if the transaction is open, has neither locks nor writes, and `accepts` all its participants.
     pub(super) fn has_only_read_at(&self, accepts: impl Fn(ParticipantId) -> bool) -> bool {
         let state = self.state.lock();

@@ -40,6 +40,7 @@ mod formats;
 mod guest;
 mod handlers;
 mod id_order;
+mod large_commit;
 mod leaderless;
 mod local_replicas;
 mod lock_set;

@@ -19,8 +19,8 @@ use atoll_model::{
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation, ExternalDatabase,
-    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, Introspection, LocalStore, LockMode, LockWait,
-    LockedRow, Meta, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange,
+    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, Introspection, LargeCommits, LocalStore, LockMode,
+    LockWait, LockedRow, Meta, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange,
     ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::task;
@@ -318,6 +318,10 @@ impl Branch for MetadataBranch {
     }
 
     fn shipping(&self) -> Option<&dyn Shipping> {
+        None
+    }
+
+    fn large_commits(&self) -> Option<&dyn LargeCommits> {
         None
     }
 

@@ -185,9 +185,11 @@ pub enum LogCommand {
     /// Builds the commit of a transaction that has no entry yet, while the applier continues. Returns once the member
     /// could apply that commit quickly. Fails with `NotInPrerequisiteState` unless it has applied the parts.
     ///
-    /// The build is not durable, and changes no rows. It continues if the request is cancelled.
-    /// Release 0.5.0 lacks this command.
+    /// The build is not durable, and changes no rows. It continues if the request is cancelled. If the last piece is
+    /// empty, the commit may have further pieces. Release 0.5.0 lacks this command, and the following one.
     Build(Pieces),
+    /// Fails with `DiskFull` unless the member's disk has room for this many bytes.
+    CheckSpace(u64),
 }
 
 /// The response to a [`LogRequest`].
@@ -232,7 +234,7 @@ pub enum PhysicalRequest {
     /// Locks and writes a marker, and returns `Done`. Fails if the branch has lost its locks.
     Mark(CommitMarker),
     /// Makes the branch read the writes of a piece, and returns `Done`. It takes no lock. The pieces may come from
-    /// many transactions, in the order of the log. The branch is never committed.
+    /// many transactions, in the order of the log. The branch may commit only if another one holds their locks.
     Overlay(Blob),
     /// Returns the next `Piece` of a copy of the branch's snapshot: first the definitions and the markers, then the
     /// keys and sizes of all defined fragments. It is used only while a node runs release 0.5.0.

@@ -20,7 +20,7 @@ pub struct VoteRequest {
     pub is_parallel: bool,
     /// The sequence number up to which the coordinator no longer inquires about its commits.
     pub finished_through: u64,
-    /// The [further time](crate::site::Voting::commit_allowance) that all votes may need. Reads wait that much longer.
+    /// The [further time](crate::site::LargeCommits::commit_allowance) that all votes may need. Reads wait that much longer.
     pub allowance: Duration,
 }
 

@@ -1,7 +1,7 @@
 //! Branches (a transaction's part at one participant). See [`crate::site`] for the contract.
 
 use super::branch_capabilities::{
-    EmbeddedReads, EmbeddedWrites, ExternalTables, QueryPushdown, Shipping, UpdatePushdown, Voting,
+    EmbeddedReads, EmbeddedWrites, ExternalTables, LargeCommits, QueryPushdown, Shipping, UpdatePushdown, Voting,
 };
 use super::row_change::RowChange;
 use crate::prepared_name::PreparedName;
@@ -189,6 +189,9 @@ pub trait Branch: Send + Sync {
 
     /// Returns `Some` if the branch may be on another node.
     fn shipping(&self) -> Option<&dyn Shipping>;
+
+    /// Returns `Some` if the participant may be a node's store or a replica group.
+    fn large_commits(&self) -> Option<&dyn LargeCommits>;
 
     /// Returns `Some` if the participant may be a replica group.
     fn voting(&self) -> Option<&dyn Voting>;

@@ -209,12 +209,28 @@ pub trait Shipping: Send + Sync {
     async fn run_steps(&self, steps: &[Step]) -> Result<Vec<StepResult>>;
 }
 
+/// Doing the long part of a large commit beforehand, while no timeout runs and nothing else waits for it.
+#[dyn_async]
+pub trait LargeCommits: Send + Sync {
+    /// Returns true if the branch has written or locked so much that it should [build](Self::build_commit) its commit.
+    fn is_large(&self) -> bool;
+
+    /// Ends the branch's statements, and stores its writes so that a commit is quick. Nothing is visible or decided.
+    /// Afterwards, the branch may only insert a few new rows or store metadata, and then end. It can prepare or vote
+    /// with other participants only if `may_prepare` is true. After a failed or cancelled call, it must be rolled back.
+    ///
+    /// # Errors
+    /// `DiskFull` if a replica cannot hold the writes, or a determinate error of
+    /// [`Branch::commit`](super::Branch::commit).
+    async fn build_commit(&self, may_prepare: bool) -> Result<()>;
+
+    /// Returns the time that a prepare or commit may need beyond the usual timeout, because the branch is large.
+    fn commit_allowance(&self) -> Duration;
+}
+
 /// A replica group's part in a commit.
 #[dyn_async]
 pub trait Voting: Send + Sync {
-    /// Returns the time that a prepare or commit may need beyond the usual timeout, because the branch is large.
-    fn commit_allowance(&self) -> Duration;
-
     /// Prepares or commits a branch in a group of embedded members, and returns the group's proposal for the commit
     /// timestamp. [`ReplicaGroup::resolve`](super::ReplicaGroup::resolve) recovers a lost response.
     ///

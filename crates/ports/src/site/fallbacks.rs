@@ -325,9 +325,20 @@ impl dyn Branch + '_ {
         }
     }
 
-    /// Returns the further time that a large commit at a replica group may need.
+    /// Returns true if the commit should be built first. That of an external database never is.
+    pub fn is_large(&self) -> bool {
+        self.large_commits().is_some_and(|commits| commits.is_large())
+    }
+
+    /// Does the long part of a large commit, if the participant can.
+    pub async fn build_commit(&self, may_prepare: bool) -> Result<()> {
+        let Some(commits) = self.large_commits() else { return Ok(()) };
+        commits.build_commit(may_prepare).await
+    }
+
+    /// Returns the further time that a large commit may need.
     pub fn commit_allowance(&self) -> Duration {
-        self.voting().map_or(Duration::ZERO, |voting| voting.commit_allowance())
+        self.large_commits().map_or(Duration::ZERO, |commits| commits.commit_allowance())
     }
 
     /// Ends a branch at a replica group with a vote, or fails with `NotSupported`.

@@ -9,8 +9,8 @@ use atoll_ports::digest::Digest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
-    LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LargeCommits,
+    LockMode, LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
     ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::future::BoxFuture;

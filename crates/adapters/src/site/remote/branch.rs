@@ -9,6 +9,7 @@ use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::{LockedRowCache, MAX_CACHED_ROWS};
 use super::scan::Scan;
 use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
+use crate::site::build_time::BuildTime;
 use crate::site::clock::Clock;
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, probes};
@@ -20,8 +21,9 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Buffering, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation,
-    KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
-    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting,
+    KeyRange, LargeCommits, LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown,
+    RangeScan, Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown,
+    Voting,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -43,12 +45,15 @@ pub(super) struct RemoteBranch {
     stream: Arc<BranchStream>,
     isolation: Isolation,
     state: Mutex<State>,
+    build_time: BuildTime,
 }
 
 struct State {
     snapshot: Timestamp,
     read_time: Option<CommitTime>,
     status: BranchStatus,
+    /// True once the node has reported that the commit should be built first.
+    is_large: bool,
     /// For each savepoint, whether the branch had written before it.
     savepoints: Vec<bool>,
     /// The first savepoint that has not been released.
@@ -70,6 +75,7 @@ impl RemoteBranch {
             snapshot,
             read_time: None,
             status: BranchStatus::default(),
+            is_large: false,
             savepoints: vec![],
             oldest_savepoint: None,
             first_after_rollback: 0,
@@ -77,7 +83,8 @@ impl RemoteBranch {
             locked_rows: LockedRowCache::default(),
             pinned: BTreeSet::new(),
         };
-        RemoteBranch { node, stream, isolation: options.isolation, state: Mutex::new(state) }
+        let build_time = BuildTime::default();
+        RemoteBranch { node, stream, isolation: options.isolation, state: Mutex::new(state), build_time }
     }
 
     async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<T> {
@@ -181,6 +188,7 @@ impl RemoteBranch {
     fn record_response<T>(&self, response: BranchResponse<T>) -> Result<T> {
         let mut state = self.state.lock();
         state.status.locks |= response.status.locks;
+        state.is_large |= response.is_large;
         state.status.writes |= response.status.writes && response.number >= state.first_after_rollback;
         response.outcome
     }
@@ -437,6 +445,10 @@ impl Branch for RemoteBranch {
         Some(self)
     }
 
+    fn large_commits(&self) -> Option<&dyn LargeCommits> {
+        Some(self)
+    }
+
     fn voting(&self) -> Option<&dyn Voting> {
         Some(self)
     }
@@ -585,12 +597,26 @@ impl Shipping for RemoteBranch {
 }
 
 #[dyn_async]
-impl Voting for RemoteBranch {
-    fn commit_allowance(&self) -> Duration {
-        // The branch that routes to a group's host times the writes.
-        Duration::ZERO
+impl LargeCommits for RemoteBranch {
+    fn is_large(&self) -> bool {
+        self.state.lock().is_large
     }
 
+    async fn build_commit(&self, may_prepare: bool) -> Result<()> {
+        // A node of an earlier release does not know the request.
+        if !self.is_large() {
+            return Ok(());
+        }
+        self.build_time.measure(self.call::<()>(Request::BuildCommit { may_prepare })).await
+    }
+
+    fn commit_allowance(&self) -> Duration {
+        self.build_time.commit_allowance()
+    }
+}
+
+#[dyn_async]
+impl Voting for RemoteBranch {
     async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
         if let Some(error) = self.stream.close_reason() {
             return Err(error);

@@ -83,6 +83,8 @@ pub(super) struct BranchResponse<T> {
     /// The state of the branch at the time of the response.
     pub(super) status: BranchStatus,
     pub(super) outcome: Result<T>,
+    /// See [`wire::LARGE_BRANCH`].
+    pub(super) is_large: bool,
 }
 
 impl BranchStream {
@@ -142,7 +144,9 @@ impl BranchStream {
         pending.is_complete = true;
         let mut bytes = &response[..];
         let status = wire::read(&mut bytes)?;
-        Ok(BranchResponse { number: pending.number, status, outcome: wire::read(&mut bytes)? })
+        let outcome: Result<T> = wire::read(&mut bytes)?;
+        let is_large = outcome.is_ok() && bytes.first() == Some(&wire::LARGE_BRANCH);
+        Ok(BranchResponse { number: pending.number, status, outcome, is_large })
     }
 
     /// Queues a request and returns its number. It is sent as soon as any caller waits for a response.

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 const MESSAGE_BYTES: usize = 1 << 20;
 const _: () = assert!(MESSAGE_BYTES <= MAX_MESSAGE_BYTES);
 
-/// The maximum size of a frame in bytes: the write limit of an embedded transaction, plus overhead.
+/// The maximum size of a frame in bytes. A statement sends its rows in much smaller chunks, unless one row is huge.
 const MAX_FRAME_BYTES: usize = 1 << 30;
 
 const HEADER_BYTES: usize = size_of::<u32>();

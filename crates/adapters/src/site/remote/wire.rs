@@ -42,6 +42,10 @@ pub(super) const MIN_VERSION: u16 = 2;
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
 pub(super) const SCAN_WINDOW: u32 = 4;
 
+/// The byte that follows a successful response if the branch is [large](atoll_ports::site::LargeCommits::is_large).
+/// Versions before 13 neither send nor read it.
+pub(super) const LARGE_BRANCH: u8 = 1;
+
 /// The request number of unsolicited messages from the server.
 pub(super) const NOTIFICATION_NUMBER: u64 = 0;
 
@@ -183,6 +187,8 @@ pub(super) enum Request<'a> {
     CommitNextCall(VoteRequest, CallCommit),
     /// `Option<LockedRow>`.
     LockExisting(ReplicaRef, Cow<'a, [Value]>, LockMode, LockWait),
+    /// `()`. It is sent only after a response has ended with [`LARGE_BRANCH`].
+    BuildCommit { may_prepare: bool },
 }
 
 impl Request<'_> {

@@ -38,7 +38,8 @@
 //!
 //! In the node log, a large transaction has two more steps before it gets its timestamp and its entry. Its writes are
 //! logged in *parts*, between which the batches of other commits pass. Then the members *build* the commit in the
-//! background, so that applying its entry is quick (`transactions/builds.rs`).
+//! background, so that applying its entry is quick. All groups of a transaction finish both steps before any of them
+//! votes (`transactions/builds.rs`).
 //!
 //! # Epochs and sealing
 //!

@@ -19,8 +19,9 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Buffering, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
-    LockMode, LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
-    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting,
+    LargeCommits, LockMode, LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown,
+    RangeScan, Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown,
+    Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -422,6 +423,10 @@ impl Branch for RoutedBranch {
         Some(self)
     }
 
+    fn large_commits(&self) -> Option<&dyn LargeCommits> {
+        Some(self)
+    }
+
     fn voting(&self) -> Option<&dyn Voting> {
         Some(self)
     }
@@ -547,11 +552,22 @@ impl Shipping for RoutedBranch {
 }
 
 #[dyn_async]
-impl Voting for RoutedBranch {
+impl LargeCommits for RoutedBranch {
+    fn is_large(&self) -> bool {
+        self.0.attempt().branch.is_large()
+    }
+
+    async fn build_commit(&self, may_prepare: bool) -> Result<()> {
+        self.0.call(|at| async move { at.branch.build_commit(may_prepare).await }).await
+    }
+
     fn commit_allowance(&self) -> Duration {
         self.0.write_time.commit_allowance()
     }
+}
 
+#[dyn_async]
+impl Voting for RoutedBranch {
     async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
         let Attempt { host, branch } = &*self.ending();
         self.0.decide(host, branch.vote(request)).await

@@ -20,8 +20,8 @@ use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, LockMode, LockWait,
-    LockedRow, Meta, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica, RowChange, RowStream,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, LargeCommits, LockMode,
+    LockWait, LockedRow, Meta, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica, RowChange, RowStream,
     ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
@@ -343,6 +343,10 @@ impl Branch for FollowerBranch {
 
     /// Nothing is shipped, because the rows are on this node.
     fn shipping(&self) -> Option<&dyn Shipping> {
+        None
+    }
+
+    fn large_commits(&self) -> Option<&dyn LargeCommits> {
         None
     }
 

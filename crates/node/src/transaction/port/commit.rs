@@ -3,7 +3,7 @@
 use crate::transaction::outcomes::{self, OutcomeGuard};
 use crate::transaction::pending_catalog::CatalogOverlay;
 use crate::transaction::private::PrivateCommit;
-use crate::transaction::{Txn, prepared};
+use crate::transaction::{Txn, large_commit, prepared};
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, Outcome, Result, Timestamp};
 use atoll_ports::cluster::{CommitControl, DeferredConstraints as _, Publishing as _, TransactionIds as _};
@@ -52,6 +52,9 @@ impl CommitControl for Txn {
         {
             self.rollback();
             return Err(error);
+        }
+        if self.branch_set.has_large_branch() {
+            Box::pin(large_commit::build(self)).await.inspect_err(|_| self.rollback())?;
         }
         self.locker().lock_for_commit().await.inspect_err(|_| self.rollback())?;
         let needs_xid = self.capture_state.lock().needs_xid();

@@ -8,9 +8,9 @@ use atoll_ports::group::{LogRequest, LogResponse};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation, ExternalDatabase,
-    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection, LocalStore, LockMode,
-    LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica,
-    ReplicaGroup, RowChange, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
+    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection, LargeCommits,
+    LocalStore, LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Pushdown,
+    QueryPushdown, Replica, ReplicaGroup, RowChange, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::statistics::SegmentUsage;
 use parking_lot::Mutex;
@@ -378,6 +378,10 @@ impl Branch for FaultyBranch {
 
     fn shipping(&self) -> Option<&dyn Shipping> {
         self.branch.shipping()
+    }
+
+    fn large_commits(&self) -> Option<&dyn LargeCommits> {
+        self.branch.large_commits()
     }
 
     fn voting(&self) -> Option<&dyn Voting> {

@@ -13,6 +13,7 @@ mod dead_nodes;
 mod determinism;
 mod disks;
 mod distance;
+mod early_builds;
 mod entries;
 mod fixture;
 mod idle;

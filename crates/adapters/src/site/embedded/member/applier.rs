@@ -11,7 +11,7 @@ use super::progress::Progress;
 use super::step::Step;
 use super::{Applier, Member, blocking, mismatch_error};
 use atoll_model::{Result, costly_invariant, invariant, probes};
-use atoll_ports::group::{Applied, LoggedCommit, Pieces};
+use atoll_ports::group::{Applied, LoggedCommit, PART_BYTES, Pieces};
 use atoll_ports::task::delay_point;
 use atoll_storage::Txn;
 use atoll_storage::kv::{Priority, Timing};
@@ -28,6 +28,8 @@ const TRIM_DELAY: Duration = Duration::from_secs(5);
 /// The longest times for which a load and a purge yield to statements. They delay reads from this member meanwhile.
 const MAX_LOAD_DELAY: Duration = Duration::from_secs(4);
 const MAX_PURGE_DELAY: Duration = Duration::from_secs(30);
+/// The size from which a commit is applied only if the disk has room for it.
+const MIN_CHECKED_BYTES: u64 = 128 << 20;
 
 pub(super) fn spawn(member: &Arc<Member>) {
     let tasks = member.workers.clone().essential();
@@ -150,15 +152,16 @@ async fn commit_separately(
     }
     for (commit, pieces) in commits {
         let built = member.take_build(&pieces).await;
-        let needs_import = built.is_none();
-        let txn = built.unwrap_or_else(|| Arc::new(member.begin()));
+        let is_built = built.is_some();
+        let (txn, missing) = built.unwrap_or_else(|| (Arc::new(member.begin()), pieces));
         if keys.take_marker(&txn, commit.marker).await? {
             txn.rollback();
         } else {
-            if needs_import {
+            if !is_built {
+                check_room_for(member, &missing)?;
                 txn.set_load_priority(priority.clone());
-                member.import_commit(&txn, pieces).await?;
             }
+            member.import_commit(&txn, missing).await?;
             set_time(&txn, commit);
             keys.mark(&txn, commit.marker).await?;
             txn.commit().await?;
@@ -167,6 +170,13 @@ async fn commit_separately(
         keys.take_marker(step, commit.marker).await?;
     }
     Ok(())
+}
+
+/// Fails if the spills and the SSTables of a huge commit would not fit. Each attempt to apply it would otherwise fill the
+/// disk, and make the node's other writes fail.
+fn check_room_for(member: &Member, pieces: &Pieces) -> Result<()> {
+    let bytes = (pieces.parts.len() * PART_BYTES) as u64;
+    if bytes < MIN_CHECKED_BYTES { Ok(()) } else { member.store.check_free_space(2 * bytes) }
 }
 
 fn set_time(txn: &Txn, commit: LoggedCommit) {

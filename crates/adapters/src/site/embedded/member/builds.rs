@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A build starts only after its parts are applied. The leader has locked its keys before it has logged the parts, so
 //!   no entry between them and the commit writes those keys. Test: `later_entries_overtake_a_build`.
-//! - A build is used only for an entry with the same pieces, and never after the rows were replaced.
+//! - A build is used only for an entry that starts with its pieces, and never after the rows were replaced.
 //!   Test: `build_ends_with_its_transaction_or_with_the_rows`.
 
 use super::progress::Progress;
@@ -15,16 +15,17 @@ use atoll_model::{Error, ErrorKind, Result, probes};
 use atoll_ports::group::{Fence, Pieces};
 use atoll_ports::task::delay_point;
 use atoll_storage::Txn;
+use futures::FutureExt as _;
 use std::ops::RangeBounds;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::sync::watch::Receiver;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 /// The number of builds that a member keeps.
 const MAX_BUILDS: usize = 8;
-/// The time after which a build is discarded. Another transaction can hold back the checkpoint that shows its abort.
+/// The time for which a finished build is kept. Another transaction can hold back the checkpoint that shows its abort.
 const BUILD_LIFETIME: Duration = Duration::from_secs(600);
 
 impl Member {
@@ -50,20 +51,24 @@ impl Member {
             return Err(declined("the member has too many builds"));
         }
         let (reply, outcome) = oneshot::channel();
-        let task = self.workers.spawn(run(self.clone(), pieces.clone(), reply)).abort_on_drop();
+        let (running, finished) = oneshot::channel::<()>();
+        let building = run(self.clone(), pieces.clone(), reply);
+        let task = self.workers.spawn(building.inspect(move |_| drop(running))).abort_on_drop();
         builds.insert(first_part, Build { pieces, task });
         drop(builds);
-        self.workers.spawn(expire(Arc::downgrade(self), self.progress.subscribe(), first_part));
+        self.workers.spawn(expire(Arc::downgrade(self), self.progress.subscribe(), first_part, finished));
         Ok(outcome)
     }
 
-    /// Removes the build of a commit, and waits for its transaction. Returns `None` if there is none, or if it fails.
-    pub(super) async fn take_build(&self, pieces: &Pieces) -> Option<Arc<Txn>> {
+    /// Removes the build of a commit, and waits for it. Returns its transaction and the pieces that it lacks, or `None`
+    /// if there is no build, or if it fails.
+    pub(super) async fn take_build(&self, pieces: &Pieces) -> Option<(Arc<Txn>, Pieces)> {
         let first_part = pieces.parts.iter().min()?;
-        let build = self.builds.lock().remove(first_part).filter(|build| build.pieces == *pieces)?;
+        let build = self.builds.lock().remove(first_part)?;
+        let missing = missing_pieces(&build.pieces, pieces)?;
         let txn = build.task.result().await.ok()?;
         probes::rare("member: the applier uses a build");
-        Some(txn)
+        Some((txn, missing))
     }
 
     /// Discards the builds whose first parts are in a range.
@@ -100,10 +105,28 @@ async fn run(member: Arc<Member>, pieces: Pieces, reply: oneshot::Sender<Result<
     outcome.map(|()| txn)
 }
 
+/// Returns the pieces of a commit that follow the built ones, or `None` if it does not start with those.
+fn missing_pieces(built: &Pieces, all: &Pieces) -> Option<Pieces> {
+    if !built.last.0.is_empty() {
+        return (built == all).then(Pieces::default);
+    }
+    let parts = all.parts.strip_prefix(built.parts.as_slice())?;
+    Some(Pieces { parts: parts.to_vec(), last: all.last.clone() })
+}
+
 /// Discards a build that the applier has not taken, once it is obsolete or old.
-async fn expire(member: Weak<Member>, mut receiver: Receiver<Progress>, first_part: u64) {
+async fn expire(
+    member: Weak<Member>,
+    mut receiver: Receiver<Progress>,
+    first_part: u64,
+    finished: oneshot::Receiver<()>,
+) {
     let lifetime = probes::threshold("member: lifetime of a build", Duration::from_millis(5), BUILD_LIFETIME);
-    let _ = timeout(lifetime, receiver.wait_for(|progress| is_obsolete(progress, first_part))).await;
+    let obsolete = async { receiver.wait_for(|progress| is_obsolete(progress, first_part)).await.is_ok() };
+    tokio::select! {
+        _ = obsolete => {}
+        () = finished.then(|_| sleep(lifetime)) => {}
+    }
     if let Some(member) = member.upgrade() {
         member.discard_builds(first_part..=first_part).await;
     }

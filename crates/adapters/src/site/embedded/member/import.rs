@@ -9,13 +9,16 @@ use atoll_storage::Txn;
 use std::sync::Arc;
 
 impl Member {
-    /// Adds a commit to a transaction that gets no other.
+    /// Adds pieces of a commit to a transaction that gets no other. The last piece may be empty.
     pub(super) async fn import_commit(self: &Arc<Self>, txn: &Arc<Txn>, pieces: Pieces) -> Result<()> {
         if !pieces.parts.is_empty() {
             delay_point("member: before parts are imported").await;
         }
         for part in pieces.parts {
             self.import(txn, vec![], Some(part)).await?;
+        }
+        if pieces.last.0.is_empty() {
+            return Ok(());
         }
         self.import(txn, vec![(pieces.last, None)], None).await
     }

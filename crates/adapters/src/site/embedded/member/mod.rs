@@ -176,6 +176,10 @@ impl Member {
                 self.exclusively(fence, async move { member.purge_rows(fragment.0, Priority::default()).await }).await
             }
             LogCommand::Build(pieces) => Box::pin(self.build(fence, pieces)).await,
+            LogCommand::CheckSpace(bytes) => {
+                let store = self.store.clone();
+                blocking(move || store.check_free_space(bytes)).await
+            }
             LogCommand::Remove => {
                 let member = self.clone();
                 self.exclusively(fence, async move { member.remove_contents(ANY_EPOCH).await }).await

@@ -413,6 +413,25 @@ async fn later_entries_overtake_a_build() -> TestResult {
 }
 
 #[tokio::test]
+async fn build_of_the_parts_is_completed_with_the_last_piece() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::create(dir.path()).await?;
+    let member = fixture.0.members.member(ID)?;
+    let pieces = append_part(&fixture).await?;
+    let build = LogCommand::Build(Pieces { parts: pieces.parts.clone(), ..Pieces::default() });
+    fixture.apply(1).await?;
+    fixture.run(build.clone()).await?;
+    let missing = member.take_build(&pieces).await.map(|(_, missing)| missing);
+    assert!(missing == Some(Pieces { parts: vec![], last: pieces.last.clone() }));
+
+    fixture.run(build).await?;
+    fixture.append(2, vec![batch(0, &LogEntry::Commit(commit(1, OTHER_SITE), pieces))?]).await?;
+    assert_eq!(fixture.apply(2).await?, (vec![1, 2], 2));
+    assert!(member.builds.lock().is_empty());
+    Ok(())
+}
+
+#[tokio::test]
 async fn build_ends_with_its_transaction_or_with_the_rows() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::create(dir.path()).await?;

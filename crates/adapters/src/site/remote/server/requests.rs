@@ -110,6 +110,7 @@ pub(super) async fn handle_branch_request(
         Request::Version(replica_ref) => ResponseBody::Version(branch.version(&replica(replica_ref)?).await?),
         Request::Clear(replica_ref) => ResponseBody::Done(branch.clear(&replica(replica_ref)?).await?),
         Request::Physical(member, request) => ResponseBody::Physical(branch.physical(member, request).await?),
+        Request::BuildCommit { may_prepare } => ResponseBody::Done(branch.build_commit(may_prepare).await?),
         // A commit, vote or prepare must not be interrupted, so it has its own task.
         Request::Commit(number) => {
             let committing = async move { server.commit(incarnation, number, &*branch).await };

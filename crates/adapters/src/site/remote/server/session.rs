@@ -438,10 +438,13 @@ impl StreamSession {
             Some(branch) => BranchStatus { writes: branch.has_writes(), locks: branch.has_locks() },
             None => BranchStatus::default(),
         };
+        let is_large = status.locks && response.is_ok() && self.branch.as_ref().is_some_and(|own| own.is_large());
         self.out.push_frame(|to| {
             wire::write(&number, to)?;
             wire::write(&status, to)?;
-            wire::write(response, to)
+            wire::write(response, to)?;
+            to.extend(is_large.then_some(wire::LARGE_BRANCH));
+            Ok(())
         })
     }
 

@@ -1,6 +1,7 @@
 //! Estimates how long a group needs to replicate a branch, from the time that its writes took.
 //!
-//! The node log receives all writes at the commit, so no fixed timeout suits a large load or index build.
+//! A branch that has not built its commit beforehand, as on a leader on another node, sends all its writes to the log
+//! while it commits. No fixed timeout suits that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,7 +22,8 @@ impl WriteTime {
         WriteTimer(self, Instant::now())
     }
 
-    /// See [`Voting::commit_allowance`](atoll_ports::site::Voting::commit_allowance). It is zero for small branches.
+    /// See [`LargeCommits::commit_allowance`](atoll_ports::site::LargeCommits::commit_allowance). It is zero for small
+    /// branches.
     pub(crate) fn commit_allowance(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::Relaxed) / 1_000_000) * REPLICATION_FACTOR
     }

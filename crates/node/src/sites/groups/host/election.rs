@@ -27,7 +27,7 @@ use atoll_ports::task::delay_point;
 use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::group::Progress;
 use atoll_protocol::membership::State as Liveness;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -271,7 +271,24 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     handle.call(abort_leftover_prepared(driver, member)).await?;
     handle.call(driver.wait_for_apply(member.id(), barrier_index)).await?;
     delay_point("groups: after a nominee has applied its barrier").await;
-    let mut defined = HashMap::new();
+    let mut leader = Leader {
+        handle: handle.clone(),
+        serving_since: clock::now(),
+        in_flight: Arc::default(),
+        prepared: Default::default(),
+        inherited: vec![],
+        clock: Arc::default(),
+        first_timestamp: Default::default(),
+        gate: Default::default(),
+        defined: Default::default(),
+        serializable: Default::default(),
+    };
+    let mut in_doubt = vec![];
+    for (name, (_, work)) in driver.with_state(|state| state.in_doubt.clone()) {
+        if !Box::pin(leader.try_resolve_large(&name, &work)).await? {
+            in_doubt.push((name, work));
+        }
+    }
     if let Some(log) = &member.node_log {
         if !driver.latest_setup().is_local(member.id()) {
             // Another node could restart and lose applied entries before the driver notices.
@@ -280,25 +297,14 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         for (fragment, table) in handle.call(member.log().definitions()).await? {
             // The comparison with the catalog reports a damaged definition.
             let version = Table::from_json(&table).map(|table| ColumnsVersion::of(&table));
-            defined.insert(fragment, version.unwrap_or_default());
+            leader.defined.get_mut().insert(fragment, version.unwrap_or_default());
         }
     }
-    let in_doubt = driver.with_state(|state| state.in_doubt.clone());
-    // A held branch has no read set, and only its client resolves it.
-    let inherited = in_doubt.keys().filter(|name| !prepared_registry::is_held(name)).cloned().collect();
-    let leader = Leader {
-        handle: handle.clone(),
-        serving_since: clock::now(),
-        in_flight: Arc::default(),
-        prepared: Default::default(),
-        inherited,
-        clock: Arc::default(),
-        first_timestamp: Default::default(),
-        gate: Default::default(),
-        defined: defined.into(),
-        serializable: Default::default(),
-    };
-    for (name, (_, work)) in in_doubt {
+    for (name, work) in in_doubt {
+        // A held branch has no read set, and only its client resolves it.
+        if !prepared_registry::is_held(&name) {
+            leader.inherited.push(name.clone());
+        }
         leader.inherit(name, work).await?;
         delay_point("groups: after a prepare is inherited").await;
     }

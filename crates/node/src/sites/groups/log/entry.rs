@@ -13,7 +13,8 @@ pub(crate) use atoll_ports::group::CommitMarker;
 use super::clock::Writes;
 use super::footprint::Footprint;
 use atoll_model::{
-    CommitId, CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value,
+    CommitId, CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, IndexId, ParticipantId, Result, Row, SiteId,
+    Table, Value,
 };
 use atoll_ports::group::{BATCH_FORMAT, Blob, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
 use atoll_ports::site::{LockMode, PreparedName, RowChange};
@@ -161,6 +162,13 @@ impl TransactionWork {
     /// Returns the ballot if the transaction is a parallel commit.
     pub(crate) fn parallel_ballot(&self) -> Option<&Ballot> {
         self.ballot.as_ref().filter(|ballot| !ballot.vote.participants.is_empty())
+    }
+
+    /// Returns the record that `group` keeps if the transaction is a parallel commit, and commits at this timestamp.
+    pub(crate) fn parallel_outcome(&self, group: SiteId, name: &PreparedName, at: CommitTime) -> Option<CommitOutcome> {
+        let participants = self.parallel_ballot()?.vote.participants.iter();
+        let peers = participants.filter(|id| **id != group).map(|id| ParticipantId(id.0));
+        Some(CommitOutcome { id: parallel_commit(name)?, at, peers: peers.collect(), is_parallel: true })
     }
 
     /// Returns the lowest index of a batch that holds one of the transaction's parts.

@@ -143,6 +143,14 @@ impl MemberHandle {
         }
     }
 
+    /// Returns the other members that count toward the quorum.
+    pub(crate) fn voting_followers(&self) -> Vec<Arc<Member>> {
+        self.driver.with_state(|state| {
+            let voters = state.members_where(Progress::votes).map(|voter| voter.member.clone());
+            voters.filter(|voter| voter.id() != self.member.id()).collect()
+        })
+    }
+
     /// Returns the number of open branches.
     pub(crate) fn open_branch_count(&self) -> usize {
         self.open_branches.by_number.lock().len()

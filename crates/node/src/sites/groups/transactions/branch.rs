@@ -24,7 +24,7 @@ use crate::sites::groups::replication::member_handle::{Batches, BranchGuard, Mem
 use crate::sites::groups::replication::row_limit;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values,
+    CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values, probes,
 };
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
@@ -32,20 +32,23 @@ use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
-    LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica,
-    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LargeCommits,
+    LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, ReadConsistency,
+    Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use atoll_protocol::group::throttle::{LARGE_WRITE_BYTES, large_write_delay, writer_delay};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// The usual number of groups with a member on one node. A large load writes about as much to each of them.
 pub(crate) const GROUPS_PER_NODE: u64 = 3;
+
+/// The number of locks from which a branch is large, even if it writes little. A prepare logs them.
+const MIN_LARGE_LOCKS: usize = 100_000;
 
 /// A branch at a replica group.
 pub(crate) struct GroupBranch {
@@ -63,6 +66,8 @@ pub(crate) struct GroupBranch {
     write_time: WriteTime,
     /// True from the first attempt to lock or write.
     is_writer: AtomicBool,
+    /// The branch of [`EarlyExport::later_writes`](super::record::EarlyExport::later_writes).
+    later_writes: OnceLock<Arc<dyn Branch>>,
 }
 
 #[derive(Default)]
@@ -73,6 +78,8 @@ struct BranchRecord {
     /// Number of write calls that have started but not succeeded.
     unfinished_writes: usize,
     savepoints: Vec<Savepoint>,
+    /// True once its writes are being exported. It can then no longer roll back to a savepoint.
+    is_exported: bool,
 }
 
 /// The member's savepoint, and the size of the record when it was set.
@@ -107,6 +114,7 @@ impl GroupBranch {
             snapshots: OnceCell::new(),
             write_time: WriteTime::default(),
             is_writer: AtomicBool::new(false),
+            later_writes: OnceLock::new(),
         })
     }
 
@@ -151,12 +159,22 @@ impl GroupBranch {
 
     /// Rejects a write before the disk is full, because members that cannot append would also stop serving reads.
     fn check_free_space(&self, replica: &Replica) -> Result<()> {
-        // Recovery must be able to write decisions.
-        if !self.handle.is_resident || replica.fragment == decisions::replica(replica.site).fragment {
+        // Recovery must be able to write decisions. A built commit already has its space.
+        let is_exempt =
+            replica.fragment == decisions::replica(replica.site).fragment || self.later_writes.get().is_some();
+        if !self.handle.is_resident || is_exempt {
             return Ok(());
         }
         let size = self.record.lock().work.size();
         self.handle.member.site.check_free_space(GROUPS_PER_NODE * size)
+    }
+
+    /// Rejects a lock or a definition that the log would lack.
+    fn check_not_exported(&self) -> Result<()> {
+        match self.later_writes.get() {
+            Some(_) => Err(Error::internal("a branch can only insert rows after its commit is built")),
+            None => Ok(()),
+        }
     }
 
     /// Logs the end of the record as a part, if it has become large.
@@ -192,6 +210,7 @@ impl GroupBranch {
         add: impl FnOnce(&mut Record),
         call: impl Future<Output = Result<()>>,
     ) -> Result<()> {
+        self.check_not_exported()?;
         let mut footprint = Footprint::default();
         footprint.add_fragment(fragment, LockMode::Exclusive);
         drop(self.leader()?.wait_for_conflicts(footprint, self.options).await?);
@@ -360,6 +379,7 @@ impl Branch for GroupBranch {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
+        self.check_not_exported()?;
         self.begin_change().await?;
         let mode = self.supported_mode(mode);
         let inserts = self.unlocked_inserts(replica);
@@ -382,6 +402,7 @@ impl Branch for GroupBranch {
         let locked_keys: Vec<Vec<Value>> = locked_keys.map(|(key, _)| key.clone()).collect();
         if !locked_keys.is_empty() {
             let work = &mut self.record.lock().work;
+            work.lock_count += locked_keys.len();
             if let Some(footprint) = work.claim_rows(&self.handle, replica.fragment) {
                 locked_keys.iter().for_each(|key| footprint.add(&replica.table, None, key, mode));
             }
@@ -398,6 +419,7 @@ impl Branch for GroupBranch {
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
+        self.check_not_exported()?;
         self.begin_change().await?;
         let mode = self.supported_mode(mode);
         if let Some(inserts) = self.unlocked_inserts(replica).filter(|_| index.is_none()) {
@@ -406,6 +428,7 @@ impl Branch for GroupBranch {
         let row = self.handle.call(self.branch.find_unique(&self.member_replica(replica), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
             let work = &mut self.record.lock().work;
+            work.lock_count += 1;
             if let Some(footprint) = work.claim_rows(&self.handle, replica.fragment) {
                 footprint.add(&replica.table, index, values, mode);
                 row.iter().for_each(|row| footprint.add(&replica.table, None, &replica.table.key_of(row), mode));
@@ -454,7 +477,8 @@ impl Branch for GroupBranch {
         {
             store.note_load(&member_replica, inserts);
         }
-        self.write(add, self.branch.apply(&member_replica, changes)).await
+        let branch = self.later_writes.get().unwrap_or(&self.branch);
+        self.write(add, branch.apply(&member_replica, changes)).await
     }
 
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
@@ -521,6 +545,10 @@ impl Branch for GroupBranch {
 
     fn rollback_to(&self, savepoint: u64) {
         let mut record = self.record.lock();
+        if record.is_exported {
+            drop(record);
+            return self.rollback();
+        }
         let position = savepoint as usize;
         let Some(Savepoint { member_savepoint, length }) = record.savepoints.get(position).copied() else { return };
         self.branch.rollback_to(member_savepoint);
@@ -597,6 +625,10 @@ impl Branch for GroupBranch {
 
     fn shipping(&self) -> Option<&dyn Shipping> {
         None
+    }
+
+    fn large_commits(&self) -> Option<&dyn LargeCommits> {
+        Some(self)
     }
 
     fn voting(&self) -> Option<&dyn Voting> {
@@ -682,11 +714,46 @@ impl QueryPushdown for GroupBranch {
 }
 
 #[dyn_async]
-impl Voting for GroupBranch {
+impl LargeCommits for GroupBranch {
+    /// Any other leader can lose the branch's locks, so it exports only after the commit has registered its footprint.
+    fn is_large(&self) -> bool {
+        if !self.handle.is_resident || self.leader.is_none() {
+            return false;
+        }
+        let lock_count = self.record.lock().work.lock_count;
+        lock_count >= probes::threshold("groups: locks of a large branch", 4, MIN_LARGE_LOCKS) || self.branch.is_large()
+    }
+
+    async fn build_commit(&self, may_prepare: bool) -> Result<()> {
+        // The locks of a branch that neither writes nor prepares are never logged.
+        if !self.is_large() || !(may_prepare || self.has_writes()) {
+            return Ok(());
+        }
+        self.check_not_exported()?;
+        self.begin_change().await?;
+        {
+            let mut record = self.record.lock();
+            record.is_exported = true;
+            record.unfinished_writes += 1;
+        }
+        let export = self.leader()?.build_early(&*self.branch, self.options, may_prepare).await?;
+        self.later_writes.get_or_init(|| export.later_writes.clone_branch());
+        let mut record = self.record.lock();
+        if record.guard.is_none() {
+            return Err(Error::transaction_ended());
+        }
+        record.work.early_export = Some(export);
+        record.unfinished_writes -= 1;
+        Ok(())
+    }
+
     fn commit_allowance(&self) -> Duration {
         self.write_time.commit_allowance()
     }
+}
 
+#[dyn_async]
+impl Voting for GroupBranch {
     async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
         let (guard, work) = self.end()?;
         self.leader()?.clone().vote(request, guard, work, self.options).await

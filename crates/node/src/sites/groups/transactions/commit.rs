@@ -24,15 +24,13 @@ use super::votes::sole_vote;
 use crate::audit;
 use crate::metadata::prepared_registry::{held_branch_of, is_held};
 use crate::sites::groups::log::clock::{PendingCommit, Writes};
-use crate::sites::groups::log::entry::{Ballot, CommitMarker, Entry, TransactionWork, parallel_commit};
+use crate::sites::groups::log::entry::{Ballot, CommitMarker, Entry, TransactionWork};
 use crate::sites::groups::log::footprint::{Footprint, InFlightGuard};
 use crate::sites::groups::replication::driver::DriverState;
 use crate::sites::groups::replication::member_handle::{BranchGuard, MemberHandle};
 use crate::sites::groups::replication::replay::{MemberReplicas, Replay};
 use crate::sites::groups::replication::stalls::LEADER_STALL;
-use atoll_model::{
-    CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp, clock, costly_invariant, probes,
-};
+use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, Result, Timestamp, clock, costly_invariant, probes};
 use atoll_ports::group::{LoggedCommit, Vote};
 use atoll_ports::site::{BranchOptions, CommitTiming, FinishOutcome, Isolation, PreparedName};
 use atoll_ports::task::{delay_point, run_to_completion};
@@ -149,7 +147,7 @@ impl Leader {
                     if let (Resolution::Commit(Some(at)), Some(proposal)) = (resolution, staged.proposal()) {
                         costly_invariant!(proposal <= at || is_held(&name), "{name} commits at or after its proposal");
                     }
-                    let outcome = at.and_then(|at| staged.parallel_outcome(&name, at));
+                    let outcome = at.and_then(|at| staged.work.parallel_outcome(self.handle.member.group(), &name, at));
                     staged.commit(&self, Some(name.clone()), at, outcome).await?;
                 }
                 audit::report(|audit| match resolution {
@@ -224,7 +222,7 @@ impl Leader {
     pub(crate) async fn stage(
         &self,
         branch: BranchGuard,
-        record: Record,
+        mut record: Record,
         options: BranchOptions,
         prepared_as: Option<&PreparedName>,
         mut vote: Option<Vote>,
@@ -232,9 +230,11 @@ impl Leader {
         let is_prepare = prepared_as.is_some();
         // Later steps can be slow. If the session's node fails and loses its table locks, DDL waits for `in_flight`.
         let in_flight = self.wait_for_conflicts(record.footprint().on_leader(self.handle.is_resident), options).await?;
+        let early_export = record.early_export.take();
         let mut work = record.finish().await?;
         if let Some(held) = prepared_as.and_then(held_branch_of) {
             self.add_held_writes(&held, &mut work)?;
+            Box::pin(self.build_held(&held)).await?;
         }
         if let Some(vote) = &mut vote {
             vote.floor = self.floor(vote.floor, is_prepare).await?;
@@ -243,12 +243,16 @@ impl Leader {
             return Box::pin(self.stage_in_table(branch, Arc::new(work), options, in_flight)).await;
         };
         let handle = self.handle.clone();
-        let marker = self.handle.driver.next_marker();
-        let started_at = Instant::now();
-        self.export(log, &*branch, &mut work, marker, is_prepare).await?;
-        // A client can keep a branch prepared for any time, so its build would only tie up memory and disk.
-        if work.first_part().is_some() && !prepared_as.is_some_and(is_held) {
-            Box::pin(self.build(log, &*branch, &work, started_at)).await?;
+        let marker = early_export.as_ref().map_or_else(|| handle.driver.next_marker(), |export| export.marker);
+        if let Some(export) = &early_export {
+            Box::pin(self.export_later_writes(log, &*branch, &mut work, export, is_prepare)).await?;
+        } else {
+            let started_at = Instant::now();
+            self.export(log, &*branch, &mut work, marker, is_prepare).await?;
+            // A client can keep a branch prepared for any time, so its build would only tie up memory and disk.
+            if work.first_part().is_some() && !prepared_as.is_some_and(is_held) {
+                Box::pin(self.build(log, &*branch, &work, started_at, work.writes.allowance)).await?;
+            }
         }
         let mut serializable = None;
         if options.isolation == Isolation::Serializable && !handle.driver.latest_setup().is_local(handle.member.id()) {
@@ -267,7 +271,9 @@ impl Leader {
             work.ballot = Some(Ballot { vote: Vote { proposal, ..vote }, marker });
             pending
         });
-        Ok(StagedCommit::new(handle, branch, Arc::new(work), marker, in_flight, serializable, pending))
+        let mut staged = StagedCommit::new(handle, branch, Arc::new(work), marker, in_flight, serializable, pending);
+        staged._later_writes = early_export.map(|export| export.later_writes);
+        Ok(staged)
     }
 
     async fn stage_in_table(
@@ -377,7 +383,18 @@ impl StagedCommit {
     ) -> Self {
         let prepared_name = None;
         let origin = Origin::Here;
-        StagedCommit { handle, branch, work, marker, prepared_name, _in_flight, _serializable, origin, _pending }
+        StagedCommit {
+            handle,
+            branch,
+            _later_writes: None,
+            work,
+            marker,
+            prepared_name,
+            _in_flight,
+            _serializable,
+            origin,
+            _pending,
+        }
     }
 
     /// A client can keep a branch prepared for any time, so neither reads nor handovers wait for it.
@@ -391,12 +408,6 @@ impl StagedCommit {
 
     pub(crate) fn proposal(&self) -> Option<CommitTime> {
         self.work.ballot.as_ref().map(|ballot| ballot.vote.proposal)
-    }
-
-    fn parallel_outcome(&self, name: &PreparedName, at: CommitTime) -> Option<CommitOutcome> {
-        let participants = self.work.parallel_ballot()?.vote.participants.iter();
-        let peers = participants.filter(|id| **id != self.handle.member.group()).map(|id| ParticipantId(id.0));
-        Some(CommitOutcome { id: parallel_commit(name)?, at, peers: peers.collect(), is_parallel: true })
     }
 
     /// Logs the commit, and applies it on the leader. Deposes the leader if that fails.

@@ -4,6 +4,7 @@ pub(super) mod branch;
 mod builds;
 pub(super) mod commit;
 pub(super) mod held;
+mod inheritance;
 pub(super) mod inquiry;
 pub(super) mod leader;
 pub(super) mod physical;

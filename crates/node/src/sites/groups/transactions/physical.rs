@@ -12,25 +12,33 @@
 
 use super::branch::GROUPS_PER_NODE;
 use super::leader::Leader;
+use super::record::EarlyExport;
 use crate::sites::groups::embedded::decisions;
 use crate::sites::groups::embedded::node_log::NodeLog;
 use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::log::entry::{CommitMarker, Entry, Extent, Op, TransactionWork, pieces};
 use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::log_reader;
-use crate::sites::groups::replication::member::encode_table;
+use crate::sites::groups::replication::member::{Member, encode_table};
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use atoll_model::memory::BUDGET;
-use atoll_model::{FragmentId, Result, probes};
-use atoll_ports::group::{Blob, LogHeader, PhysicalRequest, Pieces};
+use atoll_model::{Error, ErrorKind, FragmentId, Result, probes};
+use atoll_ports::cluster::Release;
+use atoll_ports::group::{Blob, LogCommand, LogHeader, PhysicalRequest, Pieces};
+use atoll_ports::join::try_join_all;
 use atoll_ports::site::{Branch, BranchOptions, LockMode};
 use atoll_ports::task::{self, Task, run_to_completion};
-use atoll_protocol::group::Index;
+use atoll_protocol::group::{Epoch, Index};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// The number of a transaction's parts that may wait for the log.
 const MAX_PARTS_IN_FLIGHT: usize = 8;
+/// The size of the parts after which the followers' free space is checked again, and the timeout of that check.
+const CHECK_BYTES: u64 = 64 << 20;
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Leader {
     /// Validates a branch, writes its marker, and completes `work` with its pieces. All but the last are logged now.
@@ -51,6 +59,57 @@ impl Leader {
         Ok(())
     }
 
+    /// Logs all pieces of an export as parts, given the first one and whether it is the last.
+    pub(super) async fn log_whole_export(
+        &self,
+        log: &NodeLog,
+        branch: &dyn Branch,
+        work: &mut TransactionWork,
+        (piece, is_last): (Blob, bool),
+    ) -> Result<()> {
+        work.pin = Some(self.handle.driver.pin_log());
+        let last_piece = if is_last { piece } else { self.log_parts(log, branch, work, piece).await? };
+        self.log_one_part(work, last_piece).await
+    }
+
+    /// Completes `work` with the parts of an early export and with the writes that have followed it, which it also adds
+    /// to `branch`.
+    pub(super) async fn export_later_writes(
+        &self,
+        log: &NodeLog,
+        branch: &dyn Branch,
+        work: &mut TransactionWork,
+        export: &EarlyExport,
+        with_locks: bool,
+    ) -> Result<()> {
+        if with_locks && !export.has_locks {
+            return Err(Error::internal("a branch whose commit was built without its locks cannot prepare"));
+        }
+        let handle = &self.handle;
+        work.ops = export.parts.clone();
+        work.pin = export.pin.clone();
+        let definitions = self.new_definitions(work)?;
+        work.defines = definitions.iter().map(|(fragment, _)| *fragment).collect();
+        // This branch never commits, so its marker has no effect.
+        let mut request = PhysicalRequest::Export { marker: handle.driver.next_marker(), definitions, with_locks };
+        loop {
+            let (piece, is_last) = handle.call(log.piece(&*export.later_writes, request)).await?;
+            handle.call(branch.physical(log.id, PhysicalRequest::Overlay(piece.clone()))).await?;
+            if is_last {
+                work.last_piece = piece;
+                return Ok(());
+            }
+            self.log_one_part(work, piece).await?;
+            request = PhysicalRequest::ExportNext;
+        }
+    }
+
+    async fn log_one_part(&self, work: &mut TransactionWork, piece: Blob) -> Result<()> {
+        let index = self.handle.clone().log_part(piece.0.into()).await?;
+        Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
+        Ok(())
+    }
+
     /// Logs `piece` and the following pieces of an export as parts, except for the last, which it returns.
     async fn log_parts(
         &self,
@@ -60,7 +119,9 @@ impl Leader {
         mut piece: Blob,
     ) -> Result<Blob> {
         let handle = &self.handle;
-        work.pin = Some(handle.driver.pin_log());
+        work.pin.get_or_insert_with(|| handle.driver.pin_log());
+        let check_bytes = probes::threshold("groups: bytes between checks of the followers", 16 << 10, CHECK_BYTES);
+        let mut next_check = check_bytes;
         let mut in_flight = VecDeque::<Task<Result<Index>>>::new();
         let mut logged_bytes = 0;
         let mut is_last = false;
@@ -69,6 +130,11 @@ impl Leader {
                 // The logged keys will need as much space again in the store, as will those of the other groups.
                 logged_bytes += piece.0.len() as u64;
                 handle.member.site.check_free_space(GROUPS_PER_NODE * logged_bytes)?;
+                if logged_bytes >= next_check {
+                    next_check = logged_bytes + check_bytes;
+                    self.check_space_of_followers(GROUPS_PER_NODE * logged_bytes).await?;
+                    self.repeat_outcomes().await;
+                }
                 in_flight.push_back(task::spawn(handle.clone().log_part(piece.0.into())));
                 (piece, is_last) = handle.call(log.piece(branch, PhysicalRequest::ExportNext)).await?;
             } else if let Some(oldest) = in_flight.pop_front() {
@@ -79,6 +145,33 @@ impl Leader {
             }
         }
         Ok(piece)
+    }
+
+    /// Fails if a follower that responds lacks the disk space. Its log would otherwise fill its disk, and it could then
+    /// not even receive the batch that lets it delete the parts.
+    async fn check_space_of_followers(&self, bytes: u64) -> Result<()> {
+        if !self.can_build() {
+            return Ok(());
+        }
+        let followers = self.handle.voting_followers();
+        let mut checks = vec![];
+        for follower in &followers {
+            checks.push(check_space(follower, self.handle.driver.epoch, bytes));
+        }
+        self.handle.call(try_join_all(checks)).await.map(drop)
+    }
+
+    /// Logs the kept outcomes again. A new driver reads the log from the oldest one on, and no part repeats them.
+    async fn repeat_outcomes(&self) {
+        if self.handle.driver.with_state(|state| state.outcomes.checkpoint().is_some()) {
+            // The next part reports a failure of the log.
+            let _ = self.handle.barrier().await;
+        }
+    }
+
+    /// Returns true if all members know the commands for large commits.
+    pub(super) fn can_build(&self) -> bool {
+        self.handle.driver.setup.node.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_6))
     }
 
     /// The caller must have registered the footprint, which orders it after any change of these definitions.
@@ -157,5 +250,16 @@ impl Leader {
             self.handle.call(driver.wait_for_apply(member.id(), index)).await
         })
         .await
+    }
+}
+
+async fn check_space(follower: &Member, epoch: Epoch, bytes: u64) -> Result<()> {
+    let Some(log) = &follower.node_log else { return Ok(()) };
+    match timeout(CHECK_TIMEOUT, log.execute(epoch, LogCommand::CheckSpace(bytes))).await {
+        Ok(Err(error)) if error.kind() == ErrorKind::DiskFull => {
+            probes::rare("groups: a follower has no room for the parts of a transaction");
+            Err(follower.annotate_error(&error))
+        }
+        _ => Ok(()),
     }
 }

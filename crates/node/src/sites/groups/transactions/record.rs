@@ -10,10 +10,12 @@
 
 use crate::sites::groups::log::clock::{Writes, row_hash};
 use crate::sites::groups::log::columns_version::ColumnsVersion;
-use crate::sites::groups::log::entry::{self, Extent, Image, Lock, LogPin, Op, Part, TransactionWork, WrittenFragment};
+use crate::sites::groups::log::entry::{
+    self, CommitMarker, Extent, Image, Lock, LogPin, Op, Part, TransactionWork, WrittenFragment,
+};
 use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::driver::off_runtime;
-use crate::sites::groups::replication::member_handle::MemberHandle;
+use crate::sites::groups::replication::member_handle::{BranchGuard, MemberHandle};
 use atoll_model::memory::Reservation;
 use atoll_model::{FragmentId, Result, Value, invariant, probes};
 use atoll_ports::site::{LockMode, Replica, RowChange};
@@ -34,6 +36,18 @@ const MAX_LISTED_ROWS: usize = 128;
 /// Resolves to the index of a part's batch once that batch is committed.
 pub(crate) type PartIndex = Shared<BoxFuture<'static, Result<Index>>>;
 
+/// The writes that a branch has logged and built before its commit.
+pub(crate) struct EarlyExport {
+    pub(crate) parts: Arc<Vec<Op>>,
+    pub(crate) pin: Option<LogPin>,
+    /// The marker that the branch has written.
+    pub(crate) marker: CommitMarker,
+    /// True if the parts include the locks, as those of a prepare must.
+    pub(crate) has_locks: bool,
+    /// A second branch on the leader. It takes the later writes, and holds their locks until the commit is visible.
+    pub(crate) later_writes: BranchGuard,
+}
+
 /// What a transaction has done so far.
 #[derive(Default)]
 pub(crate) struct Record {
@@ -51,6 +65,9 @@ pub(crate) struct Record {
     has_unlisted_rows: bool,
     /// See [`Writes::allowance`].
     allowance: Duration,
+    /// The number of rows and values that it has locked, including those that a rollback has released.
+    pub(crate) lock_count: usize,
+    pub(crate) early_export: Option<EarlyExport>,
 }
 
 /// The length of a record, to which it can be cut back.

@@ -27,6 +27,8 @@ pub(crate) enum Origin {
 pub(crate) struct StagedCommit {
     pub(crate) handle: MemberHandle,
     pub(crate) branch: BranchGuard,
+    /// The branch that holds the locks of the writes after an early export.
+    pub(crate) _later_writes: Option<BranchGuard>,
     pub(crate) work: Arc<TransactionWork>,
     pub(crate) marker: CommitMarker,
     /// The name under which the transaction may be prepared on the member.

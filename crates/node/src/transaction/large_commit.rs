@@ -1,0 +1,27 @@
+//! Builds the commit of a large transaction at all its participants, before the commit itself begins.
+//!
+//! A commit holds up others: the change log waits for its stamp, DDL for its catalog lock, and readers for its prepared
+//! branches, until the slowest participant has voted. The build holds up nobody, has no timeout, and can be cancelled.
+//!
+//! Invariant: the build follows the transaction's last statement and its deferred checks.
+
+use super::Txn;
+use atoll_model::{Result, probes};
+use atoll_ports::join::try_join_all;
+use atoll_ports::task::delay_point;
+
+/// Builds the large branches. After an error, the caller must roll the transaction back.
+pub(super) async fn build(txn: &Txn) -> Result<()> {
+    probes::rare("commit: a large transaction is built");
+    let branches = txn.branch_set.all();
+    let voters = branches.iter().filter(|(_, branch)| branch.has_locks() || branch.has_writes()).count();
+    // The catalog is written at a further participant.
+    let may_prepare = voters > 1 || txn.catalog_state.lock().ddl.is_some();
+    let mut builds = vec![];
+    for (_, branch) in branches.iter().filter(|(_, branch)| branch.is_large()) {
+        builds.push(branch.build_commit(may_prepare));
+    }
+    try_join_all(builds).await?;
+    delay_point("commit: after the builds of a large transaction").await;
+    Ok(())
+}
