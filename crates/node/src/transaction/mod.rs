@@ -50,6 +50,7 @@ mod pending_catalog;
 mod phase;
 mod placement;
 mod port;
+mod preparation_locks;
 pub(crate) mod prepared;
 mod private;
 mod publication_gates;

@@ -73,7 +73,8 @@ impl<'a> Class<'a> {
     /// Also returns true on either side of a foreign key, which PostgreSQL implements with triggers.
     pub fn has_triggers(&self, catalog: &Catalog) -> bool {
         let is_related = |entry: TableEntry<'_>| {
-            !entry.table.foreign_keys.is_empty() || catalog.tags().any(Tag::References(self.id))
+            entry.table.foreign_keys.iter().any(|key| !entry.table.is_hidden_constraint(&key.name))
+                || catalog.tags().references_to(self.id).any(|(child, key)| !child.is_hidden_constraint(&key.name))
         };
         self.index.is_none() && (catalog.triggers().contains_key(&self.id) || self.table.is_some_and(is_related))
     }

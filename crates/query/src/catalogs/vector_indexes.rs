@@ -42,7 +42,8 @@ async fn rows(s: Context<'_>) -> Vec<Row> {
     for table in tables {
         for (site, status) in graph_statuses(&**s.cluster, s.catalog, table).await {
             let Some((index, site)) = table.index(status.index).zip(s.catalog.sites().get(&site)) else { continue };
-            let Some(position) = table.fragment_position(status.fragment) else { continue };
+            let position = table.fragment_position(status.fragment);
+            let Some(position) = position.filter(|_| !table.is_hidden_index(index.id)) else { continue };
             let mut row = vec![t(s.catalog.display_name(&table.name)), t(&index.name)];
             row.extend([t(&table.fragments[position].name), t(&site.name), t(status.state.name())]);
             row.extend([status.linked, status.pending, status.bytes].map(number));

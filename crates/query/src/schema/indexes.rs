@@ -19,6 +19,7 @@ pub(super) fn add_indexes(catalog: &Catalog, table: &Table, translated: &mut alg
     };
     let secondary = table
         .valid_indexes()
+        .filter(|index| !table.is_hidden_index(index.id))
         .flat_map(|index| [describer.btree(index), describer.inverted(index), describer.graph(index)]);
     translated.indexes = std::iter::once(describer.primary_key()).chain(secondary.flatten()).collect();
     for (index, order) in table.collated_orders().filter(|_| describer.is_embedded) {

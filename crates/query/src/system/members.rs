@@ -227,7 +227,8 @@ impl<'a> TableEntry<'a> {
         });
         let checks = table.checks.iter().map(|check| (&check.name, Some(ConstraintKind::Check(check))));
         let foreign = table.foreign_keys.iter().map(|key| (&key.name, Some(ConstraintKind::Foreign(key))));
-        let entries = (0..).zip(keys.chain(checks).chain(foreign)).filter_map(|(number, (name, kind))| {
+        let others = checks.chain(foreign).filter(|(name, _)| !table.is_hidden_constraint(name));
+        let entries = (0..).zip(keys.chain(others)).filter_map(|(number, (name, kind))| {
             let parent = self.inherits(name)?.then(|| self.parent_member(FIRST_CONSTRAINT, number));
             let name = if let Some(ConstraintKind::Index(index)) = &kind { index.name.clone() } else { name.clone() };
             let oid = derived_oid(FIRST_CONSTRAINT, self.oid(), number);

@@ -3,10 +3,10 @@
 //! Invariant: each command checks its own privileges before it changes anything.
 
 pub(crate) mod analyze;
+mod blocking;
 mod changefeed;
 pub(crate) mod cluster;
 mod computed;
-pub(crate) mod concurrent;
 pub(crate) mod copy;
 mod copy_files;
 mod copy_listing;
@@ -23,6 +23,7 @@ mod locks;
 pub(crate) mod materialized;
 mod namespaces;
 mod object_ids;
+pub(crate) mod online;
 mod outcome;
 mod ownership;
 mod phase;
@@ -53,13 +54,17 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
     if let Some(tag) = Box::pin(large_objects::run(cx, statement)).await? {
         return Ok(done(tag));
     }
+    online::concurrently::warn_in_block(cx, statement);
+    let prepared = Box::pin(online::prepare(cx, statement, text)).await;
+    if let Some(switch) = prepared.map_err(|error| with_table_schema(cx, statement, error))? {
+        return execute(cx, statement, switch).await;
+    }
     loop {
         cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
         if !locks::lock_target(cx, statement).await? {
             break;
         }
     }
-    concurrent::warn_in_block(cx, statement);
     let bound = match statement {
         // A refresh never blocks readers, with or without CONCURRENTLY.
         Statement::RefreshMaterializedView { name, with_data, concurrently } => {
@@ -76,7 +81,7 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
         Statement::Notify { channel, payload } => {
             return channels::notify(&cx.view, channel, payload.as_deref().unwrap_or("")).map(|()| done("NOTIFY"));
         }
-        Statement::Reindex(statement) => return Box::pin(reindex::run(cx, statement)).await,
+        Statement::Reindex(statement) => return Box::pin(online::reindex(cx, statement)).await,
         Statement::ImportForeignSchema(import) => bind_import(cx, import, text).await?,
         _ => {
             check_consumer(cx, statement).await?;
@@ -84,8 +89,12 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
             steps::bind_with(cx, text, &|binder| ddl::bind(statement, binder)?.ok_or_else(unsupported)).await?
         }
     };
+    execute(cx, statement, bound).await
+}
+
+async fn execute(cx: &StatementContext, statement: &Statement, bound: BoundDdl) -> Result<Execution> {
     let tag = bound.tag;
-    steps::execute(cx, bound).await.map_err(|error| with_table_schema(cx, statement, error))?;
+    Box::pin(steps::execute(cx, bound)).await.map_err(|error| with_table_schema(cx, statement, error))?;
     Ok(done(tag))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the caller has locked the table's definition, so an index keeps its name between the steps.
 
-use super::{computed, copy, index_progress, locks};
+use super::{blocking, computed, copy, index_progress};
 use crate::ddl::{self, Upgrade};
 use crate::statement::StatementContext;
 use atoll_model::{
@@ -10,36 +10,53 @@ use atoll_model::{
     RelationId, RelationName, Result, Table, TableChange,
 };
 use atoll_ports::progress::{IndexCommand, Progress};
-use atoll_ports::session::Execution;
+use atoll_ports::session::Notice;
 use atoll_sql::syntax::tree::Reindex;
 use std::sync::Arc;
 
-/// Evaluates the expressions of indexes again, rebuilds their graphs, and upgrades those that are outdated.
-pub(super) async fn run(cx: &StatementContext, reindex: &Reindex) -> Result<Execution> {
-    check_options(reindex)?;
-    let targets = loop {
-        let targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
-        let tables: Vec<_> = targets.iter().map(|(table, _)| *table).collect();
-        if !locks::lock_relations(cx, &tables).await? {
-            break targets;
-        }
-    };
-    for (id, name) in targets {
+/// Evaluates the expressions of an index again, rebuilds its graph, and upgrades it if it is outdated. If it
+/// `is_prepared`, only its entry tables remain to be replaced.
+pub(super) async fn run(
+    cx: &StatementContext,
+    id: RelationId,
+    name: &str,
+    is_prepared: bool,
+    concurrently: bool,
+) -> Result<()> {
+    if !is_prepared {
         let table = current_table(&cx.catalog(), id)?;
         let progress = index_progress::start(cx, IndexCommand::Reindex, Some(&*table));
-        index_progress::set_index(&progress, &cx.catalog(), &table, &name);
-        match table.indexes.iter().find(|index| index.name == name) {
-            Some(index) if index.invalid => recreate(cx, &table, index, &progress).await?,
-            Some(_) if has_other_sort_keys(cx, &table, &name) => renew(cx, id, &name, &progress).await?,
-            Some(index) => computed::build(cx, &table, index, &progress).await?,
-            None => {}
+        index_progress::set_index(&progress, &cx.catalog(), &table, name);
+        let index = table.indexes.iter().find(|index| index.name == name);
+        if let Some(index) = index.filter(|index| index.invalid || !index.hidden.is_empty()) {
+            let is_renewed = has_other_sort_keys(cx, &table, name);
+            if concurrently {
+                warn_of_blocking(
+                    cx,
+                    if is_renewed { "on an index with sort keys of another version" } else { IN_BLOCK },
+                );
+            }
+            blocking::check(cx, std::slice::from_ref(&table.name)).await?;
+            if index.invalid {
+                recreate(cx, &table, index, &progress).await?;
+            } else if is_renewed {
+                renew(cx, id, name, &progress).await?;
+            } else {
+                computed::build(cx, &table, index, &progress).await?;
+            }
         }
-        if let Some(upgrade) = find_upgrade(cx, id, &name)? {
-            upgrade_at_once(cx, id, upgrade, &progress).await?;
-        }
-        rebuild_global(cx, id, &name).await?;
+        upgrade(cx, id, name, &progress).await?;
     }
-    Ok(Execution::Done { tag: "REINDEX", rows: None })
+    rebuild_global(cx, id, name).await
+}
+
+/// The circumstance of a statement that its transaction keeps from running concurrently.
+pub(super) const IN_BLOCK: &str = "inside a transaction block";
+
+/// Warns that a statement with CONCURRENTLY blocks writers.
+pub(super) fn warn_of_blocking(cx: &StatementContext, circumstance: &str) {
+    let message = format!("CONCURRENTLY has no effect {circumstance}, so writes to the table wait for the commit");
+    cx.notice(Notice::new("WARNING", "01000", message));
 }
 
 /// Rejects unknown options and invalid values.
@@ -57,13 +74,13 @@ pub(super) fn check_options(reindex: &Reindex) -> Result<()> {
 }
 
 /// Returns the global indexes that have a name. That of a primary key can stand for two.
-pub(super) fn global_indexes_named(table: &Table, name: &str) -> Vec<Option<IndexId>> {
+fn global_indexes_named(table: &Table, name: &str) -> Vec<Option<IndexId>> {
     let indexes = table.global_indexes.iter().map(|global| global.index);
     indexes.filter(|index| table.declared_index_name(*index) == Some(name)).collect()
 }
 
 /// Gives a global index an empty entry table, which a background job fills after the commit.
-pub(super) async fn rebuild_global(cx: &StatementContext, id: RelationId, name: &str) -> Result<()> {
+async fn rebuild_global(cx: &StatementContext, id: RelationId, name: &str) -> Result<()> {
     let table = current_table(&cx.catalog(), id)?;
     for index in global_indexes_named(&table, name) {
         alter(cx, id, TableChange::RebuildGlobalIndex(index)).await?;
@@ -101,12 +118,11 @@ pub(super) fn find_upgrade(cx: &StatementContext, id: RelationId, name: &str) ->
     Ok(cx.with_binder(|binder| ddl::upgrade(binder, &table, name).or_else(|| ddl::new_graph(binder, &table, name))))
 }
 
-pub(super) async fn upgrade_at_once(
-    cx: &StatementContext,
-    id: RelationId,
-    upgrade: Upgrade,
-    progress: &Progress,
-) -> Result<()> {
+/// Makes the upgrade that an index needs, while writers wait.
+pub(super) async fn upgrade(cx: &StatementContext, id: RelationId, name: &str, progress: &Progress) -> Result<()> {
+    let Some(upgrade) = find_upgrade(cx, id, name)? else { return Ok(()) };
+    let table = current_table(&cx.catalog(), id)?;
+    blocking::check(cx, std::slice::from_ref(&table.name)).await?;
     match upgrade {
         Upgrade::Order(order) => set_order(cx, id, order, false).await.map(drop),
         Upgrade::Layout(old, new) => {
@@ -147,7 +163,7 @@ pub(super) fn has_other_sort_keys(cx: &StatementContext, table: &Table, name: &s
 }
 
 /// Builds an index again in new hidden columns, with the current version of sort keys.
-pub(super) async fn renew(cx: &StatementContext, id: RelationId, name: &str, progress: &Progress) -> Result<()> {
+async fn renew(cx: &StatementContext, id: RelationId, name: &str, progress: &Progress) -> Result<()> {
     alter(cx, id, TableChange::RenewIndex(name.to_owned())).await?;
     let table = current_table(&cx.catalog(), id)?;
     let index = table.indexes.last().ok_or_else(|| Error::internal("the renewed index is missing"))?;

@@ -4,8 +4,8 @@
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
 use super::{
-    computed, data_steps, deferred, event_triggers, index_progress, large_objects, locks, object_ids, ownership,
-    reindex, row_versions, unreplicated,
+    blocking, computed, data_steps, deferred, event_triggers, index_progress, large_objects, locks, object_ids,
+    ownership, reindex, row_versions, unreplicated,
 };
 use crate::ddl::services::publication;
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
@@ -49,6 +49,11 @@ pub(super) fn bind_once(
     text: &str,
     bind: &dyn Fn(&Binder<'_>) -> Result<BoundDdl>,
 ) -> Result<BoundDdl> {
+    with_exact_binder(cx, text, bind)
+}
+
+/// Calls `bind` with the binder of DDL statements.
+pub(super) fn with_exact_binder<T>(cx: &StatementContext, text: &str, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
     let definitions = cx.definitions();
     bind(&Binder {
         session: Some(&*cx.view),
@@ -67,6 +72,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     notices.into_iter().for_each(|notice| cx.notice(notice));
     Box::pin(event_triggers::before_rewrites(cx, &steps)).await?;
     let enforced = data_steps::enforced_checks(&initial_catalog, &cx.shared.cluster.catalog(), &steps);
+    let blocking_steps = steps.iter().enumerate().filter(|(position, _)| !enforced.contains(position));
+    let scanned: Vec<_> = blocking_steps.filter_map(|(_, step)| blocking::scanned_by(&initial_catalog, step)).collect();
+    Box::pin(blocking::check(cx, &scanned)).await?;
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
     }
@@ -101,7 +109,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                     unreplicated::notify(cx, command);
                 }
             }
-            DdlStep::Check { locked_tables, query, owner, error } => {
+            DdlStep::Check { locked_tables, query, owner, error, .. } => {
                 data_steps::lock(cx, locked_tables).await?;
                 if data_steps::finds_row(cx, query, owner.as_deref()).await? {
                     return Err(error.clone());

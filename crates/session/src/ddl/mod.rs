@@ -40,7 +40,7 @@ pub(crate) use object::targets;
 pub(crate) use relations::create::create_table;
 pub(crate) use relations::import::{check_import, import_schema};
 pub(crate) use services::consumer::consumer_definition;
-pub(crate) use steps::{BoundDdl, CatalogPreview, CopyRole, DdlStep};
+pub(crate) use steps::{BoundDdl, CatalogPreview, CopyRole, DdlStep, Validated};
 pub(crate) use table_parts::column::columns_from_query;
 pub(crate) use table_parts::fragment::find as table_or_fragment;
 pub(crate) use table_parts::index::{check_index_tablespace, reindex_targets};

@@ -41,6 +41,8 @@ pub(crate) enum DdlStep {
         owner: Option<String>,
         /// The error to raise if the query returns a row.
         error: Error,
+        /// What the query establishes about the first of the locked tables.
+        subject: Validated,
     },
     /// Runs a statement.
     Run(Dml),
@@ -62,6 +64,19 @@ pub(crate) enum DdlStep {
         /// The next value, or `None` to continue from the old counter.
         value: Option<i64>,
     },
+}
+
+/// The subject of a [`DdlStep::Check`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Validated {
+    /// This column has no NULL.
+    NotNull(String),
+    /// The rows satisfy this CHECK constraint or foreign key.
+    Constraint(String),
+    /// Something else, for which the query may read all rows.
+    Rows,
+    /// Something that any one row decides.
+    OneRow,
 }
 
 impl DdlStep {

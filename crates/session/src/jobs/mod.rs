@@ -12,6 +12,7 @@ mod changefeed;
 mod consumer;
 mod events;
 mod internal;
+mod preparations;
 mod program;
 mod refresh;
 mod replication;
@@ -21,7 +22,7 @@ mod subscription;
 mod temporary;
 
 use crate::shared::EngineShared;
-use atoll_model::{Catalog, RelationId, clock};
+use atoll_model::{Catalog, RelationId, Tag, clock};
 use atoll_ports::counters;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::scheduler;
@@ -74,6 +75,9 @@ impl RunningJobs {
         }
         self.ensure("backup schedule".into(), backups::run);
         self.ensure("blob cleanup".into(), blobs::run_sweeps);
+        if catalog.tags().any(Tag::Preparing) {
+            self.ensure("abandoned schema changes".into(), preparations::run);
+        }
         self.ensure("retention".into(), retention::run_retention);
         for id in catalog.consumers().keys().copied() {
             self.ensure(JobId::of(JobId::CONSUMER, id), move |engine, job| consumer::run_consumer(engine, id, job));

@@ -55,6 +55,8 @@ pub(super) struct Subtransaction {
     pending_settings: PendingSettings,
     lock_timeout: Duration,
     may_postpone_inserts: bool,
+    /// The number of preparations that the transaction had begun.
+    preparations: usize,
 }
 
 impl<'a> Frame<'a> {
@@ -201,11 +203,13 @@ impl<'a> Frame<'a> {
         let savepoint = self.run.nesting.trackers.savepoint(&*self.cx.txn);
         let lock_timeout = self.cx.txn.options().lock_timeout;
         let may_postpone_inserts = std::mem::take(&mut self.may_postpone_inserts);
-        Ok(Subtransaction { savepoint, view, pending_settings, lock_timeout, may_postpone_inserts })
+        let preparations = view.session.preparation_count();
+        Ok(Subtransaction { savepoint, view, pending_settings, lock_timeout, may_postpone_inserts, preparations })
     }
 
     pub async fn end_subtransaction(&mut self, subtransaction: Subtransaction, commit: bool) {
-        let Subtransaction { savepoint, view, pending_settings, lock_timeout, may_postpone_inserts } = subtransaction;
+        let Subtransaction { savepoint, view, pending_settings, lock_timeout, may_postpone_inserts, preparations } =
+            subtransaction;
         self.may_postpone_inserts = may_postpone_inserts;
         let session = &view.session;
         let index = view.savepoints;
@@ -218,6 +222,9 @@ impl<'a> Frame<'a> {
             self.cx.txn.set_lock_timeout(lock_timeout);
             session.cursors.lock().close_since(index);
             Box::pin(session.advisory.rollback_to_savepoint(index)).await;
+            if session.preparation_count() > preparations {
+                Box::pin(crate::commands::online::discard_leftovers(&self.cx, preparations)).await;
+            }
         }
         self.cx.txn.release(savepoint);
         session.cursors.lock().release_savepoints(index);

@@ -4,6 +4,7 @@
 
 use super::timer::TransactionTimer;
 use super::transaction::{self, CurrentTransaction};
+use crate::commands::online;
 use crate::routines::Routines;
 use crate::services::idempotency::Transactions;
 use crate::settings::Settings;
@@ -21,6 +22,7 @@ use atoll_query::access::Identity;
 use atoll_query::authorization::AuthorizationContext;
 use atoll_query::broker::OutgoingEvents;
 use atoll_sql::syntax::tree::{Statement, TransactionControl};
+use futures::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -379,7 +381,24 @@ impl TransactionBlock {
             self.settings_mut().end_local();
         }
         uninterruptible(pin!(self.state.advisory.end_transaction())).await;
+        if self.state.preparation_count() > 0 {
+            uninterruptible(self.discard_preparations()).await;
+        }
         committed
+    }
+
+    /// Removes the hidden parts of the schema changes that have failed or have been rolled back.
+    fn discard_preparations(&self) -> BoxFuture<'static, ()> {
+        let open = self.current.txn().cloned();
+        let has_ended = open.is_none();
+        let cx = self.context(open.unwrap_or_else(|| self.state.begin(BranchOptions::default())), vec![]);
+        Box::pin(async move {
+            online::discard_leftovers(&cx, 0).await;
+            if has_ended {
+                cx.txn.rollback();
+                cx.view.session.preparations.lock().clear();
+            }
+        })
     }
 
     /// Returns true if a rollback undoes everything that the last statement may have changed in the session.
@@ -498,6 +517,9 @@ impl TransactionBlock {
         self.state.pending_settings.lock().clear();
         self.settings_mut().restore(&settings);
         self.state.advisory.rollback_to_savepoint(index).await;
+        if self.state.preparation_count() > 0 {
+            self.discard_preparations().await;
+        }
         Ok(index)
     }
 }

@@ -15,7 +15,8 @@ use super::prepare::Preparer;
 use super::routing::Client;
 use super::{call, control, shipping, utility};
 use crate::admission;
-use crate::commands::{concurrent, large_load, row_versions};
+use crate::commands::online::concurrently;
+use crate::commands::{large_load, row_versions};
 use crate::statement::{StatementContext, cancelled_error, execute};
 use atoll_model::{Catalog, Error, ErrorKind, FIRST_USER_OID, Outcome, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::{OnlyStatement, Transaction};
@@ -288,10 +289,10 @@ impl Runner<'_> {
             return Box::pin(call::run(&cx, self.block, self.cursors, portal, plan, is_first)).await.map(Some);
         }
         let is_alone = is_first && !self.block.is_open() && !txn.options().read_only;
-        if is_alone && concurrent::applies(&cx, &syntax.statement) {
+        if is_alone && concurrently::applies(&syntax.statement) {
             // The statement commits transactions of its own, so it cannot be retried as a whole.
             self.block.current.rollback();
-            return Box::pin(concurrent::run(&cx, &syntax.statement, &syntax.text)).await.map(Some);
+            return Box::pin(concurrently::run(&cx, &syntax.statement, &syntax.text)).await.map(Some);
         }
         Box::pin(utility::run(&cx, self.block, self.cursors, portal, plan, is_first)).await.map(Some)
     }

@@ -31,9 +31,16 @@ pub(super) const REPORTED_SETTINGS: [&str; 13] = [
 /// The setting that turns routes off.
 pub(super) const DISABLED_ROUTES: &str = "atoll.disabled_routes";
 
+/// The setting that decides what DDL does if it must block the writers of a large table.
+pub(crate) const BLOCKING_DDL: &str = "atoll.blocking_ddl";
+
+/// The setting with the number of rows from which DDL treats a table as large.
+pub(crate) const ONLINE_DDL_THRESHOLD: &str = "atoll.online_ddl_threshold";
+
 /// The names and defaults of the settings that every session stores. `unlisted` handles PostgreSQL's other settings.
 pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("application_name", ""),
+    (BLOCKING_DDL, "warn"),
     ("atoll.cache_ttl", "tables"),
     ("atoll.check_ctid_ranges", "on"),
     (RoleLimit::CpuShare.name(), "100"),
@@ -46,6 +53,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("atoll.local_reads", "auto"),
     (RoleLimit::BulkStatements.name(), "-1"),
     (RoleLimit::Memory.name(), "-1"),
+    (ONLINE_DDL_THRESHOLD, "100000"),
     ("atoll.read_consistency", "cluster"),
     ("atoll.relay", "auto"),
     ("atoll.report_writes", "off"),

@@ -3,7 +3,7 @@
 //! Invariant: a setting with a numeric type shows a plain number in its unit, because monitoring tools parse it.
 
 use super::builtin::{READ_ONLY_SETTINGS, SUPERUSER_SETTINGS};
-use super::values::{choices, vector_range};
+use super::values::{choices, integer_range};
 use super::{BUILTIN, Settings, units, unlisted};
 use atoll_model::RoleLimit;
 use atoll_query::access::SettingDescription;
@@ -52,7 +52,7 @@ impl Settings {
             None if choices.is_some() => "enum",
             None if matches!(boot, "on" | "off") => "bool",
             None if name.starts_with("pg_trgm.") || name == "hnsw.scan_mem_multiplier" => "real",
-            None if vector_range(name).is_some() => "integer",
+            None if integer_range(name).is_some() => "integer",
             None => "string",
         };
         SettingDescription {

@@ -16,6 +16,7 @@ mod units;
 mod unlisted;
 mod values;
 
+pub(crate) use builtin::{BLOCKING_DDL, ONLINE_DDL_THRESHOLD};
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
 pub(crate) use role_limits::{check_role_limit, role_limit_setting};
@@ -493,7 +494,10 @@ impl Settings {
     pub(crate) fn for_call(&self, cluster: &dyn Cluster) -> CallSettings {
         let changed = self.values.iter().zip(BUILTIN.values.values()).filter(|((_, own), default)| own != default);
         // An earlier host would decline every call that has a setting which it does not know.
-        let is_known = |name: &str| name != DISABLED_ROUTES || cluster.maintenance().all_nodes_run(Release::V0_6);
+        let is_known = |name: &str| {
+            ![DISABLED_ROUTES, BLOCKING_DDL, ONLINE_DDL_THRESHOLD].contains(&name)
+                || cluster.maintenance().all_nodes_run(Release::V0_6)
+        };
         let changed = changed.filter(|((name, _), _)| is_known(name));
         let changed = changed.map(|((name, value), _)| ((*name).to_owned(), value.clone()));
         let values = changed.chain(self.custom.iter().map(|(name, value)| (name.clone(), value.to_string())));

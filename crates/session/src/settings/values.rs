@@ -2,7 +2,7 @@
 //!
 //! Invariant: a validated value is in the form that SHOW returns.
 
-use super::builtin::{BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS};
+use super::builtin::{BLOCKING_DDL, BUILTIN_SETTINGS, DISABLED_ROUTES, ONLINE_DDL_THRESHOLD, READ_ONLY_SETTINGS};
 use super::units::{normalize, switch};
 use atoll_model::quote::split_identifiers;
 use atoll_model::text::{DateStyle, parse_bool};
@@ -80,6 +80,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
         "track_functions" => &["none", "pl", "all"],
         "hnsw.iterative_scan" => &["off", "relaxed_order", "strict_order"],
         "ivfflat.iterative_scan" => &["off", "relaxed_order"],
+        BLOCKING_DDL => &["warn", "error"],
         "atoll.distribute" => &["auto", "on", "off", "shuffle"],
         "atoll.executor" => &["auto", "rows"],
         "atoll.forwarding" => &["on", "notice", "off"],
@@ -95,9 +96,10 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
     Some(allowed)
 }
 
-/// Returns the values that an integer setting of pgvector accepts.
-pub(super) fn vector_range(name: &str) -> Option<(i64, i64)> {
+/// Returns the values that an integer setting of Atoll or pgvector accepts.
+pub(super) fn integer_range(name: &str) -> Option<(i64, i64)> {
     match name {
+        ONLINE_DDL_THRESHOLD => Some((0, i32::MAX.into())),
         "hnsw.ef_search" => Some((1, 1000)),
         "hnsw.max_scan_tuples" => Some((1, i32::MAX.into())),
         "ivfflat.probes" | "ivfflat.max_probes" => Some((1, 32_768)),
@@ -138,7 +140,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             let threshold = value.trim().parse::<f64>().ok().filter(|threshold| (0.0..=1.0).contains(threshold));
             threshold.map(|threshold| threshold.to_string()).ok_or_else(invalid)
         }
-        _ if let Some((min, max)) = vector_range(name) => match value.trim().parse::<i64>().map_err(|_| invalid())? {
+        _ if let Some((min, max)) = integer_range(name) => match value.trim().parse::<i64>().map_err(|_| invalid())? {
             number if (min..=max).contains(&number) => Ok(number.to_string()),
             number => Err(Error::invalid_value(format!(
                 "{number} is outside the valid range for parameter \"{name}\" ({min} .. {max})"

@@ -69,6 +69,8 @@ pub(crate) struct SessionState {
     pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
     pub(crate) cursors: RareMutex<OpenCursors>,
     pub(crate) running_ddl: Mutex<Vec<RunningDdl>>,
+    /// The tables and IDs of the preparations that the transaction has begun, and must discard unless it commits them.
+    pub(crate) preparations: RareMutex<Vec<(RelationId, u64)>>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The sum of the self times that `track_functions` has measured.
@@ -114,6 +116,7 @@ impl SessionState {
             routine_cache: Arc::default(),
             cursors: RareMutex::default(),
             running_ddl: Mutex::default(),
+            preparations: RareMutex::default(),
             raised_bytes: AtomicUsize::new(0),
             tracked_micros: AtomicU64::new(0),
             notices: unsent,
@@ -139,6 +142,11 @@ impl SessionState {
     /// Returns true if `set_config` or a routine has made changes that the session has not applied yet.
     pub(crate) fn has_pending_settings(&self) -> bool {
         self.pending_settings.is_used_and(|pending| pending.has_changes_since(0))
+    }
+
+    /// Returns the number of preparations that the transaction has begun.
+    pub(crate) fn preparation_count(&self) -> usize {
+        self.preparations.if_used(|preparations| preparations.len()).unwrap_or(0)
     }
 
     /// Adds the session's temporary schema to settings that predate it.

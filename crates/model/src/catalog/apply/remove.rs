@@ -65,7 +65,7 @@ pub(super) fn remove_table_entries(catalog: &mut Catalog, table: &Table) {
     if let Some(name) = &table.primary_key {
         catalog.names.remove(&table.name.sibling(name));
     }
-    for index in &table.indexes {
+    for index in table.declared_indexes() {
         catalog.names.remove(&table.name.sibling(&index.name));
     }
     for fragment in &table.fragments {

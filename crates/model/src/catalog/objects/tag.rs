@@ -55,6 +55,8 @@ pub enum Tag {
     Lost,
     /// A repartition or a layout change of the table is in progress.
     Changing,
+    /// The table has hidden parts, which a schema change is preparing.
+    Preparing,
     /// The table is leaderless.
     Leaderless,
     /// The table stores `xmin`.

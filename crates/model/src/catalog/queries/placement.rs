@@ -195,7 +195,7 @@ impl<'a> Placement<'a> {
     pub fn can_spread(self, table: &Table) -> bool {
         self.is_unspread(table)
             && self.check_may_be_split(table).is_ok()
-            && self.co_located_tables(table.id).iter().flat_map(|own| &own.indexes).all(|index| !index.invalid)
+            && self.co_located_tables(table.id).iter().all(|own| !own.has_unfinished_parts())
     }
 
     /// Returns the unspread table that [`Placement::fragment_named`] would find if all tables were spread.

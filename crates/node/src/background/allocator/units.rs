@@ -90,7 +90,7 @@ fn co_located_sets(catalog: &Catalog) -> Vec<CoLocatedTables<'_>> {
 impl CoLocatedTables<'_> {
     /// Returns true unless a move would interrupt a repartition, a layout change or an index build.
     fn is_idle(&self) -> bool {
-        self.tables.iter().all(|table| table.change_id().is_none() && table.indexes.iter().all(|index| !index.invalid))
+        self.tables.iter().all(|table| table.change_id().is_none() && !table.has_unfinished_parts())
     }
 
     fn unit(

@@ -247,7 +247,7 @@ fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table) -> bool {
     let is_ready = |table: &Arc<Table>| {
         table.change_id().is_none()
             && !table.fills_targets_under_lock()
-            && table.indexes.iter().all(|index| !index.invalid)
+            && !table.has_unfinished_parts()
             && table.fragments.iter().all(is_healthy)
     };
     // The newest fragments decide where a family's values belong. The halves must not overrule another table's change.

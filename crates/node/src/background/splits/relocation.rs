@@ -58,7 +58,7 @@ impl Relocation {
     pub(super) fn is_due(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
         catalog.placement().unspread_group(table) == Some(self.from)
             && catalog.schemas().database_of(table.name.schema()) == self.database
-            && table.indexes.iter().all(|index| !index.invalid)
+            && !table.has_unfinished_parts()
             && !node.sites.is_down(self.from)
             && !node.sites.is_down(self.to)
     }

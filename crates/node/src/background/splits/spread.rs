@@ -308,7 +308,7 @@ fn chooses_keys(catalog: &Catalog) -> bool {
 }
 
 fn can_begin(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
-    let is_reshardable = || catalog.shard_keys().may_choose(table) && table.indexes.iter().all(|index| !index.invalid);
+    let is_reshardable = || catalog.shard_keys().may_choose(table) && !table.has_unfinished_parts();
     table.change_id().is_none()
         && (catalog.placement().can_spread(table) || is_reshardable())
         && catalog.sites().default_groups().all(|group| !node.sites.is_down(group.id))

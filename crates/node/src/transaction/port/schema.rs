@@ -3,7 +3,7 @@
 use crate::transaction::schema::{self, spread};
 use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, Result, Table, TableChange};
+use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, RelationId, Result, Table, TableChange};
 use atoll_ports::cluster::{CatalogAccess as _, SchemaChanges, TableLock, TableLocks as _};
 use std::sync::Arc;
 
@@ -50,6 +50,14 @@ impl SchemaChanges for Txn {
             self.replica_sync().converge_replicas(table, None).await?;
         }
         self.statements().begin().await
+    }
+
+    async fn lock_preparation(&self, table: RelationId, lock: TableLock) -> Result<()> {
+        self.locker().lock_preparation(table, lock).await
+    }
+
+    fn can_delegate(&self, footprint: &Footprint) -> bool {
+        self.locker().can_delegate(footprint)
     }
 
     async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {

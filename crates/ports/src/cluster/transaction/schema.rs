@@ -1,7 +1,8 @@
 //! Transactional DDL.
 
+use crate::cluster::TableLock;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, Result, Table};
+use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, RelationId, Result, Table};
 use std::sync::Arc;
 
 /// Changes the catalog within a transaction.
@@ -43,6 +44,17 @@ pub trait SchemaChanges: Send + Sync {
     /// `LockTimeout`, `Deadlock`, or `SerializationFailure` if the catalog has changed since the start of a transaction
     /// with a stricter isolation level.
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()>;
+
+    /// Locks the [preparation](atoll_model::Preparation) of a table until the transaction ends. The statement that
+    /// prepares holds this lock exclusively, so a preparation that another holder finds has been abandoned.
+    ///
+    /// # Errors
+    /// `LockTimeout` or `Deadlock`.
+    async fn lock_preparation(&self, table: RelationId, lock: TableLock) -> Result<()>;
+
+    /// Returns true if other transactions can make changes with this footprint while this one waits for them, and if
+    /// it can then use their results. It must hold no conflicting lock, and no snapshot that outlasts its statement.
+    fn can_delegate(&self, footprint: &Footprint) -> bool;
 
     /// Makes the external databases build an [invalid](atoll_model::Index::invalid) index while writes continue.
     ///

@@ -3,7 +3,7 @@
 //! Invariant: each query returns a row only if the constraint is violated, and locks the tables that it reads.
 
 use crate::ddl::names::column_names;
-use crate::ddl::{Binder, DdlStep, table_name};
+use crate::ddl::{Binder, DdlStep, Validated, table_name};
 use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, Table, Zone};
 use atoll_query::access::Identity;
 use atoll_query::names::PUBLIC;
@@ -23,8 +23,9 @@ pub(crate) fn with_stored_path<T>(binder: &Binder<'_>, bind: impl FnOnce(&Binder
 
 /// Returns a step that fails with `error` if a row of `table` satisfies `filter`.
 pub(crate) fn no_rows(catalog: &Catalog, table: &RelationName, filter: Option<Expr>, error: Error) -> DdlStep {
+    let subject = if filter.is_some() { Validated::Rows } else { Validated::OneRow };
     let query = first_row(build::table(table_name(catalog, table)), filter).into();
-    DdlStep::Check { locked_tables: vec![table.clone()], query, owner: None, error }
+    DdlStep::Check { locked_tables: vec![table.clone()], query, owner: None, error, subject }
 }
 
 fn first_row(from: FromItem, filter: Option<Expr>) -> Query {
@@ -32,7 +33,13 @@ fn first_row(from: FromItem, filter: Option<Expr>) -> Query {
 }
 
 pub(crate) fn not_null(catalog: &Catalog, table: &RelationName, column: &str) -> DdlStep {
-    no_rows(catalog, table, Some(build::is_null(build::column(column))), contains_nulls(table, column))
+    DdlStep::Check {
+        locked_tables: vec![table.clone()],
+        query: first_row(build::table(table_name(catalog, table)), Some(build::is_null(build::column(column)))).into(),
+        owner: None,
+        error: contains_nulls(table, column),
+        subject: Validated::NotNull(column.to_owned()),
+    }
 }
 
 pub(crate) fn contains_nulls(table: &str, column: &str) -> Error {
@@ -51,7 +58,13 @@ pub(crate) fn check(
     let message = format!("check constraint \"{name}\" of relation \"{table}\" is violated by some row");
     let error = Error::new(ErrorKind::CheckViolation, message).table(table).constraint(name);
     let query = first_row(build::table(table_name(catalog, table)), Some(build::not(parse_expression(expression)?)));
-    Ok(DdlStep::Check { locked_tables: vec![table.clone()], query: query.into(), owner: Some(owner.to_owned()), error })
+    Ok(DdlStep::Check {
+        locked_tables: vec![table.clone()],
+        query: query.into(),
+        owner: Some(owner.to_owned()),
+        error,
+        subject: Validated::Constraint(name.to_owned()),
+    })
 }
 
 /// Returns false for a constraint that is NOT VALID.
@@ -89,5 +102,6 @@ fn foreign_key(catalog: &Catalog, child: &Table, rows: &RelationName, parent: &T
         query: first_row(build::aliased_table(table_name(catalog, rows), "child"), Some(is_orphan)).into(),
         owner: None,
         error: error.routine("ri_ReportViolation"),
+        subject: Validated::Constraint(key.name.clone()),
     }
 }

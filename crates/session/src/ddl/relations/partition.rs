@@ -282,7 +282,13 @@ fn check_all_arrived(catalog: &Catalog, source: &RelationName, fragment: &Relati
     let query =
         Query::from(Select { targets: build::targets([build::integer(1)]), filter, ..Select::default() }).into();
     let message = format!("partition constraint of relation \"{source}\" is violated by some row");
-    DdlStep::Check { locked_tables: vec![], query, owner: None, error: Error::new(ErrorKind::CheckViolation, message) }
+    DdlStep::Check {
+        locked_tables: vec![],
+        query,
+        owner: None,
+        error: Error::new(ErrorKind::CheckViolation, message),
+        subject: crate::ddl::Validated::Rows,
+    }
 }
 
 fn with_dependents(verb: &str, name: &str, error: Error) -> Error {

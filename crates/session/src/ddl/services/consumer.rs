@@ -156,7 +156,13 @@ fn partition_check(queue: &QualifiedName, partition: u64) -> DdlStep {
         ..Select::default()
     };
     let error = Error::new(ErrorKind::UndefinedObject, format!("partition {partition} does not exist"));
-    DdlStep::Check { locked_tables: vec![], query: Query::from(select).into(), owner: None, error }
+    DdlStep::Check {
+        locked_tables: vec![],
+        query: Query::from(select).into(),
+        owner: None,
+        error,
+        subject: crate::ddl::Validated::Rows,
+    }
 }
 
 /// Returns a step that sets the next offset of a partition.

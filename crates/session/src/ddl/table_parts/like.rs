@@ -36,7 +36,7 @@ pub(crate) fn copy_definition(
     for original in source.listed_columns(position) {
         column::append(&mut table.columns, copy_column(binder, &table.name, source, original, options)?)?;
     }
-    let is_shared = |name: &str| source.partition_member(name).is_none();
+    let is_shared = |name: &str| source.partition_member(name).is_none() && !source.is_hidden_constraint(name);
     if includes(options, LikeOption::Constraints) {
         let checks = source.checks.iter().filter(|check| is_shared(&check.name));
         table.checks.extend(checks.map(|check| (check.name.clone(), check.expression.clone())));

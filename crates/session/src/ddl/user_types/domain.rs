@@ -197,6 +197,7 @@ fn validate(catalog: &Catalog, ty: &UserType, check: Option<&DomainCheck>) -> Re
             query: Query { limit: Some(build::integer(1)), ..query }.into(),
             owner: Some(catalog.security().owner_of(ty.id).to_owned()),
             error: error.schema(catalog.schemas().name_of(table.schema())).table(table).column(name),
+            subject: crate::ddl::Validated::Rows,
         });
     }
     Ok(steps)

@@ -12,7 +12,7 @@ pub use sites::SiteMapping;
 
 use crate::catalog::apply::change_log;
 use crate::catalog::apply::tables::global_indexes;
-use crate::{Catalog, RelationId, RelationName, RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, Table};
+use crate::{Catalog, RelationId, RelationName, RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, Table, Tag};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -25,6 +25,11 @@ impl RestorePlan {
     pub fn new(mut source: Catalog, scope: RestoreScope, target: &Catalog, mapping: &SiteMapping) -> Result<Self> {
         global_indexes::drop_all(&mut source);
         change_log::remove_stream(&mut source);
+        for id in source.tags().ids(Tag::Preparing) {
+            if let Some(table) = source.tables.get_mut(&id) {
+                Arc::make_mut(table).discard_parts(&[]);
+            }
+        }
         let mut warnings = BTreeSet::new();
         match &scope {
             RestoreScope::Cluster => cluster::prepare(&mut source, target, mapping, &mut warnings)?,

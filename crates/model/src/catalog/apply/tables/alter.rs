@@ -84,6 +84,7 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             table.indexes.iter_mut().filter(|i| i.name == *name).for_each(|i| i.constraint = true);
         }
         TableChange::AdvanceIndex(index) => indexes::advance_index(catalog, &mut table, *index)?,
+        TableChange::Preparation(step) => super::preparation::apply(&mut catalog.names, &mut table, step)?,
         TableChange::RebuildGlobalIndex(index) => table.global_indexes.retain(|global| global.index != *index),
         TableChange::SetGlobalIndexState(entries, state) => {
             return global_indexes::set_state(catalog, *entries, *state);

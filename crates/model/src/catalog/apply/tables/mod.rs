@@ -12,6 +12,7 @@ pub(super) mod key_comparison;
 pub(super) mod leaderless;
 pub(super) mod materialized;
 pub(super) mod partition_oids;
+mod preparation;
 pub(super) mod rebuild;
 mod widening;
 

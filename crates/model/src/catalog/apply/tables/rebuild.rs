@@ -178,6 +178,7 @@ pub(crate) fn finish_rebuild(catalog: &mut Catalog, name: &RelationName, staging
         repartitioning,
         replication,
         global_indexes: vec![],
+        preparation: old.preparation.clone(),
         ..(*staging).clone()
     });
     catalog.tables.insert(id, new.clone());

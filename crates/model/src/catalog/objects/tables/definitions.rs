@@ -338,6 +338,8 @@ pub enum TableChange {
     PromoteIndex(String),
     /// Ends the current phase of an index's concurrent build.
     AdvanceIndex(crate::IndexId),
+    /// Changes the hidden parts of an online schema change.
+    Preparation(crate::PreparationStep),
     /// Replaces the entry table of a global index with an empty one. `None` stands for the primary key.
     RebuildGlobalIndex(Option<crate::IndexId>),
     /// Completes or invalidates the entry table with this ID.

@@ -126,14 +126,18 @@ impl Table {
     /// Returns the secondary indexes that statements can name. If storage does not compare the values of the primary
     /// key as SQL does, one more index enforces that key, and has its name.
     pub fn declared_indexes(&self) -> impl Iterator<Item = &Index> {
-        self.indexes.iter().filter(|index| index.collated.is_none() && self.primary_key.as_ref() != Some(&index.name))
+        self.indexes.iter().filter(|index| {
+            index.collated.is_none()
+                && self.primary_key.as_ref() != Some(&index.name)
+                && !self.is_hidden_index(index.id)
+        })
     }
 
     /// Returns the columns of a unique constraint that has hidden columns only because it is DEFERRABLE INITIALLY
     /// IMMEDIATE.
     pub(crate) fn immediate_key(&self, index: &Index) -> Option<Vec<ColumnId>> {
         let definition = index.definition.as_ref().filter(|own| own.unique && own.deferral == Deferral::Immediate)?;
-        let is_plain = !definition.nulls_not_distinct && definition.predicate.is_none();
+        let is_plain = !index.invalid && !definition.nulls_not_distinct && definition.predicate.is_none();
         let column = |key: &IndexKey| {
             let column = &self.columns[self.position(*key.column()?)?];
             (is_plain && column.has_stored_equality() && key.encoding != KeyEncoding::CollationKey).then_some(column.id)

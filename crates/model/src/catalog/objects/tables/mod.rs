@@ -14,6 +14,7 @@ mod index_definition;
 mod large_values;
 pub(crate) mod layout;
 mod leaderless;
+mod preparation;
 mod repartition;
 mod repartition_state;
 mod routing;
@@ -35,6 +36,7 @@ pub use index_definition::{HiddenValue, IndexDefinition, IndexKey, KeyEncoding, 
 pub use large_values::MAX_INLINE_BYTES;
 pub use layout::{LayoutRequest, LayoutStep, SpreadCause, SpreadPlan};
 pub use leaderless::{Conflict, LeaderlessChange, LeaderlessOptions, Merge, SIBLINGS_COLUMN, Topology};
+pub use preparation::{Preparation, PreparationStep, PreparedPart};
 pub use repartition::{RepartitionOp, RepartitionStep};
 pub use repartition_state::{Repartition, RepartitionState};
 pub use table::{CHANGE_STREAM_TABLE, Column, ColumnOrder, Generated, Index, OUTBOX_NAME, ROW_ID_COLUMN, Table};

@@ -68,6 +68,9 @@ pub struct Table {
     #[serde(default, skip_serializing_if = "RepartitionState::is_unused")]
     #[serde(rename = "splitting")]
     pub repartitioning: RepartitionState,
+    /// The schema change that is being prepared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preparation: Option<Box<crate::Preparation>>,
 }
 
 /// A column.
@@ -258,6 +261,7 @@ impl Table {
             read_balance: ReadBalance::RoundRobin,
             on_replica_down: OnReplicaDown::default(),
             repartitioning: RepartitionState::default(),
+            preparation: None,
         }
     }
 

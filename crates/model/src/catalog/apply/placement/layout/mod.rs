@@ -84,6 +84,10 @@ fn begin_repartition(
     let mut pending = vec![(head.clone(), layout, targets)];
     let mut tables = vec![];
     while let Some((mut table, layout, mut targets)) = pending.pop() {
+        if table.preparation.is_some() {
+            let message = format!("a schema change of table \"{}\" is in progress", table.name);
+            return Err(prerequisite_error(message).hint("Wait until it has finished, or cancel it."));
+        }
         if let Some(index) = table.indexes.iter().find(|index| index.invalid) {
             let name = table.declared_index_name(Some(index.id)).unwrap_or_default();
             let hint = if index.collated.is_some() {

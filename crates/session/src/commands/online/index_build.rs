@@ -1,7 +1,11 @@
-//! Builds an invalid index while writes continue. The external databases first build their B-trees. All rows then
-//! become pending, and are indexed a chunk at a time.
+//! Takes an invalid index through the states of its build. Each starts with a short exclusive lock on the table, so all
+//! writers agree on the state.
 //!
-//! Invariant: no write makes a row pending. The index is therefore complete once a snapshot has no pending row.
+//! 1. Writers write no entries on embedded sites, and external databases build their own B-trees.
+//! 2. The index [is ready](Index::is_ready). Writers maintain it, and the build adds the existing rows.
+//! 3. It is valid.
+//!
+//! Invariant: a transaction that excludes the table's writers reads no rows.
 
 use crate::commands::{index_fill, index_progress, phase};
 use crate::statement::StatementContext;
@@ -43,8 +47,9 @@ impl Target {
         Ok(())
     }
 
-    /// Runs the remaining phases of the build.
-    pub(super) async fn complete(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
+    /// Runs the remaining phases of the build, except for the last. One [`TableChange::AdvanceIndex`] then makes the
+    /// index valid, at any later time.
+    pub(super) async fn fill(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
         let enter = |phase: IndexPhase| progress.update(|state| state.phase = phase);
         let (table, index) = self.resolve(&cx.shared.cluster.catalog())?;
         index_progress::set_index(progress, &cx.shared.cluster.catalog(), &table, &index.name);
@@ -62,11 +67,11 @@ impl Target {
         index_fill::fill(cx, self.table, self.index, progress).await?;
         enter(IndexPhase::WaitingToValidate);
         delay_point("index build: before the index becomes valid").await;
-        self.advance(cx, true).await
+        Ok(())
     }
 
     /// Ends the phase in which the index `is_ready` or not, unless that phase is over.
-    async fn advance(self, cx: &StatementContext, is_ready: bool) -> Result<()> {
+    pub(super) async fn advance(self, cx: &StatementContext, is_ready: bool) -> Result<()> {
         let advance = |cx: StatementContext| async move {
             cx.txn.wait_for_writers(self.table).await?;
             crate::commands::locks::lock_relations(&cx, &[self.table]).await?;
@@ -78,10 +83,5 @@ impl Target {
             cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
         };
         phase::exclusive(cx, advance).await
-    }
-
-    /// Makes one pass over the rows.
-    pub(super) async fn update_rows(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
-        index_fill::update_rows(cx, self.table, self.index, progress).await
     }
 }

@@ -1,0 +1,42 @@
+//! The locks of a transaction whose schema change is prepared by other transactions.
+//!
+//! Invariant: the preparation lock excludes no writer, and its holder need not share the DDL lock. It can therefore be
+//! held for hours.
+
+use super::locks::Locker;
+use crate::concurrency::table_locks::{DDL_LOCK, ddl_lock_id};
+use atoll_model::{DdlLock, DdlScope, Footprint, RelationId, Result};
+use atoll_ports::cluster::TableLock;
+use atoll_ports::site::Isolation;
+
+impl Locker<'_> {
+    /// See [`atoll_ports::cluster::SchemaChanges::lock_preparation`].
+    pub(super) async fn lock_preparation(&self, table: RelationId, lock: TableLock) -> Result<()> {
+        if let Some(guest) = self.branches.branch_set.guest() {
+            return Err(guest.decline());
+        }
+        self.node.role.check_majority()?;
+        self.acquire(ddl_lock_id(&DdlLock::Name(table.0, "\0preparation".to_owned())), lock).await
+    }
+
+    /// See [`atoll_ports::cluster::SchemaChanges::can_delegate`].
+    pub(super) fn can_delegate(&self, footprint: &Footprint) -> bool {
+        let has_snapshot = self.options.isolation != Isolation::ReadCommitted
+            && (self.branches.snapshot_state.current().is_some() || !self.branches.branch_set.is_empty());
+        let conflicts = |id: RelationId, is_exclusive: bool| {
+            self.lock_set.mode(id).is_some_and(|held| is_exclusive || held == TableLock::Exclusive)
+        };
+        let locks_rows = |table: RelationId| {
+            let has_gate = self.lock_set.accesses.lock().gates.keys().any(|access| access.relation() == table);
+            has_gate || conflicts(table, true)
+        };
+        let is_blocked = |(lock, is_exclusive): (&DdlLock, &bool)| {
+            conflicts(ddl_lock_id(lock), *is_exclusive)
+                || matches!(lock, DdlLock::Object(id) if *is_exclusive && locks_rows(*id))
+        };
+        !(has_snapshot
+            || self.branches.catalog.holds_catalog_lock()
+            || conflicts(DDL_LOCK, footprint.scope != DdlScope::Objects)
+            || footprint.locks.iter().any(is_blocked))
+    }
+}

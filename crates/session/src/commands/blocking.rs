@@ -1,0 +1,101 @@
+//! Warns of DDL that blocks the writers of a large table while it reads the rows, or refuses it.
+//!
+//! Invariant: a statement is checked before it locks the table against writers.
+
+use crate::ddl::{DdlStep, Validated};
+use crate::settings::{BLOCKING_DDL, ONLINE_DDL_THRESHOLD};
+use crate::statement::StatementContext;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, KeyEncoding, RelationName, Result, Table, probes,
+};
+use atoll_ports::join::join_all;
+use atoll_ports::session::Notice;
+use std::ops::Range;
+
+/// A wider row counts as several, so that a table of few large values is large too.
+const ROW_BYTES: u64 = 1024;
+
+/// Maximum number of fragments whose sizes are requested together.
+const CONCURRENT_REQUESTS: usize = 32;
+
+/// Returns the table or partition whose rows a step reads while writers wait.
+pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationName> {
+    match step {
+        DdlStep::Check { subject: Validated::OneRow, .. } => return None,
+        DdlStep::Check { locked_tables, .. } => return locked_tables.first().cloned(),
+        DdlStep::Copy { source, .. } => return Some(source.clone()),
+        _ => {}
+    }
+    match step.command()? {
+        CatalogCommand::CreateIndex { table, index } if !index.concurrently => {
+            let keys = index.declared().keys;
+            let has_entries = keys.iter().any(|key| !matches!(key.encoding, KeyEncoding::Omitted | KeyEncoding::Graph));
+            has_entries.then(|| table.clone())
+        }
+        CatalogCommand::CreateFragment { table, fragment } => {
+            let fragments = &catalog.table(table)?.fragments;
+            let parent = fragment.parent.as_deref().and_then(|name| fragments.position_of(name));
+            let default =
+                fragments.children(parent).find(|at| *fragments[*at].bounds.own() == FragmentBounds::Default)?;
+            Some(table.sibling(&fragments[default].name))
+        }
+        _ => None,
+    }
+}
+
+/// Applies `atoll.blocking_ddl` to the tables and partitions that the statement is about to read under their locks.
+///
+/// # Errors
+/// `NotInPrerequisiteState` if one is large, and the setting is `error`.
+pub(super) async fn check(cx: &StatementContext, scanned: &[RelationName]) -> Result<()> {
+    let catalog = cx.catalog();
+    for (number, name) in scanned.iter().enumerate() {
+        let (table, fragments) = match (catalog.table(name), catalog.fragment(name)) {
+            (Some(table), _) => (table, 0..table.fragments.len()),
+            (None, Some((table, position))) => (table, table.fragments.subtree(position)),
+            (None, None) => continue,
+        };
+        if scanned[..number].contains(name) || !is_shared(cx, table) || !is_large(cx, table, fragments).await {
+            continue;
+        }
+        let detail = "Writers wait while the statement reads the existing rows, and then until its transaction ends.";
+        let hint = "Most changes avoid this if they are the first use of the table in their transaction.";
+        if cx.settings().get(BLOCKING_DDL).is_ok_and(|value| value == "error") {
+            let message = format!("statement would block writes to large table \"{name}\"");
+            let hint = format!("{hint} To run the statement anyway, set {BLOCKING_DDL} to \"warn\".");
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail(detail).hint(hint));
+        }
+        let message = format!("statement blocks writes to large table \"{name}\"");
+        cx.notice(Notice::new("WARNING", "01000", message).hint(hint));
+    }
+    Ok(())
+}
+
+/// Returns true if other sessions can write to a table.
+pub(super) fn is_shared(cx: &StatementContext, table: &Table) -> bool {
+    let committed = cx.shared.cluster.catalog();
+    committed.tables().contains_key(&table.id) && !committed.schemas().is_temporary(table.name.schema())
+}
+
+/// Returns true if the fragments at these positions have at least `atoll.online_ddl_threshold` rows.
+pub(super) async fn is_large(cx: &StatementContext, table: &Table, positions: Range<usize>) -> bool {
+    let setting: u64 = cx.settings().get(ONLINE_DDL_THRESHOLD).ok().and_then(|rows| rows.parse().ok()).unwrap_or(0);
+    let threshold = probes::threshold("schema change: rows of a large table", 0, setting);
+    let sites = cx.shared.cluster.sites();
+    let positions: Vec<usize> = positions.collect();
+    let mut rows = 0;
+    for chunk in positions.chunks(CONCURRENT_REQUESTS) {
+        if rows >= threshold {
+            break;
+        }
+        // The cached sizes lag behind a load.
+        let mut requests = Vec::with_capacity(chunk.len());
+        for position in chunk {
+            requests.push(sites.current_size(table, table.fragments[*position].id));
+        }
+        for size in join_all(requests).await.into_iter().flatten() {
+            rows += size.rows.max(size.bytes / ROW_BYTES);
+        }
+    }
+    rows >= threshold
+}

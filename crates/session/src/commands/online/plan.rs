@@ -1,0 +1,175 @@
+//! Finds the steps of a bound statement that can be prepared.
+//!
+//! Invariant: a task reads only columns that the earlier steps of its statement have left unchanged, so it means the
+//! same for the committed table.
+
+use super::preparation::mentions;
+use super::task::{Task, Work};
+use crate::ddl::{DdlStep, Validated};
+use atoll_model::{
+    Catalog, CatalogCommand, Column, NewIndex, PartitionMember, ReferentialAction, Result, Table, TableChange,
+    choose_name,
+};
+use atoll_sql::syntax::build;
+
+/// The tasks of a statement, in the order of their steps.
+pub(super) struct Plan {
+    pub(super) tasks: Vec<Task>,
+    /// The catalog after the statement.
+    pub(super) result: Catalog,
+}
+
+/// Plans the steps of a statement that alters `table`. Neither that nor its catalog may have hidden parts.
+///
+/// # Errors
+/// Those of the statement's commands.
+pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep]) -> Result<Plan> {
+    let mut current = catalog.clone();
+    let mut tasks = vec![];
+    for (position, step) in steps.iter().enumerate() {
+        if let Some(command) = step.command() {
+            current = current.apply(command)?;
+        }
+        let Some(altered) = current.tables().get(&table.id) else { continue };
+        let planner = Planner { catalog, table, altered, steps, position };
+        let work = match step {
+            DdlStep::Apply(CatalogCommand::CreateIndex { table: name, index }) if *name == table.name => {
+                planner.index(index)
+            }
+            DdlStep::Check { locked_tables, subject, .. } => {
+                let checked = locked_tables.first().and_then(|name| current.names().secured_relation(name));
+                match subject {
+                    _ if checked != Some(table.id) => None,
+                    Validated::NotNull(column) => planner.not_null(column),
+                    Validated::Constraint(name) => planner.constraint(name),
+                    Validated::Rows | Validated::OneRow => None,
+                }
+            }
+            DdlStep::Apply(_) | DdlStep::Cascade(_) | DdlStep::Replace(_) | DdlStep::Restart { .. } => None,
+            // The statement changes rows under the table's lock anyway.
+            _ => return Ok(Plan { tasks: vec![], result: current }),
+        };
+        let task = work.map(|work| Task { work, steps: position..position + 1, step: step.clone() });
+        tasks.extend(task);
+    }
+    Ok(Plan { tasks, result: current })
+}
+
+/// Examines one step.
+struct Planner<'a> {
+    catalog: &'a Catalog,
+    /// The table before the statement.
+    table: &'a Table,
+    /// The table after the step.
+    altered: &'a Table,
+    steps: &'a [DdlStep],
+    position: usize,
+}
+
+impl Planner<'_> {
+    fn index(&self, new: &NewIndex) -> Option<Work> {
+        let stored = self.altered.declared_indexes().last()?;
+        let declared = new.declared();
+        let is_prepared = !declared.primary
+            && declared.columns().all(|name| self.is_unchanged(name))
+            && stored.expressions().all(|text| self.reads_unchanged(text));
+        let index = NewIndex { name: Some(stored.name.clone()), ..new.clone() };
+        is_prepared.then(|| Work::Index { index, member: self.member(&stored.name) })
+    }
+
+    fn not_null(&self, column: &str) -> Option<Work> {
+        let name = choose_name(&self.table.name, column, "not_null", |_| false);
+        let expression = build::not(build::is_null(build::column(column))).to_string();
+        let change = TableChange::AddCheck { name, expression };
+        self.is_unchanged(column).then_some(Work::Constraint { change, parent: None, member: None })
+    }
+
+    fn constraint(&self, name: &str) -> Option<Work> {
+        let adds = |change: &&TableChange| match change {
+            TableChange::AddCheck { name: own, .. } => own == name,
+            TableChange::AddForeignKey(key) => key.name.as_deref() == Some(name),
+            _ => false,
+        };
+        let Some(change) = self.changes(&self.steps[..self.position]).into_iter().rfind(adds) else {
+            return self.validation(name);
+        };
+        let member = self.member(name);
+        let TableChange::AddForeignKey(new) = change else {
+            let check = self.altered.checks.iter().find(|check| check.name == name)?;
+            let work = Work::Constraint { change: change.clone(), parent: None, member };
+            return self.reads_unchanged(&check.expression).then_some(work);
+        };
+        let stored = self.altered.foreign_keys.iter().find(|key| key.name == name)?;
+        // An action would change rows, which no rollback of the statement could undo.
+        let mut key = new.clone();
+        key.on_delete = ReferentialAction::NoAction;
+        key.on_update = ReferentialAction::NoAction;
+        key.options.delete_columns.clear();
+        // The key may need an index that the statement creates.
+        let trial = TableChange::AddForeignKey(atoll_model::NewForeignKey { name: None, ..key.clone() });
+        let trial = self.catalog.apply(&CatalogCommand::AlterTable { table: self.table.name.clone(), change: trial });
+        let trial = trial.ok()?;
+        let early = trial.tables().get(&self.table.id)?.foreign_keys.last()?;
+        let is_prepared = key.columns.iter().all(|column| self.is_unchanged(column))
+            && (early.parent, &early.parent_columns) == (stored.parent, &stored.parent_columns)
+            && (stored.parent != self.table.id
+                || self.altered.column_names(&stored.parent_columns).iter().all(|column| self.is_unchanged(column)));
+        let parent = Some((stored.parent, stored.parent_columns.clone()));
+        is_prepared.then_some(Work::Constraint { change: TableChange::AddForeignKey(key), parent, member })
+    }
+
+    /// Plans VALIDATE CONSTRAINT, for a constraint that writers already enforce.
+    fn validation(&self, name: &str) -> Option<Work> {
+        let next = self.changes(self.steps.get(self.position + 1..self.position + 2)?).pop()?;
+        if !matches!(next, TableChange::SetValid { name: own, valid: true } if own == name) {
+            return None;
+        }
+        if let Some(check) = self.table.checks.iter().find(|check| check.name == name) {
+            let work = Work::Validation { name: name.to_owned(), expression: Some(check.expression.clone()) };
+            return self.reads_unchanged(&check.expression).then_some(work);
+        }
+        let key = self.table.foreign_keys.iter().find(|key| key.name == name)?;
+        let is_unchanged = self.table.column_names(&key.columns).iter().all(|column| self.is_unchanged(column));
+        is_unchanged.then(|| Work::Validation { name: name.to_owned(), expression: None })
+    }
+
+    /// Returns the changes of the table among some steps.
+    fn changes<'s>(&self, steps: &'s [DdlStep]) -> Vec<&'s TableChange> {
+        let mut changes = vec![];
+        for command in steps.iter().filter_map(DdlStep::command) {
+            if let CatalogCommand::AlterTable { table, change } = command
+                && *table == self.table.name
+            {
+                changes.push(change);
+            }
+        }
+        changes
+    }
+
+    /// Returns the partition to which the statement assigns an index or a constraint.
+    fn member(&self, name: &str) -> Option<PartitionMember> {
+        self.changes(self.steps).into_iter().find_map(|change| match change {
+            TableChange::AddPartitionMember(member) if member.name == name => Some(member.clone()),
+            _ => None,
+        })
+    }
+
+    /// Returns true if the column with this name has the values and the type that it had before the statement.
+    fn is_unchanged(&self, name: &str) -> bool {
+        let (Some(old), Some(new)) = (self.table.position_of(name), self.altered.position_of(name)) else {
+            return false;
+        };
+        have_same_values(&self.table.columns[old], &self.altered.columns[new])
+    }
+
+    fn reads_unchanged(&self, expression: &str) -> bool {
+        let visible = self.table.columns.iter().chain(&self.altered.columns).filter(|column| !column.hidden);
+        let mut changed = visible.filter(|column| !self.is_unchanged(&column.name));
+        // The table's name stands for the whole row.
+        !changed.any(|column| mentions(expression, &column.name) || mentions(expression, self.table.name.as_str()))
+    }
+}
+
+fn have_same_values(old: &Column, new: &Column) -> bool {
+    old.id == new.id && old.ty == new.ty && old.declared == new.declared && old.collation == new.collation
+}

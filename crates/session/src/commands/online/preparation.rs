@@ -1,0 +1,163 @@
+//! Runs the first two stages of an online schema change, for any kind of statement.
+
+use super::cleanup;
+use crate::commands::{locks, phase, reindex};
+use crate::statement::StatementContext;
+use atoll_model::{
+    Catalog, Error, ErrorKind, Footprint, Preparation, PreparationStep, PreparedPart, RelationId, Result, Table,
+    TableChange, Volatility, probes,
+};
+use atoll_ports::cluster::{Release, TableLock};
+use atoll_ports::task::delay_point;
+use atoll_query::{schema, uuids};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// Maximum number of times that a statement begins its preparation. DDL that was already waiting for the table when the
+/// parts were declared discards them.
+const MAX_ATTEMPTS: usize = 5;
+
+/// The preparation of one statement on one table.
+pub(super) trait Stages: Sync {
+    /// What has been declared.
+    type Declared: Send + Sync;
+
+    /// Adds the parts, in a side transaction that has locked the table's definition. The caller hides them.
+    fn declare<'a>(&'a self, cx: &'a StatementContext) -> BoxFuture<'a, Result<(Self::Declared, Vec<PreparedPart>)>>;
+
+    /// Does the work, in side transactions of the statement's own.
+    fn work<'a>(&'a self, cx: &'a StatementContext, declared: &'a Self::Declared) -> BoxFuture<'a, Result<()>>;
+}
+
+/// A preparation that is ready for the switch.
+pub(super) struct Completed<T> {
+    pub(super) declared: T,
+    table: Arc<Table>,
+    /// `None` if there are no hidden parts.
+    id: Option<u64>,
+}
+
+impl<T> Completed<T> {
+    pub(super) fn table_id(&self) -> RelationId {
+        self.table.id
+    }
+
+    /// Returns true if the work still describes the table in a catalog.
+    pub(super) fn holds_in(&self, catalog: &Catalog) -> bool {
+        catalog.tables().get(&self.table.id).is_some_and(|table| match self.id {
+            Some(id) => table.has_preparation(id),
+            // Nothing has kept other DDL away. Equal definitions could have had a constraint dropped in between.
+            None => Arc::ptr_eq(table, &self.table),
+        })
+    }
+
+    /// Like [`Completed::holds_in`], for work that needs only the parts to remain.
+    pub(super) fn has_parts_in(&self, catalog: &Catalog) -> bool {
+        self.id.is_none_or(|id| cleanup::exists(catalog, self.table.id, id))
+    }
+}
+
+/// Returns true if a table can have hidden parts.
+pub(super) fn can_hide_parts(cx: &StatementContext, table: &Table) -> bool {
+    let catalog = cx.catalog();
+    table.leaderless().is_none()
+        && !catalog.topics().contains_key(&table.id)
+        && schema::is_embedded(&catalog, table)
+        && cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6)
+}
+
+/// Returns true if side transactions can make a change of a table for the statement's transaction.
+pub(super) fn can_delegate(cx: &StatementContext, table: &Arc<Table>, mut footprint: Footprint) -> bool {
+    let catalog = cx.catalog();
+    // An update of a co-located row reads its parent.
+    footprint.alter(&catalog, catalog.tables().root_of(table).id);
+    footprint.alter(&catalog, table.id);
+    !cx.txn.options().read_only && !footprint.has_temporary && cx.txn.can_delegate(&footprint)
+}
+
+/// Returns true if an expression may have another result in a side transaction, because it calls a routine. That may
+/// read what the statement's transaction has written, or call a routine that it has replaced.
+pub(super) fn depends_on_own_changes(cx: &StatementContext, expression: &str) -> bool {
+    if !cx.txn.has_writes() {
+        return false;
+    }
+    let own = cx.txn.latest_catalog();
+    let committed = cx.shared.cluster.catalog();
+    let has_replaced_routine = own.routines().changes_since(committed.routines()).any(|(_, old, _)| old.is_some());
+    own.routines().values().any(|routine| {
+        (has_replaced_routine || routine.volatility != Volatility::Immutable)
+            && mentions(expression, routine.name.as_str())
+    })
+}
+
+/// Returns false if an expression certainly does not contain a name.
+pub(super) fn mentions(expression: &str, name: &str) -> bool {
+    let is_in_word = |character: char| character.is_alphanumeric() || character == '_';
+    if name.chars().all(is_in_word) {
+        expression.split(|character| !is_in_word(character)).any(|word| word == name)
+    } else {
+        // A quote in a name is written twice.
+        name.split('"').all(|piece| expression.contains(piece))
+    }
+}
+
+/// Declares the parts and does the work. Returns `None` if the statement needs something that its transaction has not
+/// committed.
+pub(super) async fn run<S: Stages>(
+    cx: &StatementContext,
+    table: RelationId,
+    stages: &S,
+) -> Result<Option<Completed<S::Declared>>> {
+    cx.txn.lock_preparation(table, TableLock::Exclusive).await?;
+    for _ in 0..MAX_ATTEMPTS {
+        let (time, random) = uuids::next().as_u64_pair();
+        let id = time ^ random;
+        cx.view.session.preparations.lock().push((table, id));
+        let side = |cx: StatementContext| async move { declare(&cx, table, id, stages).await };
+        let completed = match phase::exclusive(cx, side).await {
+            // The statement's own transaction reports the error again if it is real.
+            Err(error) if cx.txn.has_writes() && !error.kind().is_conflict() && !error.kind().is_outage() => {
+                return Ok(None);
+            }
+            result => result?,
+        };
+        delay_point("schema change: after the parts are declared").await;
+        let result = stages.work(cx, &completed.declared).await;
+        if completed.id.is_none() {
+            return result.map(|()| Some(completed));
+        }
+        // DDL that is about to discard the parts holds this lock, or is ahead in its queue.
+        let confirm = |cx: StatementContext| async move {
+            locks::lock_relations(&cx, &[table]).await?;
+            Ok(cleanup::exists(&cx.catalog(), table, id))
+        };
+        let is_intact = match &result {
+            Ok(()) => phase::exclusive(cx, confirm).await?,
+            Err(_) => cleanup::exists(&cx.shared.cluster.catalog(), table, id),
+        };
+        if is_intact {
+            delay_point("schema change: before the switch").await;
+            return result.map(|()| Some(completed));
+        }
+        probes::rare("schema change: other DDL has discarded the parts");
+    }
+    Err(Error::new(ErrorKind::SerializationFailure, "could not prepare the change due to concurrent schema changes")
+        .hint("Retry the statement."))
+}
+
+async fn declare<S: Stages>(
+    cx: &StatementContext,
+    table: RelationId,
+    id: u64,
+    stages: &S,
+) -> Result<Completed<S::Declared>> {
+    locks::lock_relations(cx, &[table]).await?;
+    // The statement has the preparation lock, so these parts are abandoned.
+    locks::discard_preparation(cx, table).await?;
+    let (declared, parts) = stages.declare(cx).await?;
+    let has_parts = !parts.is_empty();
+    if has_parts {
+        reindex::alter(cx, table, TableChange::Preparation(PreparationStep::Hide(Preparation { id, parts }))).await?;
+    }
+    Ok(Completed { declared, table: reindex::current_table(&cx.catalog(), table)?, id: has_parts.then_some(id) })
+}

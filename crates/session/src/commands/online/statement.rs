@@ -1,0 +1,163 @@
+//! Prepares ALTER TABLE and CREATE INDEX, and binds their switch.
+
+use super::plan::{Plan, plan};
+use super::preparation::{self, Completed, Stages};
+use super::task::{self, Task};
+use crate::commands::{blocking, locks, steps};
+use crate::ddl::{self, Binder, BoundDdl, DdlStep};
+use crate::privileges;
+use crate::statement::StatementContext;
+use atoll_model::{
+    CatalogCommand, Error, PreparationStep, PreparedPart, RelationId, Result, Table, TableChange, probes,
+};
+use atoll_query::schema::Definitions;
+use atoll_sql::syntax::tree::{Statement, TableAction};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// The tasks of a statement, each with its hidden parts.
+type Declared = Vec<(Task, Vec<PreparedPart>)>;
+
+/// Prepares a statement if that spares the writers of a large table a wait. Returns the steps of its switch, under
+/// their locks, or `None` if the statement must run as it is.
+pub(in crate::commands) async fn prepare(
+    cx: &StatementContext,
+    statement: &Statement,
+    text: &str,
+) -> Result<Option<BoundDdl>> {
+    let Some(table) = locks::altered_table(cx, statement) else { return Ok(None) };
+    if moves_partitions(statement) || !blocking::is_shared(cx, &table) || table.leaderless().is_some() {
+        return Ok(None);
+    }
+    let change = Change { statement, text, table: table.id };
+    change.check_privileges(cx)?;
+    if !change.should_prepare(cx, &table).await {
+        return Ok(None);
+    }
+    let Some(completed) = preparation::run(cx, table.id, &change).await? else { return Ok(None) };
+    locks::lock_relations(cx, &[table.id]).await?;
+    change.check_privileges(cx)?;
+    steps::bind_with(cx, text, &|binder| change.bind_switch(binder, &completed)).await.map(Some)
+}
+
+fn moves_partitions(statement: &Statement) -> bool {
+    let moves =
+        |action: &TableAction| matches!(action, TableAction::AttachPartition(_) | TableAction::DetachPartition { .. });
+    matches!(statement, Statement::AlterTable(alter) if alter.actions.iter().any(moves))
+}
+
+/// A statement with the table that it alters.
+struct Change<'a> {
+    statement: &'a Statement,
+    text: &'a str,
+    table: RelationId,
+}
+
+impl Change<'_> {
+    fn check_privileges(&self, cx: &StatementContext) -> Result<()> {
+        cx.with_binder(|binder| privileges::check_before_binding(self.statement, &cx.authorization(), binder))
+    }
+
+    fn bind(&self, binder: &Binder<'_>) -> Result<BoundDdl> {
+        ddl::bind(self.statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
+    }
+
+    /// Binds, authorizes and plans the statement, as if the table had no hidden parts.
+    fn plan(&self, binder: &Binder<'_>) -> Result<(BoundDdl, Option<Plan>)> {
+        let mut definitions = binder.definitions.clone();
+        if let Some(table) = binder.catalog.tables().get(&self.table).filter(|table| table.preparation.is_some()) {
+            definitions = Arc::new(Definitions::new(Arc::new(binder.catalog.apply(&discard(table, vec![]))?)));
+        }
+        let binder = Binder { catalog: definitions.catalog(), definitions: &definitions, ..*binder };
+        let bound = self.bind(&binder)?;
+        privileges::check_steps(&bound.steps, binder.catalog, binder.identity)?;
+        // The steps report the errors of their commands when they run.
+        let table = binder.catalog.tables().get(&self.table);
+        let planned = table.and_then(|table| plan(binder.catalog, table, &bound.steps).ok());
+        Ok((bound, planned))
+    }
+
+    async fn should_prepare(&self, cx: &StatementContext, table: &Arc<Table>) -> bool {
+        let planned = steps::with_exact_binder(cx, self.text, |binder| self.plan(binder));
+        let Ok((bound, Some(Plan { tasks, result }))) = planned else { return false };
+        let mut expressions = tasks.iter().flat_map(Task::expressions).collect::<Vec<_>>().into_iter();
+        if tasks.is_empty()
+            || expressions.any(|expression| preparation::depends_on_own_changes(cx, &expression))
+            || !preparation::can_delegate(cx, table, locks::footprint_of(&cx.catalog(), result, &bound.steps))
+        {
+            return false;
+        }
+        // VALIDATE CONSTRAINT blocks no writer in PostgreSQL either.
+        if !tasks.iter().any(Task::needs_hidden_parts) {
+            return true;
+        }
+        preparation::can_hide_parts(cx, table) && blocking::is_large(cx, table, 0..table.fragments.len()).await
+    }
+
+    /// Binds the statement, and replaces the steps whose work is done.
+    fn bind_switch(&self, binder: &Binder<'_>, completed: &Completed<Declared>) -> Result<BoundDdl> {
+        let (mut bound, planned) = self.plan(binder)?;
+        let Some(table) = binder.catalog.tables().get(&self.table) else { return Ok(bound) };
+        let tasks = planned.map(|planned| planned.tasks).unwrap_or_default();
+        let pairs = tasks.iter().zip(&completed.declared);
+        let mut kept = vec![];
+        if completed.holds_in(binder.catalog)
+            && tasks.len() == completed.declared.len()
+            && pairs.clone().all(|(task, (done, _))| task.is_served_by(done))
+        {
+            for (task, (_, parts)) in pairs.rev() {
+                bound.steps.splice(task.steps.clone(), task.switch(table, parts));
+                kept.extend(parts.iter().filter(|part| task::is_published(part)).cloned());
+            }
+        } else {
+            probes::rare("schema change: the work is outdated at the switch");
+        }
+        if table.preparation.is_some()
+            && (kept.len() < table.hidden_parts().len() || !table.partition_members.is_empty())
+        {
+            bound.steps.insert(0, DdlStep::Replace(discard(table, kept)));
+        }
+        Ok(bound)
+    }
+
+    async fn declare_tasks(&self, cx: &StatementContext) -> Result<(Declared, Vec<PreparedPart>)> {
+        self.check_privileges(cx)?;
+        // The locks of the whole statement keep the objects that the parts use from being dropped.
+        let bound = steps::bind_with(cx, self.text, &|binder| self.bind(binder)).await?;
+        let catalog = cx.catalog();
+        let tasks = match catalog.tables().get(&self.table) {
+            Some(table) => plan(&catalog, table, &bound.steps)?.tasks,
+            None => vec![],
+        };
+        let mut declared = vec![];
+        let mut all_parts = vec![];
+        for task in tasks {
+            let parts = task.declare(cx, self.table).await?;
+            all_parts.extend(parts.iter().cloned());
+            declared.push((task, parts));
+        }
+        Ok((declared, all_parts))
+    }
+}
+
+impl Stages for Change<'_> {
+    type Declared = Declared;
+
+    fn declare<'a>(&'a self, cx: &'a StatementContext) -> BoxFuture<'a, Result<(Declared, Vec<PreparedPart>)>> {
+        Box::pin(self.declare_tasks(cx))
+    }
+
+    fn work<'a>(&'a self, cx: &'a StatementContext, declared: &'a Declared) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            for (task, parts) in declared {
+                task.work(cx, self.table, parts).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn discard(table: &Table, kept: Vec<PreparedPart>) -> CatalogCommand {
+    let change = TableChange::Preparation(PreparationStep::Discard { kept });
+    CatalogCommand::AlterTable { table: table.name.clone(), change }
+}

@@ -1,0 +1,165 @@
+//! What each kind of step does in the three stages of an online schema change.
+
+use super::index_build::Target;
+use crate::commands::{data_steps, index_progress, phase, reindex};
+use crate::ddl::DdlStep;
+use crate::statement::StatementContext;
+use atoll_model::{
+    CatalogCommand, ColumnId, Error, IndexId, KeySource, NewIndex, PartitionMember, PreparationStep, PreparedPart,
+    RelationId, Result, Table, TableChange, choose_name,
+};
+use atoll_ports::progress::{IndexCommand, Progress, WorkKind};
+use std::ops::Range;
+
+/// Steps of a statement whose reading of rows is done before the switch.
+pub(super) struct Task {
+    pub(super) work: Work,
+    /// The positions of the steps that the switch replaces.
+    pub(super) steps: Range<usize>,
+    /// The first of them.
+    pub(super) step: DdlStep,
+}
+
+/// The content of a task.
+#[derive(PartialEq)]
+pub(super) enum Work {
+    /// Builds an index, which has its final name.
+    Index { index: NewIndex, member: Option<PartitionMember> },
+    /// Makes writers enforce a new constraint, and validates the existing rows. A CHECK stands in for NOT NULL.
+    Constraint { change: TableChange, parent: Option<(RelationId, Vec<ColumnId>)>, member: Option<PartitionMember> },
+    /// Validates a constraint that writers already enforce.
+    Validation { name: String, expression: Option<String> },
+}
+
+impl Task {
+    pub(super) fn needs_hidden_parts(&self) -> bool {
+        !matches!(self.work, Work::Validation { .. })
+    }
+
+    /// Returns the expressions that the task evaluates.
+    pub(super) fn expressions(&self) -> Vec<String> {
+        match &self.work {
+            Work::Index { index, .. } => {
+                let declared = index.declared();
+                let keys = declared.keys.into_iter().filter_map(|key| match key.source {
+                    KeySource::Expression { text, .. } => Some(text),
+                    KeySource::Column(_) => None,
+                });
+                keys.chain(declared.predicate).collect()
+            }
+            Work::Constraint { change: TableChange::AddCheck { expression, .. }, .. } => vec![expression.clone()],
+            Work::Constraint { .. } => vec![],
+            Work::Validation { expression, .. } => expression.iter().cloned().collect(),
+        }
+    }
+
+    /// Returns true if the work of another task also serves this one.
+    pub(super) fn is_served_by(&self, other: &Task) -> bool {
+        match (&self.work, &other.work) {
+            // Another relation may have taken a generated name meanwhile.
+            (Work::Index { index, .. }, Work::Index { index: built, .. }) => index.declared() == built.declared(),
+            (own, done) => own == done,
+        }
+    }
+
+    /// Adds the task's parts to the table, in a side transaction.
+    pub(super) async fn declare(&self, cx: &StatementContext, table: RelationId) -> Result<Vec<PreparedPart>> {
+        let (part, name, member) = match &self.work {
+            Work::Index { index, member } => {
+                let (id, name) = declare_index(cx, table, index).await?;
+                (PreparedPart::Index(id), name, member)
+            }
+            Work::Constraint { change, member, .. } => {
+                let name = declare_constraint(cx, table, change.clone()).await?;
+                (PreparedPart::Constraint(name.clone()), name, member)
+            }
+            Work::Validation { .. } => return Ok(vec![]),
+        };
+        if let Some(member) = member {
+            let member = PartitionMember { name, ..member.clone() };
+            reindex::alter(cx, table, TableChange::AddPartitionMember(member)).await?;
+        }
+        Ok(vec![part])
+    }
+
+    /// Reads the existing rows, in side transactions.
+    pub(super) async fn work(&self, cx: &StatementContext, table: RelationId, parts: &[PreparedPart]) -> Result<()> {
+        let definition = reindex::current_table(&cx.shared.cluster.catalog(), table)?;
+        if let (Work::Index { index, .. }, [PreparedPart::Index(id)]) = (&self.work, parts) {
+            let progress = index_progress::start(cx, IndexCommand::Create, Some(&*definition));
+            let filled = Target { table, index: *id }.fill(cx, &progress).await;
+            return filled.map_err(|error| with_final_name(error, &definition, *id, index));
+        }
+        let progress = cx.view.session.commands.start_work(WorkKind::SchemaChange, table.0);
+        progress.begin_phase("validating rows", index_progress::estimated_rows(cx, &definition));
+        let step = &self.step;
+        phase::shared(cx, |cx: StatementContext| async move { data_steps::check_enforced(&cx, step).await }).await
+    }
+
+    /// Returns the steps that replace those of the task. The parts that they do not publish are discarded first.
+    pub(super) fn switch(&self, table: &Table, parts: &[PreparedPart]) -> Vec<DdlStep> {
+        let (Work::Index { index, .. }, [PreparedPart::Index(id)]) = (&self.work, parts) else { return vec![] };
+        let alter = |change| DdlStep::Apply(CatalogCommand::AlterTable { table: table.name.clone(), change });
+        publish_index(*id, index).into_iter().map(alter).collect()
+    }
+}
+
+/// Returns true for a part that the switch publishes. It adds a constraint anew, because that reads no rows.
+pub(super) fn is_published(part: &PreparedPart) -> bool {
+    !matches!(part, PreparedPart::Constraint(_))
+}
+
+/// Adds an invalid index, and returns its ID and its name.
+pub(super) async fn declare_index(
+    cx: &StatementContext,
+    table: RelationId,
+    index: &NewIndex,
+) -> Result<(IndexId, String)> {
+    let name = free_name(cx, table, index.name.as_deref().unwrap_or_default(), true)?;
+    let index = NewIndex { name: Some(name.clone()), constraint: false, concurrently: true, ..index.clone() };
+    Ok((reindex::create(cx, table, index, &Progress::default()).await?, name))
+}
+
+/// Returns the changes that turn a hidden index, which has all its rows, into `index`.
+pub(super) fn publish_index(id: IndexId, index: &NewIndex) -> Vec<TableChange> {
+    let name = index.name.clone().unwrap_or_default();
+    let publish = PreparationStep::PublishIndex { index: id, name, constraint: index.constraint };
+    vec![TableChange::AdvanceIndex(id), TableChange::Preparation(publish)]
+}
+
+/// Adds a constraint as NOT VALID, and returns its name.
+async fn declare_constraint(cx: &StatementContext, table: RelationId, mut change: TableChange) -> Result<String> {
+    let name = match &mut change {
+        TableChange::AddCheck { name, .. } => name,
+        TableChange::AddForeignKey(key) => key.name.get_or_insert_default(),
+        _ => return Err(Error::internal("a prepared change adds no constraint")),
+    };
+    *name = free_name(cx, table, name, false)?;
+    let name = name.clone();
+    reindex::alter(cx, table, change).await?;
+    reindex::alter(cx, table, TableChange::SetValid { name: name.clone(), valid: false }).await?;
+    Ok(name)
+}
+
+/// Returns the name of a hidden part. The errors of writers show it, so it is the final one unless that is still taken.
+fn free_name(cx: &StatementContext, table: RelationId, wanted: &str, is_index: bool) -> Result<String> {
+    let catalog = cx.catalog();
+    let table = reindex::current_table(&catalog, table)?;
+    let is_taken = |name: &str| {
+        table.has_constraint(name)
+            || table.indexes.iter().any(|index| index.name == name)
+            || (is_index && catalog.names().contains_key(&table.name.sibling(name)))
+    };
+    Ok(if is_taken(wanted) { choose_name(wanted, "", "new", is_taken) } else { wanted.to_owned() })
+}
+
+/// Restates the error of a build for the name that the index would have had.
+fn with_final_name(error: Error, table: &Table, id: IndexId, index: &NewIndex) -> Error {
+    let stored = table.index(id).map(|own| own.name.as_str());
+    match index.name.as_deref() {
+        Some(name) if error.constraint_name() == stored && stored != Some(name) => {
+            error.while_building_index(name, table.name.as_str())
+        }
+        _ => error,
+    }
+}
