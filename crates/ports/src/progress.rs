@@ -109,7 +109,21 @@ struct Tracked {
 #[derive(Clone, Default)]
 pub struct Progress(Option<Arc<Mutex<Tracked>>>);
 
+tokio::task_local! {
+    static CURRENT: Progress;
+}
+
 impl Progress {
+    /// Runs work whose lower layers report to this handle.
+    pub async fn scope<T>(&self, work: impl Future<Output = T>) -> T {
+        CURRENT.scope(self.clone(), work).await
+    }
+
+    /// Returns the handle of the enclosing [scope](Progress::scope), or else the default.
+    pub fn current() -> Progress {
+        CURRENT.try_with(Progress::clone).unwrap_or_default()
+    }
+
     /// Changes the state. This takes a lock, so call it for a batch and not for each row.
     pub fn update(&self, change: impl FnOnce(&mut ProgressState)) {
         if let Some(tracked) = &self.0 {

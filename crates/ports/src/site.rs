@@ -37,6 +37,7 @@ mod capabilities;
 mod commit_waits;
 mod fallbacks;
 mod guarded;
+mod index_steps;
 mod lock_timeout;
 mod perform;
 mod range_scan;
@@ -61,6 +62,7 @@ pub use capabilities::{
 };
 pub use commit_waits::{COMMIT_IN_PROGRESS, CommitWaits};
 pub use guarded::GuardedInsert;
+pub use index_steps::{IndexStep, IndexStepResult, IndexSteps};
 pub use lock_timeout::{LockTimeout, NO_LOCK_WAIT};
 pub use perform::perform_steps;
 pub use range_scan::{RangeScan, RangeSequence, SortOrder};

@@ -274,6 +274,10 @@ macro_rules! common_branch_methods {
             None
         }
 
+        fn index_steps(&self) -> Option<&dyn atoll_ports::site::IndexSteps> {
+            None
+        }
+
         fn external_tables(&self) -> Option<&dyn ExternalTables> {
             Some(self)
         }

@@ -9,6 +9,7 @@
 
 mod damage;
 mod groups;
+mod index_steps;
 mod leaderless;
 mod member;
 mod member_keys;
@@ -16,6 +17,7 @@ mod physical;
 mod purge_tickets;
 mod ranges;
 mod reads;
+mod running_build;
 mod segments;
 mod storage;
 mod vectors;
@@ -26,6 +28,7 @@ pub use self::damage::discard_damaged_members;
 use self::member::Members;
 use self::purge_tickets::PurgeTickets;
 use self::ranges::SequenceScan;
+use self::running_build::RunningBuild;
 use self::segments::ReplicaSegments;
 use self::storage::SiteStorage;
 use self::vectors::GraphSearch;
@@ -44,10 +47,10 @@ use atoll_ports::group::{
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, CommitTiming, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation,
-    ExternalDatabase, ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection,
-    Isolation, LargeCommits, LocalStore, LockMode, LockWait, LockedRow, Meta, NO_LOCK_WAIT, ParticipantId,
-    PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk, RowStream,
-    ScanAdvisor, ScanFilter, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
+    ExternalDatabase, ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, IndexSteps,
+    Introspection, Isolation, LargeCommits, LocalStore, LockMode, LockWait, LockedRow, Meta, NO_LOCK_WAIT,
+    ParticipantId, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk,
+    RowStream, ScanAdvisor, ScanFilter, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
@@ -232,6 +235,7 @@ impl EmbeddedEngine {
             has_failed: AtomicBool::new(false),
             export: Mutex::default(),
             build_time: BuildTime::default(),
+            index_build: Mutex::default(),
             commit_waits: OnceLock::new(),
         })
     }
@@ -456,6 +460,7 @@ struct EmbeddedBranch {
     has_failed: AtomicBool,
     export: Mutex<ExportState>,
     build_time: BuildTime,
+    index_build: Mutex<Option<Box<RunningBuild>>>,
     /// Created by the first read at a past time, and shared with the scans.
     commit_waits: OnceLock<Arc<CommitWaits>>,
 }
@@ -751,6 +756,10 @@ impl Branch for EmbeddedBranch {
     }
 
     fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        Some(self)
+    }
+
+    fn index_steps(&self) -> Option<&dyn IndexSteps> {
         Some(self)
     }
 

@@ -61,7 +61,7 @@ pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
 
 fn is_dropped(table: &Table, part: Part) -> bool {
     match part {
-        Part::Index(index) => index.0 < table.next_index && table.index(index).is_none(),
+        Part::Index(index) => index.0 < table.next_index && !table.uses_index_number(index),
         Part::Column(column) => column.0 < table.next_column && table.position(column).is_none(),
     }
 }

@@ -19,9 +19,9 @@ use atoll_model::{
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation, ExternalDatabase,
-    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, Introspection, LargeCommits, LocalStore, LockMode,
-    LockWait, LockedRow, Meta, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange,
-    ScanRequest, Shipping, Site, UpdatePushdown, Voting,
+    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, IndexSteps, Introspection, LargeCommits,
+    LocalStore, LockMode, LockWait, LockedRow, Meta, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica,
+    ReplicaGroup, RowChange, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::task;
 use parking_lot::Mutex;
@@ -302,6 +302,10 @@ impl Branch for MetadataBranch {
     }
 
     fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        None
+    }
+
+    fn index_steps(&self) -> Option<&dyn IndexSteps> {
         None
     }
 

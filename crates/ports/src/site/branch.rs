@@ -3,6 +3,7 @@
 use super::branch_capabilities::{
     EmbeddedReads, EmbeddedWrites, ExternalTables, LargeCommits, QueryPushdown, Shipping, UpdatePushdown, Voting,
 };
+use super::index_steps::IndexSteps;
 use super::row_change::RowChange;
 use crate::prepared_name::PreparedName;
 use crate::replica::Replica;
@@ -177,6 +178,9 @@ pub trait Branch: Send + Sync {
 
     /// Returns `Some` for the embedded sites of any node.
     fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites>;
+
+    /// Returns `Some` if the branch may build indexes of the embedded engine, also through a replica group.
+    fn index_steps(&self) -> Option<&dyn IndexSteps>;
 
     /// Returns `Some` if the rows may be in an external database, also through a replica group.
     fn external_tables(&self) -> Option<&dyn ExternalTables>;

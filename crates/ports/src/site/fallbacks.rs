@@ -4,9 +4,9 @@
 //! The methods are inherent, so no implementation can override them, and their futures need no further box.
 
 use super::{
-    Branch, BranchOptions, Buffering, CommitTiming, GuardedInsert, KeyRange, PlacementCheck, RangeScan, Replica,
-    RowChange, RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, Step, StepResult,
-    StoredOwnershipMarker, perform_steps, scan_rows_in_batches,
+    Branch, BranchOptions, Buffering, CommitTiming, GuardedInsert, IndexStep, IndexStepResult, KeyRange,
+    PlacementCheck, RangeScan, Replica, RowChange, RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable,
+    Step, StepResult, StoredOwnershipMarker, perform_steps, scan_rows_in_batches,
 };
 use crate::calls::{CallCommit, CallOutcome, ShippedCall};
 use crate::digest::{self, Digest};
@@ -19,7 +19,7 @@ use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::BatchStream;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_model::vector_search::GraphStatus;
-use atoll_model::{CommitTime, Error, FragmentId, Result, SiteId, Value};
+use atoll_model::{CommitTime, Error, FragmentId, IndexId, Result, SiteId, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,6 +198,19 @@ impl dyn Branch + '_ {
     pub async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
         let Some(reads) = self.embedded_reads() else { return Ok(None) };
         reads.version(replica).await
+    }
+
+    /// Performs a step of an index build. Without steps, the first write builds the whole index, and the others fail
+    /// with `NotSupported`.
+    pub async fn index_step(&self, replica: &Replica, index: IndexId, step: &IndexStep) -> Result<IndexStepResult> {
+        match (self.index_steps(), step) {
+            (Some(steps), _) => steps.index_step(replica, index, step).await,
+            (None, IndexStep::Write { is_first: true }) => {
+                self.build_index(replica, index).await?;
+                Ok(IndexStepResult { is_last: true, ..IndexStepResult::default() })
+            }
+            (None, _) => Err(Error::unsupported("this site cannot sort index entries")),
+        }
     }
 
     /// Applies the changes of a request only once, or fails with `NotSupported`.

@@ -88,7 +88,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 let before = cx.catalog();
                 let progress = index_progress::start_step(cx, command);
                 let owner = (!matches!(step, DdlStep::Replace(_))).then_some(&*cx.identity().current_user);
-                ownership::apply_as_owner(&cx.txn, command.clone(), owner).await?;
+                Box::pin(progress.scope(ownership::apply_as_owner(&cx.txn, command.clone(), owner))).await?;
                 ddl::check_part_names(&initial_catalog, &before, &cx.catalog())?;
                 if let Some(running) = cx.view.session.running_ddl.lock().last_mut() {
                     running.record(&before, &cx.catalog(), step.keeps_objects());
@@ -104,6 +104,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 }
                 data_steps::check_mergeable(cx, command)?;
                 Box::pin(computed::backfill(cx, &before, command, &progress)).await?;
+                cx.view.session.commands.keep_until_commit(progress);
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::After).await?;
                 if tag == "CREATE TABLE" {
                     unreplicated::notify(cx, command);

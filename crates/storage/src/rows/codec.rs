@@ -52,8 +52,10 @@ pub(crate) struct IndexCodec {
     /// The position of the packed terms.
     pub(super) terms: Option<usize>,
     pub(crate) columns: Vec<(usize, KeyType)>,
-    /// The definition, if the index is invalid.
+    /// The definition, if rows can be [pending](Index::is_pending).
     pub(super) invalid: Option<Index>,
+    /// See [`Index::removals`].
+    pub(super) removals: Option<u16>,
     /// The positions of the values in the payload of a covering index. Empty for other indexes.
     pub(crate) covered: Vec<usize>,
     /// The locale of each column of a collated order. Empty for other indexes.
@@ -107,7 +109,8 @@ impl TableCodec {
                 is_partial: index.hidden_column(HiddenValue::Member).is_some(),
                 is_inverted: only_terms.is_some(),
                 terms: terms.and_then(|id| table.position(id)),
-                invalid: index.invalid.then(|| index.clone()),
+                invalid: (index.invalid && index.removals.is_none()).then(|| index.clone()),
+                removals: index.removals.map(|id| id.0),
                 covered: table.payload_positions(index),
                 locales: Vec::new(),
                 columns: index.columns.iter().chain(&only_terms).map(column).collect::<Result<_>>()?,
@@ -124,7 +127,8 @@ impl TableCodec {
                 columns: order.columns.iter().map(|(id, _)| column(id)).collect::<Result<_>>()?,
                 locales: order.columns.iter().map(|(_, locale)| locale.clone()).collect(),
                 // A concurrent build of the owner also fills its order.
-                invalid: owner.invalid.clone().or_else(|| own.invalid.then(|| own.clone())),
+                invalid: owner.invalid.clone().or_else(|| (own.invalid && own.removals.is_none()).then(|| own.clone())),
+                removals: own.removals.map(|id| id.0),
                 ..owner
             })
         };
@@ -232,11 +236,13 @@ impl TableCodec {
         index.invalid.as_ref().is_some_and(|index| index.is_pending(&self.table, row))
     }
 
-    /// Returns true if two versions of a row with the same key can have different keys in an index.
+    /// Returns true if two versions of a row with the same key can have different keys in an index. A new payload
+    /// counts too while sorted entries are merged, because it makes one of them outdated.
     pub(crate) fn entry_keys_differ(&self, index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
         let differs = |position: usize| old.get(position) != new.get(position);
         index.columns.iter().any(|(position, _)| differs(*position))
             || index.terms.is_some_and(differs)
+            || (index.removals.is_some() && index.covered.iter().any(|at| !old[*at].is_same_as(&new[*at])))
             || self.is_pending(index, old) != self.is_pending(index, new)
     }
 
@@ -321,7 +327,7 @@ impl TableCodec {
         Ok(IndexEntry { key, payload: position.to_le_bytes().to_vec(), exclusive: false })
     }
 
-    fn entry_too_long_error(&self, index: &IndexCodec) -> Error {
+    pub(super) fn entry_too_long_error(&self, index: &IndexCodec) -> Error {
         Error::new(ErrorKind::ProgramLimit, format!("values are too long for index {:?}", index.name))
             .table(&self.table.name)
     }

@@ -47,8 +47,8 @@ impl TableCodec {
     /// # Errors
     /// `DataCorrupted`, `Io`.
     pub async fn find_damaged_indexes(&self, view: &View, fragment: u32) -> Result<Vec<String>> {
-        let mut expected: Vec<(&IndexCodec, u64)> =
-            self.indexes.iter().filter(|index| index.invalid.is_none()).map(|index| (index, 0)).collect();
+        let valid = self.indexes.iter().filter(|index| index.invalid.is_none() && index.removals.is_none());
+        let mut expected: Vec<(&IndexCodec, u64)> = valid.map(|index| (index, 0)).collect();
         if expected.is_empty() {
             return Ok(vec![]);
         }

@@ -31,6 +31,7 @@ pub(crate) use batch::BatchBuilder;
 pub use codec::TableCodec;
 pub(crate) use column::ColumnBuilder;
 pub use context::WriteContext;
+pub use index_build::{EntrySort, IndexBuild, MergedEntries, ScannedRows};
 pub(crate) use key::rescale_exact;
 pub use key::{encode_value, key_prefix};
 pub(crate) use key_type::encode_key_cell;

@@ -13,10 +13,9 @@
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
 use super::context::WriteContext;
-use super::index_build::IndexBuild;
 use super::row::{RowEncoder, corrupt};
 use crate::kv::{Isolation, LockMode, Writer};
-use atoll_model::{ColumnMask, Error, ErrorKind, IndexId, Result, Row, Value, probes, runs_costly_checks};
+use atoll_model::{ColumnMask, Error, ErrorKind, Result, Row, Value, probes, runs_costly_checks};
 use std::ops::Bound;
 
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
@@ -151,7 +150,13 @@ impl TableCodec {
     }
 
     /// Locks a storage key of `index`. With `LockWait::Never`, fails if another transaction holds the lock.
-    async fn lock_key(&self, context: WriteContext<'_>, index: u16, key: &[u8], mode: LockMode) -> Result<()> {
+    pub(super) async fn lock_key(
+        &self,
+        context: WriteContext<'_>,
+        index: u16,
+        key: &[u8],
+        mode: LockMode,
+    ) -> Result<()> {
         if context.txn.lock(self.lock_namespace(index), &key[KEY_PREFIX_LEN..], mode, context.wait).await? {
             return Ok(());
         }
@@ -310,6 +315,10 @@ impl TableCodec {
         row_key: &[u8],
         removed: &mut Vec<Vec<u8>>,
     ) -> Result<()> {
+        if index.removals.is_some() {
+            // The future of every write would otherwise have room for this.
+            return Box::pin(self.record_removals(context, index, row, row_key, removed)).await;
+        }
         let with_terms = match index.terms {
             Some(position) if row[position].is_unread() => self.read_terms(context, position, row_key)?,
             _ => None,
@@ -377,18 +386,6 @@ impl TableCodec {
             Some(i) => Err(self.unique_violation(index, new_keys[i].1)),
             None => Ok(()),
         }
-    }
-
-    /// Writes the index entries for all rows of a fragment. The caller must have locked the table against writers.
-    ///
-    /// # Errors
-    /// Returns `UniqueViolation` for a duplicate key, and `OutOfMemory` if the entries exceed the transaction size
-    /// limit.
-    pub async fn build_index(&self, context: WriteContext<'_>, index: u16) -> Result<()> {
-        if self.table.index(IndexId(index)).is_some_and(|own| !own.is_maintained()) {
-            return Ok(());
-        }
-        IndexBuild { codec: self, index: self.index(index)?, context }.run().await
     }
 }
 

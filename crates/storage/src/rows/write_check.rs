@@ -42,8 +42,8 @@ impl TableCodec {
         let writer = context.txn.writer(context.space)?;
         let rows = || changes.iter().flat_map(|change| change.old_row().into_iter().chain(change.new_row()));
         for index in &self.indexes {
-            // The entries of an unread value are unknown.
-            if rows().any(|row| has_unread_input(index, row)) {
+            // The entries of an unread value are unknown. Those of an old row may be missing during a build.
+            if index.removals.is_some() || rows().any(|row| has_unread_input(index, row)) {
                 continue;
             }
             let old = self.entries_of(index, context.fragment, changes.iter().filter_map(Change::old_row));

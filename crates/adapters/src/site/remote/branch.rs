@@ -20,10 +20,10 @@ use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteReques
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Buffering, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation,
-    KeyRange, LargeCommits, LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown,
-    RangeScan, Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown,
-    Voting,
+    Branch, BranchOptions, Buffering, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, IndexStep,
+    IndexStepResult, IndexSteps, Isolation, KeyRange, LargeCommits, LockMode, LockWait, LockedRow, Meta,
+    PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
+    Shipping, Step, StepResult, UpdatePushdown, Voting,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -429,6 +429,10 @@ impl Branch for RemoteBranch {
         Some(self)
     }
 
+    fn index_steps(&self) -> Option<&dyn IndexSteps> {
+        Some(self)
+    }
+
     fn external_tables(&self) -> Option<&dyn ExternalTables> {
         Some(self)
     }
@@ -510,6 +514,13 @@ impl EmbeddedWrites for RemoteBranch {
 
     fn set_commit_timing(&self, timing: CommitTiming) {
         self.stream.send_command(&Command::SetCommitTiming(timing));
+    }
+}
+
+#[dyn_async]
+impl IndexSteps for RemoteBranch {
+    async fn index_step(&self, replica: &Replica, index: IndexId, step: &IndexStep) -> Result<IndexStepResult> {
+        self.call_for_replica(replica, |replica| Request::IndexStep(replica, index, step.clone())).await
     }
 }
 

@@ -18,8 +18,8 @@ use atoll_ports::calls::{CallCommit, ShippedCall};
 use atoll_ports::group::{Blob, LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::site::{
-    BranchOptions, CommitTiming, GuardedInsert, KeyRange, LockMode, LockWait, PreparedName, RangeScan, RowChange,
-    ScanRequest, StepAction,
+    BranchOptions, CommitTiming, GuardedInsert, IndexStep, KeyRange, LockMode, LockWait, PreparedName, RangeScan,
+    RowChange, ScanRequest, StepAction,
 };
 use atoll_ports::statistics::SampleEffort;
 use atoll_ports::work::WorkCounts;
@@ -189,6 +189,8 @@ pub(super) enum Request<'a> {
     LockExisting(ReplicaRef, Cow<'a, [Value]>, LockMode, LockWait),
     /// `()`. It is sent only after a response has ended with [`LARGE_BRANCH`].
     BuildCommit { may_prepare: bool },
+    /// `IndexStepResult`.
+    IndexStep(ReplicaRef, IndexId, IndexStep),
 }
 
 impl Request<'_> {

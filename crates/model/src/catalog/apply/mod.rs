@@ -108,6 +108,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     leaderless::check_leaderless(&next, catalog)?;
     extensions::check_collations(&next, checked)?;
     indexes::check_computed_columns(&next, checked)?;
+    indexes::check_unfinished_unique_indexes(&next, catalog)?;
     type_rules::check(&next, catalog, checked)?;
     publications::normalize(&mut next, catalog)?;
     auxiliaries::normalize(&mut next)?;

@@ -132,6 +132,7 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     newest(&[
         (13, !table.column_orders.is_empty()),
         (13, table.columns.iter().any(|column| column.widened_from.is_some())),
+        (13, table.indexes.iter().any(|index| index.removals.is_some())),
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),
         (12, table.columns.iter().any(|column| column.missing.has_infinite_interval())),
         (12, table.fragments.iter().any(|fragment| fragment.bounds.any_value(Value::has_infinite_interval))),

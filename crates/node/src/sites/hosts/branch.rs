@@ -18,10 +18,10 @@ use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Buffering, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
-    LargeCommits, LockMode, LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown,
-    RangeScan, Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown,
-    Voting,
+    Branch, BranchOptions, Buffering, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, IndexStep, IndexStepResult,
+    IndexSteps, Isolation, KeyRange, LargeCommits, LockMode, LockTimeout, LockWait, LockedRow, Meta, PlacementCheck,
+    PreparedName, QueryPushdown, RangeScan, Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, Step,
+    StepResult, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -407,6 +407,10 @@ impl Branch for RoutedBranch {
         None
     }
 
+    fn index_steps(&self) -> Option<&dyn IndexSteps> {
+        Some(self)
+    }
+
     fn external_tables(&self) -> Option<&dyn ExternalTables> {
         Some(self)
     }
@@ -475,6 +479,14 @@ impl EmbeddedReads for RoutedBranch {
 
     async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
         self.0.call(|at| async move { at.branch.version(replica).await }).await
+    }
+}
+
+#[dyn_async]
+impl IndexSteps for RoutedBranch {
+    async fn index_step(&self, replica: &Replica, index: IndexId, step: &IndexStep) -> Result<IndexStepResult> {
+        let _timer = self.0.write_time.start();
+        self.changing().call(|at| async move { at.branch.index_step(replica, index, step).await }).await
     }
 }
 

@@ -20,9 +20,9 @@ use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, LargeCommits, LockMode,
-    LockWait, LockedRow, Meta, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica, RowChange, RowStream,
-    ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, IndexSteps, Isolation, LargeCommits,
+    LockMode, LockWait, LockedRow, Meta, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica, RowChange,
+    RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -326,6 +326,10 @@ impl Branch for FollowerBranch {
     }
 
     fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        None
+    }
+
+    fn index_steps(&self) -> Option<&dyn IndexSteps> {
         None
     }
 

@@ -1,10 +1,13 @@
 //! Implements [`SchemaChanges`]: transactional DDL.
 
-use crate::transaction::schema::{self, spread};
+use crate::transaction::schema::{self, index_uniqueness, spread};
 use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, RelationId, Result, Table, TableChange};
-use atoll_ports::cluster::{CatalogAccess as _, SchemaChanges, TableLock, TableLocks as _};
+use atoll_model::{Catalog, CatalogCommand, ColumnMask, Footprint, IndexId, RelationId, Result, Table, TableChange};
+use atoll_ports::cluster::{
+    CatalogAccess as _, FragmentRef, ReadPlacement as _, SchemaChanges, TableLock, TableLocks as _,
+};
+use atoll_ports::site::{IndexStep, IndexStepResult, Replica, ScanRequest};
 use std::sync::Arc;
 
 #[dyn_async]
@@ -63,6 +66,35 @@ impl SchemaChanges for Txn {
     async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
         self.lock_table(table, TableLock::Write).await?;
         self.storage().build_external_index(table, index).await
+    }
+
+    async fn index_step(&self, replica: &Replica, index: IndexId, step: &IndexStep) -> Result<IndexStepResult> {
+        if matches!(step, IndexStep::Merge { .. }) {
+            self.lock_table(&replica.table, TableLock::Write).await?;
+        }
+        let branch = self.branches().branch_at(replica.site).await?;
+        branch.index_step(replica, index, step).await
+    }
+
+    async fn check_unique_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
+        let Some(definition) = table.index(index) else { return Ok(()) };
+        let fragments: Vec<FragmentRef> =
+            (0..table.fragments.len()).map(|position| FragmentRef { table: table.clone(), position }).collect();
+        // In one snapshot, a row that moves is in exactly one fragment.
+        for fragment in &fragments {
+            self.site_for_read(fragment);
+        }
+        let mut scans = Vec::with_capacity(fragments.len());
+        for fragment in &fragments {
+            // The reader would reject an invalid index, so only the site learns of it.
+            let request = ScanRequest { index: None, ..index_uniqueness::request(table, definition) };
+            let (_, batches) =
+                self.reader().scan_replica(fragment, request, ColumnMask::ALL, move |branch, replica, own| {
+                    branch.scan(replica, ScanRequest { index: Some(index), ..own })
+                })?;
+            scans.push(batches);
+        }
+        index_uniqueness::check(table, definition, scans).await
     }
 
     async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {

@@ -7,6 +7,7 @@
 pub(super) mod adopt;
 mod connection_test;
 pub(super) mod groups;
+pub(super) mod index_uniqueness;
 pub(super) mod replica_sync;
 pub(super) mod spread;
 pub(super) mod storage;

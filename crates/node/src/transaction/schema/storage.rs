@@ -4,20 +4,23 @@
 //! index is built under a shared lock.
 
 use super::groups::uncommitted_group_error;
+use super::index_uniqueness;
 use super::visibility::check_sees_all_rows;
 use crate::metadata::indexed_catalog::IndexedCatalog;
-use crate::rows::{Chunks, Describe, scan_columns};
+use crate::rows::{Chunks, scan_columns};
 use crate::shared::context::NodeContext;
 use crate::sites::groups::{ColumnsVersion, Roster};
 use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
-    Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, IndexId, Result,
-    RowPlacement, SiteEngine, SiteId, Table, Value,
+    Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Index, IndexId,
+    Result, RowPlacement, SiteEngine, SiteId, Table, Value,
 };
+use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
-use atoll_ports::site::{Branch, BranchOptions, LockMode, ParticipantId, Replica, RowChange};
+use atoll_ports::progress::Progress;
+use atoll_ports::site::{Branch, BranchOptions, IndexStep, LockMode, ParticipantId, Replica, RowChange};
 use futures::TryStreamExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -152,7 +155,7 @@ impl StorageChange<'_> {
                     let filled = self.fill_entry_table(&entries).await;
                     filled.map_err(|error| error.while_building_index(&index.name, &table.name))?;
                 } else if index.unique && index.hidden.is_empty() && !table.is_fragment_local(&index.columns) {
-                    self.check_unique_over_fragments(table, index.id).await?;
+                    self.check_unique_over_fragments(next, table, index.id).await?;
                 }
             }
         }
@@ -171,9 +174,17 @@ impl StorageChange<'_> {
                 queues.entry(queue).or_default().push((branch, replica));
             }
         }
+        let progress = Progress::current();
+        let mut total_rows = 0;
+        for (_, replica) in queues.values().flatten() {
+            total_rows += self.node.sites.get(replica.site)?.site.statistics(replica.fragment).rows;
+        }
+        progress.begin_phase("writing index entries", total_rows);
+        let is_maintained = table.index(index).is_some_and(Index::is_maintained);
+        let progress = (is_maintained && self.node.role.all_nodes_run(Release::V0_6)).then_some(&progress);
         let mut builds = Vec::with_capacity(queues.len());
         for queue in queues.into_values() {
-            builds.push(build_in_order(queue, index));
+            builds.push(build_in_order(queue, index, progress));
         }
         join_all(builds).await.into_iter().collect()
     }
@@ -220,8 +231,23 @@ impl StorageChange<'_> {
 
     /// Checks that no two fragments have the same value in a newly built unique index. Each fragment is already unique
     /// on its own.
-    async fn check_unique_over_fragments(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
+    async fn check_unique_over_fragments(&self, catalog: &Catalog, table: &Arc<Table>, index: IndexId) -> Result<()> {
         let Some(definition) = table.index(index) else { return Ok(()) };
+        if catalog.sites().has_only_embedded_replicas(table) {
+            let mut replicas = Vec::with_capacity(table.fragments.len());
+            for position in 0..table.fragments.len() {
+                let replica = route::first_replica(table, position)?;
+                replicas.push((self.branches.branch_at(replica.site).await?, replica));
+            }
+            Box::pin(check_sees_all_rows(&self.branches, table)).await?;
+            replicas.iter().for_each(|(branch, _)| branch.begin_statement());
+            let mut scans = Vec::with_capacity(replicas.len());
+            for (branch, replica) in &replicas {
+                scans.push(branch.scan(replica, index_uniqueness::request(table, definition))?);
+            }
+            return index_uniqueness::check(table, definition, scans).await;
+        }
+        // An external database may sort the values differently.
         let positions: Vec<usize> = definition.columns.iter().filter_map(|c| table.position(*c)).collect();
         for fragment_index in 0..table.fragments.len() {
             let mut rows = self.stored_columns(table, fragment_index, None, &positions).await?;
@@ -234,13 +260,7 @@ impl StorageChange<'_> {
                         let replica = route::first_replica(table, other)?;
                         let branch = self.branches.branch_at(replica.site).await?;
                         if branch.find_unique(&replica, Some(index), &values, LockMode::Shared).await?.is_some() {
-                            return Err(Error::new(
-                                ErrorKind::UniqueViolation,
-                                format!("could not create unique index \"{}\"", definition.name),
-                            )
-                            .detail(format!("Key {} is duplicated.", table.describe(&definition.columns, &values)))
-                            .constraint(&definition.name)
-                            .table(&table.name));
+                            return Err(index_uniqueness::duplicate_error(table, definition, &values));
                         }
                     }
                 }
@@ -297,9 +317,24 @@ impl StorageChange<'_> {
     }
 }
 
-async fn build_in_order(replicas: Vec<(Arc<dyn Branch>, Replica)>, index: IndexId) -> Result<()> {
-    for (branch, replica) in replicas {
-        branch.build_index(&replica, index).await?;
+/// Builds an index in each replica. With a `progress`, takes steps that release 0.5 does not know.
+async fn build_in_order(
+    queue: Vec<(Arc<dyn Branch>, Replica)>,
+    index: IndexId,
+    progress: Option<&Progress>,
+) -> Result<()> {
+    for (branch, replica) in queue {
+        let Some(progress) = progress else {
+            branch.build_index(&replica, index).await?;
+            continue;
+        };
+        for number in 0_u64.. {
+            let result = branch.index_step(&replica, index, &IndexStep::Write { is_first: number == 0 }).await?;
+            progress.add_rows(result.rows);
+            if result.is_last {
+                break;
+            }
+        }
     }
     Ok(())
 }

@@ -8,9 +8,9 @@ use atoll_ports::group::{LogRequest, LogResponse};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation, ExternalDatabase,
-    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection, LargeCommits,
-    LocalStore, LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Pushdown,
-    QueryPushdown, Replica, ReplicaGroup, RowChange, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
+    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, IndexSteps, Introspection,
+    LargeCommits, LocalStore, LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName,
+    Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::statistics::SegmentUsage;
 use parking_lot::Mutex;
@@ -362,6 +362,10 @@ impl Branch for FaultyBranch {
 
     fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
         self.branch.embedded_writes()
+    }
+
+    fn index_steps(&self) -> Option<&dyn IndexSteps> {
+        self.branch.index_steps()
     }
 
     fn external_tables(&self) -> Option<&dyn ExternalTables> {

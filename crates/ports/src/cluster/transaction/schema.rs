@@ -1,6 +1,8 @@
 //! Transactional DDL.
 
 use crate::cluster::TableLock;
+use crate::replica::Replica;
+use crate::site::{IndexStep, IndexStepResult};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, RelationId, Result, Table};
 use std::sync::Arc;
@@ -61,6 +63,19 @@ pub trait SchemaChanges: Send + Sync {
     /// # Errors
     /// As `lock_table`, and `UniqueViolation`.
     async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()>;
+
+    /// Performs a step in filling an invalid index at an embedded replica. A merge first locks the table for writing.
+    ///
+    /// # Errors
+    /// As `lock_table`, and those of [`IndexSteps::index_step`](crate::site::IndexSteps::index_step).
+    async fn index_step(&self, replica: &Replica, index: IndexId, step: &IndexStep) -> Result<IndexStepResult>;
+
+    /// Checks that no two fragments have the same values in a unique index, which is invalid but has all its entries.
+    /// Reads the statement's snapshot.
+    ///
+    /// # Errors
+    /// `UniqueViolation`, and those of a scan.
+    async fn check_unique_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()>;
 
     /// Checks that the snapshot has all committed rows of a table, which the transaction has locked exclusively.
     ///

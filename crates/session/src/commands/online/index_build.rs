@@ -12,6 +12,7 @@ use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Index, IndexId, RelationId, Result, Table, TableChange, probes,
 };
+use atoll_ports::cluster::Release;
 use atoll_ports::progress::{IndexPhase, Progress};
 use atoll_ports::task::delay_point;
 use std::sync::Arc;
@@ -62,7 +63,7 @@ impl Target {
             enter(IndexPhase::WaitingToBuild);
             self.advance(cx, false).await?;
             enter(IndexPhase::Building);
-            delay_point("index build: after all rows have become pending").await;
+            delay_point("index build: after writers have begun to maintain it").await;
         }
         index_fill::fill(cx, self.table, self.index, progress).await?;
         enter(IndexPhase::WaitingToValidate);
@@ -79,7 +80,9 @@ impl Target {
             if !index.invalid || index.is_ready() != is_ready {
                 return Ok(());
             }
-            let change = TableChange::AdvanceIndex(index.id);
+            let may_sort = !is_ready && cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6);
+            let change =
+                if may_sort { TableChange::MaintainIndex(index.id) } else { TableChange::AdvanceIndex(index.id) };
             cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
         };
         phase::exclusive(cx, advance).await

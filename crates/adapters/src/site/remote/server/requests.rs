@@ -9,8 +9,8 @@ use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse, ResolveResponse};
 use atoll_ports::scheduler::{self, Group, Work};
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck, PreparedBranch, Site,
-    Step, StepResult, perform_steps,
+    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, IndexStepResult, LockedRow, PlacementCheck,
+    PreparedBranch, Site, Step, StepResult, perform_steps,
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use atoll_ports::task::{self, TaskError, delay_point};
@@ -33,6 +33,7 @@ pub(super) enum ResponseBody {
     Locked(Vec<LockedRow>),
     LockedExisting(Option<LockedRow>),
     Steps(Vec<StepResult>),
+    IndexStep(IndexStepResult),
     Time(Timestamp),
     Proposal(CommitTime),
     Vote(Option<CommitTime>),
@@ -98,6 +99,9 @@ pub(super) async fn handle_branch_request(
         }
         Request::BuildIndex(replica_ref, index) => {
             ResponseBody::Done(branch.build_index(&replica(replica_ref)?, index).await?)
+        }
+        Request::IndexStep(replica_ref, index, step) => {
+            ResponseBody::IndexStep(branch.index_step(&replica(replica_ref)?, index, &step).await?)
         }
         Request::Define(replica_ref, before) => {
             ResponseBody::Done(branch.define(&replica(replica_ref)?, before.table().as_deref()).await?)

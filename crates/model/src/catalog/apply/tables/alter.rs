@@ -83,6 +83,7 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         TableChange::PromoteIndex(name) => {
             table.indexes.iter_mut().filter(|i| i.name == *name).for_each(|i| i.constraint = true);
         }
+        TableChange::MaintainIndex(index) => indexes::maintain_index(catalog, &mut table, *index)?,
         TableChange::AdvanceIndex(index) => indexes::advance_index(catalog, &mut table, *index)?,
         TableChange::Preparation(step) => super::preparation::apply(&mut catalog.names, &mut table, step)?,
         TableChange::RebuildGlobalIndex(index) => table.global_indexes.retain(|global| global.index != *index),

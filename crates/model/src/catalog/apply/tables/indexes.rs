@@ -3,13 +3,13 @@
 //! Invariant: each hidden column other than the row ID belongs to exactly one index.
 
 use super::columns::check_indexable;
-use crate::catalog::apply::errors::{duplicate_constraint_error, missing_key_column_error};
+use crate::catalog::apply::errors::{duplicate_constraint_error, missing_key_column_error, prerequisite_error};
 use crate::catalog::objects::tables::vector_index::vector_class;
 use crate::catalog::objects::{limits, names};
 use crate::{
-    Catalog, CollatedOrder, Collations, Column, ColumnId, Error, ErrorKind, HiddenValue, Index, IndexDefinition,
-    IndexId, KeyEncoding, KeySource, NamedObject, NewIndex, RelationId, RelationName, RelationNames, Result,
-    SiteEngine, Table, Value, VectorFormat, choose_name,
+    Catalog, CollatedOrder, Collations, Column, ColumnId, Error, ErrorKind, Fragment, HiddenValue, Index,
+    IndexDefinition, IndexId, KeyEncoding, KeySource, NamedObject, NewIndex, RelationId, RelationName, RelationNames,
+    Result, SiteEngine, Table, Value, VectorFormat, choose_name,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,6 +57,43 @@ pub(super) fn add_index(names: &mut RelationNames, table: &mut Table, new: &NewI
     Ok(())
 }
 
+/// Ends the first phase of a concurrent build. An index gets a number for its removals if embedded sites can compute
+/// all its entries from the stored rows. So do its collated orders.
+pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId) -> Result<()> {
+    let Some(index) = table.index(id).filter(|index| !index.is_ready()) else { return Ok(()) };
+    let has_entries = index.is_btree() || index.collated.is_some();
+    let is_stored = has_entries && index.hidden.is_empty() && catalog.sites.has_only_embedded_replicas(table);
+    // See `check_unfinished_unique_indexes`.
+    if !is_stored || (index.unique && table.fragments.iter().any(has_several_replicas)) {
+        return advance_index(catalog, table, id);
+    }
+    for index in table.indexes.iter_mut().filter(|own| own.id == id || own.is_order_of(Some(id))) {
+        index.removals = Some(IndexId(take_number(&mut table.next_index, "index")?));
+    }
+    Ok(())
+}
+
+fn has_several_replicas(fragment: &Fragment) -> bool {
+    fragment.all_replicas().count() > 1
+}
+
+/// Keeps the rows of a table from being backfilled while sorted entries are merged into a unique index. They can have
+/// duplicates, which a new replica would reject, and a stale one would mistake for outdated rows.
+pub(crate) fn check_unfinished_unique_indexes(catalog: &Catalog, before: &Catalog) -> Result<()> {
+    for (id, table) in catalog.tables.updated_since(&before.tables) {
+        let Some(index) = table.indexes.iter().find(|index| index.unique && index.removals.is_some()) else { continue };
+        let Some(old) = before.tables.get(id) else { continue };
+        let starts_repartition = old.target_fragments().is_empty() && !table.target_fragments().is_empty();
+        if starts_repartition || table.fragments.iter().any(has_several_replicas) {
+            let message =
+                format!("cannot copy the rows of table \"{}\" while a unique index is unfinished", table.name);
+            let hint = format!("Wait until index \"{}\" is valid, or drop it.", index.name);
+            return Err(prerequisite_error(message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
 /// Ends a phase of a concurrent build. After the first, all rows are pending, unless external databases have done
 /// all the work. After the second, the index is valid.
 pub(super) fn advance_index(catalog: &Catalog, table: &mut Table, id: IndexId) -> Result<()> {
@@ -68,13 +105,14 @@ pub(super) fn advance_index(catalog: &Catalog, table: &mut Table, id: IndexId) -
         index.hidden.retain(|(column, _)| *column != flag);
         table.columns.retain(|column| column.id != flag);
         index.invalid = false;
-    } else if needs_pass_over_rows(catalog, table, &index) {
+    } else if index.removals.take().is_none() && needs_pass_over_rows(catalog, table, &index) {
         add_hidden_column(table, &mut index, HiddenValue::Pending)?;
     } else {
         index.invalid = false;
     }
     for order in table.indexes.iter_mut().filter(|other| other.is_order_of(Some(id))) {
         order.invalid = index.invalid;
+        order.removals = None;
     }
     table.indexes[position] = index;
     Ok(())

@@ -61,6 +61,12 @@ impl Sites {
         }
     }
 
+    /// Returns true if no external database stores rows of a table, not even as a member of a group.
+    pub fn has_only_embedded_replicas(&self, table: &Table) -> bool {
+        let mut sites = table.fragments.iter().flat_map(|fragment| self.storage_sites_of(fragment));
+        sites.all(|site| self.get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded))
+    }
+
     /// Returns the sites that physically store a fragment, those of the serving replicas first.
     pub(crate) fn storage_sites_of(&self, fragment: &Fragment) -> Vec<SiteId> {
         fragment.all_replicas().flat_map(|site| self.storage_sites(site)).collect()

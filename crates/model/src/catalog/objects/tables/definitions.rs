@@ -340,6 +340,8 @@ pub enum TableChange {
     AdvanceIndex(crate::IndexId),
     /// Changes the hidden parts of an online schema change.
     Preparation(crate::PreparationStep),
+    /// Ends the first phase like `AdvanceIndex`, but makes no row pending if sorted entries can fill the index.
+    MaintainIndex(crate::IndexId),
     /// Replaces the entry table of a global index with an empty one. `None` stands for the primary key.
     RebuildGlobalIndex(Option<crate::IndexId>),
     /// Completes or invalidates the entry table with this ID.

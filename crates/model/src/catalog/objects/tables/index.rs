@@ -47,13 +47,13 @@ impl Index {
 
     /// Returns true if writers add their rows to the index. They do not in the first phase of a concurrent build.
     pub fn is_ready(&self) -> bool {
-        !self.invalid || self.hidden_column(HiddenValue::Pending).is_some()
+        !self.invalid || self.removals.is_some() || self.hidden_column(HiddenValue::Pending).is_some()
     }
 
-    /// Returns true if a concurrent build has yet to index a row of `table`.
+    /// Returns true if a row of `table` has no entries, and gets none until a concurrent build updates it.
     pub fn is_pending(&self, table: &Table, row: &[Value]) -> bool {
         let flag = || table.position(self.hidden_column(HiddenValue::Pending)?);
-        self.invalid && flag().is_none_or(|position| !row[position].is_null())
+        self.invalid && self.removals.is_none() && flag().is_none_or(|position| !row[position].is_null())
     }
 
     /// Returns true if this is the collated order of an index, or of the primary key if `owner` is `None`.
@@ -86,6 +86,11 @@ impl Index {
 }
 
 impl Table {
+    /// Returns true if the sites may store keys under an index number.
+    pub fn uses_index_number(&self, id: IndexId) -> bool {
+        self.indexes.iter().any(|index| index.id == id || index.removals == Some(id))
+    }
+
     /// Returns the secondary indexes that have all their rows.
     pub fn valid_indexes(&self) -> impl Iterator<Item = &Index> {
         self.indexes.iter().filter(|index| !index.invalid)

@@ -198,6 +198,10 @@ pub struct Index {
     /// True until a concurrent build has finished. Such an index may lack rows, so nothing reads it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub invalid: bool,
+    /// Set while sorted entries are merged into an invalid index. Writers maintain it, and record the entries that they
+    /// remove under this number, which no index has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removals: Option<IndexId>,
     /// True if the entries have the values of the indexed and included columns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub covering: bool,
@@ -231,6 +235,7 @@ impl Index {
             definition,
             hidden,
             invalid,
+            removals: None,
             covering,
             collated,
             sort_key_version: SORT_KEY_VERSION,

@@ -32,9 +32,10 @@ use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LargeCommits,
-    LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, ReadConsistency,
-    Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, IndexStep, IndexStepResult,
+    IndexSteps, Isolation, KeyRange, LargeCommits, LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName,
+    QueryPushdown, RangeScan, ReadConsistency, Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping,
+    UpdatePushdown, Voting,
 };
 use atoll_protocol::group::throttle::{LARGE_WRITE_BYTES, large_write_delay, writer_delay};
 use futures::FutureExt as _;
@@ -610,6 +611,11 @@ impl Branch for GroupBranch {
         None
     }
 
+    fn index_steps(&self) -> Option<&dyn IndexSteps> {
+        // A log of rows can only record that each member builds the whole index.
+        if self.handle.driver.uses_node_log { Some(self) } else { None }
+    }
+
     fn external_tables(&self) -> Option<&dyn ExternalTables> {
         Some(self)
     }
@@ -682,6 +688,37 @@ impl EmbeddedReads for GroupBranch {
         let version = self.handle.call(self.branch.version(&self.readable(replica).await?)).await?;
         let member = hash_values(&[&Value::Int8(self.handle.member.id().0.into())]);
         Ok(version.map(|version| version ^ member))
+    }
+}
+
+#[dyn_async]
+impl IndexSteps for GroupBranch {
+    async fn index_step(&self, replica: &Replica, index: IndexId, step: &IndexStep) -> Result<IndexStepResult> {
+        self.leader()?;
+        let member_replica = self.member_replica(replica);
+        let mut result = IndexStepResult::default();
+        let call = async {
+            result = self.branch.index_step(&member_replica, index, step).await?;
+            Ok::<(), Error>(())
+        };
+        match step {
+            IndexStep::Sort { .. } | IndexStep::Read => self.handle.call(call).await?,
+            IndexStep::Write { is_first: true } => {
+                self.write_whole_fragment(replica.fragment, |work| work.add_written(replica, 0, false), call).await?;
+            }
+            IndexStep::Write { is_first: false } => {
+                self.write(|work| work.add_written(replica, 0, false), call).await?
+            }
+            IndexStep::Merge { entries, .. } => {
+                self.check_free_space(replica)?;
+                // A footprint cannot list the locks of entries.
+                if let Some(footprint) = self.record.lock().work.claim_rows(&self.handle, replica.fragment) {
+                    footprint.add_fragment(replica.fragment, LockMode::Exclusive);
+                }
+                self.write(|work| work.add_written(replica, entries.0.len(), false), call).await?;
+            }
+        }
+        Ok(result)
     }
 }
 
