@@ -16,6 +16,7 @@ mod paced_reader;
 mod page_cache;
 pub mod rows;
 pub mod segments;
+mod synced_writer;
 pub mod vectors;
 mod verify;
 

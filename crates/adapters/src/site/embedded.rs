@@ -80,7 +80,7 @@ const STANDALONE: ParticipantId = ParticipantId(0);
 enum ExportState {
     #[default]
     NotStarted,
-    Open(Export),
+    Open(Box<Export>),
     Ended,
 }
 

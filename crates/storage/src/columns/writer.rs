@@ -12,6 +12,7 @@ use super::segment::{Segment, append_key_cell};
 use super::statistics::Statistics;
 use crate::error::io_error;
 use crate::rows::{RowReader, TableCodec};
+use crate::synced_writer::SyncedWriter;
 use atoll_model::memory::BUDGET;
 use atoll_model::{Error, ErrorKind, Result};
 use std::fs::{self, File};
@@ -53,7 +54,7 @@ impl SegmentWriter {
     /// Returns `Io` or `DiskFull` if the file cannot be created.
     pub fn create(path: PathBuf, codec: Arc<TableCodec>, block_rows: usize) -> Result<Self> {
         let file = File::create(&path).map_err(|error| io_error("creating", &path, &error))?;
-        let file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
+        let file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, SyncedWriter::new(file));
         let columns = codec.slots.iter().map(|(slot, _)| *slot).collect();
         let key = codec.key.iter().map(|(position, ty)| (*position, ty.coded_as().clone())).collect();
         Ok(SegmentWriter {
@@ -171,7 +172,7 @@ impl SegmentWriter {
 /// The file that is being written.
 struct Output {
     path: PathBuf,
-    file: BufWriter<File>,
+    file: BufWriter<SyncedWriter>,
     length: u64,
     is_finished: bool,
 }
@@ -191,7 +192,7 @@ impl Output {
     fn finish(&mut self, tail: &[u8]) -> io::Result<()> {
         self.file.write_all(tail)?;
         self.file.flush()?;
-        self.file.get_ref().sync_all()?;
+        self.file.get_ref().file().sync_all()?;
         if let Some(directory) = self.path.parent() {
             File::open(directory)?.sync_all()?;
         }

@@ -178,7 +178,7 @@ fn compact(shared: &Shared, space: &Arc<Space>, is_stopped: &AtomicBool) -> Resu
 fn write_tombstone(shared: &Shared, space: &Arc<Space>) -> Result<()> {
     let mut writes = WriteSet::default();
     writes.is_periodic = true;
-    writes.set(&shared.write_limits, space, RESERVED_KEY, None, KeyState::Unknown, usize::MAX)?;
+    writes.set(&shared.write_limits, space, RESERVED_KEY, None, KeyState::Unknown)?;
     shared.await_commit(writes)
 }
 

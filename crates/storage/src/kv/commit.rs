@@ -27,10 +27,10 @@ use super::deferred::{Deferred, Wait};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::Ingestion;
 use super::locks::{coordinator_changed, is_superseded};
-use super::oversized::OversizedCommits;
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
 use super::reads::{History, ReadSet, serialization_failure};
 use super::record;
+use super::record_file::RecordFile;
 use super::request::{Durability, Request, Task, shutdown};
 use super::responder::Responder;
 use super::shared::Shared;
@@ -83,6 +83,8 @@ struct Round {
     /// The prepared transactions that this round finishes, each with the number of pieces in which its prepare record
     /// is stored.
     finished: Vec<(Arc<str>, u32)>,
+    /// The files of those records, which are deleted once the round is durable.
+    finished_files: Vec<RecordFile>,
 }
 
 impl Round {
@@ -101,7 +103,6 @@ pub(crate) struct Committer {
     prepared: PreparedSet,
     deferred: Deferred,
     builds: Builds,
-    oversized: OversizedCommits,
     responder: Responder,
     /// The versions of the trees in the last published snapshot.
     trees: TreeVersions,
@@ -128,7 +129,6 @@ impl Committer {
             prepared: PreparedSet::default(),
             deferred: Deferred::default(),
             builds: Builds::default(),
-            oversized: OversizedCommits::default(),
             responder: Responder::default(),
             trees: TreeVersions::default(),
             unsynced_since: None,
@@ -231,7 +231,8 @@ impl Committer {
     fn round(&mut self, shared: &Shared, group: Vec<Request>) {
         self.refresh_free_space(shared);
         self.clock = self.clock.max(shared.min_clock.load(Ordering::Relaxed));
-        let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], finished: vec![] };
+        let accepted = Vec::with_capacity(group.len());
+        let mut round = Round { accepted, prepared: vec![], finished: vec![], finished_files: vec![] };
         for mut request in group {
             match self.accept(shared, &mut round, &mut request) {
                 Ok(None) => round.accepted.push((self.tick(), request)),
@@ -264,14 +265,12 @@ impl Committer {
             for fragment in request.writes.uncounted_fragments() {
                 shared.sizes.advance_version(fragment, *timestamp);
             }
-            self.oversized.record(shared, &request.writes);
             fill_gaps(&request.writes, *timestamp);
-            if request.writes.ingestion().is_some() {
-                shared.snapshots.clear_caches(*timestamp);
-            } else {
-                shared.snapshots.row_cache.apply(&request.writes, *timestamp);
-                shared.snapshots.range_cache.apply(&request.writes, *timestamp);
+            if let Some(ingestion) = request.writes.ingestion() {
+                shared.snapshots.invalidate(ingestion.fragments(), *timestamp);
             }
+            shared.snapshots.row_cache.apply(&request.writes, *timestamp);
+            shared.snapshots.range_cache.apply(&request.writes, *timestamp);
         }
         self.publish(shared, &round);
         self.update_prepared_list(shared, &round);
@@ -286,6 +285,9 @@ impl Committer {
         let record_history = shared.serializable.load(Ordering::SeqCst) > 0;
         if !record_history {
             self.history.clear(self.clock);
+        }
+        for file in round.finished_files {
+            self.responder.release(move || file.delete());
         }
         for (timestamp, request) in round.accepted {
             if record_history {
@@ -333,23 +335,15 @@ impl Committer {
         Ok(wait.inspect(|_| probes::rare("store: a request waits for a deferred writer of its keys")))
     }
 
-    /// Returns the build or the flush for which a valid request must wait because of its size, if there is one.
-    fn wait_for_size(&mut self, shared: &Shared, request: &mut Request) -> Result<Option<Wait>> {
+    /// Returns the build for which a valid request must wait because of its size, if there is one.
+    fn wait_for_build(&mut self, shared: &Shared, request: &mut Request) -> Result<Option<Wait>> {
         let writes = match &request.task {
             Task::Commit => Some(&mut request.writes),
             Task::Finish { name, commit: true, .. } => self.prepared.get_mut(name).map(|prepared| &mut prepared.writes),
             _ => None,
         };
         let Some(writes) = writes else { return Ok(None) };
-        if !self.builds.advance_commit(shared, writes)? {
-            return Ok(Some(Wait::Ingestion));
-        }
-        // The commits that overtake a serializable transaction could invalidate its reads.
-        if request.reads.is_some() {
-            return Ok(None);
-        }
-        let space = self.oversized.awaited_space(shared, writes);
-        Ok(space.inspect(|_| probes::rare("store: an oversized commit waits for a flush")).map(Wait::OversizedFlush))
+        Ok((!self.builds.advance_commit(shared, writes)?).then_some(Wait::Ingestion))
     }
 
     /// Returns the writes that a request would commit.
@@ -412,7 +406,7 @@ impl Committer {
         if matches!(request.task, Task::Commit) && (request.reads.is_some() || !request.locks.is_protected()) {
             self.validate(round, request)?;
         }
-        if let Some(wait) = self.wait_for_size(shared, request)? {
+        if let Some(wait) = self.wait_for_build(shared, request)? {
             return Ok(Some(wait));
         }
         match &request.task {
@@ -441,7 +435,7 @@ impl Committer {
                 }
             }
             Task::Finish { name, commit, time } => {
-                let prepared = self.prepared.remove(name).ok_or_else(|| {
+                let mut prepared = self.prepared.remove(name).ok_or_else(|| {
                     probes::rare("store: a transaction that is not prepared is finished");
                     Error::new(
                         ErrorKind::UndefinedObject,
@@ -449,6 +443,7 @@ impl Committer {
                     )
                 })?;
                 round.finished.push((name.clone(), prepared.pieces));
+                round.finished_files.extend(prepared.writes.record_file.take().map(|file| *file));
                 request.locks = prepared.locks;
                 if *commit {
                     costly_invariant!(
@@ -457,6 +452,9 @@ impl Committer {
                     );
                     request.writes = prepared.writes;
                     request.writes.versioning.timing = time.map(Timing::At);
+                } else if prepared.writes.has_bulk_load() || prepared.writes.ingestion().is_some() {
+                    let writes = prepared.writes;
+                    self.responder.release(move || drop(writes));
                 }
             }
             Task::Commit | Task::BeginEpoch => {}
@@ -506,6 +504,9 @@ impl Committer {
             // A decided commit must not fail for lack of a margin. A load bypasses the journal, so it is written once.
             Task::Commit if request.locks.is_protected() => reserved.saturating_add(request.writes.spilled()),
             Task::Commit => reserved.saturating_add(WRITE_AMPLIFICATION * request.writes.spilled()),
+            // The record and the build are written. A restart repeats the spills and the build.
+            Task::Prepare(_) if request.writes.record_file.is_some() => reserved
+                .saturating_add(WRITE_AMPLIFICATION * (request.writes.bytes() as u64 + request.writes.spilled())),
             // Space for both the prepare record and the later commit.
             Task::Prepare(_) => reserved
                 .saturating_add(2 * WRITE_AMPLIFICATION * (request.writes.bytes() as u64 + request.writes.spilled())),

@@ -25,8 +25,6 @@ pub(super) enum Wait {
     Ingestion,
     /// A deferred commit of the same key.
     EarlierCommit,
-    /// The flush of the last [oversized](super::oversized) commit to a tree.
-    OversizedFlush(Arc<Space>),
     /// A tree that accepts no commits.
     Backlog(Arc<Space>, Backlog),
 }
@@ -59,7 +57,6 @@ impl Deferred {
         let now = Instant::now();
         match wait {
             Wait::Ingestion | Wait::EarlierCommit => request.stalled_since = None,
-            Wait::OversizedFlush(space) => self.record_stall(&mut request, &space, Backlog::Flush, now),
             Wait::Backlog(space, backlog) => {
                 self.record_stall(&mut request, &space, backlog, now);
                 if self.backlog_of(&space).is_none() {

@@ -1,16 +1,15 @@
 //! Turns a transaction, or key ranges of a snapshot, into [pieces](super::piece) that another store imports.
 //!
-//! A load is exported as one sorted run, which is merged from its spill files a piece at a time. The importing
-//! transaction appends the run to its own bulk-load buffer, so it sorts nothing and commits by ingestion.
+//! The writes are exported as one sorted run, which is merged from the spill files a piece at a time. The importing
+//! transaction therefore sorts nothing. The size changes come first, because they allow it to spill deletes.
 //!
 //! Invariant: a store that imports the exports of all commits in order has the same keys, payloads and sizes, however
 //! it groups them into transactions. Test: `imports_reproduce_random_transactions`.
 
-use super::load::Chunk;
+use super::layers::{Merge, Write};
 use super::locks::{HeldLock, LockMode, LockOwner};
 use super::piece::{Item, PieceWriter};
-use super::site_writes::{SiteWriteSet, spill_read_error};
-use super::sorted::{Cursor, PageRun, SortedMap};
+use super::site_writes::spill_read_error;
 use super::space::Space;
 use super::stats::Delta;
 use super::view::View;
@@ -20,21 +19,23 @@ use fjall::Slice;
 use std::iter::{self, Peekable};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
+use std::vec;
 
-/// One or more items of an export.
-enum Step {
-    Item(Item<Slice>),
-    /// Keys without a committed version.
-    NewKeys(PageRun),
+type Items = Box<dyn Iterator<Item = Result<Item<Slice>>> + Send>;
+
+/// The remaining writes of a transaction.
+struct Writes {
+    space: Arc<Space>,
+    merge: Merge,
+    /// True if the merge is at a write that has not been exported.
+    is_pending: bool,
 }
 
-type Steps = Box<dyn Iterator<Item = Result<Step>> + Send>;
-
-/// The remainder of an export. Later writes and commits do not change it.
+/// The remainder of an export, in the order of these fields. Later writes and commits do not change it.
 pub struct Export {
-    /// The rest of the current step.
-    new_keys: Option<PageRun>,
-    steps: Peekable<Steps>,
+    head: vec::IntoIter<Item<Slice>>,
+    writes: Option<Writes>,
+    tail: Peekable<Items>,
     has_load: bool,
 }
 
@@ -50,18 +51,21 @@ pub struct CopiedRange {
 
 impl Export {
     pub(super) fn of_transaction(writes: &WriteSet, space: &Space, locks: Option<&LockOwner>) -> Export {
-        let deltas = writes.deltas().iter().filter(|((index, _), _)| *index == space.index);
-        let sizes: Vec<_> = deltas.map(|((_, fragment), delta)| Item::Size(*fragment, *delta)).collect();
-        let others = sizes.into_iter().map(Ok).chain(locks.map(lock_items).into_iter().flatten());
-        let others = others.map(|item| item.map(Step::Item));
-        let part = writes.for_site(space).cloned();
-        let avoids_load = writes.min_bulk_keys > 0 && part.as_ref().is_some_and(|part| part.bulk_load.is_empty());
+        let part = writes.for_site(space);
+        let avoids_load = writes.min_bulk_keys > 0 && part.is_some_and(|part| part.layers.is_empty());
         let threshold = avoids_load.then_some(Item::MinBulkKeys(writes.min_bulk_keys as u64));
-        let changes = threshold.into_iter().map(Step::Item).map(Ok).chain(part.into_iter().flat_map(write_steps));
-        let steps: Steps = Box::new(changes.chain(others));
+        let deltas = writes.deltas().iter().filter(|((index, _), _)| *index == space.index);
+        let sizes = deltas.map(|((_, fragment), delta)| Item::Size(*fragment, *delta));
+        let head: Vec<Item<Slice>> = threshold.into_iter().chain(sizes).collect();
+        let tail: Items = Box::new(locks.map(lock_items).into_iter().flatten());
         Export {
-            new_keys: None,
-            steps: steps.peekable(),
+            head: head.into_iter(),
+            writes: part.map(|part| Writes {
+                space: part.space.clone(),
+                merge: part.range(Bound::Unbounded, Bound::Unbounded, false),
+                is_pending: false,
+            }),
+            tail: tail.peekable(),
             has_load: writes.has_bulk_load() || locks.is_some_and(|locks| locks.spilled() > 0),
         }
     }
@@ -73,13 +77,11 @@ impl Export {
             (time > CommitTime::default()).then_some(Item::Horizon(fragment, time))
         };
         let horizons: Vec<Item<Slice>> = ranges.iter().filter_map(|range| horizon(range.rows_of?)).collect();
-        let contents = ranges.into_iter().flat_map(move |range| range_items(&view, range));
-        let items = horizons.into_iter().map(Ok).chain(contents);
-        let steps: Steps = Box::new(items.map(|item: Result<Item<Slice>>| item.map(Step::Item)));
-        Export { new_keys: None, steps: steps.peekable(), has_load: false }
+        let tail: Items = Box::new(ranges.into_iter().flat_map(move |range| range_items(&view, range)));
+        Export { head: horizons.into_iter(), writes: None, tail: tail.peekable(), has_load: false }
     }
 
-    /// Returns true if [`Export::split_piece`] may have to sort the keys of a load, which blocks the thread.
+    /// Returns true if [`Export::split_piece`] may have to read spill files, which blocks the thread.
     pub fn has_load(&self) -> bool {
         self.has_load
     }
@@ -90,47 +92,39 @@ impl Export {
     /// `DataCorrupted`, `Io`.
     pub fn split_piece(mut self, bytes: usize) -> Result<(Vec<u8>, Option<Export>)> {
         let mut writer = PieceWriter::new();
-        loop {
-            if let Some((key, payload)) = self.new_keys.as_mut().and_then(PageRun::next_entry) {
-                writer.push_new(key, payload);
-            } else {
-                match self.steps.next().transpose()? {
-                    Some(Step::Item(item)) => writer.push(&item),
-                    Some(Step::NewKeys(run)) => {
-                        self.new_keys = Some(run);
-                        continue;
-                    }
-                    None => break,
-                }
-            }
-            if writer.size() >= bytes {
-                break;
-            }
-        }
-        let has_more = self.new_keys.as_ref().is_some_and(|run| !run.is_empty()) || self.steps.peek().is_some();
+        while self.push_next(&mut writer)? && writer.size() < bytes {}
+        let has_more =
+            !self.head.as_slice().is_empty() || self.pending_writes()?.is_some() || self.tail.peek().is_some();
         Ok((writer.finish(), has_more.then_some(self)))
     }
-}
 
-fn entries(map: Arc<SortedMap>) -> Cursor {
-    Cursor::new(map, Bound::Unbounded, Bound::Unbounded)
-}
+    /// Adds the next item to a piece. Returns false if there is none.
+    fn push_next(&mut self, writer: &mut PieceWriter) -> Result<bool> {
+        if let Some(item) = self.head.next() {
+            writer.push(&item);
+            return Ok(true);
+        }
+        if let Some(writes) = self.pending_writes()? {
+            match writes.merge.write() {
+                Write { key, payload: Some(payload), is_change: true } => writer.push_change(key, payload),
+                Write { key, payload, .. } => writer.push_new(key, payload),
+            }
+            writes.is_pending = false;
+            return Ok(true);
+        }
+        let Some(item) = self.tail.next().transpose()? else { return Ok(false) };
+        writer.push(&item);
+        Ok(true)
+    }
 
-/// Returns the new keys in order, and then the other writes, which take precedence.
-fn write_steps(part: SiteWriteSet) -> impl Iterator<Item = Result<Step>> {
-    let SiteWriteSet { space, map, fresh, bulk_load, .. } = part;
-    let (new, changed) = if fresh { (map, Arc::default()) } else { (Arc::default(), map) };
-    let chunks = bulk_load.range(new, Bound::Unbounded, Bound::Unbounded, false).into_chunks();
-    let inserts = chunks.map(move |chunk| match chunk {
-        Ok(Chunk::Run(run)) => Ok(Step::NewKeys(run)),
-        Ok(Chunk::One((key, Some(payload)))) => Ok(Step::Item(Item::Insert(key, payload))),
-        Ok(Chunk::One((key, None))) => Ok(Step::Item(Item::Delete(key))),
-        Err(error) => Err(spill_read_error(&space, &error)),
-    });
-    inserts.chain(entries(changed).map(|write| match write {
-        (key, Some(payload)) => Ok(Step::Item(Item::Put(key, payload))),
-        (key, None) => Ok(Step::Item(Item::Delete(key))),
-    }))
+    /// Returns the writes with their merge at the next one, or `None` if all are exported.
+    fn pending_writes(&mut self) -> Result<Option<&mut Writes>> {
+        let Some(writes) = &mut self.writes else { return Ok(None) };
+        if !writes.is_pending {
+            writes.is_pending = writes.merge.advance().map_err(|error| spill_read_error(&writes.space, &error))?;
+        }
+        Ok(writes.is_pending.then_some(writes))
+    }
 }
 
 fn lock_items(locks: &LockOwner) -> impl Iterator<Item = Result<Item<Slice>>> + Send + use<> {

@@ -19,9 +19,9 @@ use super::compactor::{Compactor, Flush, wait_for_other_compaction};
 use super::error::{lsm_error, panic_text};
 use super::ingestion::{BuildFailure, Built, Ingestion};
 use super::keys::ANCHOR_KEY;
+use super::layers::{Merge, Write};
 use super::levels::{Levels, huge_bytes};
-use super::load::Chunk;
-use super::site_writes::SiteWriteSet;
+use super::site_writes::{SiteWriteSet, spill_read_error};
 use super::snapshots::Published;
 use super::tables::{TableWriter, Tables};
 use super::undo;
@@ -40,7 +40,7 @@ use std::time::{Duration, Instant};
 /// The maximum number of threads for one build.
 const MAX_THREADS: usize = 4;
 
-/// The minimum number of [samples](super::load::BulkLoadBuffer::samples) for which a key range gets its own SSTables.
+/// The minimum number of [samples](super::layers::Layers::samples) for which a key range gets its own SSTables.
 const MIN_RANGE_SAMPLES: usize = 32;
 
 /// The interval at which a build checks whether level 0 has room.
@@ -49,14 +49,30 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of compactions with which a build tries to empty level 0. Other commits may keep filling it.
 const MAX_CLEARING_STEPS: usize = 16;
 
+/// The keys of a part from one key to just before another.
+#[derive(Clone)]
+struct Section {
+    part: usize,
+    from: Option<Slice>,
+    before: Option<Slice>,
+}
+
+impl Section {
+    fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+        let lower = self.from.as_deref().map_or(Bound::Unbounded, Bound::Included);
+        (lower, self.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
+    }
+}
+
 /// The work that one thread does at a time.
 enum Work {
-    /// The entries of a part in a range of keys.
-    Entries { part: usize, from: Option<Slice>, before: Option<Slice> },
+    Entries(Section),
     /// A value of [`ANCHOR_KEY`] for a part that deletes keys. Its file is its own, because it is far from the others.
-    Anchor { part: usize },
-    /// The previous values of the keys in a part's map.
-    UndoRecords { part: usize },
+    Anchor {
+        part: usize,
+    },
+    /// The previous values of the changed keys.
+    UndoRecords(Section),
 }
 
 /// One run of a build, with the parts of the store that it uses.
@@ -67,7 +83,7 @@ pub(super) struct Builder {
     pub(super) compactor: Arc<Compactor>,
     pub(super) metadata: Keyspace,
     pub(super) undo: Keyspace,
-    /// The size that the undo records may have.
+    /// The size that the undo records may have, if the journal can take the changes instead.
     pub(super) undo_room: u64,
 }
 
@@ -192,8 +208,8 @@ impl Builder {
         for result in results {
             for (work, written) in result? {
                 match work {
-                    Work::Entries { part, .. } | Work::Anchor { part } => tables[*part].append(written),
-                    Work::UndoRecords { .. } => undo_tables.append(written),
+                    Work::Entries(Section { part, .. }) | Work::Anchor { part } => tables[*part].append(written),
+                    Work::UndoRecords(_) => undo_tables.append(written),
                 }
             }
         }
@@ -206,66 +222,68 @@ impl Builder {
         let mut results = Vec::new();
         while let Some(work) = progress.work.get(progress.next_work.fetch_add(1, Ordering::Relaxed)) {
             let tables = match work {
-                Work::Entries { part, from, before } => {
-                    let lower = from.as_deref().map_or(Bound::Unbounded, Bound::Included);
-                    let upper = before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-                    self.write_entries(&parts[*part], lower, upper, progress.seqno)?
-                }
+                Work::Entries(section) => self.write_entries(section, progress.seqno)?,
                 Work::Anchor { part } => write_anchor(&parts[*part].space.keyspace, progress.seqno)?,
-                Work::UndoRecords { part } => self.write_undo_records(&parts[*part], progress)?,
+                Work::UndoRecords(section) => self.write_undo_records(section, progress)?,
             };
             results.push((work, tables));
         }
         Ok(results)
     }
 
-    fn write_entries(
-        &self,
-        part: &SiteWriteSet,
-        lower: Bound<&[u8]>,
-        upper: Bound<&[u8]>,
-        seqno: SeqNo,
-    ) -> Result<Tables, BuildFailure> {
+    /// Moves a merge of a part's writes to its next key, unless the build is no longer wanted.
+    #[inline]
+    fn advance(&self, part: &SiteWriteSet, merge: &mut Merge, bulk: &mut BulkThread) -> Result<bool, BuildFailure> {
+        self.check_wanted()?;
+        bulk.step(&self.ingestion.priority);
+        merge.advance().map_err(|error| BuildFailure::Failed(spill_read_error(&part.space, &error)))
+    }
+
+    fn write_entries(&self, section: &Section, seqno: SeqNo) -> Result<Tables, BuildFailure> {
+        let part = &self.ingestion.parts[section.part];
         let tree = &part.space.keyspace;
-        let mut writer = TableWriter::new(tree, seqno);
+        let mut writer = TableWriter::new(tree, seqno).leaving_free(self.ingestion.min_free_bytes);
         let mut scratch = Vec::new();
         let mut bulk = BulkThread::enter();
-        let mut write = |key: Slice, payload: Option<&[u8]>| {
-            bulk.step(&self.ingestion.priority);
-            writer
-                .write(key, payload.map(|payload| stamped(self.stamp, payload, &mut scratch)))
-                .map_err(failure_in(tree))
-        };
-        for chunk in part.bulk_load.range(part.map.clone(), lower, upper, false).into_chunks() {
-            self.check_wanted()?;
-            match chunk.map_err(fjall::Error::from).map_err(failure_in(tree))? {
-                Chunk::One((key, payload)) => write(key, payload.as_deref())?,
-                Chunk::Run(mut run) => {
-                    while let Some((key, payload)) = run.next_entry() {
-                        write(Slice::new(key), payload)?;
-                    }
-                }
-            }
+        let (lower, upper) = section.bounds();
+        let mut merge = part.range(lower, upper, false);
+        while self.advance(part, &mut merge, &mut bulk)? {
+            let Write { key, payload, .. } = merge.write();
+            let value = payload.map(|payload| stamped(self.stamp, payload, &mut scratch));
+            writer.write(Slice::new(key), value).map_err(failure_in(tree))?;
         }
         writer.finish().map_err(failure_in(tree))
     }
 
-    fn write_undo_records(&self, part: &SiteWriteSet, progress: &Progress) -> Result<Tables, BuildFailure> {
+    fn write_undo_records(&self, section: &Section, progress: &Progress) -> Result<Tables, BuildFailure> {
+        let part = &self.ingestion.parts[section.part];
+        let may_use_journal = !self.ingestion.has_layered_changes();
+        let unreadable =
+            |error: Error| if may_use_journal { BuildFailure::Unrecordable } else { BuildFailure::Failed(error) };
         // No key of a record is ever written twice, so the lowest number will do, and that needs no flush.
-        let mut writer = TableWriter::new(&self.undo, 0).without_filters();
+        let mut writer = TableWriter::new(&self.undo, 0).without_filters().leaving_free(self.ingestion.min_free_bytes);
         let mut bulk = BulkThread::enter();
-        let keys = part.map.iter().map(|(key, _)| key);
-        for record in undo::build_records(self.stamp, &part.space, &progress.before, keys) {
-            self.check_wanted()?;
-            bulk.step(&self.ingestion.priority);
-            let (key, value) = record.ok_or(BuildFailure::Unrecordable)?;
-            let bytes = (key.len() + value.len()) as u64;
-            if progress.undo_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.undo_room {
-                return Err(BuildFailure::Unrecordable);
+        let (lower, upper) = section.bounds();
+        let mut merge = part.changes(lower, upper);
+        let run_length = undo::scan_keys();
+        loop {
+            let mut keys = Vec::with_capacity(run_length);
+            while keys.len() < run_length && self.advance(part, &mut merge, &mut bulk)? {
+                let Write { key, is_change, .. } = merge.write();
+                keys.extend(is_change.then(|| Slice::new(key)));
             }
-            writer.write(key, Some(value)).map_err(failure_in(&self.undo))?;
+            if keys.is_empty() {
+                return writer.finish().map_err(failure_in(&self.undo));
+            }
+            for record in undo::build_records(self.stamp, &part.space, &progress.before, &keys) {
+                let (key, value) = record.map_err(unreadable)?;
+                let bytes = (key.len() + value.len()) as u64;
+                if progress.undo_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.undo_room && may_use_journal {
+                    return Err(BuildFailure::Unrecordable);
+                }
+                writer.write(key, Some(value)).map_err(failure_in(&self.undo))?;
+            }
         }
-        writer.finish().map_err(failure_in(&self.undo))
     }
 }
 
@@ -283,16 +301,22 @@ fn failure_in(tree: &Keyspace) -> impl Fn(fjall::Error) -> BuildFailure {
 
 /// Divides the work among `threads`. The undo records come first, because they take longest.
 fn divide(parts: &[SiteWriteSet], threads: usize) -> Vec<Work> {
-    let changed = (0..parts.len()).filter(|part| parts[*part].has_changes());
-    let mut work: Vec<Work> = changed.map(|part| Work::UndoRecords { part }).collect();
+    let mut undo_work = Vec::new();
+    let mut other_work = Vec::new();
     for (part, writes) in parts.iter().enumerate() {
-        if writes.has_changes() && writes.has_deletes() {
-            work.push(Work::Anchor { part });
+        if writes.contents().has_deletes {
+            other_work.push(Work::Anchor { part });
         }
-        let samples = writes.bulk_load.samples();
+        let samples = writes.layers.samples();
         let count = threads.div_ceil(parts.len()).min(samples.len() / MIN_RANGE_SAMPLES).max(1);
         let boundary = |nth| (1..count).contains(&nth).then(|| Slice::new(samples[nth * samples.len() / count]));
-        work.extend((0..count).map(|nth| Work::Entries { part, from: boundary(nth), before: boundary(nth + 1) }));
+        for nth in 0..count {
+            let section = Section { part, from: boundary(nth), before: boundary(nth + 1) };
+            if writes.has_changes() {
+                undo_work.push(Work::UndoRecords(section.clone()));
+            }
+            other_work.push(Work::Entries(section));
+        }
     }
-    work
+    undo_work.into_iter().chain(other_work).collect()
 }

@@ -2,6 +2,7 @@
 //! it, the committer [starts](super::builds) it, threads [write](super::ingest) its files, and the commit
 //! [installs](super::bulk) them.
 
+use super::keys::FragmentRanges;
 use super::site_writes::SiteWriteSet;
 use super::sorted::SortedMap;
 use super::space::Space;
@@ -14,6 +15,9 @@ use std::sync::{Arc, OnceLock};
 
 /// The ratio of the sizes of two maps from which searching the larger is faster than reading both.
 const SEARCH_RATIO: usize = 16;
+
+/// The most keys of a commit that are looked up in the layers of another. Those lookups may read files.
+const MAX_SEARCHED_KEYS: usize = 256;
 
 /// The result of a build.
 pub(crate) struct Built {
@@ -29,6 +33,7 @@ pub(crate) struct Built {
 pub(crate) enum BuildFailure {
     Abandoned,
     /// A previous value is unreadable, or has no room in the undo log. A crash during the commit could not be undone.
+    /// All changes are in maps, so the journal can take them.
     Unrecordable,
     Failed(Error),
 }
@@ -38,6 +43,8 @@ pub(crate) struct Ingestion {
     /// A map that goes through the journal is empty here.
     pub(super) parts: Vec<SiteWriteSet>,
     pub(super) priority: Priority,
+    /// The disk space that its files must leave free.
+    pub(super) min_free_bytes: u64,
     /// The timestamp that its values store in place of the commit's. It is set when the build starts.
     pub(super) stamp: OnceLock<u64>,
     pub(super) outcome: OnceLock<Result<Built, BuildFailure>>,
@@ -89,10 +96,23 @@ impl Ingestion {
         self.parts.iter().any(SiteWriteSet::has_changes)
     }
 
+    /// Returns true if some of its changes cannot go through the journal instead.
+    pub(super) fn has_layered_changes(&self) -> bool {
+        self.parts.iter().any(|part| part.layers.contents().has_changes)
+    }
+
+    /// Returns the fragments to which its files may belong.
+    pub(super) fn fragments(&self) -> FragmentRanges {
+        let mut fragments = FragmentRanges::default();
+        for (part, tables) in self.built_parts() {
+            tables.key_ranges().for_each(|(first, last)| fragments.add(part.space.index, first, last));
+        }
+        fragments
+    }
+
     /// Returns the approximate size of its entries.
     pub(super) fn bytes(&self) -> u64 {
-        let bytes =
-            |part: &SiteWriteSet| (part.map.bytes() + part.bulk_load.buffered()) as u64 + part.bulk_load.file_bytes();
+        let bytes = |part: &SiteWriteSet| (part.map.bytes() + part.layers.buffered()) as u64 + part.layers.file_bytes();
         self.parts.iter().map(bytes).sum()
     }
 
@@ -104,7 +124,7 @@ impl Ingestion {
         }
     }
 
-    /// Returns true if its changes to committed keys must go through the journal after all.
+    /// Returns true if it is unusable, and the changes in its maps must go through the journal after all.
     pub(super) fn needs_journal(&self) -> bool {
         self.is_overwritten.load(Ordering::Relaxed)
             || matches!(self.outcome.get(), Some(Err(BuildFailure::Unrecordable)))
@@ -115,9 +135,17 @@ impl Ingestion {
 pub(crate) struct IngestionHandle(Arc<Ingestion>);
 
 impl IngestionHandle {
-    pub(super) fn new(parts: Vec<SiteWriteSet>, priority: Priority) -> IngestionHandle {
+    pub(super) fn new(parts: Vec<SiteWriteSet>, priority: Priority, min_free_bytes: u64) -> IngestionHandle {
         let (stamp, outcome, is_abandoned, is_overwritten) = Default::default();
-        IngestionHandle(Arc::new(Ingestion { parts, priority, stamp, outcome, is_abandoned, is_overwritten }))
+        IngestionHandle(Arc::new(Ingestion {
+            parts,
+            priority,
+            min_free_bytes,
+            stamp,
+            outcome,
+            is_abandoned,
+            is_overwritten,
+        }))
     }
 
     pub(super) fn get(&self) -> &Arc<Ingestion> {
@@ -131,9 +159,18 @@ impl Drop for IngestionHandle {
     }
 }
 
-/// Returns true if the maps of two transactions have a key in common.
+/// Returns true if the maps of two transactions have a key in common, or a small map and the other's changes do.
 pub(super) fn share_key(a: &[SiteWriteSet], b: &[SiteWriteSet]) -> bool {
-    a.iter().any(|a| b.iter().any(|b| a.space.index == b.space.index && intersect(&a.map, &b.map)))
+    let overlap = |a: &SiteWriteSet, b: &SiteWriteSet| {
+        intersect(&a.map, &b.map) || is_in_layers(&a.map, b) || is_in_layers(&b.map, a)
+    };
+    a.iter().any(|a| b.iter().any(|b| a.space.index == b.space.index && overlap(a, b)))
+}
+
+fn is_in_layers(map: &SortedMap, part: &SiteWriteSet) -> bool {
+    // A build that cannot read a spill fails anyway.
+    let is_written = |key: &[u8]| part.layers.get(key).is_ok_and(|write| write.is_some());
+    map.len() <= MAX_SEARCHED_KEYS && part.layers.contents().has_changes && map.iter().any(|(key, _)| is_written(key))
 }
 
 fn intersect(a: &SortedMap, b: &SortedMap) -> bool {

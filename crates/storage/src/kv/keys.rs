@@ -1,6 +1,6 @@
 //! The limit on the length of keys, and the bounds of key ranges.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use fjall::Slice;
 
@@ -33,6 +33,34 @@ impl KeySpan {
     pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         (Bound::Included(&*self.lower), Bound::Excluded(&*self.upper))
     }
+}
+
+/// Some ranges of fragments, each with the index of its space.
+#[derive(Default)]
+pub(super) struct FragmentRanges(Vec<(u32, RangeInclusive<u32>)>);
+
+impl FragmentRanges {
+    /// Adds the fragments of the keys from `first` to `last`. The keys of a space must ascend.
+    pub(super) fn add(&mut self, space: u32, first: &[u8], last: &[u8]) {
+        let first = padded_fragment(first);
+        let last = padded_fragment(last);
+        match self.0.last_mut() {
+            Some((own, fragments)) if *own == space && fragments.contains(&first) => {
+                *fragments = *fragments.start()..=last;
+            }
+            _ => self.0.push((space, first..=last)),
+        }
+    }
+
+    pub(super) fn contains(&self, space: u32, key: &[u8]) -> bool {
+        let fragment = padded_fragment(key);
+        self.0.iter().any(|(own, fragments)| *own == space && fragments.contains(&fragment))
+    }
+}
+
+/// Returns the fragment of a key. A shorter key is padded with zeros, which preserves the order.
+pub(super) fn padded_fragment(key: &[u8]) -> u32 {
+    u32::from_be_bytes(std::array::from_fn(|index| key.get(index).copied().unwrap_or_default()))
 }
 
 /// Returns the least byte string above a key. It may be longer than [`MAX_KEY`].

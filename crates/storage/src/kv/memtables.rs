@@ -15,7 +15,7 @@ use atoll_model::memory::BUDGET;
 use fjall::{AbstractTree as _, Keyspace};
 use std::collections::BTreeMap;
 
-/// The number of full memtables that a tree can have without an [oversized](super::oversized) commit.
+/// The number of full memtables that a tree can have without a commit that exceeds the size of a round.
 const MAX_ORDINARY_MEMTABLES: u64 = 4;
 
 /// See [`Store::trim_memory`](super::Store::trim_memory).

@@ -12,7 +12,7 @@
 //! Row locks are keyed by table and key, regardless of fragment or replica, so they also enforce uniqueness across
 //! fragments. An insert locks its key and unique values and then checks committed data, so it needs no predicate locks.
 //!
-//! Uncommitted writes are held in memory. The new keys of a large load go to an external sort instead. A large
+//! Uncommitted writes are held in memory, and those of a large transaction spill to disk (`writes.rs`). Such a
 //! transaction bypasses the journal, and builds its SSTables while others commit (`bulk.rs`). An index that is small
 //! for its tree uses the journal, because new tables would cause a compaction that costs more.
 
@@ -39,13 +39,12 @@ mod journal;
 mod journal_end;
 mod journal_file;
 mod keys;
+mod layers;
 mod levels;
-mod load;
 mod locks;
 mod lookups;
 mod memtables;
 mod options;
-mod oversized;
 mod past_view;
 mod piece;
 mod prepared;
@@ -54,6 +53,7 @@ mod purge_locks;
 mod range_cache;
 mod reads;
 mod record;
+mod record_file;
 mod repair;
 mod request;
 mod responder;
@@ -92,6 +92,7 @@ pub use locks::{LockMode, LockWait};
 pub(crate) use lookups::Lookups;
 pub use options::{SegmentOptions, StoreOptions};
 pub use past_view::PastView;
+pub use record_file::DIRECTORY as PREPARED_DIRECTORY;
 pub use repair::{StoppedSpace, repair_tables};
 pub(crate) use row_cache::PREFETCH_KEYS;
 pub(crate) use salvage::copy_readable;

@@ -15,7 +15,7 @@ pub struct StoreOptions {
     /// The number of flush and compaction threads. The first only flushes, and spins while a compaction waits for one of
     /// the others, so even a small machine needs several.
     pub workers: usize,
-    /// The memory limit for the writes and locks of one transaction, in bytes.
+    /// The most memory with which one transaction buffers its writes, in bytes. The others spill to disk.
     pub transaction_bytes: usize,
     /// The memory limit for the writes and locks of all prepared transactions, in bytes. Further prepares fail above
     /// it.

@@ -94,6 +94,11 @@ impl PieceWriter {
         }
     }
 
+    /// Appends an [`Item::Put`].
+    pub(super) fn push_change(&mut self, key: &[u8], payload: &[u8]) {
+        self.write(PUT, key, payload, &[]);
+    }
+
     /// Appends an item whose payload is `head` followed by `tail`.
     fn write(&mut self, tag: u8, key: &[u8], head: &[u8], tail: &[u8]) {
         self.0.push(tag);

@@ -37,7 +37,13 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Creates a prepared transaction whose record has not been written yet.
-    pub(crate) fn new(prepared_at: u64, writes: WriteSet, reads: Option<ReadSet>, locks: Arc<LockOwner>) -> Prepared {
+    pub(crate) fn new(
+        prepared_at: u64,
+        mut writes: WriteSet,
+        reads: Option<ReadSet>,
+        locks: Arc<LockOwner>,
+    ) -> Prepared {
+        writes.is_essential = true;
         let bytes = writes.bytes() + locks.bytes();
         Prepared { prepared_at, writes, reads, locks, bytes, pieces: 0 }
     }

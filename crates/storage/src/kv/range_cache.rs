@@ -9,7 +9,7 @@
 //!   Test: `cached_ranges_match_each_snapshot`.
 //! - The ranges stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_ranges`.
 
-use super::keys::successor;
+use super::keys::{FragmentRanges, successor};
 use super::stamped::finalize_key;
 use super::value::{prefetch_value, stamped};
 use super::writes::WriteSet;
@@ -294,16 +294,33 @@ impl RangeCache {
         }
     }
 
+    /// Like [`RangeCache::clear`], for the ranges of some fragments.
+    pub(super) fn invalidate(&self, fragments: &FragmentRanges, timestamp: u64) {
+        for shard in &self.shards {
+            let mut shard = shard.write();
+            shard.changed_at = shard.changed_at.max(timestamp);
+            for (space, ranges) in &mut shard.spaces {
+                ranges.retain(|start, range| {
+                    let is_stale = fragments.contains(*space, start);
+                    if is_stale {
+                        self.release(range.bytes);
+                    }
+                    !is_stale
+                });
+            }
+        }
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed) as u64
     }
 
-    /// Applies a commit to the range cache. Call it before the commit is published.
+    /// Applies the journaled writes of a commit to the range cache. Call it before the commit is published.
     pub(super) fn apply(&self, writes: &WriteSet, timestamp: u64) {
         for part in writes.parts() {
             // A shard without ranges gets none before the commit is published, so its further keys need no lock.
             let mut uncached_prefix = None;
-            for (key, payload) in part.map.iter() {
+            for (key, payload) in part.journaled().iter() {
                 let key = finalize_key(key, timestamp);
                 let prefix = key.first_chunk::<SHARD_KEY_BYTES>().copied();
                 if prefix != uncached_prefix

@@ -35,7 +35,6 @@
 //! Tests: `serializable_histories_are_serial`, `prevents_write_skew_between_prepared_transactions`.
 
 use super::keys::{common_prefix, is_above, is_below};
-use super::site_writes::SiteWriteSet;
 use super::sorted::INDEX_PREFIX_LEN;
 use super::space::Space;
 use super::writes::WriteSet;
@@ -115,15 +114,10 @@ impl ReadSet {
     pub(crate) fn conflicts_with(&self, writes: &WriteSet) -> bool {
         writes.parts().iter().any(|part| {
             self.spaces.contains_key(&part.space.index)
-                && (self.has_read_within(part.space.index, &WrittenSpans::new(spilled_bounds(part)))
+                && (self.has_read_within(part.space.index, &WrittenSpans::new(part.spilled_bounds()))
                     || part.buffered_keys().any(|key| self.has_read(part.space.index, key)))
         })
     }
-}
-
-/// Returns first and last keys that cover the spilled writes of a site.
-fn spilled_bounds(part: &SiteWriteSet) -> impl Iterator<Item = (&[u8], &[u8])> {
-    part.bulk_load.bounds().filter(move |_| part.bulk_load.file_bytes() > 0)
 }
 
 /// Returns the leading bytes of a key, which identify a fragment and an index.
@@ -265,10 +259,10 @@ impl WrittenKeys {
         for part in writes.parts() {
             let site = part.space.index;
             let spans = if part.buffered_keys().nth(max_keys).is_some() {
-                WrittenSpans::new(spilled_bounds(part).chain(bounds_by_index(part.buffered_keys())))
+                WrittenSpans::new(part.spilled_bounds().chain(bounds_by_index(part.buffered_keys())))
             } else {
                 written.keys.extend(part.buffered_keys().map(|key| (site, Slice::new(key))));
-                WrittenSpans::new(spilled_bounds(part))
+                WrittenSpans::new(part.spilled_bounds())
             };
             if !spans.0.is_empty() {
                 written.spans.push((site, spans));

@@ -8,18 +8,26 @@
 //! so recording a large transaction needs no additional memory. A record without its last piece is invalid: the
 //! transaction was not prepared before a crash, and [`load`] removes the remaining pieces.
 //!
+//! The writes and locks of a large transaction are in a [file](super::record_file) of such pieces instead, which the last
+//! piece names.
+//!
 //! Tests: `large_prepared_transaction_survives_restart`, `prepared_transactions_survive_kill`.
 
 use super::backpressure::wait_for_room;
 use super::error::lsm_error;
+use super::layers::Write;
 use super::locks::{HeldLock, LockMode, LockOwner};
 use super::prepared::{Prepared, PreparedSet};
 use super::reads::{Range, ReadSet};
+use super::record_file::{self, RecordFile, RecordFileWriter};
 use super::shared::Shared;
 use super::space::Space;
 use super::stats::Delta;
 use super::writes::{KeyState, WriteSet};
+use crate::delay::delay_point;
+use crate::error::io_error;
 use atoll_model::{Error, ErrorKind, Result, probes};
+use atoll_scheduler::BulkThread;
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -69,6 +77,10 @@ mod tag {
     pub(super) const RANGE_SHARED: u8 = 11;
     /// Like `RANGE_SHARED`, but exclusive.
     pub(super) const RANGE_EXCLUSIVE: u8 = 12;
+    /// Further entries are in the file named `key`, whose size is the number.
+    pub(super) const FILE: u8 = 13;
+    /// The following writes must store the timestamp of the commit. It occurs only in a file.
+    pub(super) const JOURNALED: u8 = 14;
 }
 
 struct Entry<'a> {
@@ -128,29 +140,48 @@ pub(super) fn keep_flushable(shared: &Shared, batch: &mut OwnedWriteBatch) {
     batch.remove(&shared.records, INTENT_PREFIX);
 }
 
+/// The place of the pieces that precede the last one.
+enum Destination<'a> {
+    /// The tree of the records, under the transaction's name.
+    Tree(&'a str),
+    File(RecordFileWriter<'a>),
+}
+
 /// A record that is being written.
 struct Writer<'a> {
     shared: &'a Shared,
-    name: &'a str,
+    destination: Destination<'a>,
     /// The number of pieces written so far.
     pieces: u32,
     piece: Vec<u8>,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    fn new(shared: &'a Shared, destination: Destination<'a>) -> Writer<'a> {
+        Writer { shared, destination, pieces: 0, piece: vec![0; HEADER] }
+    }
+
     fn add(&mut self, tag: u8, number: u64, key: &[u8], payload: &[u8]) -> fjall::Result<()> {
         if self.piece.len() >= probes::threshold("store: bytes in a piece of a prepare record", 64, PIECE_BYTES) {
-            self.pieces += 1;
-            let piece = self.close();
-            let records = &self.shared.records;
-            wait_for_room(&self.shared.compactor, records)?;
-            // No sync is needed, because syncing the last piece also syncs everything before it in the journal.
-            let mut batch = OwnedWriteBatch::with_capacity(self.shared.db.clone(), 1);
-            batch.insert(records, piece_key(self.name, self.pieces), piece);
-            self.shared.journal.commit(batch, false)?;
+            self.write_piece()?;
         }
         Entry { tag, number, key, payload }.write(&mut self.piece);
         Ok(())
+    }
+
+    fn write_piece(&mut self) -> fjall::Result<()> {
+        self.pieces += 1;
+        let piece = self.close();
+        let name = match &mut self.destination {
+            Destination::Tree(name) => *name,
+            Destination::File(file) => return Ok(file.append(&piece)?),
+        };
+        let records = &self.shared.records;
+        wait_for_room(&self.shared.compactor, records)?;
+        // No sync is needed, because syncing the last piece also syncs everything before it in the journal.
+        let mut batch = OwnedWriteBatch::with_capacity(self.shared.db.clone(), 1);
+        batch.insert(records, piece_key(name, self.pieces), piece);
+        self.shared.journal.commit(batch, false)
     }
 
     /// Returns the current piece with its header filled in, and starts the next one.
@@ -165,23 +196,34 @@ impl Writer<'_> {
     }
 
     fn writes(&mut self, writes: &WriteSet) -> fjall::Result<()> {
-        for part in writes.parts() {
-            self.add(tag::SITE, 0, part.space.name.as_bytes(), &[])?;
-            for write in part.bulk_load.iter() {
-                let (key, payload) = write?;
-                self.add(tag::PUT, 1, &key, payload.as_deref().unwrap_or_default())?;
-            }
-            for (key, payload) in part.map.iter() {
-                let tag = if payload.is_some() { tag::PUT } else { tag::DELETE };
-                self.add(tag, u64::from(part.fresh), key, payload.unwrap_or_default())?;
-            }
-        }
+        // The size changes come first, because they allow the recovered transaction to spill deletes.
         for ((site, fragment), delta) in writes.deltas() {
             self.site(*site)?;
             let payload = [delta.rows.to_le_bytes(), delta.bytes.to_le_bytes()].concat();
             self.add(tag::SIZE, u64::from(*fragment), &[], &payload)?;
         }
+        for part in writes.parts().iter().filter(|part| !part.layers.is_empty()) {
+            self.add(tag::SITE, 0, part.space.name.as_bytes(), &[])?;
+            let mut merge = part.layers.merge();
+            while merge.advance()? {
+                self.write(&merge.write())?;
+            }
+        }
+        if writes.journals_changes && matches!(self.destination, Destination::File(_)) {
+            self.add(tag::JOURNALED, 0, &[], &[])?;
+        }
+        for part in writes.parts() {
+            self.add(tag::SITE, 0, part.space.name.as_bytes(), &[])?;
+            for (key, payload) in part.map.iter() {
+                self.write(&Write { key, payload, is_change: !part.is_fresh() })?;
+            }
+        }
         Ok(())
+    }
+
+    fn write(&mut self, write: &Write<'_>) -> fjall::Result<()> {
+        let tag = if write.payload.is_some() { tag::PUT } else { tag::DELETE };
+        self.add(tag, u64::from(!write.is_change), write.key, write.payload.unwrap_or_default())
     }
 
     fn reads(&mut self, reads: &ReadSet) -> fjall::Result<()> {
@@ -249,17 +291,53 @@ pub(crate) fn write(
     prepared: &mut Prepared,
     batch: &mut OwnedWriteBatch,
 ) -> fjall::Result<()> {
-    let mut writer = Writer { shared, name, pieces: 0, piece: vec![0; HEADER] };
-    writer.writes(&prepared.writes)?;
+    let mut writer = Writer::new(shared, Destination::Tree(name));
     if let Some(reads) = &prepared.reads {
         writer.reads(reads)?;
     }
-    writer.locks(&prepared.locks)?;
+    if let Some(file) = &mut prepared.writes.record_file {
+        file.keep();
+        // This entry is in the last piece, so an incomplete record names no file.
+        writer.add(tag::FILE, file.bytes(), file.name().as_bytes(), &[])?;
+    } else {
+        writer.writes(&prepared.writes)?;
+        writer.locks(&prepared.locks)?;
+    }
     prepared.pieces = writer.pieces;
     let pieces = writer.pieces.to_le_bytes();
     Entry { tag: tag::END, number: prepared.prepared_at, key: &[], payload: &pieces }.write(&mut writer.piece);
     batch.insert(&shared.records, piece_key(name, LAST_PIECE), writer.close());
     Ok(())
+}
+
+/// Durably writes the writes and locks of a large transaction to a file. Blocks the calling thread.
+///
+/// # Errors
+/// `DiskFull` or `Io`, also once `is_cancelled` returns true.
+pub(super) fn write_file(
+    shared: &Shared,
+    writes: &WriteSet,
+    locks: &LockOwner,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<RecordFile> {
+    let _thread = BulkThread::enter();
+    let name = format!("{}-{}", shared.published.load().timestamp, locks.id());
+    let write = || -> fjall::Result<RecordFile> {
+        let file = RecordFileWriter::create(&shared.dir, name, shared.options.disk_reserve, is_cancelled)?;
+        let mut writer = Writer::new(shared, Destination::File(file));
+        writer.writes(writes)?;
+        writer.locks(locks)?;
+        writer.write_piece()?;
+        let Destination::File(file) = writer.destination else { unreachable!("the destination never changes") };
+        Ok(file.finish()?)
+    };
+    let file = write().map_err(|error| match error {
+        // The engine's files are not involved, so none of them is damaged.
+        fjall::Error::Io(error) => io_error("writing a prepared transaction in", &shared.dir, &error),
+        error => lsm_error("writing a prepared transaction in", &shared.dir, &error),
+    })?;
+    delay_point("store: after the file of a prepare record is written");
+    Ok(file)
 }
 
 /// Adds the removal of a record to `batch`. `pieces` excludes the last piece.
@@ -292,11 +370,14 @@ pub(crate) fn load(shared: &Shared) -> Result<PreparedSet> {
             let (name, prepared) = reader.read_last_piece(&piece)?;
             prepared_set.insert(&name, prepared, usize::MAX)?;
         } else {
+            reader.pieces += 1;
             reader.piece(&piece)?;
             open = Some(reader);
         }
     }
     open.map_or(Ok(()), |reader| reader.discard()).map_err(read_error)?;
+    let files = || prepared_set.iter().filter_map(|(_, prepared)| prepared.writes.record_file.as_ref());
+    record_file::delete_unnamed(&shared.dir, |name| files().any(|file| file.name() == name))?;
     Ok(prepared_set)
 }
 
@@ -317,7 +398,7 @@ fn damaged(shared: &Shared, name: &str, reason: &str) -> Error {
 struct Reader<'a> {
     shared: &'a Shared,
     name: String,
-    /// The number of pieces read so far.
+    /// The number of pieces read so far from the tree.
     pieces: u32,
     site: Option<Arc<Space>>,
     writes: WriteSet,
@@ -347,7 +428,6 @@ impl<'a> Reader<'a> {
     }
 
     fn piece(&mut self, piece: &[u8]) -> Result<()> {
-        self.pieces += 1;
         let (header, mut rest) = piece.split_at_checked(HEADER).ok_or_else(|| self.damaged("a piece is too short"))?;
         if &header[..4] != MAGIC {
             return Err(self.damaged("a piece has an invalid magic number"));
@@ -389,14 +469,7 @@ supports format {FORMAT}",
             },
             (tag::PUT | tag::DELETE, Some(site)) => {
                 let state = if number == 1 { KeyState::Uncommitted } else { KeyState::Unknown };
-                self.writes.set(
-                    &self.shared.write_limits,
-                    site,
-                    key,
-                    (tag == tag::PUT).then_some(payload),
-                    state,
-                    usize::MAX,
-                )?
+                self.writes.set(&self.shared.write_limits, site, key, (tag == tag::PUT).then_some(payload), state)?
             }
             (tag::SIZE, Some(site)) => match (u32::try_from(number), parse_delta(payload)) {
                 (Ok(fragment), Some(delta)) => self.writes.record_size_change(site, fragment, delta.rows, delta.bytes),
@@ -417,6 +490,13 @@ supports format {FORMAT}",
                 let mode = if tag == tag::RANGE_SHARED { LockMode::Shared } else { LockMode::Exclusive };
                 [key, payload].into_iter().for_each(|end| self.locks.restore_range(number, end, mode));
             }
+            (tag::FILE, _) => match std::str::from_utf8(key) {
+                Ok(name) if !self.writes.is_recovered => {
+                    self.file(RecordFile::named(&self.shared.dir, name, number))?
+                }
+                _ => return Ok(None),
+            },
+            (tag::JOURNALED, _) => self.writes.journals_changes = true,
             (tag::END, _) => match payload.try_into() {
                 Ok(pieces) => self.end = Some((number, u32::from_le_bytes(pieces))),
                 Err(_) => return Ok(None),
@@ -424,6 +504,15 @@ supports format {FORMAT}",
             _ => return Ok(None),
         }
         Ok(Some(()))
+    }
+
+    fn file(&mut self, file: RecordFile) -> Result<()> {
+        probes::rare("store: a prepared transaction is recovered from its file");
+        self.writes.is_recovered = true;
+        self.writes.is_essential = true;
+        file.read(|piece| self.piece(piece))?;
+        self.writes.record_file = Some(Box::new(file));
+        Ok(())
     }
 
     fn read_last_piece(mut self, piece: &[u8]) -> Result<(Arc<str>, Prepared)> {

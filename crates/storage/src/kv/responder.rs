@@ -19,20 +19,25 @@ impl Responder {
     #[inline]
     pub(super) fn respond(&mut self, request: Request, result: Result<u64>) {
         let min_bytes = probes::threshold("store: bytes that another thread releases", 48 << 10, MIN_LARGE_BYTES);
-        // Deleting the spill files of a load takes long too.
-        if request.locks.bytes() + request.writes.bytes() < min_bytes && request.writes.ingestion().is_none() {
+        // Deleting files takes long too.
+        let has_files = request.writes.ingestion().is_some() || request.writes.has_bulk_load();
+        if request.locks.bytes() + request.writes.bytes() < min_bytes && !has_files {
             request.respond(result);
         } else {
             self.respond_on_thread(request, result);
         }
     }
 
+    /// Frees memory or deletes files on a thread. If none can be started, `work` is only dropped.
+    pub(super) fn release(&mut self, work: impl FnOnce() + Send + 'static) {
+        self.threads.retain(|thread| !thread.is_finished());
+        self.threads.extend(thread::Builder::new().name("atoll-release".into()).spawn(work));
+    }
+
     #[cold]
     fn respond_on_thread(&mut self, request: Request, result: Result<u64>) {
         let (sender, receiver) = mpsc::channel::<(Request, Result<u64>)>();
-        let respond = move || receiver.into_iter().for_each(|(request, result)| request.respond(result));
-        self.threads.retain(|thread| !thread.is_finished());
-        self.threads.extend(thread::Builder::new().name("atoll-release".into()).spawn(respond));
+        self.release(move || receiver.into_iter().for_each(|(request, result)| request.respond(result)));
         // If no thread could be started, the receiver is gone.
         if let Err(mpsc::SendError((request, result))) = sender.send((request, result)) {
             request.respond(result);

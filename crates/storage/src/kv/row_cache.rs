@@ -7,11 +7,13 @@
 //! - The entries stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_keys`.
 
 use super::hashing::{PrehashedMap, hash_key, shard_of};
+use super::keys::FragmentRanges;
 use super::value::{prefetch_value, stamped};
 use super::writes::WriteSet;
 use atoll_model::Result;
 use fjall::Slice;
 use parking_lot::Mutex;
+use std::sync::Arc;
 
 const SHARDS: usize = 64;
 const MAX_ENTRY_BYTES: usize = 4096;
@@ -20,6 +22,9 @@ const ENTRY_OVERHEAD: usize = 160;
 /// A full shard is emptied when it has refused this many values for each of its entries. Frequent keys then return
 /// first, and reads without locality rarely pay for an insertion.
 const REFUSALS_PER_ENTRY: usize = 8;
+
+/// The number of large commits that a shard remembers until its next read. After more, it is emptied.
+const MAX_STALE_COMMITS: usize = 8;
 
 /// The number of keys that [`RowCache::prefetch`] loads together. With more, they often share a shard.
 pub(crate) const PREFETCH_KEYS: usize = 8;
@@ -44,6 +49,8 @@ struct Shard {
     refusals: usize,
     /// True if no entry may be used. The next read frees them, so that the committer need not.
     is_stale: bool,
+    /// The same for the entries of some fragments.
+    stale_fragments: Vec<Arc<FragmentRanges>>,
 }
 
 struct Entry {
@@ -69,8 +76,17 @@ impl Shard {
     fn get(&mut self, hash: u64) -> Option<&Entry> {
         if self.is_stale {
             self.clear();
+        } else if !self.stale_fragments.is_empty() {
+            self.remove_stale_fragments();
         }
         self.entries.get(&hash)
+    }
+
+    #[cold]
+    fn remove_stale_fragments(&mut self) {
+        let stale = std::mem::take(&mut self.stale_fragments);
+        self.entries.retain(|_, entry| !stale.iter().any(|fragments| fragments.contains(entry.space, &entry.key)));
+        self.bytes = self.entries.values().map(|entry| entry_bytes(&entry.key, &entry.value)).sum();
     }
 }
 
@@ -140,15 +156,28 @@ impl RowCache {
         }
     }
 
+    /// Like [`RowCache::clear`], for the entries of some fragments.
+    pub(super) fn invalidate(&self, fragments: &Arc<FragmentRanges>, timestamp: u64) {
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            shard.changed_at = shard.changed_at.max(timestamp);
+            if shard.stale_fragments.len() < MAX_STALE_COMMITS {
+                shard.stale_fragments.push(fragments.clone());
+            } else {
+                shard.is_stale = true;
+            }
+        }
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.shards.iter().map(|shard| shard.lock().bytes as u64).sum()
     }
 
-    /// Applies a commit to the keys in the row cache. Call it before the commit is published.
+    /// Applies the journaled writes of a commit to the keys in the row cache. Call it before the commit is published.
     pub(super) fn apply(&self, writes: &WriteSet, timestamp: u64) {
         let mut scratch = Vec::new();
         for part in writes.parts() {
-            for (key, payload) in part.map.iter() {
+            for (key, payload) in part.journaled().iter() {
                 let (hash, shard) = self.locate(part.space.index, key);
                 let mut shard = shard.lock();
                 shard.changed_at = shard.changed_at.max(timestamp);
@@ -193,6 +222,36 @@ mod tests {
             }
             assert_eq!(store.shared.snapshots.row_cache.bytes() > 0, version.is_some());
             assert!(store.view(other.clone()).get(b"key")?.is_none());
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn large_commit_invalidates_only_its_fragments() -> Result<()> {
+        let dir = tempfile::tempdir().expect("should create a directory");
+        let options = StoreOptions { disk_reserve: 0, bulk_keys: 10, ..StoreOptions::default() };
+        let store = Store::open(dir.path(), options)?;
+        store.allow_ingested_changes();
+        let space = store.space("s")?;
+        let key = |fragment: u8, row: u8| [0, 0, 0, fragment, 0, 0, row];
+        for (fragments, payload) in [(1..=3, b"old"), (2..=2, b"new")] {
+            let txn = store.begin(TxnOptions::default());
+            for fragment in fragments {
+                (0..20).try_for_each(|row| txn.put(&space, &key(fragment, row), payload))?;
+            }
+            assert!(txn.needs_build());
+            txn.commit().await?;
+            for fragment in 1..=3 {
+                let cache = &store.shared.snapshots.row_cache;
+                let cached = cache.get_or_read(space.index, &key(fragment, 0), store.timestamp(), || Ok(None))?;
+                assert_eq!(cached.is_some(), payload == b"new" && fragment != 2, "{fragment}");
+                let view = store.view(space.clone());
+                let scanned = view.scan_prefix(&key(fragment, 0), false).next().transpose()?.map(|(_, value)| value);
+                for value in [view.get(&key(fragment, 0))?, scanned] {
+                    let expected = if fragment == 2 { payload } else { b"old" };
+                    assert_eq!(value.expect("the row exists").payload(), expected);
+                }
+            }
         }
         Ok(())
     }

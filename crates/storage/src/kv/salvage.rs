@@ -8,6 +8,7 @@
 
 use super::format;
 use super::journal_file::{Batch, JournalFile, MAX_NUMBER, journal_path, list_journals};
+use super::record_file;
 use super::space::{SITE_PREFIX, UNDO_TREE};
 use super::survey::{ENGINE_VERSION, ENGINE_VERSION_FILE, Survey, Tree};
 use super::tree_files::{
@@ -48,6 +49,7 @@ pub(crate) fn copy_readable(survey: &Survey, to: &Path, skips_batches: bool) -> 
     let original = survey.dir.join(LSM_DIRECTORY);
     let copy = to.join(LSM_DIRECTORY);
     let write_copy = || -> io::Result<Vec<Fragments>> {
+        record_file::link_all(&survey.dir, to)?;
         fs::create_dir(&copy)?;
         fs::write(copy.join(ENGINE_VERSION_FILE), ENGINE_VERSION)?;
         // The batches after a torn one were not durable.

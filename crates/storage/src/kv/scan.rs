@@ -5,7 +5,7 @@
 
 use super::cursor::{self, Entries};
 use super::keys::{MAX_KEY, is_empty};
-use super::load::Merge;
+use super::layers::Merge;
 use super::range_cache::{self, CachedEntries, Recording};
 use super::site_writes::{SiteWriteSet, spill_read_error};
 use super::snapshots::Published;
@@ -57,9 +57,7 @@ impl Scan {
     ) -> Scan {
         let overlay = past.map(|past| Box::new(Overlay::new(past, &(lower.clone(), upper.clone()), reverse)));
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
-        let own_writes = own_writes.map(|own_writes| {
-            own_writes.bulk_load.range(own_writes.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable()
-        });
+        let own_writes = own_writes.map(|own| own.range(bytes(&lower), bytes(&upper), reverse).peekable());
         let base = match (lower, upper) {
             // The LSM engine may not accept inverted bounds.
             _ if empty => Base::Ended,

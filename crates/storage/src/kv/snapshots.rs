@@ -6,7 +6,7 @@ use atoll_model::Result;
 use fjall::{Database, Readable, Slice, Snapshot};
 use parking_lot::Mutex;
 
-use super::keys::MAX_KEY;
+use super::keys::{FragmentRanges, MAX_KEY};
 use super::range_cache::{self, RangeCache};
 use super::row_cache::{self, RowCache};
 use super::space::Space;
@@ -47,6 +47,12 @@ impl Snapshots {
     pub(super) fn clear_caches(&self, timestamp: u64) {
         self.row_cache.clear(timestamp);
         self.range_cache.clear(timestamp);
+    }
+
+    /// Removes some fragments from the row and range caches, because any of their keys may have changed at `timestamp`.
+    pub(super) fn invalidate(&self, fragments: FragmentRanges, timestamp: u64) {
+        self.range_cache.invalidate(&fragments, timestamp);
+        self.row_cache.invalidate(&Arc::new(fragments), timestamp);
     }
 
     /// Takes a snapshot that contains the commits up to `timestamp`.

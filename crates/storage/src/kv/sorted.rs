@@ -1,7 +1,7 @@
 //! An ordered map of byte strings, optimized for very many entries that arrive mostly in key order. It consists of
 //! slotted pages under a flat directory.
 //!
-//! A bulk load holds all of its rows here until it commits. An entry therefore costs only its bytes and a slot, with no
+//! A large transaction passes all of its writes through it. An entry therefore costs only its bytes and a slot, with no
 //! separate allocation, and appending after the last written entry takes two comparisons. Other positions are found by
 //! binary search over the pages and then over a page's slots. Inserting in the middle moves slots but not records.
 //!
@@ -427,6 +427,7 @@ pub(crate) struct Cursor {
     map: Arc<SortedMap>,
     from: Position,
     to: Position,
+    current: Position,
 }
 
 impl Cursor {
@@ -442,43 +443,42 @@ impl Cursor {
             Bound::Excluded(key) => map.position(key, false),
             Bound::Unbounded => Position { page: map.pages.len(), slot: 0 },
         };
-        Cursor { map, from, to }
+        Cursor { map, from, to, current: from }
     }
 
-    fn entry(&self, position: Position) -> Option<(Slice, Option<Slice>)> {
-        let (key, payload) = self.map.entry_at(position)?;
-        Some((Slice::new(key), payload.map(Slice::new)))
-    }
-
-    /// Takes the remaining entries of the current page, if all of them precede `end`.
-    pub(crate) fn next_run(&mut self, end: Option<&[u8]>) -> Option<PageRun> {
-        if self.from.page >= self.to.page {
-            return None;
+    /// Moves to the next entry from the front, or from the back. Returns false if there is none.
+    #[inline]
+    pub(crate) fn advance(&mut self, reverse: bool) -> bool {
+        if self.from >= self.to {
+            return false;
         }
-        let page = &self.map.pages.get(self.from.page)?.page;
-        if end.is_some_and(|end| page.last_key() >= end) {
-            return None;
+        if reverse {
+            if self.to.slot == 0 {
+                self.to.page -= 1;
+                self.to.slot = self.map.pages[self.to.page].page.slots.len();
+            }
+            self.to.slot -= 1;
+            self.current = self.to;
+        } else {
+            self.current = self.from;
+            self.from.slot += 1;
+            if self.from.slot == self.map.pages[self.from.page].page.slots.len() {
+                self.from = Position { page: self.from.page + 1, slot: 0 };
+            }
         }
-        let run = PageRun { page: page.clone(), slots: self.from.slot..page.slots.len() };
-        self.from = Position { page: self.from.page + 1, slot: 0 };
-        Some(run)
-    }
-}
-
-/// Consecutive entries of a page, which are read without being copied.
-pub(crate) struct PageRun {
-    page: Arc<Page>,
-    slots: Range<usize>,
-}
-
-impl PageRun {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        true
     }
 
-    pub(crate) fn next_entry(&mut self) -> Option<Entry<'_>> {
-        let index = self.slots.next()?;
-        Some(self.page.entry(self.page.slots[index]))
+    /// Returns the entry to which the cursor has [advanced](Cursor::advance).
+    #[inline]
+    pub(crate) fn current(&self) -> Entry<'_> {
+        let page = &self.map.pages[self.current.page].page;
+        page.entry(page.slots[self.current.slot])
+    }
+
+    fn copy_current(&self) -> (Slice, Option<Slice>) {
+        let (key, payload) = self.current();
+        (Slice::new(key), payload.map(Slice::new))
     }
 }
 
@@ -486,29 +486,13 @@ impl Iterator for Cursor {
     type Item = (Slice, Option<Slice>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.from >= self.to {
-            return None;
-        }
-        let entry = self.entry(self.from);
-        self.from.slot += 1;
-        if self.from.slot == self.map.pages[self.from.page].page.slots.len() {
-            self.from = Position { page: self.from.page + 1, slot: 0 };
-        }
-        entry
+        self.advance(false).then(|| self.copy_current())
     }
 }
 
 impl DoubleEndedIterator for Cursor {
     fn next_back(&mut self) -> Option<Self::Item> {
-        if self.from >= self.to {
-            return None;
-        }
-        if self.to.slot == 0 {
-            self.to.page -= 1;
-            self.to.slot = self.map.pages[self.to.page].page.slots.len();
-        }
-        self.to.slot -= 1;
-        self.entry(self.to)
+        self.advance(true).then(|| self.copy_current())
     }
 }
 

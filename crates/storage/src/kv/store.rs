@@ -4,7 +4,7 @@
 //! (the files of the LSM engine, fjall), and `INVENTORY` and `journal.end`, which state what `lsm/` must contain.
 //! Each site is an LSM keyspace. The keyspace `atoll` holds the store's metadata,
 //! `prepared` the records of prepared transactions, and `undo` the undo log. Members of replica groups add
-//! [`wal/`](crate::log).
+//! [`wal/`](crate::log), and large prepared transactions [`prepared/`](super::record_file).
 //!
 //! Invariants:
 //! * The committer thread is the LSM engine's only writer and takes the published snapshot between commits, so a
@@ -197,8 +197,9 @@ impl Store {
         self.shared.format.allows_large_values.store(true, Ordering::Relaxed);
     }
 
-    /// Lets large updates and deletes bypass the journal. Release 0.5.0 refuses a store that has crashed while it
-    /// installed their files, so call it once the store need not return to that release.
+    /// Lets large updates and deletes spill and bypass the journal, and large prepare records use files. Release 0.5.0
+    /// refuses a store that has such a record, or has crashed during such a commit. Call it once the store need not
+    /// return to that release.
     pub fn allow_ingested_changes(&self) {
         self.shared.write_limits.allows_ingested_changes.store(true, Ordering::Relaxed);
     }

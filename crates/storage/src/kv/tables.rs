@@ -7,6 +7,8 @@
 
 use super::keys::Prefix;
 use super::tree_options::FILTER_BITS_PER_KEY;
+use crate::disk_space::require_space;
+use crate::synced_writer::SYNC_BYTES;
 use atoll_model::probes;
 use fjall::config::BloomConstructionPolicy;
 use fjall::{AbstractTree as _, CompressionType, Keyspace, SeqNo, Slice};
@@ -19,9 +21,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The size of a file, as in the engine's compactions.
 const FILE_BYTES: u64 = 64 << 20;
-
-/// The size of the entries after which a file is synced. A sync of the journal may have to wait for that much.
-const SYNC_BYTES: usize = 4 << 20;
 
 /// The size of the entries from which a file ends with its index of a fragment, so that a purge can drop it.
 const MIN_SEPARATE_BYTES: usize = 4 << 20;
@@ -82,6 +81,7 @@ pub(super) struct TableWriter<'a> {
     keyspace: &'a Keyspace,
     seqno: SeqNo,
     filter_bits: f32,
+    min_free_bytes: u64,
     open: Option<OpenFile>,
     /// The path of the last file, until it is among `finished`.
     unfinished: Option<PathBuf>,
@@ -92,7 +92,21 @@ impl<'a> TableWriter<'a> {
     /// Creates a writer whose entries all have the sequence number `seqno`.
     pub(super) fn new(keyspace: &'a Keyspace, seqno: SeqNo) -> TableWriter<'a> {
         let finished = Tables::default();
-        TableWriter { keyspace, seqno, filter_bits: FILTER_BITS_PER_KEY, open: None, unfinished: None, finished }
+        TableWriter {
+            keyspace,
+            seqno,
+            filter_bits: FILTER_BITS_PER_KEY,
+            min_free_bytes: 0,
+            open: None,
+            unfinished: None,
+            finished,
+        }
+    }
+
+    /// Makes a write fail as on a full disk once less than `bytes` are free.
+    pub(super) fn leaving_free(mut self, bytes: u64) -> TableWriter<'a> {
+        self.min_free_bytes = bytes;
+        self
     }
 
     /// Omits the Bloom filters, for a tree that is read only by ranges.
@@ -126,6 +140,7 @@ impl<'a> TableWriter<'a> {
         }
         open.synced_bytes = open.bytes;
         open.file.sync_data()?;
+        require_space(self.keyspace.path(), self.min_free_bytes)?;
         if open.file.metadata()?.len() >= FILE_BYTES { self.finish_file() } else { Ok(()) }
     }
 

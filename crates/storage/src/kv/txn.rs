@@ -13,6 +13,7 @@
 mod background;
 mod building;
 mod copy;
+mod preparing;
 mod replication;
 mod versions;
 
@@ -79,8 +80,8 @@ struct State {
     reads: Option<Arc<Mutex<ReadSet>>>,
     /// See [`Txn::stage`].
     staged: Option<Arc<Staged>>,
-    /// The memory limit for the writes and locks.
-    max_bytes: usize,
+    /// True if the writes may no longer change, because their prepare record is being written.
+    is_sealed: bool,
     durability: Durability,
     /// True if the commit may use most of the disk reserve.
     uses_reserve: bool,
@@ -116,7 +117,7 @@ impl Txn {
                 savepoints: vec![],
                 reads: tracks_reads.then(Arc::default),
                 staged: None,
-                max_bytes: shared.options.transaction_bytes,
+                is_sealed: false,
                 durability: if options.synchronous_commit { Durability::Immediate } else { Durability::Periodic },
                 uses_reserve: false,
                 finished: false,
@@ -266,13 +267,14 @@ impl Txn {
     /// Writes a key. The caller must hold its lock or otherwise exclude concurrent writers.
     ///
     /// # Errors
-    /// `ReadOnlyTransaction`, `ProgramLimit` (key too long), `OutOfMemory` (transaction too large).
+    /// `ReadOnlyTransaction`, `ProgramLimit` (key too long), `OutOfMemory` if the node is short of memory, or
+    /// `DiskFull` or `Io` if the writes cannot spill.
     pub fn put(&self, space: &Arc<Space>, key: &[u8], payload: &[u8]) -> Result<()> {
         self.writer(space)?.put(key, payload)
     }
 
-    /// Like [`Txn::put`], for a key that the caller has verified, under its lock, to have no committed version. Large
-    /// transactions of such writes are bulk-loaded and need not fit in memory.
+    /// Like [`Txn::put`], for a key that the caller has verified, under its lock, to have no committed version. Many such
+    /// writes are bulk-loaded, and need no undo records.
     ///
     /// # Errors
     /// As `put`.
@@ -297,11 +299,10 @@ impl Txn {
             return Err(Error::new(ErrorKind::ReadOnlyTransaction, "cannot write in a read-only transaction"));
         }
         let state = self.state.lock();
-        if state.finished {
+        if state.finished || state.is_sealed {
             return Err(Error::transaction_ended());
         }
-        let limit = state.max_bytes.saturating_sub(self.locks.bytes());
-        Ok(Writer { state, shared: &self.shared, space, limit })
+        Ok(Writer { state, shared: &self.shared, space })
     }
 
     /// Returns true if the transaction has held any lock, or has a read set that [`Txn::prepare`] would protect.
@@ -335,7 +336,7 @@ impl Txn {
     pub fn rollback_to(&self, savepoint: u64) {
         let mut state = self.state.lock();
         // A transaction that is committing or prepared must keep its locks.
-        if state.finished {
+        if state.finished || state.is_sealed {
             return;
         }
         let Some((writes, locks)) = state.savepoints.get(savepoint as usize).copied() else { return };
@@ -403,7 +404,11 @@ impl Txn {
     /// `DuplicateObject`. `OutOfMemory` if too many transactions are prepared. After a determinate error the
     /// transaction is rolled back.
     pub async fn prepare(&self, name: &str) -> Result<()> {
-        if let Err(error) = check_name(name) {
+        let mut outcome = check_name(name);
+        if outcome.is_ok() && self.needs_record_file() {
+            outcome = Box::pin(self.write_record_file()).await;
+        }
+        if let Err(error) = outcome {
             self.rollback();
             return Err(error);
         }
@@ -434,6 +439,8 @@ impl Txn {
                 }
             };
             state.finished = true;
+            // A commit that is decided elsewhere must not fail for lack of a margin on the disk.
+            state.writes.is_essential |= self.locks.is_protected();
             (
                 std::mem::take(&mut state.writes),
                 state.reads.take().map(|reads| (snapshot, std::mem::take(&mut *reads.lock()))),
@@ -489,7 +496,6 @@ pub struct Writer<'a> {
     state: MutexGuard<'a, State>,
     shared: &'a Shared,
     space: &'a Arc<Space>,
-    limit: usize,
 }
 
 impl Writer<'_> {
@@ -503,7 +509,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn put(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(&self.shared.write_limits, self.space, key, Some(payload), KeyState::Unknown, self.limit)
+        self.state.writes.set(&self.shared.write_limits, self.space, key, Some(payload), KeyState::Unknown)
     }
 
     /// See [`Txn::put_new`].
@@ -511,14 +517,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn put_new(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(
-            &self.shared.write_limits,
-            self.space,
-            key,
-            Some(payload),
-            KeyState::Uncommitted,
-            self.limit,
-        )
+        self.state.writes.set(&self.shared.write_limits, self.space, key, Some(payload), KeyState::Uncommitted)
     }
 
     /// Like [`Writer::put_new`] for each key and payload, but faster if the keys ascend.
@@ -526,7 +525,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn put_all_new(&mut self, entries: &[(&[u8], &[u8])]) -> Result<()> {
-        self.state.writes.insert_all(&self.shared.write_limits, self.space, entries, self.limit)
+        self.state.writes.insert_all(&self.shared.write_limits, self.space, entries)
     }
 
     /// Like [`Writer::put_new`], for keys that arrive in no particular order and that the transaction rarely reads. If
@@ -535,7 +534,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn append(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(&self.shared.write_limits, self.space, key, Some(payload), KeyState::Absent, self.limit)
+        self.state.writes.set(&self.shared.write_limits, self.space, key, Some(payload), KeyState::Absent)
     }
 
     /// See [`Txn::delete`].
@@ -543,7 +542,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.state.writes.set(&self.shared.write_limits, self.space, key, None, KeyState::Unknown, self.limit)
+        self.state.writes.set(&self.shared.write_limits, self.space, key, None, KeyState::Unknown)
     }
 }
 

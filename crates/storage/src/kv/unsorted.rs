@@ -105,10 +105,6 @@ impl UnsortedMap {
         self.sorted.take();
     }
 
-    pub(crate) fn entry_count(&self) -> usize {
-        self.groups.values().map(|group| group.count).sum()
-    }
-
     /// Returns the memory footprint in bytes, including that of the sorted copy.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes

@@ -4,6 +4,7 @@
 
 use super::graph::{Graph, NodeId, Precision};
 use super::point::Point;
+use crate::synced_writer::SyncedWriter;
 use atoll_model::VectorIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,14 +33,14 @@ pub(super) fn save(path: &Path, index: VectorIndex, graph: &Graph) -> io::Result
 }
 
 fn write(path: &Path, index: VectorIndex, graph: &Graph) -> io::Result<()> {
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, SyncedWriter::new(File::create(path)?));
     let count = graph.linked_count() as NodeId;
     write_record(&mut out, &(signature(index), count))?;
     for id in 0..count {
         write_record(&mut out, &(graph.point(id), graph.layers(id)))?;
     }
     out.flush()?;
-    out.get_ref().sync_data()
+    out.get_ref().file().sync_data()
 }
 
 /// Reads a file. Returns `None` if it belongs to another index, or as soon as `may_continue` returns false.

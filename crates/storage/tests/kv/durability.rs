@@ -11,18 +11,10 @@ use std::time::Duration;
 #[tokio::test]
 async fn exceeding_limits_returns_errors() -> TestResult {
     let dir = tempfile::tempdir()?;
-    let store = Store::open(dir.path(), StoreOptions { transaction_bytes: 100_000, ..options() })?;
+    let store = Store::open(dir.path(), options())?;
     let space = store.space("main")?;
     let txn = store.begin(TxnOptions::default());
     assert_eq!(txn.put(&space, &[0; 70_000], b"").map_err(|e| e.kind()), Err(ErrorKind::ProgramLimit));
-    let mut outcome = Ok(());
-    for i in 0..10_000u32 {
-        outcome = txn.put(&space, &i.to_be_bytes(), &[1; 100]);
-        if outcome.is_err() {
-            break;
-        }
-    }
-    assert_eq!(outcome.map_err(|e| e.kind()), Err(ErrorKind::OutOfMemory));
     let txn = store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
     assert_eq!(txn.put(&space, b"k", b"").map_err(|e| e.kind()), Err(ErrorKind::ReadOnlyTransaction));
     Ok(())

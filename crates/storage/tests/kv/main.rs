@@ -4,6 +4,7 @@ mod builds;
 mod durability;
 mod epochs;
 mod isolation;
+mod large;
 mod loads;
 mod lock_modes;
 mod lock_spills;

@@ -65,9 +65,6 @@ proptest! {
                     txn.delete(&space, &[k]).expect("delete");
                     model.remove(&vec![k]);
                 }
-                // The first writes after each savepoint stay in memory instead of spilling. With several savepoints,
-                // another load would exceed the low memory limit, so skip it.
-                Step::Load if savepoints.len() > 2 && memory_limit == 1 << 20 => {}
                 Step::Load => {
                     loads += 1;
                     for n in 0..1_500u16 {

@@ -41,7 +41,7 @@ async fn imports_reproduce_random_transactions() -> TestResult {
     let dir = tempfile::tempdir()?;
     let rng = &mut StdRng::seed_from_u64(1);
     let leader = Store::open(dir.path().join("a"), StoreOptions { bulk_keys: 10, ..options() })?;
-    // The follower's limit is too low for most of the transactions, and makes it spill.
+    // The follower's memory is too small for most of the transactions, and makes it spill.
     let follower = Store::open(dir.path().join("b"), StoreOptions { transaction_bytes: 1000, ..options() })?;
     let from = leader.space("from")?;
     let to = follower.space("to")?;

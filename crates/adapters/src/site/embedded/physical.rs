@@ -36,7 +36,7 @@ impl EmbeddedBranch {
                 let usual_bytes = if matches!(request, PhysicalRequest::Copy) { PIECE_BYTES } else { PART_BYTES };
                 let state = std::mem::replace(&mut *self.export.lock(), ExportState::Ended);
                 let export = match (state, request) {
-                    (ExportState::Open(export), _) => export,
+                    (ExportState::Open(export), _) => *export,
                     (ExportState::NotStarted, PhysicalRequest::Copy) => keys.copy(txn)?,
                     _ => return Err(Error::internal("the branch has no export in progress")),
                 };
@@ -68,7 +68,7 @@ impl EmbeddedBranch {
             export.split_piece(piece_bytes)?
         };
         let is_last = rest.is_none();
-        *self.export.lock() = rest.map_or(ExportState::Ended, ExportState::Open);
+        *self.export.lock() = rest.map_or(ExportState::Ended, |rest| ExportState::Open(Box::new(rest)));
         Ok(PhysicalResponse::Piece { piece: piece.into(), is_last })
     }
 }

@@ -61,6 +61,7 @@ pub(in crate::cluster) struct DataDirectory(PathBuf);
 fn belongs_to_store(name: &str) -> bool {
     matches!(name, "FORMAT" | "lsm" | "segments" | MARKER | atoll_storage::log::DIRECTORY)
         || name == atoll_storage::vectors::DIRECTORY
+        || name == atoll_storage::kv::PREPARED_DIRECTORY
         || name.starts_with("INVENTORY")
         || name.trim_end_matches(".new").ends_with(".end")
 }

@@ -10,6 +10,7 @@
 //! | The set of trees | Their names, the journals and the inventory |
 //! | A tree's `current` | The later manifests, the journals' load marks and the inventory |
 //! | Manifests and tables | The checksums in `current` and in the manifest |
+//! | The files of prepared transactions | Their checksums |
 //!
 //! Checksums cannot show that a file is missing or outdated, so the store also records what must exist. Each record
 //! states only what was already durable. An outdated record therefore proves less, but never reports false damage.
@@ -29,7 +30,7 @@ use super::space::METADATA_TREE;
 use super::tree_files::{
     LSM_DIRECTORY, Manifest, OPTIONS_TREE, TableFile, list_tables, list_trees, open_all, tree_path,
 };
-use super::{format, journal_end, tracking};
+use super::{format, journal_end, record_file, tracking};
 use crate::error::{damage_error, io_error, read_error};
 use crate::paced_reader::PacedReader;
 use atoll_model::{Error, ErrorKind, Result};
@@ -59,7 +60,7 @@ pub(crate) struct Survey {
     pub(super) inventory: Inventory,
     pub(super) journals: Journals,
     pub(super) trees: BTreeMap<u64, Tree>,
-    /// The errors of the files that hold no data.
+    /// The errors of the other files.
     other_errors: Vec<Error>,
 }
 
@@ -110,6 +111,7 @@ impl Survey {
         let reader = &mut PacedReader::default();
         let mut survey = Survey::of_structure(dir, reader);
         survey.verify_tables(table_bytes, reader);
+        survey.other_errors.extend(record_file::verify_all(dir, reader));
         Ok(survey)
     }
 
@@ -123,6 +125,7 @@ impl Survey {
             }
         }
         survey.verify_tables(u64::MAX, reader);
+        survey.other_errors.extend(record_file::verify_all(dir, reader));
         survey
     }
 

@@ -146,7 +146,7 @@ impl Registry {
     fn log_part(&mut self, part: &SiteWriteSet) {
         let space = part.space.index;
         if part.map.len() <= probes::threshold("store: keys that are tracked one by one", 1, FEW_KEYS)
-            && part.bulk_load.is_empty()
+            && part.layers.is_empty()
         {
             for (key, _) in part.map.iter() {
                 let position = self.position(space, key);

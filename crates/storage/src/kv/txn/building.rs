@@ -1,7 +1,7 @@
 //! Builds the SSTables of a large transaction before it asks to commit, which then takes only a few syncs.
 //!
-//! The transaction may go on to write other keys, which pass through the journal. A later insert or a rollback to a
-//! savepoint discards the files, and the commit builds them again.
+//! The transaction may go on to write a few keys, which pass through the journal. More of them, or a rollback to a
+//! savepoint, discard the files, and the commit builds them again.
 //!
 //! Invariant: a build does not change what a commit stores. Tests: `built_changes_are_invisible_until_they_commit`,
 //! `load_that_is_ingested_early_commits_its_final_writes`.

@@ -2,8 +2,7 @@
 //!
 //! Invariants:
 //! - No conflict can make the commit of a staged transaction fail. Test: `staged_transaction_protects_its_reads`.
-//! - An import is not subject to a transaction's memory limit, which the exporting store has already enforced.
-//!   Test: `imports_reproduce_random_transactions`.
+//! - An import spills like the transaction that it repeats. Test: `memory_of_a_large_change_is_bounded`.
 
 use super::Txn;
 use crate::kv::export::{CopiedRange, Export};
@@ -58,8 +57,8 @@ impl Txn {
     /// exclude concurrent writers of its keys.
     ///
     /// # Errors
-    /// `DataCorrupted`, `OutOfMemory` if the node is short of memory, or `DiskFull` or `Io` if a load cannot spill. The
-    /// transaction must then be rolled back.
+    /// `DataCorrupted`, `OutOfMemory` if the node is short of memory, or `DiskFull` or `Io` if the writes cannot spill.
+    /// The transaction must then be rolled back.
     pub fn import(&self, space: &Arc<Space>, piece: &[u8]) -> Result<()> {
         self.import_at(space, piece, None)
     }
@@ -71,13 +70,12 @@ impl Txn {
     /// As [`Txn::import`].
     pub fn import_at(&self, space: &Arc<Space>, piece: &[u8], time: Option<CommitTime>) -> Result<()> {
         let mut state = self.state.lock();
-        if state.finished {
+        if state.finished || state.is_sealed {
             return Err(Error::transaction_ended());
         }
-        state.max_bytes = usize::MAX;
-        // A load spills, so only large changes to committed keys must wait until the node has the memory.
-        let is_essential = state.uses_reserve
-            || state.writes.bytes_without_bulk_loads() <= state.writes.share(&self.shared.write_limits);
+        // Only large changes that cannot spill must wait until the node has the memory.
+        let is_essential =
+            state.uses_reserve || state.writes.unsealed_bytes() <= state.writes.share(&self.shared.write_limits);
         let writes = &mut state.writes;
         writes.is_essential = is_essential;
         if let Some(time) = time {
@@ -88,7 +86,7 @@ impl Txn {
         let mut inserts: Vec<NewEntry<'_>> = Vec::new();
         piece::read(piece, |item| {
             if inserts.len() == MAX_GATHERED_INSERTS || !matches!(item, Item::Insert(..)) {
-                writes.insert_all(limits, space, &inserts, usize::MAX)?;
+                writes.insert_all(limits, space, &inserts)?;
                 inserts.clear();
             }
             let (key, payload) = match item {
@@ -113,9 +111,9 @@ impl Txn {
                 }
                 Item::Lock(..) | Item::RunLock(..) | Item::RangeEnd(..) => return Ok(()),
             };
-            writes.set(limits, space, key, payload, KeyState::Unknown, usize::MAX)
+            writes.set(limits, space, key, payload, KeyState::Unknown)
         })?;
-        writes.insert_all(limits, space, &inserts, usize::MAX)
+        writes.insert_all(limits, space, &inserts)
     }
 
     /// Takes the locks of an exported piece without waiting. No transaction that holds a conflicting lock may be able

@@ -11,42 +11,40 @@
 //! Test: `built_changes_are_undone_for_earlier_times`.
 
 use super::format;
-use super::previous::{scan_keys, scan_previous};
+use super::previous::scan_previous;
 use crate::kv::keys::MAX_KEY;
 use crate::kv::snapshots::Published;
 use crate::kv::space::Space;
-use atoll_model::CommitTime;
+use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use fjall::{Keyspace, Readable as _, Slice};
+use std::io;
 use std::sync::Arc;
-use std::{io, iter};
 
 /// The time in the keys of the records. Scans use [`CommitTime::MAX`] as a bound that no record has.
 const RECORD_TIME: CommitTime = CommitTime::at(u64::MAX);
 
-/// Returns the key and the value of a record for each of some ascending keys. An item is `None` if the key is too long
-/// for a record, or its value is unreadable.
+/// Returns the key and the value of a record for each of at most [`scan_keys`](super::scan_keys) ascending keys. An
+/// item is an error if the key is too long for a record, or its value is unreadable.
 pub(crate) fn build_records<'a>(
     generation: u64,
     space: &'a Arc<Space>,
     before: &'a Arc<Published>,
-    mut keys: impl Iterator<Item = &'a [u8]>,
-) -> impl Iterator<Item = Option<(Slice, Slice)>> {
-    let runs = iter::from_fn(move || {
-        let run: Vec<&[u8]> = keys.by_ref().take(scan_keys()).collect();
-        (!run.is_empty()).then_some(run)
-    });
-    runs.flat_map(move |run| {
-        let mut scanned = scan_previous(space, before, &run).into_iter();
-        run.into_iter().map(move |key| {
-            let previous = match scanned.next() {
-                Some(previous) => previous,
-                // These keys would only evict others from the row cache.
-                None => before.snapshot.get(&space.keyspace, key).ok()?,
-            };
-            let record_key = format::record_key(generation, space, key, RECORD_TIME);
-            let value = previous.unwrap_or_else(|| Slice::new(&[]));
-            (record_key.len() <= MAX_KEY).then(|| (Slice::from(record_key), value))
-        })
+    keys: &'a [Slice],
+) -> impl Iterator<Item = Result<(Slice, Slice)>> {
+    let run: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+    let mut scanned = scan_previous(space, before, &run).into_iter();
+    run.into_iter().map(move |key| -> Result<(Slice, Slice)> {
+        let previous = match scanned.next() {
+            Some(previous) => previous,
+            // These keys would only evict others from the row cache.
+            None => before.snapshot.get(&space.keyspace, key).map_err(|error| space.read_error(&error))?,
+        };
+        let record_key = format::record_key(generation, space, key, RECORD_TIME);
+        if record_key.len() > MAX_KEY {
+            let message = format!("key of {} bytes is too long to be changed in a large transaction", key.len());
+            return Err(Error::new(ErrorKind::ProgramLimit, message));
+        }
+        Ok((Slice::from(record_key), previous.unwrap_or_else(|| Slice::new(&[]))))
     })
 }
 

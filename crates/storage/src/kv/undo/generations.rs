@@ -28,6 +28,14 @@ const MIN_GENERATIONS: u64 = 8;
 /// The size that the log may have however full the disk is.
 const MIN_ROOM_BYTES: u64 = 16 << 20;
 
+/// The records of a large commit may exceed the limit while this part (1/4) of their size is free on the disk.
+const SPARE_DIVISOR: u64 = 4;
+
+/// Returns true if the disk can afford to keep the records of a large commit, which are already written.
+pub(super) fn has_spare_room(options: &StoreOptions, free_bytes: u64, record_bytes: u64) -> bool {
+    free_bytes.saturating_sub(options.disk_reserve) > record_bytes / SPARE_DIVISOR
+}
+
 /// The index of a space, and a fragment in it.
 pub(super) type ReplicaId = (u32, u32);
 
@@ -59,6 +67,8 @@ pub(super) struct Generation {
     /// records of any replica.
     opened: Option<(Instant, CommitTime)>,
     written_at: Instant,
+    /// True if it has the records of one large commit since the store was opened.
+    is_built: bool,
     records: BTreeMap<ReplicaId, Extent>,
     pub(super) events: BTreeMap<ReplicaId, Vec<(CommitTime, Event)>>,
 }
@@ -66,7 +76,7 @@ pub(super) struct Generation {
 impl Generation {
     pub(super) fn restored(number: u64, latest: CommitTime, bytes: u64) -> Generation {
         let (records, events) = Default::default();
-        Generation { number, bytes, latest, opened: None, written_at: Instant::now(), records, events }
+        Generation { number, bytes, latest, opened: None, written_at: Instant::now(), is_built: false, records, events }
     }
 
     fn extent(&self, replica: ReplicaId) -> Option<Extent> {
@@ -158,13 +168,24 @@ impl Generations {
         self.disk_limit.unwrap_or(options.undo_bytes).min(room)
     }
 
+    /// The largest commit does not count while the disk has room, so that it cannot end all open snapshots by itself.
+    fn exceeds_limit(&self, options: &StoreOptions, free_bytes: u64) -> bool {
+        let limit = self.limit(options, free_bytes);
+        if self.bytes <= limit {
+            return false;
+        }
+        let built = self.list.iter().filter(|generation| generation.is_built).map(|generation| generation.bytes);
+        let exempt = built.max().filter(|bytes| has_spare_room(options, free_bytes, *bytes));
+        self.bytes - exempt.unwrap_or(0) > limit
+    }
+
     fn has_expired(&self, options: &StoreOptions, written_at: Instant, time: CommitTime) -> bool {
         time <= self.unneeded_through && written_at.elapsed() >= options.min_undo_age
     }
 
     pub(super) fn can_discard(&self, options: &StoreOptions, free_bytes: u64) -> bool {
         self.list.front().is_some_and(|oldest| {
-            self.bytes > self.limit(options, free_bytes) || self.has_expired(options, oldest.written_at, oldest.latest)
+            self.exceeds_limit(options, free_bytes) || self.has_expired(options, oldest.written_at, oldest.latest)
         })
     }
 
@@ -241,7 +262,12 @@ impl Generations {
         invariant!(position < self.list.len(), "the generation of a large commit is never the newest");
         let extent = Extent { latest: time, first_stamp: number };
         let records = replicas.into_iter().map(|replica| (replica, extent)).collect();
-        let generation = Generation { opened: Some((now, time)), records, ..Generation::restored(number, time, bytes) };
+        let generation = Generation {
+            opened: Some((now, time)),
+            is_built: true,
+            records,
+            ..Generation::restored(number, time, bytes)
+        };
         self.list.insert(position, generation);
         self.bytes += bytes;
         self.unlisted = self.unlisted.max(time);

@@ -18,7 +18,8 @@ const SCAN_ENTRIES_PER_KEY: usize = 4;
 /// The size of the values at which a scan ends.
 const MAX_SCAN_BYTES: usize = 4 << 20;
 
-pub(super) fn scan_keys() -> usize {
+/// Returns the number of keys that [`scan_previous`] needs for a scan.
+pub(crate) fn scan_keys() -> usize {
     probes::threshold("undo: keys that one scan reads", 2, SCAN_KEYS)
 }
 

@@ -8,7 +8,7 @@
 //! Test: `oversized_change_fails_only_earlier_reads_of_its_fragment`.
 
 use super::UndoLog;
-use super::generations::{Additions, BuiltGeneration, Event, Extent, RecentKey, ReplicaId};
+use super::generations::{Additions, BuiltGeneration, Event, Extent, RecentKey, ReplicaId, has_spare_room};
 use super::previous::{scan_keys, scan_previous};
 use super::saved::{self, SavedEvent};
 use super::{format, fragment_of};
@@ -78,6 +78,7 @@ pub(crate) struct Recorder<'a, W> {
     first_kept: Option<u64>,
     /// The bytes that the round may still add.
     room: u64,
+    free_bytes: u64,
     batch: OwnedWriteBatch,
     additions: Additions,
     event_count: u64,
@@ -112,6 +113,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             generation: generations.writable(context.options, limit).filter(|_| !has_built_changes).unwrap_or(stamp),
             first_kept: has_discarded.then(|| generations.list.front().map_or(stamp, |oldest| oldest.number)),
             room: limit / 2,
+            free_bytes,
             batch,
             additions: Additions::default(),
             event_count: 0,
@@ -156,10 +158,12 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             sources.extend(fragments.map(|(_, fragment)| Source { space, fragment: *fragment, time, stamp }));
         }
         let bytes = built.undo_bytes;
-        if bytes > self.room {
-            return sources.into_iter().try_for_each(|source| self.skip(source));
+        if !has_spare_room(self.context.options, self.free_bytes, bytes) {
+            if bytes > self.room {
+                return sources.into_iter().try_for_each(|source| self.skip(source));
+            }
+            self.room -= bytes;
         }
-        self.room -= bytes;
         let replicas = sources.iter().map(Source::replica).collect();
         self.additions.built.push(BuiltGeneration { number, time, bytes, replicas });
         // This opens the generation that follows it.
@@ -177,13 +181,13 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         let min_load_keys = probes::threshold("undo: keys of a load", 2, MIN_LOAD_KEYS);
         let load = match writes.ingestion().and_then(|ingestion| ingestion.part(space).zip(ingestion.stamp.get())) {
             Some((ingested, build_stamp)) => ingested.is_load().then_some(*build_stamp),
-            None => (part.fresh && part.map.len() >= min_load_keys * writes.deltas().len()).then_some(stamp),
+            None => (part.is_fresh() && part.map.len() >= min_load_keys * writes.deltas().len()).then_some(stamp),
         };
         if let Some(load) = load {
             for (_, fragment) in writes.deltas().keys().filter(|(index, _)| *index == space.index) {
                 self.add_event(Source { space, fragment: *fragment, time, stamp }, Event::Loaded(load))?;
             }
-            if part.fresh {
+            if part.is_fresh() {
                 return Ok(());
             }
         }
@@ -194,8 +198,9 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             run.push(key);
             if run.len() == scan_keys() || keys.peek().is_none_or(|next| fragment_of(next) != Some(fragment)) {
                 if writes.deltas().contains_key(&(space.index, fragment)) {
-                    let is_new =
-                        |key: &[u8]| part.fresh || writes.versioning.inserted.contains(&(space.index, Slice::new(key)));
+                    let is_new = |key: &[u8]| {
+                        part.is_fresh() || writes.versioning.inserted.contains(&(space.index, Slice::new(key)))
+                    };
                     self.record_run(Source { space, fragment, time, stamp }, &run, is_new)?;
                 }
                 run.clear();

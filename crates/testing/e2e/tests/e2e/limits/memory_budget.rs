@@ -151,19 +151,17 @@ fn four_loads_of_a_gigabyte_stay_within_the_budget_of_three_nodes() {
 }
 
 #[test]
-fn open_transactions_share_the_budget() {
+fn open_transactions_spill_beyond_the_budget() {
     let cluster = start(1, SMALL_BUDGET_MIB);
     let mut client = connect(cluster.node(1));
-    // The long key keeps the values in their rows. New values that are stored apart would spill to disk.
+    // The long key keeps the values in their rows, so that the updates write no new keys.
     run(&mut client, "CREATE TABLE t (id int, name text, pad text, PRIMARY KEY (id, name))");
     run(&mut client, "INSERT INTO t SELECT g, repeat('k', 1100), '' FROM generate_series(0, 4000) g");
     let widen = |part: usize| format!("UPDATE t SET pad = repeat('x', 100000) WHERE id / 500 = {part}");
     let mut holders: Vec<_> = (0..8).map(|_| connect(cluster.node(1))).collect();
-    let error = holders
-        .iter_mut()
-        .enumerate()
-        .find_map(|(part, holder)| holder.query(&format!("BEGIN; {}", widen(part))).err());
-    assert_eq!(error.as_ref().and_then(|error| error.sqlstate()), Some("53200"));
+    for (part, holder) in holders.iter_mut().enumerate() {
+        run(holder, &format!("BEGIN; {}", widen(part)));
+    }
     run(&mut client, "UPDATE t SET pad = 'small' WHERE id = 4000");
     holders.iter_mut().for_each(|holder| run(holder, "ROLLBACK"));
     run(&mut client, &widen(0));

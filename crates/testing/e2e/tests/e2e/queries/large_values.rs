@@ -2,7 +2,7 @@
 
 use atoll_e2e::cluster::{Cluster, Settings};
 use atoll_e2e::server::Atoll;
-use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
+use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run, verify_findings};
 use atoll_e2e::wire::Client;
 use std::io;
 
@@ -11,7 +11,7 @@ const ROWS: usize = 12;
 const BODY: &str = "repeat(md5(id::text), 8000)";
 const BODY_BYTES: usize = 256_000;
 
-/// Returns a limit that is exceeded by a transaction that writes all bodies.
+/// Returns a limit that makes a transaction spill if it writes all bodies.
 fn small_transactions() -> Settings {
     vec![("ATOLL_CACHE_TRANSACTION", "2 MiB".to_owned())]
 }
@@ -59,7 +59,9 @@ fn other_columns_are_used_without_the_large_ones() -> io::Result<()> {
     atoll.restart_with(small_transactions())?;
     let client = &mut connect(&atoll);
     create(client, "");
-    assert_eq!(expect_sql_error(client, "UPDATE docs SET body = body || 'x'").0, "53200");
+    run(client, "UPDATE docs SET body = body || 'x'");
+    assert_eq!(intact(client, "docs"), "0,-");
+    run(client, "UPDATE docs SET body = left(body, -1)");
     check_costs(client);
 
     atoll.kill();
