@@ -18,6 +18,9 @@ const SHARDS: usize = 16;
 pub(crate) trait ActiveTransaction: Send + Sync {
     fn number(&self) -> u64;
 
+    /// Returns the number of the transaction that this one works for, or else its own.
+    fn principal(&self) -> u64;
+
     fn open_branches(&self) -> Vec<(ParticipantId, Arc<dyn Branch>)>;
 
     /// Returns the participants at which the transaction cannot take a snapshot until other commits are applied.
@@ -83,6 +86,11 @@ impl ActiveTransactions {
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<dyn ActiveTransaction>> {
         self.shard(id).lock().get(&id)?.upgrade()
+    }
+
+    /// Returns the number under which a transaction appears in the wait-for graph.
+    pub(crate) fn principal_of(&self, id: u64) -> u64 {
+        self.get(id).map_or(id, |txn| txn.principal())
     }
 
     pub(crate) fn end(&self, id: u64) {

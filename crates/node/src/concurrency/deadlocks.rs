@@ -6,6 +6,8 @@
 //! wait-for graph from the current lock holders and waiters. It asks only the nodes to which the transaction's waits
 //! lead, unless they lead to a cluster-wide lock.
 //!
+//! A transaction that works for another one is merged with it, because the other waits for it but runs no checks.
+//!
 //! Invariant: one member of each cycle is aborted. Checks by waiters on this node's table locks run one at a time, so
 //! that later checks see that the cycle is broken. In any other cycle the victim is the member with the highest
 //! `WaitForGraph::rank`. Such a cycle must be observed twice, because nodes are sampled at slightly different times.
@@ -16,7 +18,7 @@ mod graph;
 pub(crate) use directory::WaiterDirectory;
 pub(crate) use graph::{ClusterTxnId, TxnClusterLocks, TxnWaits};
 
-use super::active_transactions::{ActiveTransaction, ActiveTransactions};
+use super::active_transactions::ActiveTransactions;
 use super::table_locks::TableLockManager;
 use crate::cluster::term::wire::DirectoryRequest;
 use crate::cluster::term::{NodeRequest, Resource, Term};
@@ -27,9 +29,8 @@ use atoll_ports::join::join_all;
 use atoll_ports::site::{COMMIT_IN_PROGRESS, Site};
 use futures::join;
 use graph::{LockOwner, WaitForGraph};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -71,7 +72,7 @@ impl DeadlockDetector<'_> {
     pub(crate) fn detect_local_deadlock(&self, start: u64) -> bool {
         let _guard = self.table_locks.deadlock_check.lock();
         let graph = WaitForGraph { waits: self.local_waits(), ..WaitForGraph::default() };
-        let is_deadlocked = graph.is_in_cycle((self.coordinator.me(), start), |_| true);
+        let is_deadlocked = graph.is_in_cycle((self.coordinator.me(), self.active.principal_of(start)), |_| true);
         if is_deadlocked {
             self.table_locks.cancel_wait(start);
         }
@@ -83,24 +84,31 @@ impl DeadlockDetector<'_> {
         let me = self.coordinator.me();
         let active = self.active.all();
         let yielding: Vec<u64> = active.iter().filter(|txn| txn.is_yielding()).map(|txn| txn.number()).collect();
-        let waits = |txn: &Arc<dyn ActiveTransaction>| {
-            let branches = txn.open_branches();
-            let blocked = branches.iter().flat_map(|(p, branch)| branch.blocked_by().into_iter().map(|by| (*p, by)));
-            let commits = txn.commit_waits().into_iter().map(|participant| (participant, COMMIT_IN_PROGRESS));
-            let mut table_blockers = self.table_locks.blockers(txn.number());
-            table_blockers.retain(|blocker| !yielding.contains(blocker));
-            TxnWaits {
-                txn: (me, txn.number()),
-                owners: branches.iter().map(|(p, branch)| (*p, branch.lock_owner())).collect(),
-                blocked_by: blocked.chain(commits).collect(),
-                table_blockers,
+        let mut all: BTreeMap<u64, TxnWaits> = BTreeMap::new();
+        for txn in &active {
+            let waits = all.entry(txn.principal()).or_insert_with(|| TxnWaits {
+                txn: (me, txn.principal()),
+                owners: vec![],
+                blocked_by: vec![],
+                table_blockers: vec![],
+            });
+            for (participant, branch) in txn.open_branches() {
+                waits.owners.push((participant, branch.lock_owner()));
+                waits.blocked_by.extend(branch.blocked_by().into_iter().map(|owner| (participant, owner)));
             }
-        };
-        active.iter().map(waits).collect()
+            waits
+                .blocked_by
+                .extend(txn.commit_waits().into_iter().map(|participant| (participant, COMMIT_IN_PROGRESS)));
+            let blockers = self.table_locks.blockers(txn.number()).into_iter();
+            let blockers = blockers.filter(|blocker| !yielding.contains(blocker));
+            waits.table_blockers.extend(blockers.map(|blocker| self.active.principal_of(blocker)));
+        }
+        all.into_values().collect()
     }
 
     /// Returns true if a transaction of this node waits for a row lock or a table lock of `txn`.
     pub(crate) fn is_blocking(&self, txn: u64) -> bool {
+        let txn = self.active.principal_of(txn);
         let waits = self.local_waits();
         let Some(holder) = waits.iter().find(|waits| waits.txn.1 == txn) else { return false };
         // A branch that has not opened yet reports the same owner as a wait for a commit.
@@ -112,13 +120,21 @@ impl DeadlockDetector<'_> {
     /// Returns the cluster-wide locks that this node's transactions hold and wait for.
     pub(crate) fn local_cluster_locks(&self) -> Vec<TxnClusterLocks> {
         let me = self.coordinator.me();
-        let cluster_locks = |txn: &Arc<dyn ActiveTransaction>| {
+        let mut all: BTreeMap<u64, TxnClusterLocks> = BTreeMap::new();
+        for txn in self.active.all() {
             let (held, requested) = txn.cluster_locks();
+            let locks = all.entry(txn.principal()).or_insert_with(|| TxnClusterLocks {
+                txn: (me, txn.principal()),
+                held: vec![],
+                requested: None,
+            });
+            if !txn.is_yielding() {
+                locks.held.extend(held);
+            }
             // A request outlives its transaction, so it counts even if that transaction yields.
-            let held = if txn.is_yielding() { vec![] } else { held };
-            TxnClusterLocks { txn: (me, txn.number()), held, requested }
-        };
-        self.active.all().iter().map(cluster_locks).collect()
+            locks.requested = locks.requested.or(requested);
+        }
+        all.into_values().collect()
     }
 
     /// Runs a call that may block, and aborts it if the transaction is chosen as a deadlock victim. This future has
@@ -168,7 +184,7 @@ impl DeadlockDetector<'_> {
     }
 
     async fn is_deadlock_victim(&self, txn: u64, query_sites: bool) -> bool {
-        let me = (self.coordinator.me(), txn);
+        let me = (self.coordinator.me(), self.active.principal_of(txn));
         let mut graph =
             WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
         let mut queried = BTreeSet::new();
@@ -280,6 +296,27 @@ impl DeadlockDetector<'_> {
         });
         join_all(queries).await.concat()
     }
+}
+
+/// Returns the transactions of the other nodes that hold a lock on any of `tables`, each with that table. A node that
+/// does not respond contributes none.
+pub(crate) async fn remote_table_holders(term: &Term, tables: &[RelationId]) -> Vec<(RelationId, ClusterTxnId)> {
+    let request = NodeRequest::ClusterLocks;
+    let mut calls = Vec::new();
+    for member in term.other_members() {
+        calls.push(term.call::<Vec<TxnClusterLocks>>(member.node, &request));
+    }
+    let mut holders = Vec::new();
+    for locks in join_all(calls).await.into_iter().flatten().flatten() {
+        for (resource, _) in &locks.held {
+            if let Resource::Table(table) = resource
+                && tables.contains(table)
+            {
+                holders.push((*table, locks.txn));
+            }
+        }
+    }
+    holders
 }
 
 /// Adds the waits on other nodes. An unresponsive node contributes no edges, so cycles through it are not detected.

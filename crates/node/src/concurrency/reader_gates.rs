@@ -1,4 +1,5 @@
 //! The gates with which `LOCK` stops a table's new readers on this node. In SHARE mode, it stops writers in the same way.
+//! So does DDL, briefly, before it requests a table lock.
 //!
 //! A reader only records the table in its own transaction, and checks one flag. The locker does the rest: it closes a
 //! gate on every node, and polls for the earlier readers (`transaction/read_locks.rs`).
@@ -34,6 +35,20 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Numbers a node's gates in the order in which they were closed, from 1.
 pub(crate) type Ticket = u64;
+
+/// Marks the attempt of a brief gate. A node of release 0.5 treats such a gate like any other.
+const BRIEF_ATTEMPT: u64 = 1 << 63;
+
+impl Gate {
+    pub(crate) fn brief(access: Access, node: Incarnation, transaction: u64, attempt: u64) -> Gate {
+        Gate { access, node, transaction, attempt: attempt | BRIEF_ATTEMPT }
+    }
+
+    /// Returns true if the gate opens soon, even if its owner remains blocked. A wait at it is no part of a deadlock.
+    pub(crate) fn is_brief(self) -> bool {
+        self.attempt & BRIEF_ATTEMPT != 0
+    }
+}
 
 /// The closed gates: one for each ACCESS EXCLUSIVE or SHARE lock in the cluster, and those of changing publications.
 #[derive(Default)]

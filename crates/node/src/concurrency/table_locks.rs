@@ -4,7 +4,8 @@
 //! Invariants:
 //!
 //! - A holder of [`TableLock::Exclusive`] is the table's only writer.
-//! - A waiter for an exclusive lock blocks new writers, so it cannot starve.
+//! - A waiter for an exclusive lock blocks new writers, so it cannot starve. DDL therefore waits for long writers
+//!   before it makes its request (`transaction/writer_drain.rs`).
 //! - If two writers both try to upgrade, the second fails with 40P01, because they would deadlock.
 //! - Every wait is registered, so that waiters can detect longer cycles, including those through row locks
 //!   (`deadlocks.rs`). The waiter that finds itself in a cycle aborts.
@@ -325,6 +326,14 @@ impl TableLockManager {
     pub(crate) fn set_blockers(&self, owner: Owner, current: Vec<Owner>) {
         if let Some(Wait::Access { blockers, .. }) = self.waits.lock().get_mut(&owner) {
             *blockers = current;
+        }
+    }
+
+    /// Makes a registered wait one for all holders of a table's lock. New writers do not wait behind it.
+    pub(crate) fn wait_for_holders(&self, owner: Owner, table: RelationId) {
+        let entry = self.entry(table);
+        if let Some(wait) = self.waits.lock().get_mut(&owner) {
+            *wait = Wait::Table(entry, TableLock::Exclusive);
         }
     }
 

@@ -7,7 +7,7 @@
 
 use crate::cluster::term::wire::{self, MonitorRequest};
 use crate::cluster::term::{NodeRequest, Resource};
-use crate::concurrency::table_locks;
+use crate::concurrency::table_locks::is_ddl_lock;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
@@ -87,19 +87,21 @@ impl ClusterMonitor {
 
     /// Returns this node's sessions, with the locks of their transactions.
     fn local_sessions(&self, local: &dyn LocalMonitor, process_id: Option<i32>) -> Vec<SessionInfo> {
-        let mut locks = self.node.table_locks.list();
+        let mut table_locks = self.node.table_locks.list();
+        let mut locks: HashMap<u64, Vec<LockInfo>> = HashMap::new();
         for txn in self.node.active.all() {
-            let locks = locks.entry(txn.number()).or_default();
-            locks.push(LockInfo {
-                target: LockTarget::Transaction(txn.number()),
-                is_exclusive: true,
-                is_granted: true,
-            });
+            let own =
+                LockInfo { target: LockTarget::Transaction(txn.principal()), is_exclusive: true, is_granted: true };
+            let locks = locks.entry(txn.principal()).or_insert_with(|| vec![own]);
+            locks.extend(table_locks.remove(&txn.number()).unwrap_or_default());
             if let (_, Some((Resource::Table(table), mode))) = txn.cluster_locks()
-                && !table_locks::is_ddl_lock(table)
+                && !is_ddl_lock(table)
             {
                 let is_exclusive = mode == Mode::Exclusive;
-                locks.push(LockInfo { target: LockTarget::Table(table), is_exclusive, is_granted: false });
+                let awaited = LockInfo { target: LockTarget::Table(table), is_exclusive, is_granted: false };
+                if !locks.contains(&awaited) {
+                    locks.push(awaited);
+                }
             }
         }
         let mut sessions = local.sessions(process_id);

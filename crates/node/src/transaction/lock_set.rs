@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use atoll_model::{Catalog, Footprint, FragmentId, RelationId, SiteId};
@@ -53,6 +54,8 @@ pub(super) struct DdlLockState {
 #[derive(Default)]
 pub(super) struct LockSet {
     pub(super) timeout: LockTimeout,
+    /// True if exclusive locks are requested without [draining](super::writer_drain) the writers first.
+    pub(super) queues_at_once: AtomicBool,
     /// Table locks on this node.
     pub(super) table_locks: Mutex<Vec<TableLockGuard>>,
     /// The cluster-wide locks that correspond to the table locks.

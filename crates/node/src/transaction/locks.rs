@@ -66,23 +66,36 @@ impl Locker<'_> {
         if let Some(guest) = self.branches.branch_set.guest() {
             return guest.use_lock(table, lock);
         }
+        if lock == TableLock::Exclusive {
+            return Box::pin(self.acquire_exclusive_locks(&[table])).await;
+        }
         self.branches.catalog.check_unchanged_since_snapshot(table)?;
-        if lock == TableLock::Write && !lock_set::try_lock(self.node, self.lock_set, Access::Write(table)) {
+        if !lock_set::try_lock(self.node, self.lock_set, Access::Write(table)) {
             Box::pin(self.pass_gates(Access::Write(table))).await?;
         }
         if !self.lock_set.holds(table, lock) {
             let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);
-            if lock == TableLock::Write && self.node.writer_gate.stops(table, has_locked) {
+            if self.node.writer_gate.stops(table, has_locked) {
                 Box::pin(self.node.writer_gate.wait(table, has_locked, self.lock_set.timeout.get())).await;
             }
             self.branches.admit_for(table).await?;
             self.acquire(table, lock).await?;
         }
+        Ok(())
+    }
+
+    /// Acquires an exclusive lock unless it is already held. New writers wait behind the request.
+    pub(super) async fn queue_for_exclusive_lock(&self, table: RelationId) -> Result<()> {
+        if let Some(guest) = self.branches.branch_set.guest() {
+            return guest.use_lock(table, TableLock::Exclusive);
+        }
+        self.branches.catalog.check_unchanged_since_snapshot(table)?;
+        if !self.lock_set.holds(table, TableLock::Exclusive) {
+            self.branches.admit_for(table).await?;
+            self.acquire(table, TableLock::Exclusive).await?;
+        }
         // The lock stays held if this wait fails, so holding it does not show that the wait has ended.
-        if lock == TableLock::Exclusive
-            && !self.lock_set.without_prepared.lock().contains(&table)
-            && !self.has_created(table)
-        {
+        if !self.lock_set.without_prepared.lock().contains(&table) && !self.has_created(table) {
             Box::pin(self.wait_for_prepared(Some(table))).await?;
             Box::pin(self.wait_for_orphans(table)).await?;
             self.lock_set.without_prepared.lock().insert(table);
@@ -90,7 +103,7 @@ impl Locker<'_> {
         Ok(())
     }
 
-    fn has_created(&self, table: RelationId) -> bool {
+    pub(super) fn has_created(&self, table: RelationId) -> bool {
         self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.has_created(table))
     }
 
@@ -146,7 +159,7 @@ impl Locker<'_> {
         Ok(())
     }
 
-    /// Like [`Locker::acquire_table_lock`], without admission control.
+    /// Requests a lock at once, without gates or admission control.
     pub(super) async fn acquire(&self, table: RelationId, lock: TableLock) -> Result<()> {
         if self.lock_set.holds(table, lock) {
             return Ok(());

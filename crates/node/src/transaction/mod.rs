@@ -5,7 +5,7 @@
 //!
 //! | responsibility | modules |
 //! |---|---|
-//! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
+//! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `writer_drain`, `row_locks`, `branches`, `statement` |
 //! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `calls`, `usage` |
 //! | reads that lock | `single_row_lock` |
 //! | writes | `entrance`, `write`, `placement`, `entry_lookups`, `phase`, `constraints`, `leaderless` |
@@ -71,6 +71,7 @@ mod unique_search;
 mod usage;
 mod views;
 mod write;
+mod writer_drain;
 
 pub(crate) use call_commit::admit_commit;
 pub(crate) use calls::host_call;
@@ -139,6 +140,8 @@ pub(crate) struct Txn {
     has_events: AtomicBool,
     /// See [`Txn::begin_yielding`].
     is_yielding: AtomicBool,
+    /// The ID of the transaction that this one [works for](atoll_ports::cluster::TransactionSettings::work_for).
+    principal: OnceLock<u64>,
     /// True once the transaction has ended, released its locks and left the registry.
     is_released: AtomicBool,
     savepoints: RareMutex<Vec<Savepoint>>,
@@ -158,8 +161,16 @@ impl Txn {
     /// Begins a maintenance transaction that leaves a deadlock through its short lock timeout. No transaction becomes
     /// a deadlock victim because of the table locks or the catalog lock that this one holds.
     pub(crate) fn begin_yielding(node: &Arc<NodeContext>) -> Arc<Txn> {
-        let txn = Txn::begin(node, serving::maintenance_options());
+        let txn = Txn::begin_queueing(node, serving::maintenance_options());
         txn.is_yielding.store(true, Ordering::Relaxed);
+        txn
+    }
+
+    /// Begins a transaction whose requests for exclusive table locks block new writers at once. It is for repairs,
+    /// which writers must not starve, and for callers that have drained the writers themselves.
+    pub(crate) fn begin_queueing(node: &Arc<NodeContext>, options: BranchOptions) -> Arc<Txn> {
+        let txn = Txn::begin(node, options);
+        txn.lock_set.queues_at_once.store(true, Ordering::Relaxed);
         txn
     }
 
@@ -204,6 +215,7 @@ impl Txn {
                 channel_commands: RareMutex::default(),
                 has_events: AtomicBool::new(false),
                 is_yielding: AtomicBool::new(false),
+                principal: OnceLock::new(),
                 is_released: AtomicBool::new(false),
                 savepoints: RareMutex::default(),
             })

@@ -47,7 +47,7 @@ pub(crate) fn close_gate(node: &NodeContext, gate: Gate) -> Result<bool> {
     Ok(!predecessors(node, gate.access, node.reader_gates.follow(term, gate)).is_empty())
 }
 
-fn predecessors(node: &NodeContext, access: Access, ticket: Ticket) -> Vec<u64> {
+pub(super) fn predecessors(node: &NodeContext, access: Access, ticket: Ticket) -> Vec<u64> {
     node.active.all().iter().filter(|txn| txn.precedes(access, ticket)).map(|txn| txn.number()).collect()
 }
 
@@ -61,11 +61,20 @@ impl Locker<'_> {
         gate.transaction == self.id && gate.node == self.node.coordinator.me()
     }
 
+    /// Returns true if the owner of a brief gate waits for this transaction, because of another gate of that attempt.
+    fn delays_owner_of(&self, gate: Gate) -> bool {
+        let is_locked = |other: &Gate| {
+            (other.node, other.attempt) == (gate.node, gate.attempt)
+                && self.lock_set.mode(other.access.relation()).is_some()
+        };
+        gate.is_brief() && self.node.reader_gates.with_tickets().keys().any(is_locked)
+    }
+
     /// Returns the waits at gates that this transaction causes, as locks for the wait-for graph.
     pub(super) fn gate_locks(&self) -> Vec<ClusterLock> {
         let mut locks = vec![];
         for (gate, ticket) in self.node.reader_gates.with_tickets() {
-            if self.owns(gate) || self.lock_set.accesses.lock().precedes(gate.access, ticket) {
+            if !gate.is_brief() && (self.owns(gate) || self.lock_set.accesses.lock().precedes(gate.access, ticket)) {
                 locks.push((wait_resource(gate, !self.owns(gate)), Mode::Exclusive));
             }
         }
@@ -88,10 +97,10 @@ impl Locker<'_> {
             accesses.awaited.push(place);
             (gates, QueueGuard(self.lock_set, place))
         };
-        gates.retain(|(gate, _)| !self.owns(*gate));
+        gates.retain(|(gate, _)| !self.owns(*gate) && !self.delays_owner_of(*gate));
         let opened = async {
             for (gate, _) in gates {
-                let local = (gate.node == self.node.coordinator.me()).then_some(gate.transaction);
+                let local = (gate.node == self.node.coordinator.me() && !gate.is_brief()).then_some(gate.transaction);
                 self.node.table_locks.set_blockers(self.id, local.into_iter().collect());
                 self.wait_registered(wait_resource(gate, false), Mode::Shared, self.node.reader_gates.wait(gate)).await;
             }
@@ -109,7 +118,7 @@ impl Locker<'_> {
             && self.lock_set.mode(table) != Some(TableLock::Exclusive);
         match lock {
             SharedLock::RowShare => self.acquire(table, TableLock::Write).await,
-            _ if !uses_gates => self.acquire_table_lock(table, TableLock::Exclusive).await,
+            _ if !uses_gates => self.queue_for_exclusive_lock(table).await,
             SharedLock::ShareUpdateExclusive => {
                 self.acquire_table_lock(table, TableLock::Write).await?;
                 self.acquire(share_update_lock_id(table), TableLock::Exclusive).await
@@ -183,7 +192,12 @@ impl Locker<'_> {
     }
 
     /// Awaits `granted` with the lock timeout and deadlock detection.
-    async fn wait_for_access(&self, access: Access, is_owner: bool, granted: BoxFuture<'_, Result<()>>) -> Result<()> {
+    pub(super) async fn wait_for_access<T>(
+        &self,
+        access: Access,
+        is_owner: bool,
+        granted: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
         let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
         let request =
             TableLockRequest { owner: self.id, timeout: self.lock_set.timeout.get(), is_deadlocked: &is_deadlocked };

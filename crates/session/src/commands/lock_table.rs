@@ -116,6 +116,7 @@ async fn lock_one(
     match &target.table {
         Some(table) => match shared_lock(mode) {
             Some(shared) => cx.txn.lock_table_shared(table, shared, no_wait).await.map(|()| false),
+            None if lock == TableLock::Exclusive => cx.txn.queue_for_table(table).await.map(|()| false),
             None => cx.txn.lock_table(table, lock).await.map(|()| false),
         },
         None if target.is_temporary => Ok(false),

@@ -180,7 +180,10 @@ async fn restart_with_new_table(
 /// Promotes the backfilled replicas, so that they serve.
 async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<()> {
     let Some(BackfillMember { table, position, target, .. }) = members.first() else { return Ok(()) };
-    let txn = Txn::begin(node, BranchOptions { lock_timeout: Duration::from_secs(5), ..maintenance_options() });
+    let is_move = members.iter().any(|m| m.pending.replaces.is_some());
+    let options = BranchOptions { lock_timeout: Duration::from_secs(5), ..maintenance_options() };
+    // A move can wait for a gap between long writers. A replica that adds redundancy must not.
+    let txn = if is_move { Txn::begin(node, options) } else { Txn::begin_queueing(node, options) };
     let catalog = txn.catalog();
     let site = catalog.sites().get(&target.site).map_or_else(String::new, |s| s.name.clone());
     let fragment = table.fragments[*position].name.clone();
@@ -199,7 +202,6 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
     applied?;
     delay_point("backfill: before the commit of the promotion").await;
     super::commit_replica_change(node, txn).await?;
-    let is_move = members.iter().any(|m| m.pending.replaces.is_some());
     tracing::info!(fragment, site, moved = is_move, "new replica is now serving");
     Ok(())
 }

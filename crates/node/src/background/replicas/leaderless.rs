@@ -33,7 +33,7 @@ pub(super) async fn rebuild_replica(
     let replicator = node.replicator.as_ref().ok_or_else(|| Error::internal("leaderless table has no replicator"))?;
     table.check_may_rebuild(fragment, site, &node.catalog.current.load().sites().name_of(site))?;
     // Block writers until the other replicas have every write of this replica.
-    let txn = Txn::begin(node, maintenance_options());
+    let txn = Txn::begin_queueing(node, maintenance_options());
     txn.replica_sync().converge_replicas(table, Some(&fragment.name)).await?;
     replicator.invalidate((fragment.id, site)).await?;
     txn.rollback();

@@ -88,7 +88,7 @@ async fn schema_drift(txn: &Txn, replica: &Replica) -> Result<Vec<atoll_ports::s
 
 /// Replaces the table of a replica that is catching up with an empty one.
 pub(super) async fn replace_table(node: &Arc<NodeContext>, target: BackfillTarget) -> Result<()> {
-    let txn = Txn::begin(node, maintenance_options());
+    let txn = Txn::begin_queueing(node, maintenance_options());
     let Some((_, replica)) = stale_replica(&txn, target)? else { return Ok(()) };
     // The lock blocks writers, and fails if the replica's state has changed in the meantime.
     txn.lock_table(&replica.table, TableLock::Exclusive).await?;

@@ -87,7 +87,7 @@ pub(crate) async fn mark_damaged_site_stale(node: &Arc<NodeContext>, site: SiteI
     let name = catalog.sites().name_of(site);
     let dispensable = damaged_sites::dispensable_replicas(node, &catalog, site);
     if !dispensable.is_empty() {
-        let txn = Txn::begin(node, maintenance_options());
+        let txn = Txn::begin_queueing(node, maintenance_options());
         for (table, fragment) in dispensable {
             let table = table.name.clone();
             let fragment = fragment.name.clone();
@@ -109,7 +109,7 @@ fn has_left(node: &Arc<NodeContext>, node_id: Option<NodeId>) -> bool {
 
 /// Applies a command that changes the set of serving replicas.
 pub(crate) async fn apply_replica_change(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
-    let txn = Txn::begin(node, maintenance_options());
+    let txn = Txn::begin_queueing(node, maintenance_options());
     txn.apply(command).await?;
     commit_replica_change(node, txn).await
 }

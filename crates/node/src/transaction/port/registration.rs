@@ -18,6 +18,10 @@ impl ActiveTransaction for Txn {
         self.id
     }
 
+    fn principal(&self) -> u64 {
+        self.principal.get().copied().unwrap_or(self.id)
+    }
+
     fn open_branches(&self) -> BranchList {
         self.branch_set.all()
     }

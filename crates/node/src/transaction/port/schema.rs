@@ -48,8 +48,9 @@ impl SchemaChanges for Txn {
 
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()> {
         self.locker().lock_undeclared().await?;
+        let ids: Vec<_> = tables.iter().map(|table| table.id).collect();
+        self.locker().acquire_exclusive_locks(&ids).await?;
         for table in tables {
-            self.locker().acquire_table_lock(table.id, TableLock::Exclusive).await?;
             self.replica_sync().converge_replicas(table, None).await?;
         }
         self.statements().begin().await

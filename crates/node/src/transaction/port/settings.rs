@@ -30,6 +30,11 @@ impl TransactionSettings for Txn {
         }
     }
 
+    fn work_for(&self, principal: u64) {
+        let principal = self.node.active.principal_of(principal);
+        self.principal.get_or_init(|| principal);
+    }
+
     fn attach_session(&self, session: &Arc<SessionClock>, request_id: Option<&str>) {
         self.leaderless_state.lock().attach_session(session, request_id);
     }

@@ -25,6 +25,11 @@ impl TableLocks for Txn {
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
 
+    async fn queue_for_table(&self, table: &Arc<Table>) -> Result<()> {
+        self.locker().queue_for_exclusive_lock(table.id).await?;
+        self.catalog_view().check_current(table).map_err(Error::before_any_effect)
+    }
+
     async fn lock_table_shared(&self, table: &Arc<Table>, lock: SharedLock, no_wait: bool) -> Result<()> {
         self.require_own_node()?;
         self.locker().lock_shared(table.id, lock, no_wait).await?;

@@ -30,7 +30,6 @@ use atoll_model::{
     Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, NewFragmentation,
     ObjectCommand, ObjectId, PublicationCommand, RelationId, RepartitionStep, Result, Table, TableChange,
 };
-use atoll_ports::cluster::TableLock;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::BranchOptions;
 use groups::GroupChange;
@@ -165,8 +164,9 @@ impl SchemaChange<'_> {
         self.groups.create_missing_groups(&command).await?;
         let PlannedChange { mut ddl, command, next, is_private } = Box::pin(self.plan(&command, owner)).await?;
         self.entrance.check_command(&ddl.current, &command)?;
-        for id in changed_tables(&ddl.current, &next, &command) {
-            self.locks.acquire_table_lock(id, TableLock::Exclusive).await?;
+        let changed = Vec::from_iter(changed_tables(&ddl.current, &next, &command));
+        Box::pin(self.locks.acquire_exclusive_locks(&changed)).await?;
+        for id in changed {
             if let Some(table) = next.tables().get(&id) {
                 Box::pin(visibility::record_before_change(&self.storage.branches, table)).await?;
             }

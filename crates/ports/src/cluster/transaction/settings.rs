@@ -29,6 +29,10 @@ pub trait TransactionSettings: Send + Sync {
     /// Declares that the next statement is the transaction's only one.
     fn set_only_statement(&self, statement: OnlyStatement);
 
+    /// Declares that the transaction with this ID, on the same node, waits for this one to end. Deadlock detection and
+    /// the views of locks then attribute the locks and waits of both to `principal`.
+    fn work_for(&self, principal: u64);
+
     /// Attaches the transaction to a session's clock, which tracks the leaderless writes that the session has observed.
     /// Also sets the request ID for subsequent writes to leaderless tables.
     fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>);

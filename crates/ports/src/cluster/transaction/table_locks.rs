@@ -27,13 +27,19 @@ pub enum SharedLock {
 /// Locks tables, views and sequences until the transaction ends.
 #[dyn_async]
 pub trait TableLocks: Send + Sync {
-    /// Acquires a table lock.
+    /// Acquires a table lock. While a request for an exclusive one waits for a long transaction, new writers pass it.
     ///
     /// # Errors
     /// `LockTimeout` or `Deadlock`. `SerializationFailure`, marked as before any effect, if the table's definition has
     /// changed since the statement began. In that case the lock is held, so the definition is stable after another
     /// `begin_statement`.
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()>;
+
+    /// Like [`Self::lock_table`] with [`TableLock::Exclusive`], but new writers wait behind the request.
+    ///
+    /// # Errors
+    /// As [`Self::lock_table`].
+    async fn queue_for_table(&self, table: &Arc<Table>) -> Result<()>;
 
     /// Like [`Self::lock_table`], in a mode that only `LOCK` uses. With `no_wait`, it waits for no writer.
     ///
@@ -62,8 +68,7 @@ pub trait TableLocks: Send + Sync {
     /// `LockTimeout` or `Deadlock`.
     async fn exclude_readers(&self, relation: RelationId, no_wait: bool) -> Result<()>;
 
-    /// Waits for the transactions that have locked a table on the nodes of a cluster, without making new ones wait. A
-    /// request for the exclusive lock would block those until it is granted, even if it has timed out.
+    /// Waits for the transactions that have locked a table on the nodes of a cluster, without making new ones wait.
     ///
     /// # Errors
     /// `LockTimeout`.
