@@ -57,12 +57,22 @@ impl Value {
     }
 }
 
-fn is_same_float(a: f64, b: f64) -> bool {
+/// Returns true if two floats are both NaN, or equal with the same sign.
+#[inline]
+pub fn is_same_float(a: f64, b: f64) -> bool {
     a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan())
 }
 
-fn compare_floats(a: f64, b: f64) -> Ordering {
+/// Compares two floats as SQL does: NaN equals itself and is greater than all numbers.
+#[inline]
+pub fn compare_floats(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
+}
+
+/// Appends a key that sorts as the signed `value` does.
+#[inline]
+pub fn append_integer_key(value: i64, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(value ^ i64::MIN).to_be_bytes());
 }
 
 #[cfg(test)]

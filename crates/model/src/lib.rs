@@ -9,7 +9,7 @@ mod catalog;
 pub mod clock;
 mod column_mask;
 mod commit_time;
-mod compare;
+pub mod compare;
 mod convert;
 pub mod datetime;
 mod distinct;

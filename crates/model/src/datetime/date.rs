@@ -3,7 +3,8 @@
 //! Invariant: a date is infinite, or lies between 4714-11-24 BC and 5874897-12-31.
 
 use super::calendar::{JULIAN_EPOCH, UNIX_EPOCH};
-use super::{append_integer_key, exact_bytes, out_of_range};
+use super::{exact_bytes, out_of_range};
+use crate::compare::append_integer_key;
 use crate::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
 

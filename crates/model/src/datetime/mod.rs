@@ -54,11 +54,6 @@ fn exact_bytes<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
     <[u8; N]>::try_from(bytes).map_err(|_| Error::new(ErrorKind::InvalidBinary, "incorrect binary data format"))
 }
 
-/// Appends a key that sorts as the signed `value` does.
-fn append_integer_key(value: i64, out: &mut Vec<u8>) {
-    out.extend_from_slice(&(value ^ i64::MIN).to_be_bytes());
-}
-
 /// Returns true for ASCII white space, including the vertical tab.
 pub fn is_space(c: char) -> bool {
     c.is_ascii_whitespace() || c == '\x0b'

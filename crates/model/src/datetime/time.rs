@@ -3,7 +3,8 @@
 //! Invariant: a time lies between 00:00:00 and 24:00:00, inclusive.
 
 use super::calendar::{DAY, MAX_OFFSET_HOURS, SECOND};
-use super::{append_integer_key, exact_bytes, out_of_range, precision};
+use super::{exact_bytes, out_of_range, precision};
+use crate::compare::append_integer_key;
 use crate::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
 

@@ -5,8 +5,9 @@
 
 use super::calendar::{CivilDate, DAY, JULIAN_EPOCH, SECOND, UNIX_EPOCH, join_days, split_days};
 use super::zone::UTC;
-use super::{Date, Interval, Time, TimeTz, TimeZone, append_integer_key, exact_bytes, out_of_range, precision};
+use super::{Date, Interval, Time, TimeTz, TimeZone, exact_bytes, out_of_range, precision};
 use crate::Result;
+use crate::compare::append_integer_key;
 use crate::datetime::NO_MODIFIER;
 use std::cmp::Ordering;
 use std::ops::Range;

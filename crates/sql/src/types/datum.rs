@@ -6,6 +6,7 @@ use super::{
     Array, Bits, Date, EnumValue, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Ranges, Record, Time, TimeTz,
     Timestamp, TimestampTz, Uuid,
 };
+use atoll_model::compare::is_same_float;
 use atoll_model::{Error, Result, UnreadValue};
 use smol_str::SmolStr;
 use std::sync::Arc;
@@ -112,10 +113,6 @@ macro_rules! identity {
 identity! {
     Bool Int2 Int4 Int8 Numeric Oid Char Text Bpchar Bytea Bits Date Time TimeTz Timestamp TimestampTz Interval Uuid
     Inet Cidr Json Jsonb JsonPath Enum Range Multirange Extended Array Record Unread
-}
-
-fn is_same_float(a: f64, b: f64) -> bool {
-    a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan())
 }
 
 impl Datum {

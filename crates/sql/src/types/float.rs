@@ -2,14 +2,10 @@
 //!
 //! Invariant: NaN equals itself and is greater than all other values, and the two zeros are equal.
 
+pub use atoll_model::compare::compare_floats as compare;
 pub use atoll_model::text::float::*;
 use atoll_model::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
-
-/// Compares as SQL does.
-pub fn compare(a: f64, b: f64) -> Ordering {
-    a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
-}
 
 /// Returns an integer that orders floats as SQL does.
 pub(crate) fn order_key(value: f64) -> u64 {

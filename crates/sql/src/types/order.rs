@@ -7,6 +7,7 @@ use super::bytes_key::append_bytes_key;
 use super::{Array, Datum, Record, float, unpadded};
 use crate::catalog::TypeId;
 use crate::stack;
+use atoll_model::compare::append_integer_key;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use std::cmp::Ordering;
 
@@ -245,10 +246,6 @@ fn compare_records(left: &Record, right: &Record, purpose: Purpose) -> Result<Or
         return Err(Error::new(ErrorKind::DatatypeMismatch, message));
     }
     Ok(Ordering::Equal)
-}
-
-fn append_integer_key(value: i64, out: &mut Vec<u8>) {
-    out.extend_from_slice(&(value ^ i64::MIN).to_be_bytes());
 }
 
 fn append_array_key(array: &Array, out: &mut Vec<u8>) -> Result<()> {
