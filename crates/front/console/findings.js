@@ -13,6 +13,11 @@ const MIN_FREE_SHARE = 0.02;
 export const REPOSITORIES = `SELECT *, now() - last_backup_at > 2 * every::interval AS is_overdue
 FROM atoll.repositories ORDER BY name`;
 
+/** The sessions that have waited for a minute, among those that may block them. */
+export const BLOCKED = `SELECT pid, node, user_name, state, query, blocked_by, wait_table,
+  extract(epoch FROM now() - wait_start)::float8 AS seconds, wait_start < now() - interval '1 minute' AS is_overdue
+FROM atoll.sessions WHERE transaction_start IS NOT NULL OR blocked_by <> '{}' ORDER BY seconds DESC NULLS LAST`;
+
 /** @typedef {Record<string, any>} Views The rows of system views, with the members of a `Cluster` and `placement`. */
 
 /** @param {Views} views */
@@ -200,6 +205,37 @@ function* transactionFindings({ inDoubt }) {
   }
 }
 
+/** Reports the sessions that have waited for a minute, once for each table and blocker at the head of a queue. */
+function* blockedFindings({ blocked }) {
+  const byPid = new Map(blocked.map((session) => [session.pid, session]));
+  const rootOf = (session) => {
+    const seen = new Set([session.pid]);
+    let [pid] = session.blocked_by;
+    while (byPid.get(pid)?.blocked_by.length && !seen.has(pid)) {
+      seen.add(pid);
+      [pid] = byPid.get(pid).blocked_by;
+    }
+    return pid;
+  };
+  const overdue = blocked.filter((session) => session.is_overdue);
+  for (const waiters of Map.groupBy(overdue, (session) => `${rootOf(session)} ${session.wait_table}`).values()) {
+    const [longest] = waiters;
+    const pid = rootOf(longest);
+    const holder = byPid.get(pid);
+    const name = ({ pid, node }) => `session ${pid}${node ? ` on node ${node}` : ''}`;
+    const details = holder?.state ? ` (${holder.user_name}, ${holder.state}): ${holder.query}` : '.';
+    const blocker = pid ? `${name(holder ?? { pid })}${details}`
+      : pid === 0 ? 'a background task.' : 'a prepared or committing transaction.';
+    const count = formatCount(waiters.length, 'session is', 'sessions are');
+    yield {
+      level: 'bad',
+      title: `${count} blocked${longest.wait_table ? ` on table ${longest.wait_table}` : ''}`,
+      message: `For ${formatNumber(Math.round(longest.seconds))} s, ${name(longest)} has waited for ${blocker}`,
+      link: ['sessions', 'View locks'],
+    };
+  }
+}
+
 /**
  * Reports tables with a fragment whose only replica is on a cluster node. This is not a fault, so it is shown
  * separately.
@@ -225,6 +261,7 @@ export function findings(views) {
   if (views.isCutOff) return [...diskFindings(views)];
   const checks = [
     siteFindings, replicaFindings, diskFindings, damageFindings, jobFindings, backupFindings, transactionFindings,
+    blockedFindings,
   ];
   const all = checks.flatMap((find) => [...find(views)]);
   return all.sort((a, b) => a.level.localeCompare(b.level));

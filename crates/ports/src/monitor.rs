@@ -176,6 +176,18 @@ pub struct SessionInfo {
     /// The wait that the session's statement has [reported](crate::waits).
     #[serde(skip)]
     pub wait: Option<WaitEvent>,
+    /// The wait for a lock or for the outcome of a commit, except during its first moments.
+    #[serde(skip)]
+    pub lock_wait: Option<LockWaitInfo>,
+}
+
+/// A session's wait for another transaction.
+#[derive(Clone, Copy, Debug)]
+pub struct LockWaitInfo {
+    /// The start, in microseconds since the Unix epoch.
+    pub started_at: i64,
+    /// The relation whose lock, rows or definition the session waits for, if that is known.
+    pub table: Option<RelationId>,
 }
 
 impl SessionInfo {

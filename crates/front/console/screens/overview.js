@@ -2,7 +2,7 @@
 
 import { html } from '../vendor/preact.js';
 import { MOVES, usePlacement } from '../copies.js';
-import { REPOSITORIES, findings, unreplicated } from '../findings.js';
+import { BLOCKED, REPOSITORIES, findings, unreplicated } from '../findings.js';
 import { History, LAG, STATEMENT_PLOTS, inUnit } from '../history.js';
 import { Finding, Panel, formatCount, size } from '../parts.js';
 import { useQuery } from '../server.js';
@@ -24,6 +24,7 @@ AND (panics > 0 OR failures >= 20 AND object IS NULL AND kind <> 'archiving')`,
   damage: `SELECT found_at, node, site, fragment, state, detail FROM atoll.damage
 WHERE state <> 'repaired' OR found_at > now() - interval '1 day' ORDER BY found_at DESC LIMIT 10`,
   inDoubt: 'SELECT site, gid, age_ms, decision FROM atoll.in_doubt',
+  blocked: BLOCKED,
 };
 
 /** @type {import('../history.js').Plot[]} */
@@ -76,7 +77,8 @@ function allClear({ sites, repositories }) {
   const backups = repositories ? `The latest backup is from ${new Date(latest).toLocaleString()}.`
     : 'Backups, damage and background jobs were not checked, because only superusers can see them.';
   const message = `${formatCount(sites.length, 'site')}, none reported down.
-    There are no lagging replicas, stuck consumers or in-doubt transactions. ${backups}`;
+    There are no lagging replicas, stuck consumers, blocked sessions or in-doubt transactions.
+    ${backups}`;
   return { level: 'good', title: repositories ? 'No problems found' : 'No problems that this role can see', message };
 }
 

@@ -6,7 +6,7 @@ import { Action, Listing, Panel } from '../parts.js';
 import { literal, useQuery } from '../server.js';
 
 const RUNNING = `SELECT pid, node, user_name, database, application, state,
-  extract(epoch FROM now() - transaction_start) AS seconds, blocked_by, query
+  extract(epoch FROM now() - transaction_start) AS seconds, blocked_by, wait_table, query
 FROM atoll.sessions WHERE transaction_start < now() - interval '0.2 seconds' ORDER BY transaction_start`;
 
 const IN_DOUBT = `SELECT site, gid, transaction_name, age_ms, decision, problem

@@ -1,6 +1,7 @@
 //! Registry of open transactions. It feeds the system views and determines when data that DDL has made obsolete is no
 //! longer needed.
 
+use super::long_calls::LongCalls;
 use super::reader_gates::Ticket;
 use super::snapshot_registry::ExportedSnapshot;
 use crate::cluster::term;
@@ -28,6 +29,9 @@ pub(crate) trait ActiveTransaction: Send + Sync {
 
     /// Returns the cluster-wide locks that the transaction holds, and the one that it waits for.
     fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>);
+
+    /// Returns the ID of the table lock or DDL lock that the transaction has used last, or zero.
+    fn last_lock(&self) -> RelationId;
 
     /// Returns true if the transaction has an access, or is queued for it ahead of the gate with this ticket.
     fn precedes(&self, access: term::wire::Access, ticket: Ticket) -> bool;
@@ -61,11 +65,12 @@ type Shard = Mutex<BTreeMap<u64, Weak<dyn ActiveTransaction>>>;
 pub(crate) struct ActiveTransactions {
     next: AtomicU64,
     shards: [Shard; SHARDS],
+    pub(crate) long_calls: LongCalls,
 }
 
 impl ActiveTransactions {
     pub(crate) fn new() -> Self {
-        ActiveTransactions { next: AtomicU64::new(1), shards: Default::default() }
+        ActiveTransactions { next: AtomicU64::new(1), shards: Default::default(), long_calls: LongCalls::default() }
     }
 
     fn shard(&self, id: u64) -> &Shard {

@@ -145,9 +145,6 @@ impl DeadlockDetector<'_> {
     pub(crate) async fn with_deadlock_detection<T>(self, txn: u64, call: impl Future<Output = Result<T>>) -> Result<T> {
         // Pinning first keeps a further copy of the call out of this future.
         let call = pin!(call);
-        if self.coordinator.has_single_participant() {
-            return call.await;
-        }
         tokio::select! {
             biased;
             result = call => result,
@@ -158,23 +155,30 @@ impl DeadlockDetector<'_> {
     async fn wait_until_victim(self, txn: u64) -> Error {
         let mut interval = FIRST_CHECK_DELAY;
         let started_at = Instant::now();
+        tokio::time::sleep(interval / 2).await;
+        let _registered = self.active.long_calls.register(txn, started_at);
+        if self.coordinator.has_single_participant() {
+            // The store and the waiters for table locks find all cycles.
+            return std::future::pending().await;
+        }
         loop {
-            tokio::time::sleep(interval / 2).await;
             let blockers = self.count_row_blockers(txn);
             tokio::time::sleep(interval / 2).await;
             // A check reads the waits of all transactions. The many waiters for a hot row need none while they advance.
-            if self.count_row_blockers(txn) < blockers {
-                continue;
+            if self.count_row_blockers(txn) >= blockers {
+                let query_sites = started_at.elapsed() >= SITE_QUERY_DELAY;
+                let check = || Box::pin(self.is_deadlock_victim(txn, query_sites));
+                if check().await && check().await {
+                    probes::rare("deadlock: a cycle across participants has a victim");
+                    return Error::new(ErrorKind::Deadlock, "deadlock detected")
+                        .detail(
+                            "This transaction and others are waiting for each other's locks on several sites or nodes.",
+                        )
+                        .hint("Retry the transaction.");
+                }
+                interval = (2 * interval).min(MAX_CHECK_INTERVAL);
             }
-            let query_sites = started_at.elapsed() >= SITE_QUERY_DELAY;
-            let check = || Box::pin(self.is_deadlock_victim(txn, query_sites));
-            if check().await && check().await {
-                probes::rare("deadlock: a cycle across participants has a victim");
-                return Error::new(ErrorKind::Deadlock, "deadlock detected")
-                    .detail("This transaction and others are waiting for each other's locks on several sites or nodes.")
-                    .hint("Retry the transaction.");
-            }
-            interval = (2 * interval).min(MAX_CHECK_INTERVAL);
+            tokio::time::sleep(interval / 2).await;
         }
     }
 

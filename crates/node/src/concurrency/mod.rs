@@ -5,6 +5,7 @@ pub(crate) mod active_transactions;
 pub(crate) mod admission;
 pub(crate) mod advisory;
 pub(crate) mod deadlocks;
+pub(crate) mod long_calls;
 pub(crate) mod reader_gates;
 pub(crate) mod snapshot_registry;
 pub(crate) mod table_locks;

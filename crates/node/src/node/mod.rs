@@ -3,6 +3,7 @@
 //! Invariant: a node serves one term. Its background tasks end when it is dropped.
 
 mod admin;
+mod lock_waits;
 mod monitor;
 mod rpc;
 mod sequences;

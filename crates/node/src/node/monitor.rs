@@ -5,6 +5,7 @@
 //!
 //! Invariant: a node answers a [`MonitorRequest`] from its own state, without waiting.
 
+use super::lock_waits;
 use crate::cluster::term::wire::{self, MonitorRequest};
 use crate::cluster::term::{NodeRequest, Resource};
 use crate::concurrency::table_locks::is_ddl_lock;
@@ -65,6 +66,7 @@ impl ClusterMonitor {
             MonitorRequest::Senders => wire::encode(epoch, &local.senders()),
             MonitorRequest::Waits => wire::encode(epoch, &local.waits()),
             MonitorRequest::RoleUsage => wire::encode(epoch, &scheduler::role_usage()),
+            MonitorRequest::LongCalls => wire::encode(epoch, &lock_waits::local_report(&self.node)),
             MonitorRequest::Resources => wire::encode(epoch, &local.resources()),
             MonitorRequest::History => wire::encode(epoch, &local.history()),
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
@@ -163,7 +165,9 @@ impl Monitor for ClusterMonitor {
     async fn sessions_with_blockers(&self) -> Vec<SessionInfo> {
         let detector = self.node.deadlocks();
         let reported = self.gather_all(self.local().map(|local| local.waits()), MonitorRequest::Waits);
-        let (mut sessions, waits, reported) = futures::join!(self.sessions(), detector.all_waits(), reported);
+        let calls = self.gather_all(Some(lock_waits::local_report(&self.node)), MonitorRequest::LongCalls);
+        let (mut sessions, waits, reported, calls) =
+            futures::join!(self.sessions(), detector.all_waits(), reported, calls);
         for session in &mut sessions {
             let of_node = reported.get(&session.node).and_then(|report| report.as_ref().ok());
             session.wait = of_node.and_then(|waits| waits.get(&session.process_id)).copied();
@@ -192,6 +196,7 @@ impl Monitor for ClusterMonitor {
         for (session, blockers) in sessions.iter_mut().zip(advisory) {
             session.blocked_by.extend(blockers);
         }
+        lock_waits::describe(&mut sessions, &calls, &self.node.catalog.latest());
         sessions
     }
 

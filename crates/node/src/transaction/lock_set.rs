@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use atoll_model::{Catalog, Footprint, FragmentId, RelationId, SiteId};
@@ -56,6 +56,8 @@ pub(super) struct LockSet {
     pub(super) timeout: LockTimeout,
     /// True if exclusive locks are requested without [draining](super::writer_drain) the writers first.
     pub(super) queues_at_once: AtomicBool,
+    /// The ID of the lock that was last requested, even if it was already held.
+    pub(super) last_used: AtomicU32,
     /// Table locks on this node.
     pub(super) table_locks: Mutex<Vec<TableLockGuard>>,
     /// The cluster-wide locks that correspond to the table locks.

@@ -19,7 +19,7 @@ use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -69,6 +69,7 @@ impl Locker<'_> {
         if lock == TableLock::Exclusive {
             return Box::pin(self.acquire_exclusive_locks(&[table])).await;
         }
+        self.lock_set.last_used.store(table.0, Ordering::Relaxed);
         self.branches.catalog.check_unchanged_since_snapshot(table)?;
         if !lock_set::try_lock(self.node, self.lock_set, Access::Write(table)) {
             Box::pin(self.pass_gates(Access::Write(table))).await?;
@@ -164,6 +165,7 @@ impl Locker<'_> {
         if self.lock_set.holds(table, lock) {
             return Ok(());
         }
+        self.lock_set.last_used.store(table.0, Ordering::Relaxed);
         let held = self.lock_set.mode(table);
         if self.has_created(table) || is_ddl_lock(table) || lock == TableLock::Exclusive {
             self.lock_set.transient.lock().push(table);

@@ -30,7 +30,7 @@ const SSL: &str = "pid:int4 ssl:bool version:text cipher:text bits:int4 client_d
 
 const SESSIONS: &str = "node:int8 pid:int4 user_name:text database:text application:text client:text state:text \
     state_change:timestamptz transaction_id:int8 transaction_start:timestamptz blocked_by:int4[] query:text \
-    wait_event:text wait_sites:text[]";
+    wait_event:text wait_sites:text[] wait_start:timestamptz wait_table:text";
 
 /// Returns the views in `pg_catalog`.
 pub(super) fn tables() -> Vec<Declaration> {
@@ -156,6 +156,8 @@ fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
 
 fn session_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
     let details = details(cx, session);
+    let lock_wait = details.and_then(|session| session.lock_wait);
+    let table = lock_wait.and_then(|wait| cx.catalog.relation_name(wait.table?));
     vec![
         optional_node(session.node),
         Value::Int4(session.process_id),
@@ -171,6 +173,8 @@ fn session_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         query_text(cx, details),
         details.and_then(wait_event).map_or(Value::Null, |(_, event)| t(event)),
         details.map_or(Value::Null, |session| Value::Array(session.commit_wait_sites.iter().map(t).collect())),
+        time(lock_wait.map(|wait| wait.started_at)),
+        table.map_or(Value::Null, |name| t(cx.catalog.display_name(name))),
     ]
 }
 

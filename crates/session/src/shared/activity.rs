@@ -212,6 +212,7 @@ impl SessionEntry {
             blocked_by: vec![],
             commit_wait_sites: vec![],
             wait: None,
+            lock_wait: None,
         }
     }
 

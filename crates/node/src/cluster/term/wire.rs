@@ -341,6 +341,8 @@ pub(crate) enum MonitorRequest {
     Waits,
     /// Response: `Vec<RoleUsage>`.
     RoleUsage,
+    /// Response: `BTreeMap<u64, LongCall>`, by transaction.
+    LongCalls,
 }
 
 impl NodeRequest {
@@ -363,6 +365,7 @@ impl NodeRequest {
             ) => 12,
             NodeRequest::Monitor(MonitorRequest::Senders) => 13,
             NodeRequest::Monitor(MonitorRequest::Waits | MonitorRequest::RoleUsage) => 14,
+            NodeRequest::Monitor(MonitorRequest::LongCalls) => 14,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,

@@ -39,6 +39,10 @@ impl ActiveTransaction for Txn {
         (held, awaited)
     }
 
+    fn last_lock(&self) -> RelationId {
+        RelationId(self.lock_set.last_used.load(Ordering::Relaxed))
+    }
+
     fn precedes(&self, access: Access, ticket: Ticket) -> bool {
         self.lock_set.accesses.lock().precedes(access, ticket)
     }
