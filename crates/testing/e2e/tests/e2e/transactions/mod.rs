@@ -7,6 +7,7 @@ mod implicit_blocks;
 pub(crate) mod isolation;
 mod large_changes;
 mod list_append;
+mod lock_queues;
 mod online_ddl;
 mod rewrites;
 mod row_locks;

@@ -14,6 +14,7 @@ mod leaderless;
 mod lists;
 mod membership;
 mod restores;
+mod row_locks;
 mod savepoints;
 mod slots;
 mod transfers;
@@ -38,7 +39,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 16] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 17] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -46,6 +47,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 16] = [
     ("foreign_keys", Role::Application, 150, foreign_keys::draw),
     ("coordination", Role::Application, 200, coordination::draw),
     ("savepoints", Role::Application, 80, savepoints::draw),
+    ("row_locks", Role::Application, 80, row_locks::draw),
     ("large_values", Role::Application, 60, large_values::draw),
     ("ddl", Role::Application, 150, ddl::draw),
     ("indexes", Role::Application, 500, indexes::draw),
