@@ -200,6 +200,15 @@ impl FeedReader {
     }
 
     fn add(&mut self, LoggedChange { table, action }: LoggedChange) -> Step {
+        if let LoggedAction::Remove(removal) = &action {
+            let published = self.unit.table_ids(self.feed);
+            let mut changed = std::iter::once(table).chain(removal.target);
+            let missed = changed.find(|id| published.contains(id) && !removal.itemized.contains(id));
+            return match missed.and_then(|id| self.unit.catalog.tables().get(&id).cloned()) {
+                Some(missed) => self.add_gap(&missed, "a transaction changed it, and then added it to the changefeed"),
+                None => Step::WithinTransaction,
+            };
+        }
         let unit = &mut self.unit;
         let Some(table) =
             unit.catalog.tables().get(&table).filter(|_| unit.table_ids(self.feed).contains(&table)).cloned()
@@ -226,6 +235,7 @@ impl FeedReader {
             }
             LoggedAction::Truncate => unit.push(&table, (None, None), false),
             LoggedAction::Rewrite => unit.push(&table, (None, None), true),
+            LoggedAction::Remove(_) => {}
             LoggedAction::Gap(cause) => return self.add_gap(&table, &cause.to_string()),
         }
         Step::WithinTransaction

@@ -17,6 +17,27 @@ pub struct NestedBounds {
     pub bounds: FragmentBounds,
     /// The key by which the fragment is partitioned.
     pub key: Option<Fragmentation>,
+    /// Whether the fragment is a partition in SQL.
+    #[serde(default, skip_serializing_if = "NestedRole::is_declared")]
+    pub role: NestedRole,
+}
+
+/// A table that is attached keeps its hash fragments, as the *shards* of the partition. Statements do not see them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NestedRole {
+    /// A partition. If it has a key, that was declared.
+    #[default]
+    Declared,
+    /// A partition whose key only selects a shard.
+    Sharded,
+    /// One of the shards.
+    Shard,
+}
+
+impl NestedRole {
+    fn is_declared(&self) -> bool {
+        *self == NestedRole::Declared
+    }
 }
 
 /// The fragmentation scheme of a table.
@@ -108,6 +129,21 @@ impl FragmentBounds {
     /// Returns the key by which the fragment is partitioned.
     pub fn partition_key(&self) -> Option<&Fragmentation> {
         self.nested()?.key.as_ref()
+    }
+
+    /// Like [`FragmentBounds::partition_key`], but not for a key that only selects a [shard](NestedRole).
+    pub fn declared_key(&self) -> Option<&Fragmentation> {
+        self.nested().filter(|nested| nested.role.is_declared())?.key.as_ref()
+    }
+
+    /// Returns true for a [shard](NestedRole) of a partition.
+    pub fn is_shard(&self) -> bool {
+        self.nested().is_some_and(|nested| nested.role == NestedRole::Shard)
+    }
+
+    /// Returns false for a bucket or a shard, which only stores some of the rows of a partition.
+    pub fn is_partition(&self) -> bool {
+        self.salted_key().is_none() && !self.is_shard()
     }
 
     /// Returns the number of fragments above this one.

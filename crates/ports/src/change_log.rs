@@ -95,12 +95,25 @@ pub enum LoggedAction {
     Rewrite,
     /// The table changed in a way that the log does not describe.
     Gap(GapCause),
+    /// The rows of a partition, or all rows, were removed or became those of another table.
+    Remove(Box<Removal>),
+}
+
+/// Rows that leave a table together. Release 0.5.0 cannot read this record.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Removal {
+    /// The bounds of the rows.
+    pub bounds: atoll_model::PartitionBounds,
+    /// The table that has the rows from now on. It has the same key, and the same IDs for its columns.
+    pub target: Option<RelationId>,
+    /// The tables for which the deletion or insertion of each row follows, because changefeeds publish them.
+    pub itemized: Vec<RelationId>,
 }
 
 /// The reason why a table's changes are missing from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GapCause {
-    /// A partition was dropped with its rows.
+    /// A partition was dropped with its rows, while a node ran release 0.5.0 or an earlier one.
     DroppedFragment,
     /// The table was adopted or restored, or it was altered while or until it was leaderless.
     Unlogged,

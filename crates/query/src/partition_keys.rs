@@ -51,7 +51,10 @@ impl PartitionKeys {
         }
         self.fill(table, &mut row, interrupt)?;
         let key: Vec<_> = table.fragmentation_positions().into_iter().map(|position| &row[position]).collect();
-        Ok(if table.has_subpartitions() { table.place_key(&key) } else { table.fragments.containing_fragment(&key) })
+        if table.has_subpartitions() {
+            return Ok(table.place_key(&key).map(|position| table.fragments.without_shard(position)));
+        }
+        Ok(table.fragments.containing_fragment(&key))
     }
 
     /// Computes the hidden columns. An expression may fail if it is the key of a partition that does not get the row.

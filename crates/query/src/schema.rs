@@ -480,7 +480,7 @@ impl Schema for CatalogSchema<'_> {
 
     fn table_oid(&self, table: &algebra::Table) -> TableOid {
         match self.definitions.find_source(table) {
-            Some(Source::Fragment(stored, position)) if stored.fragments[position].bounds.partition_key().is_none() => {
+            Some(Source::Fragment(stored, position)) if stored.fragments[position].bounds.declared_key().is_none() => {
                 TableOid::Fixed(stored.fragments[position].oid())
             }
             Some(Source::Table(stored) | Source::Fragment(stored, _))

@@ -4,12 +4,15 @@
 //! Invariant: memory is bounded. If the images do not fit, the backup's rows and the changes are partitioned by a hash
 //! of the key, recursively, as in a Grace hash join. Partitioning preserves the order of each key's changes.
 
+use super::lineage::{History, Origin, Part};
 use super::spool::{Spool, SpoolFile};
 use atoll_model::{ColumnId, Error, ErrorKind, RelationId, Result, Row, Table, Value, hash_values, probes};
-use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows};
+use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows, Removal};
 use atoll_ports::site::RowChange;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -26,29 +29,92 @@ pub(super) struct TableChanges {
     pub(super) is_emptied: bool,
     /// The reason why the rows are unknown.
     pub(super) gap: Option<String>,
+    /// The parts of the [`History`] that come before `rows`. There are none unless rows have left or joined the table.
+    pub(super) parts: BTreeSet<usize>,
+    /// The epoch of `rows`. It is zero unless the table has taken part in a removal.
+    epoch: usize,
 }
 
 /// Groups the changes of a log by table.
 pub(super) struct LogSpool {
-    pub(super) tables: BTreeMap<RelationId, TableChanges>,
+    tables: BTreeMap<RelationId, TableChanges>,
+    history: History,
     file: Arc<SpoolFile>,
     buffered: usize,
 }
 
 impl LogSpool {
     pub(super) fn new(file: Arc<SpoolFile>) -> Self {
-        LogSpool { tables: BTreeMap::new(), file, buffered: 0 }
+        LogSpool { tables: BTreeMap::new(), history: History::default(), file, buffered: 0 }
     }
 
-    pub(super) fn add(&mut self, change: LoggedChange) -> Result<()> {
-        let new = |is_emptied| TableChanges { rows: Spool::new(&self.file), is_emptied, gap: None };
-        let table = self.tables.entry(change.table).or_insert_with(|| new(false));
-        match change.action {
-            LoggedAction::Rows(rows) => self.buffered += table.rows.push(&(rows.columns, rows.changes))?,
-            LoggedAction::Truncate | LoggedAction::Rewrite => *table = new(true),
-            LoggedAction::Gap(cause) => table.gap = Some(cause.to_string()),
+    fn changes(&mut self, table: RelationId) -> &mut TableChanges {
+        self.tables.entry(table).or_insert_with(|| TableChanges {
+            rows: Spool::new(&self.file),
+            is_emptied: false,
+            gap: None,
+            parts: BTreeSet::new(),
+            epoch: 0,
+        })
+    }
+
+    pub(super) fn add(&mut self, LoggedChange { table, action }: LoggedChange) -> Result<()> {
+        match action {
+            LoggedAction::Rows(rows) => {
+                let bytes = self.changes(table).rows.push(&(rows.columns, rows.changes))?;
+                self.buffered += bytes;
+            }
+            LoggedAction::Truncate | LoggedAction::Rewrite => {
+                // Earlier parts can return with a partition that had left the table. Its other rows must not.
+                if self.tables.remove(&table).is_some_and(|earlier| earlier.epoch > 0) {
+                    self.history.removals.push((table, Removal::default()));
+                    let epoch = self.history.removals.len();
+                    self.changes(table).epoch = epoch;
+                }
+                self.changes(table).is_emptied = true;
+            }
+            LoggedAction::Gap(cause) => self.changes(table).gap = Some(cause.to_string()),
+            LoggedAction::Remove(removal) => {
+                let target = removal.target;
+                self.history.removals.push((table, *removal));
+                self.end_part(table);
+                if let Some(target) = target {
+                    self.end_part(target);
+                    let source = self.changes(table);
+                    let parts = source.parts.clone();
+                    let gap = source.gap.clone();
+                    let target = self.changes(target);
+                    target.parts.extend(parts);
+                    target.gap = target.gap.take().or(gap);
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Moves what a table has so far to the history.
+    fn end_part(&mut self, table: RelationId) {
+        let first = self.history.parts.len();
+        let next_epoch = self.history.removals.len();
+        let empty = Spool::new(&self.file);
+        let changes = self.changes(table);
+        let mut parts = vec![];
+        if !std::mem::replace(&mut changes.is_emptied, true) {
+            parts.push(Part { origin: Origin { table, epoch: 0 }, log: None });
+        }
+        let origin = Origin { table, epoch: std::mem::replace(&mut changes.epoch, next_epoch) };
+        parts.push(Part { origin, log: Some(std::mem::replace(&mut changes.rows, empty)) });
+        changes.parts.extend(first..first + parts.len());
+        self.history.parts.extend(parts);
+    }
+
+    /// Returns the changes of each table. Those of a table that has parts are all in the history.
+    pub(super) fn finish(mut self) -> (BTreeMap<RelationId, TableChanges>, History) {
+        let with_parts = self.tables.iter().filter(|(_, changes)| !changes.parts.is_empty());
+        for table in with_parts.map(|(table, _)| *table).collect::<Vec<_>>() {
+            self.end_part(table);
+        }
+        (self.tables, self.history)
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -57,15 +123,16 @@ impl LogSpool {
 
     pub(super) fn flush(&mut self) -> Result<()> {
         self.buffered = 0;
-        self.tables.values_mut().try_for_each(|table| table.rows.flush_above(0))
+        let ended = self.history.parts.iter_mut().filter_map(|part| part.log.as_mut());
+        self.tables.values_mut().map(|table| &mut table.rows).chain(ended).try_for_each(|rows| rows.flush_above(0))
     }
 }
 
 /// A row, and whether it exists after a change.
-type Image = (Row, bool);
+pub(super) type Image = (Row, bool);
 
 /// Visits the images in [`TableChanges::rows`] until `visit` returns false. Returns true if it never did.
-fn visit_log(table: &Table, log: &Spool, mut visit: impl FnMut(Image) -> Result<bool>) -> Result<bool> {
+pub(super) fn visit_log(table: &Table, log: &Spool, mut visit: impl FnMut(Image) -> Result<bool>) -> Result<bool> {
     log.visit(|(columns, changes): (Vec<ColumnId>, Vec<RowChange>)| {
         for change in (LoggedRows { columns, changes, is_copy: false }).into_changes(table) {
             let image = match change {
@@ -81,7 +148,7 @@ fn visit_log(table: &Table, log: &Spool, mut visit: impl FnMut(Image) -> Result<
 }
 
 /// A key that is compared as in SQL, so `1.0` equals `1.00`.
-struct Key(Vec<Value>);
+pub(super) struct Key(pub(super) Vec<Value>);
 
 impl Key {
     fn hash_code(&self) -> u64 {
@@ -105,6 +172,18 @@ impl PartialEq for Key {
 }
 
 impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Key) -> Ordering {
+        compare(&self.0, &other.0)
+    }
+}
 
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -140,11 +219,7 @@ impl LastImages {
             && let Some(Some(previous)) = self.rows.get_mut(&key)
         {
             self.bytes -= row_bytes(previous);
-            for (value, kept) in row.iter_mut().zip(std::mem::take(previous)) {
-                if value.is_unread() {
-                    *value = kept;
-                }
-            }
+            take_unread_values(&mut row, std::mem::take(previous));
         }
         let row = exists.then_some(row);
         let entry_bytes = size_of::<(Key, Row)>() + row_bytes(&key.0);
@@ -173,51 +248,94 @@ pub(super) fn row_bytes(row: &[Value]) -> usize {
     row.iter().map(Value::size).sum()
 }
 
+/// Completes an image with the values of the one before it.
+pub(super) fn take_unread_values(row: &mut [Value], previous: Row) {
+    for (value, kept) in row.iter_mut().zip(previous) {
+        if value.is_unread() {
+            *value = kept;
+        }
+    }
+}
+
+/// A way to turn the images of some keys into the final rows of a table.
+pub(super) trait Reduction {
+    type Image: Serialize + DeserializeOwned;
+
+    /// Returns the table whose columns the images have.
+    fn table(&self) -> &Table;
+
+    fn row(image: &Self::Image) -> &Row;
+
+    /// Returns the rows in key order, or `None` if that takes more than `limit` bytes.
+    fn reduce(&self, images: &Spool, limit: usize) -> Result<Option<Vec<Row>>>;
+}
+
+/// The last image of each key counts.
+impl Reduction for Table {
+    type Image = Image;
+
+    fn table(&self) -> &Table {
+        self
+    }
+
+    fn row((row, _): &Image) -> &Row {
+        row
+    }
+
+    fn reduce(&self, images: &Spool, limit: usize) -> Result<Option<Vec<Row>>> {
+        let mut last = LastImages::default();
+        let fits = images.visit(|image: Image| Ok(last.put(self, image) <= limit))?;
+        Ok(fits.then(|| last.take_rows()))
+    }
+}
+
 /// The images of a table's rows, partitioned by key.
-pub(super) struct Partitions {
-    table: Arc<Table>,
+pub(super) struct Partitions<R> {
+    reduction: Arc<R>,
     /// The partitions, each with the number of hash bits that its keys have in common.
     spools: Vec<(Spool, u32)>,
     /// The number of hash bits that all keys have in common.
     shift: u32,
 }
 
-impl Partitions {
-    pub(super) fn new(table: Arc<Table>, file: &Arc<SpoolFile>, shift: u32) -> Self {
-        let spools = (0..1_usize << PARTITION_BITS).map(|_| (Spool::new(file), shift + PARTITION_BITS)).collect();
-        Partitions { table, spools, shift }
-    }
-
-    fn add(&mut self, image: &Image) -> Result<()> {
-        let position = (Key(self.table.key_of(&image.0)).hash_code() >> self.shift) as usize % self.spools.len();
-        let (spool, _) = &mut self.spools[position];
-        spool.push(image)?;
-        spool.flush_above(BUFFER_BYTES >> PARTITION_BITS)
-    }
-
+impl Partitions<Table> {
     /// Adds rows of the backup, which must precede the log.
     pub(super) fn add_rows(&mut self, rows: Vec<Row>) -> Result<()> {
         rows.into_iter().try_for_each(|row| self.add(&(row, true)))
     }
 
     pub(super) fn add_log(&mut self, log: &Spool) -> Result<()> {
-        visit_log(&self.table.clone(), log, |image| self.add(&image).map(|()| true)).map(drop)
+        visit_log(&self.reduction.clone(), log, |image| self.add(&image).map(|()| true)).map(drop)
+    }
+}
+
+impl<R: Reduction> Partitions<R> {
+    pub(super) fn new(reduction: Arc<R>, file: &Arc<SpoolFile>, shift: u32) -> Self {
+        let spools = (0..1_usize << PARTITION_BITS).map(|_| (Spool::new(file), shift + PARTITION_BITS)).collect();
+        Partitions { reduction, spools, shift }
+    }
+
+    pub(super) fn add(&mut self, image: &R::Image) -> Result<()> {
+        let key = Key(self.reduction.table().key_of(R::row(image)));
+        let position = (key.hash_code() >> self.shift) as usize % self.spools.len();
+        let (spool, _) = &mut self.spools[position];
+        spool.push(image)?;
+        spool.flush_above(BUFFER_BYTES >> PARTITION_BITS)
     }
 
     /// Removes and returns about `limit` bytes of final rows. Nothing may be added afterwards.
     pub(super) fn next_rows(&mut self, limit: usize) -> Result<Option<Vec<Row>>> {
         while let Some((spool, shift)) = self.spools.pop() {
-            let mut images = LastImages::default();
             // A single row can exceed the limit.
-            if spool.visit(|image| Ok(images.put(&self.table, image) <= limit || shift >= u64::BITS))? {
-                if !images.are_whole() {
-                    let message = format!("the backup lacks a logged row of table \"{}\"", self.table.name);
+            if let Some(rows) = self.reduction.reduce(&spool, if shift < u64::BITS { limit } else { usize::MAX })? {
+                if rows.iter().flatten().any(Value::is_unread) {
+                    let message = format!("the backup lacks a logged row of table \"{}\"", self.reduction.table().name);
                     return Err(Error::new(ErrorKind::DataCorrupted, message));
                 }
-                return Ok(Some(images.take_rows()));
+                return Ok(Some(rows));
             }
-            let mut parts = Partitions::new(self.table.clone(), &spool.new_file()?, shift);
-            spool.visit(|image: Image| parts.add(&image).map(|()| true))?;
+            let mut parts = Partitions::new(self.reduction.clone(), &spool.new_file()?, shift);
+            spool.visit(|image: R::Image| parts.add(&image).map(|()| true))?;
             self.spools.extend(parts.spools);
         }
         Ok(None)

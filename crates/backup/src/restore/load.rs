@@ -3,9 +3,10 @@
 //! Invariant: each key is inserted once and never changed, so the transactions do not conflict, and embedded sites
 //! write them as bulk loads.
 
-use super::changes::{LastImages, Partitions, row_bytes};
+use super::changes::{LastImages, Partitions, Reduction, row_bytes, visit_log};
+use super::lineage::Lineage;
 use super::object_ids::NameConversion;
-use super::source::TableInput;
+use super::source::{Changes, TableInput};
 use super::spool::Spool;
 use super::target::RestoreTarget;
 use crate::job::task_error;
@@ -49,11 +50,18 @@ enum Batch {
 }
 
 impl TableLoader {
-    /// Loads the table, with the changes in `log`. Returns the number of rows.
-    pub(super) async fn run(self, log: Option<Spool>) -> Result<u64> {
+    /// Loads the table, with its changes. Returns the number of rows.
+    pub(super) async fn run(self, changes: Changes) -> Result<u64> {
         let table = self.input.table.clone();
         let loader = Arc::new(self);
         let mut tasks = Tasks { loader: loader.clone(), running: TaskSet::default(), rows: 0 };
+        let log = match changes {
+            Changes::None => None,
+            Changes::Rows(log) => Some(log),
+            Changes::Partitions { lineage, inputs, scratch } => {
+                return tasks.load_all(replay(lineage, inputs, scratch).await?).await;
+            }
+        };
         let mut images = LastImages::default();
         if let Some(log) = log {
             let limit = probes::threshold("restore: bytes of images", 1024, IMAGE_BYTES);
@@ -70,7 +78,7 @@ impl TableLoader {
         tasks.wait_until(0).await
     }
 
-    async fn run_partitioned(&self, log: Spool, mut tasks: Tasks) -> Result<u64> {
+    async fn run_partitioned(&self, log: Spool, tasks: Tasks) -> Result<u64> {
         probes::rare("restore: the changes of a table are partitioned");
         let mut parts = Partitions::new(self.input.table.clone(), &log.new_file()?, 0);
         for chunk in &self.input.chunks {
@@ -78,11 +86,7 @@ impl TableLoader {
             parts = blocking(move || parts.add_rows(rows).map(|()| parts)).await?;
         }
         parts = blocking(move || parts.add_log(&log).map(|()| parts)).await?;
-        while let (Some(rows), rest) = blocking(move || Ok((parts.next_rows(IMAGE_BYTES)?, parts))).await? {
-            parts = rest;
-            tasks.start(Batch::Rows(rows)).await?;
-        }
-        tasks.wait_until(0).await
+        tasks.load_all(parts).await
     }
 
     async fn load(self: Arc<Self>, batch: Batch) -> Result<u64> {
@@ -164,6 +168,39 @@ impl TableLoader {
     }
 }
 
+/// Partitions all images that can concern a table which has lost or gained partitions.
+async fn replay(
+    lineage: Arc<Lineage>,
+    inputs: BTreeMap<usize, TableInput>,
+    scratch: Spool,
+) -> Result<Partitions<Lineage>> {
+    probes::rare("restore: a table has lost or gained partitions");
+    let mut parts = Partitions::new(lineage.clone(), &scratch.new_file()?, 0);
+    let numbers: Vec<usize> = lineage.parts().map(|(number, _)| number).collect();
+    for number in numbers {
+        let origin = lineage.part(number).origin;
+        if let Some(input) = inputs.get(&number) {
+            for chunk in &input.chunks {
+                let rows = input.rows(chunk).await?;
+                parts = blocking(move || {
+                    rows.into_iter().try_for_each(|row| parts.add(&(origin, (row, true))))?;
+                    Ok(parts)
+                })
+                .await?;
+            }
+        }
+        let lineage = lineage.clone();
+        parts = blocking(move || {
+            if let Some(log) = &lineage.part(number).log {
+                visit_log(&lineage.wide, log, |image| parts.add(&(origin, image)).map(|()| true))?;
+            }
+            Ok(parts)
+        })
+        .await?;
+    }
+    Ok(parts)
+}
+
 /// The tasks that load a table. Dropping this value aborts them.
 struct Tasks {
     loader: Arc<TableLoader>,
@@ -178,6 +215,15 @@ impl Tasks {
         let loading = Work::anonymous(Group::BACKGROUND).run(Box::pin(self.loader.clone().load(batch)));
         self.running.insert(workers.spawn(loading));
         Ok(())
+    }
+
+    /// Loads the final rows of all partitions, and returns their number.
+    async fn load_all<R: Reduction + Send + Sync + 'static>(mut self, mut parts: Partitions<R>) -> Result<u64> {
+        while let (Some(rows), rest) = blocking(move || Ok((parts.next_rows(IMAGE_BYTES)?, parts))).await? {
+            parts = rest;
+            self.start(Batch::Rows(rows)).await?;
+        }
+        self.wait_until(0).await
     }
 
     /// Waits until at most `count` tasks run. Returns the number of rows that the others have loaded.

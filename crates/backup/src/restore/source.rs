@@ -3,6 +3,7 @@
 //! Invariant: the catalog, the sequences and the rows of all logged tables belong to the same commit.
 
 use super::changes::{LogSpool, TableChanges};
+use super::lineage::{History, Lineage};
 use super::spool::{Spool, SpoolFile};
 use crate::inventory::Inventory;
 use crate::log::{LogArchive, LogEnd, LogEvent, MAX_STEP_MICROS};
@@ -48,6 +49,7 @@ pub struct RestoreSource {
     manifest: Manifest,
     /// The changes since the backup, or `None` if the log is not applied.
     changes: Option<BTreeMap<RelationId, TableChanges>>,
+    history: Arc<History>,
 }
 
 impl RestoreSource {
@@ -72,7 +74,9 @@ impl RestoreSource {
         let manifest = store.manifest(&backup).await?;
         let catalog = manifest.catalog.clone();
         let time = backup.taken_at;
-        let mut source = RestoreSource { catalog, backup, time, store: store.clone(), manifest, changes: None };
+        let history = Arc::default();
+        let mut source =
+            RestoreSource { catalog, backup, time, store: store.clone(), manifest, changes: None, history };
         if source.backup.salvage.is_some() {
             let mut tables = source.catalog.tables().clone();
             let keys = tables.values_mut().flat_map(|table| &mut Arc::make_mut(table).foreign_keys);
@@ -115,7 +119,9 @@ impl RestoreSource {
         }
         self.time = requested.unwrap_or(reader.position().time);
         self.manifest.sequences.extend(reader.sequences());
-        self.changes = Some(spool.tables);
+        let (tables, history) = spool.finish();
+        self.changes = Some(tables);
+        self.history = Arc::new(history);
         Ok(())
     }
 
@@ -158,21 +164,51 @@ impl RestoreSource {
         self.manifest.sequences.get(&sequence).copied()
     }
 
-    /// Removes and returns the chunks of a table that still count, and the changes that follow them.
-    pub(super) fn take_table(&mut self, table: Arc<Table>) -> (TableInput, Option<Spool>) {
+    /// Returns the chunks of a table that still count, and removes and returns the changes that follow them.
+    pub(super) fn take_table(&mut self, table: Arc<Table>) -> (TableInput, Changes) {
         let changes = self.changes.as_mut().and_then(|changes| changes.remove(&table.id));
-        let is_emptied = changes.as_ref().is_some_and(|changes| changes.is_emptied);
-        let input = TableInput {
+        let mut input = self.input(table.id, table.clone());
+        let Some(changes) = changes else { return (input, Changes::None) };
+        if changes.is_emptied {
+            input.chunks.clear();
+        }
+        if changes.parts.is_empty() {
+            return (input, Changes::Rows(changes.rows));
+        }
+        let lineage = Lineage::new(self.history.clone(), &changes.parts, &table);
+        let stored = lineage.parts().filter(|(_, part)| part.log.is_none());
+        let inputs =
+            stored.map(|(number, part)| (number, self.input(part.origin.table, lineage.wide.clone()))).collect();
+        (input, Changes::Partitions { lineage: Arc::new(lineage), inputs, scratch: changes.rows })
+    }
+
+    /// Returns the rows that the backup has for the table `id`, with the columns of `table`.
+    fn input(&self, id: RelationId, table: Arc<Table>) -> TableInput {
+        TableInput {
             store: self.store.clone(),
             cluster: self.backup.cluster,
-            chunks: self.manifest.tables.remove(&table.id).filter(|_| !is_emptied).unwrap_or_default(),
-            stored: self.manifest.catalog.tables().get(&table.id).unwrap_or(&table).clone(),
+            chunks: self.manifest.tables.get(&id).cloned().unwrap_or_default(),
+            stored: self.manifest.catalog.tables().get(&id).unwrap_or(&table).clone(),
             keeps_placement: self.changes.is_none(),
             is_salvaged: self.backup.salvage.is_some(),
             table,
-        };
-        (input, changes.map(|changes| changes.rows))
+        }
     }
+}
+
+/// What has happened to the rows of a table since the backup.
+pub(super) enum Changes {
+    None,
+    /// Only its own rows have changed.
+    Rows(Spool),
+    /// It has lost or gained partitions.
+    Partitions {
+        lineage: Arc<Lineage>,
+        /// The rows of the backup, by the number of their part.
+        inputs: BTreeMap<usize, TableInput>,
+        /// An empty spool, beside whose file others can be created.
+        scratch: Spool,
+    },
 }
 
 /// The rows of one table in a backup.

@@ -67,6 +67,8 @@ pub enum CatalogCommand {
         /// The fragment's name.
         name: RelationName,
     },
+    /// Passes stored rows between a table and a partition.
+    Transfer(Transfer),
     /// DROP TABLE
     DropTable {
         /// The table's name.
@@ -76,7 +78,7 @@ pub enum CatalogCommand {
     },
     /// TRUNCATE. Empties the tables by assigning a new ID to each fragment.
     Truncate {
-        /// The tables.
+        /// The tables and partitions.
         tables: Vec<RelationName>,
         /// True if owned sequences are restarted, which gives them new IDs.
         restart_identity: bool,
@@ -435,6 +437,18 @@ pub enum CatalogCommand {
         /// The database that has just been created.
         copy: DatabaseId,
     },
+}
+
+/// Makes the fragments of one relation those of another, for ATTACH PARTITION and DETACH PARTITION. The caller must
+/// have checked that the rows satisfy the bounds and the constraints of the target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Transfer {
+    /// The table or partition that has the rows. It is empty afterwards.
+    pub source: RelationName,
+    /// An empty partition or table with the same tree of partitions.
+    pub target: RelationName,
+    /// The indexes of the source that come with the rows. The caller must [declare](TableChange::DeclareIndex) each.
+    pub indexes: Vec<crate::IndexId>,
 }
 
 /// The object of a [`Grant`].

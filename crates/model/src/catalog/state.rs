@@ -225,6 +225,14 @@ impl Catalog {
         }
     }
 
+    /// Looks up a table, or a declared fragment with its position in its table.
+    pub fn relation(&self, name: &RelationName) -> Option<(&Arc<Table>, Option<usize>)> {
+        match self.fragment(name) {
+            Some((table, position)) => Some((table, Some(position))),
+            None => Some((self.table(name)?, None)),
+        }
+    }
+
     /// Looks up a declared fragment by name and returns its table and its position in that table.
     pub fn fragment(&self, name: impl Into<RelationName>) -> Option<(&Arc<Table>, usize)> {
         let name = name.into();

@@ -61,20 +61,26 @@ pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
 
 fn is_dropped(table: &Table, part: Part) -> bool {
     match part {
-        Part::Index(index) => index.0 < table.next_index && !table.uses_index_number(index),
-        Part::Column(column) => column.0 < table.next_column && table.position(column).is_none(),
+        Part::Index(index) => !table.has_never_used_index(index) && !table.uses_index_number(index),
+        Part::Column(column) => !table.has_never_used_column(column) && table.position(column).is_none(),
     }
 }
 
 impl Sweep {
     fn after(swept: &Catalog, catalog: Arc<Catalog>) -> Sweep {
         let mut parts = vec![];
-        for (id, table) in catalog.tables().updated_since(swept.tables()) {
-            let was_dropped = |part: Part| swept.tables().get(id).is_some_and(|old| is_dropped(old, part));
+        for (_, table) in catalog.tables().updated_since(swept.tables()) {
+            // A fragment that has come from another table may have more dropped parts here.
+            let owners = table.fragments.iter().map(|own| swept.placement().fragment_by_id(own.id));
+            let owners: Vec<Option<&Arc<Table>>> = owners.map(|found| found.map(|(owner, _)| owner)).collect();
             let indexes = (1..table.next_index).map(IndexId).map(Part::Index);
             let columns = (1..table.next_column).map(ColumnId).map(Part::Column);
-            for part in indexes.chain(columns).filter(|own| is_dropped(table, *own) && !was_dropped(*own)) {
-                for fragment in &table.fragments {
+            for part in indexes.chain(columns).filter(|own| is_dropped(table, *own)) {
+                for (fragment, owner) in table.fragments.iter().zip(&owners) {
+                    let was_dropped = |earlier: &Arc<Table>| is_dropped(earlier, part);
+                    if owner.is_some_and(was_dropped) {
+                        continue;
+                    }
                     let sites = fragment.all_replicas().flat_map(|site| catalog.sites().storage_sites(site));
                     parts.extend(sites.map(|site| (site, fragment.id, part)));
                 }

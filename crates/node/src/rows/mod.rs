@@ -182,11 +182,22 @@ pub(crate) fn scan_columns(
     index: Option<IndexId>,
     positions: &[usize],
 ) -> Result<Chunks> {
+    scan_range(branch, replica, index, KeyRange::ALL, positions)
+}
+
+/// Like [`scan_columns`], for a range of the index or of the primary key.
+pub(crate) fn scan_range(
+    branch: &dyn Branch,
+    replica: &Replica,
+    index: Option<IndexId>,
+    range: KeyRange,
+    positions: &[usize],
+) -> Result<Chunks> {
     let types: Vec<SqlType> = positions.iter().map(|p| replica.table.columns[*p].ty.clone()).collect();
     let request = ScanRequest {
         columns: positions.to_vec(),
         index,
-        range: KeyRange::ALL,
+        range,
         reverse: false,
         limit: None,
         batch_size: SCAN_BATCH_ROWS,

@@ -82,7 +82,13 @@ fn can_read_replaced_rows(old: &Table, new: &Table) -> bool {
 fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)> {
     let mut parts = vec![];
     for (id, new) in next.tables().updated_since(base.tables()) {
-        let Some(old) = base.tables().get(id).or_else(|| base.table(&new.name)) else { continue };
+        let Some(old) = base.tables().get(id).or_else(|| base.table(&new.name)) else {
+            // Unlike other new tables, a detached one has rows before its commit.
+            if new.fragments.iter().any(|own| base.placement().fragment_by_id(own.id).is_some()) {
+                parts.push((*id, TablePart::Rows));
+            }
+            continue;
+        };
         let has_other_rows = replaces_rows(old, new);
         if old.id != new.id || !keeps_columns(old, new) || (has_other_rows && !can_read_replaced_rows(old, new)) {
             parts.push((*id, TablePart::Rows));
@@ -92,7 +98,10 @@ fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)
             parts.push((*id, TablePart::Layout));
         }
         let has_new_index = new.valid_indexes().any(|index| old.index(index.id).is_none_or(|earlier| earlier.invalid));
-        if has_new_index || (has_other_rows && old.indexes != new.indexes) {
+        // The new owner of a fragment may drop an index, whose entries then have no history.
+        let has_left =
+            |own: &Fragment| next.placement().fragment_by_id(own.id).is_some_and(|(owner, _)| owner.id != *id);
+        if has_new_index || (has_other_rows && (old.indexes != new.indexes || old.fragments.iter().any(has_left))) {
             parts.push((*id, TablePart::Indexes));
         }
     }

@@ -405,7 +405,7 @@ impl CatalogView<'_> {
     }
 
     /// Checks the fragment's route in a later catalog. A dropped or truncated fragment can still be read as it
-    /// was, but not one that was split or merged.
+    /// was, but not one that was split or merged, or that gets the writes of another table.
     fn check_route(
         &self,
         catalog: &Catalog,
@@ -413,8 +413,11 @@ impl CatalogView<'_> {
         fragment_index: usize,
         is_valid: impl Fn(Route<'_>) -> bool,
     ) -> Result<()> {
-        let Some(current) = catalog.tables().get(&table.id) else { return Ok(()) };
         let id = table.fragments.get(fragment_index).map(|f| f.id);
+        if id.and_then(|id| catalog.placement().fragment_by_id(id)).is_some_and(|(owner, _)| owner.id != table.id) {
+            return Err(self.stale_read_error(definition_changed_error(table)));
+        }
+        let Some(current) = catalog.tables().get(&table.id) else { return Ok(()) };
         let change = match id.and_then(|id| Route::for_fragment(current, current.fragment_position(id)?)).map(is_valid)
         {
             Some(false) => format!("replicas of table \"{}\" have moved", table.name),

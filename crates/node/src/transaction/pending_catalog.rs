@@ -6,6 +6,7 @@
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist::{self, PURGES, Purge};
 use crate::shared::catalog::CatalogLockGuard;
+use crate::shared::catalog_checks::has_replica;
 use crate::shared::context::NodeContext;
 use crate::shared::publish;
 use crate::sites::groups::{decisions, log_fragment};
@@ -213,9 +214,13 @@ impl CatalogOverlay {
         Box::pin(definitions::record_change(node, branch, &self.base, catalog)).await?;
         let replicas = changed_replicas(catalog, &self.base);
         let mut dropped: Vec<Purge> = changed_replicas(&self.base, catalog).difference(&replicas).copied().collect();
-        // The fragments of a staging table live on in the rebuilt table.
-        let is_gone = |replica: &&Purge| !replicas.contains(*replica) && catalog.sites().contains_key(&replica.0);
-        dropped.extend(self.discarded.iter().filter(is_gone).collect::<BTreeSet<_>>());
+        // A discarded fragment may live on in another table: a rebuilt one, or the target of a transfer.
+        let is_gone = |replica: &&Purge| {
+            !replicas.contains(*replica) && !has_replica(catalog, **replica) && catalog.sites().contains_key(&replica.0)
+        };
+        dropped.extend(self.discarded.iter().filter(is_gone));
+        dropped.sort_unstable();
+        dropped.dedup();
         dropped.extend(purges_at_members(node, &self.base, catalog, &dropped));
         for group in self.base.sites().groups().filter(|group| !catalog.sites().is_group(group.id)) {
             persist::remove(branch, &persist::roster_key(group.id))?;

@@ -86,7 +86,7 @@ pub fn column_number(catalog: &Catalog, relation: RelationId, id: ColumnId) -> O
 
 /// Implements `pg_get_partkeydef` for a fragment, or else for the table.
 pub fn partition_key(table: &Table, fragment: Option<usize>) -> Option<String> {
-    let key = table.partition_key(fragment);
+    let key = table.declared_key(fragment);
     let parts = table.key_positions_of(key).into_iter().map(|position| &table.columns[position]).map(|column| {
         column.key_expression().map_or_else(|| quote_identifier(&column.name).into_owned(), |text| format!("({text})"))
     });

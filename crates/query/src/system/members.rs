@@ -124,7 +124,7 @@ impl<'a> TableEntry<'a> {
     pub fn with_partitions(self) -> Vec<Self> {
         let fragments = &self.table.fragments;
         let below = if self.is_partitioned() { fragments.descendants(self.position()) } else { 0..0 };
-        let partitions = fragments[below].iter().filter(|fragment| fragment.bounds.salted_key().is_none());
+        let partitions = fragments[below].iter().filter(|fragment| fragment.bounds.is_partition());
         std::iter::once(self).chain(partitions.map(|own| TableEntry { partition: Some(own), ..self })).collect()
     }
 
@@ -161,7 +161,7 @@ impl<'a> TableEntry<'a> {
     /// Returns true if the entry has a declared partition key. PostgreSQL cannot partition a materialized view.
     pub fn is_partitioned(self) -> bool {
         match self.partition {
-            Some(partition) => partition.bounds.partition_key().is_some(),
+            Some(partition) => partition.bounds.declared_key().is_some(),
             None => self.catalog.placement().has_declared_fragments(self.table) && !self.is_materialized(),
         }
     }

@@ -24,9 +24,24 @@ pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationNa
         DdlStep::Check { subject: Validated::OneRow, .. } => return None,
         DdlStep::Check { locked_tables, .. } => return locked_tables.first().cloned(),
         DdlStep::Copy { source, .. } => return Some(source.clone()),
+        DdlStep::CheckBounds { table, bounds, .. } => {
+            let needs_scan = bounds.columns().next().is_some() && bounds.key_range(catalog.table(table)?).is_none();
+            return needs_scan.then(|| table.clone());
+        }
         _ => {}
     }
+    // A changefeed publishes each row that leaves or joins its table.
+    let is_in_changefeed = |name: &RelationName| {
+        let table = catalog.names().secured_relation(name);
+        table.is_some_and(|id| catalog.changefeeds().values().any(|feed| feed.tables.contains(&id)))
+    };
     match step.command()? {
+        CatalogCommand::AlterTable { table, change: atoll_model::TableChange::CopyIndex { .. } } => Some(table.clone()),
+        CatalogCommand::DropFragment { name } => is_in_changefeed(name).then(|| name.clone()),
+        CatalogCommand::Truncate { tables, .. } => {
+            tables.iter().find(|name| catalog.fragment(*name).is_some() && is_in_changefeed(name)).cloned()
+        }
+        CatalogCommand::Transfer(transfer) => is_in_changefeed(&transfer.source).then(|| transfer.source.clone()),
         CatalogCommand::CreateIndex { table, index } if !index.concurrently => {
             let keys = index.declared().keys;
             let has_entries = keys.iter().any(|key| !matches!(key.encoding, KeyEncoding::Omitted | KeyEncoding::Graph));

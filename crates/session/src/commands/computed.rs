@@ -18,10 +18,16 @@ pub(super) async fn backfill(
     command: &CatalogCommand,
     progress: &Progress,
 ) -> Result<()> {
-    let CatalogCommand::CreateIndex { table: name, .. } = command else { return Ok(()) };
+    let (name, copied) = match command {
+        CatalogCommand::CreateIndex { table, .. } => (table, None),
+        CatalogCommand::AlterTable { table, change: atoll_model::TableChange::CopyIndex { index, .. } } => {
+            (table, Some(*index))
+        }
+        _ => return Ok(()),
+    };
     let Some(table) = cx.catalog().table(name).cloned() else { return Ok(()) };
     let is_new = |index: &&Index| before.table(name).is_none_or(|old| !old.indexes.contains(index));
-    let Some(index) = table.indexes.last().filter(is_new) else { return Ok(()) };
+    let Some(index) = copied.map_or(table.indexes.last(), |id| table.index(id)).filter(is_new) else { return Ok(()) };
     if index.vector_index().is_some() {
         cx.view.session.new_graphs.add(table.id, index.id);
     }

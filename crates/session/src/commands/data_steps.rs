@@ -87,23 +87,15 @@ pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
     as_owner.execute(plan, vec![]).await.map(drop)
 }
 
-/// Runs the DELETE that empties a partition, and reports it to replication slots as a truncation.
-pub(super) async fn truncate_partition(
+/// Locks a table against writes, and returns true if one of its rows is outside the bounds of a partition.
+pub(super) async fn has_row_outside(
     cx: &StatementContext,
     name: &RelationName,
-    statement: &Dml,
-    cascades: bool,
-    restarts_identity: bool,
-) -> Result<()> {
-    // A row that another transaction has added unseen would remain here, but not in a subscriber.
+    bounds: &atoll_model::PartitionBounds,
+) -> Result<bool> {
     lock(cx, std::slice::from_ref(name)).await?;
-    let catalog = cx.catalog();
-    let (table, position) = catalog.fragment(name).ok_or_else(|| ddl::undefined_table(name))?;
-    cx.txn.set_copy_targets(vec![table.id]);
-    let deleted = run(cx, statement).await;
-    cx.txn.set_copy_targets(vec![]);
-    deleted?;
-    cx.txn.log_truncation(table, position, cascades, restarts_identity).await
+    let table = cx.catalog().table(name).cloned().ok_or_else(|| ddl::undefined_table(name))?;
+    cx.txn.has_row_outside(&table, bounds).await
 }
 
 /// Runs an INSERT that copies all rows of `source`. Returns the objects that it uses, such as its source and target.

@@ -93,7 +93,7 @@ pub(super) fn footprint_of(before: &Catalog, after: Catalog, steps: &[DdlStep]) 
     for step in steps {
         let scanned = match step {
             DdlStep::Check { locked_tables, .. } => locked_tables.as_slice(),
-            DdlStep::Copy { source: name, .. } | DdlStep::TruncatePartition { name, .. } => std::slice::from_ref(name),
+            DdlStep::Copy { source: name, .. } | DdlStep::CheckBounds { table: name, .. } => std::slice::from_ref(name),
             _ => continue,
         };
         scanned

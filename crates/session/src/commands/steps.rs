@@ -58,6 +58,7 @@ pub(super) fn with_exact_binder<T>(cx: &StatementContext, text: &str, bind: impl
     bind(&Binder {
         session: Some(&*cx.view),
         exact_types: true,
+        is_upgraded: cx.shared.cluster.maintenance().all_nodes_run(atoll_ports::cluster::Release::V0_6),
         may_use_new_formats: cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6),
         ..Binder::new(&definitions, cx.identity(), text, &cx.view.session.interrupt)
     })
@@ -117,8 +118,10 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 }
             }
             DdlStep::Run(statement) => data_steps::run(cx, statement).await?,
-            DdlStep::TruncatePartition { name, statement, cascades, restarts_identity } => {
-                Box::pin(data_steps::truncate_partition(cx, name, statement, *cascades, *restarts_identity)).await?
+            DdlStep::CheckBounds { table, bounds, error } => {
+                if Box::pin(data_steps::has_row_outside(cx, table, bounds)).await? {
+                    return Err(error.clone());
+                }
             }
             DdlStep::Copy { source, statement, staging, role } => {
                 let used = data_steps::copy(cx, &initial_catalog, source, statement, staging.as_ref(), *role).await?;
@@ -145,7 +148,10 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
 /// Returns true for a step of a statement that can give an existing relation a new OID.
 fn renews_oids(step: &DdlStep) -> bool {
     matches!(step, DdlStep::Copy { .. } | DdlStep::Restart { .. } | DdlStep::Replace(CatalogCommand::DropIndex { .. }))
-        || matches!(step.command(), Some(CatalogCommand::Truncate { restart_identity: true, .. }))
+        || matches!(
+            step.command(),
+            Some(CatalogCommand::Truncate { restart_identity: true, .. } | CatalogCommand::Transfer(_))
+        )
 }
 
 /// Warns if a command has created a table that the publication of its schema cannot include.

@@ -30,6 +30,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) interrupt: &'a Interrupt,
     /// True if new columns get exact types, which a table adopted from MySQL cannot have.
     pub(crate) exact_types: bool,
+    /// True if all nodes are known to run this release, so that the statement may use its formats.
+    pub(crate) is_upgraded: bool,
     /// True if all nodes run this release. Otherwise a statement prefers the stored formats of the previous one.
     pub(crate) may_use_new_formats: bool,
 }
@@ -50,6 +52,7 @@ impl<'a> Binder<'a> {
             session: None,
             interrupt,
             exact_types: false,
+            is_upgraded: false,
             may_use_new_formats: false,
         }
     }

@@ -46,16 +46,14 @@ pub(crate) enum DdlStep {
     },
     /// Runs a statement.
     Run(Dml),
-    /// Empties a partition whose subscribers must get a truncation instead of the deletions.
-    TruncatePartition {
-        /// The partition.
-        name: RelationName,
-        /// The DELETE.
-        statement: Dml,
-        /// True for CASCADE.
-        cascades: bool,
-        /// True for RESTART IDENTITY.
-        restarts_identity: bool,
+    /// Locks a table against writes, and checks that its rows can become those of a partition.
+    CheckBounds {
+        /// The table.
+        table: RelationName,
+        /// The bounds of the partition. Those that contain all rows need no scan.
+        bounds: atoll_model::PartitionBounds,
+        /// The error to raise for a row outside them.
+        error: Error,
     },
     /// Sets the next value of the counter that a preceding [`CatalogCommand::RestartSequence`] has created.
     Restart {

@@ -247,6 +247,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         // The binders of these commands check the privileges when they resolve the object.
         CatalogCommand::Namespace(_)
         | CatalogCommand::CopyDatabase { .. }
+        | CatalogCommand::Transfer(_)
         | CatalogCommand::Object(_)
         | CatalogCommand::Type(_)
         | CatalogCommand::Rule(..)

@@ -182,6 +182,22 @@ impl Prover<'_> {
     }
 }
 
+/// Returns true if `condition` holds for every row of `width` columns for which none of the `constraints` is false.
+pub fn constraints_imply(width: usize, constraints: &[Expr], condition: &Expr) -> bool {
+    let facts: Vec<&Expr> = constraints.iter().flat_map(Expr::conjuncts).collect();
+    // A comparison that is not false is true only if its column has a value.
+    let has_value = |column: ColumnId| {
+        facts.iter().any(|fact| match &fact.kind {
+            ExprKind::Not(test) => {
+                matches!(&test.kind, ExprKind::Test(Test::Null, operand) if operand.as_column() == Some(column))
+            }
+            _ => false,
+        })
+    };
+    let row: Vec<ColumnId> = (0..).map(ColumnId).take(width).collect();
+    !condition.reads(|column| !has_value(column)) && Prover { row: &row, parameters: &[] }.implies(&facts, condition)
+}
+
 /// Returns the orders of the operands for which a comparison is true.
 fn orders(call: &FunctionCall) -> Option<Vec<Ordering>> {
     let operator = call.function.implementation;

@@ -48,6 +48,7 @@ pub use computed::*;
 pub use disjunction::Disjunction;
 pub use expr::*;
 pub(crate) use implication::Prover;
+pub use implication::constraints_imply;
 pub use index::{Graph, Index, IndexKey, IndexKind, Search};
 pub(crate) use leakproof::is_leakproof;
 pub use modify::*;

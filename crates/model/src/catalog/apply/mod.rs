@@ -136,6 +136,7 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
         CatalogCommand::CreateTable(new) => create::create_table(catalog, new),
         CatalogCommand::CreateFragment { table, fragment } => fragments::create_fragment(catalog, table, fragment),
         CatalogCommand::DropFragment { name } => remove::drop_fragment(catalog, name),
+        CatalogCommand::Transfer(transfer) => tables::transfer::transfer(catalog, transfer),
         CatalogCommand::DropTable { name, cascade } => remove::drop_table(catalog, name, *cascade),
         CatalogCommand::Truncate { tables, restart_identity, .. } => {
             remove::truncate(catalog, tables, *restart_identity)

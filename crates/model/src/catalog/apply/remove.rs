@@ -6,7 +6,7 @@ use crate::{
     Catalog, Consumer, Endpoint, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, NamedObject, RelationId,
     RelationName, Result, Sequence, Table, Tag, View,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) fn drop_table(catalog: &mut Catalog, name: &RelationName, cascade: bool) -> Result<()> {
@@ -175,18 +175,23 @@ pub(super) fn drop_foreign_keys(
     Ok(())
 }
 
-/// Empties the tables by assigning a new ID to each of their fragments. Adopted fragments keep their IDs, so the
-/// caller must delete their rows.
-pub(super) fn truncate(catalog: &mut Catalog, tables: &[RelationName], restart_identity: bool) -> Result<()> {
+/// Empties tables and partitions by assigning a new ID to each of their fragments. Adopted fragments keep their IDs, so
+/// the caller must delete their rows.
+pub(super) fn truncate(catalog: &mut Catalog, names: &[RelationName], restart_identity: bool) -> Result<()> {
     let mut truncated = vec![];
-    for name in tables {
-        let table = catalog.table_named(name)?;
-        if !truncated.contains(&table.id) {
-            truncated.push(table.id);
+    let mut whole = vec![];
+    for name in names {
+        let (id, is_whole) = match catalog.fragment(name) {
+            Some((table, _)) => (table.id, false),
+            None => (catalog.table_named(name)?.id, true),
+        };
+        truncated.push(id);
+        if is_whole && !whole.contains(&id) {
+            whole.push(id);
         }
     }
     for id in &truncated {
-        if let Some((child, _)) = catalog.tags().references_to(*id).find(|(child, _)| !truncated.contains(&child.id)) {
+        if let Some((child, _)) = catalog.tags().references_to(*id).find(|(child, _)| !whole.contains(&child.id)) {
             let c = &child.name;
             let p = catalog.tables.get(id).map_or("", |t| t.name.as_str());
             return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
@@ -195,19 +200,27 @@ pub(super) fn truncate(catalog: &mut Catalog, tables: &[RelationName], restart_i
         }
     }
     let mut new_ids: BTreeMap<FragmentId, FragmentId> = BTreeMap::new();
-    for id in &truncated {
-        let Some(table) = catalog.tables.get(id) else { continue };
-        let mut table = (**table).clone();
-        for fragment in table.fragments.iter_mut().filter(|f| f.adopted.is_empty()) {
-            let new_id = FragmentId(catalog.fresh_id()?);
-            new_ids.insert(fragment.id, new_id);
-            fragment.id = new_id;
-            fragment.lost = false;
+    let mut emptied = BTreeSet::new();
+    for name in names {
+        let Some((table, partition)) = catalog.relation(name) else { continue };
+        let mut table = Table::clone(table);
+        for position in table.positions_within(partition).into_iter().rev() {
+            table.remove_shards(position);
         }
-        catalog.tables.insert(*id, Arc::new(table));
-        if restart_identity {
-            sequences::restart_owned_sequences(catalog, *id)?;
+        for position in table.positions_within(partition) {
+            let fragment = &mut table.fragments[position];
+            if fragment.adopted.is_empty() && !emptied.contains(&fragment.id) {
+                let new_id = FragmentId(catalog.fresh_id()?);
+                new_ids.insert(fragment.id, new_id);
+                emptied.insert(new_id);
+                fragment.id = new_id;
+                fragment.lost = false;
+            }
         }
+        catalog.tables.insert(table.id, Arc::new(table));
+    }
+    for id in whole.into_iter().filter(|_| restart_identity) {
+        sequences::restart_owned_sequences(catalog, id)?;
     }
     let derived: Vec<RelationId> = truncated.iter().flat_map(|id| catalog.tags().ids(Tag::DerivedFrom(*id))).collect();
     for id in derived {

@@ -319,9 +319,12 @@ impl<'a> Placement<'a> {
                 .detail(format!("\"{}\" applies only to its fragment \"{}\".", member.name, member.fragment)));
         }
         if root.has_subpartitions() {
-            return Err(
-                Error::unsupported(format!("cannot repartition \"{}\"", root.name)).detail("It has subpartitions.")
-            );
+            let detail = if root.has_shards() {
+                "One of its partitions has several fragments."
+            } else {
+                "It has subpartitions."
+            };
+            return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name)).detail(detail));
         }
         if let Some(fragment) = self.catalog.triggers.of(root.id).iter().find_map(|trigger| trigger.fragment()) {
             return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))

@@ -114,7 +114,7 @@ impl<'a> Publishing<'a> {
     /// Returns true if a relation has a declared partition key.
     pub fn is_partitioned(self, table: &Table, relation: Option<usize>) -> bool {
         match relation {
-            Some(position) => table.fragments[position].bounds.partition_key().is_some(),
+            Some(position) => table.fragments[position].bounds.declared_key().is_some(),
             None => {
                 matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
                     || (0..table.fragments.len()).any(|position| self.is_partition(table, position))
@@ -131,7 +131,7 @@ impl<'a> Publishing<'a> {
     pub fn leaf_of(self, table: &Table, fragment: usize) -> Option<usize> {
         let owner = match table.fragments[fragment].bounds.salted_key() {
             Some(key) => table.fragments.containing_fragment(&Vec::from_iter(key))?,
-            None => fragment,
+            None => table.fragments.without_shard(fragment),
         };
         self.is_partition(table, owner).then_some(owner)
     }

@@ -7,6 +7,7 @@
 mod audience;
 mod entries;
 mod order;
+mod partitions;
 mod schema;
 
 pub(super) use audience::Audience;
@@ -326,25 +327,6 @@ impl Capture<'_> {
         self.join_commit(sites).await
     }
 
-    /// See [`Publishing::log_truncation`](atoll_ports::cluster::Publishing::log_truncation).
-    pub(super) async fn record_truncation(
-        &self,
-        table: &Arc<Table>,
-        position: usize,
-        cascades: bool,
-        restarts_identity: bool,
-    ) -> Result<()> {
-        let Some(database) = self.audience(table).stream else { return Ok(()) };
-        let is_leaf = |own: &usize| table.fragments[*own].bounds.partition_key().is_none();
-        let Some(fragment) = table.fragments.subtree(position).find(is_leaf) else { return Ok(()) };
-        let partition = table.fragments[position].id;
-        let entry =
-            StreamEntry::TruncatePartition { database, table: table.id, partition, cascades, restarts_identity };
-        let bytes = entry.encode()?;
-        self.record(table, vec![Entry { fragment, bytes }]).await?;
-        self.join_commit(&table.fragments[fragment].replicas[..]).await
-    }
-
     /// Makes sites that have entries take part in the commit, although the transaction may have no rows there.
     async fn join_commit(&self, sites: &[SiteId]) -> Result<()> {
         let mut pieces = vec![];
@@ -442,7 +424,12 @@ impl Capture<'_> {
             CatalogCommand::Truncate { .. } | CatalogCommand::Refresh { .. } => next.tables().values().collect(),
             _ => next.tables().updated_since(previous.tables()).map(|(_, table)| table).collect(),
         };
+        let removed = partitions::removed_rows(previous, next, command);
         for table in tables {
+            if removed.iter().any(|rows| rows.table.id == table.id || rows.target.is_some_and(|own| own.id == table.id))
+            {
+                continue;
+            }
             let Some(action) = schema::effect(previous, next, table, command) else { continue };
             if let Some(gap) = schema::stream_gap(previous, next, table, &action) {
                 state.add_schema_entry(&gap)?;

@@ -113,6 +113,7 @@ impl<'a> Entrance<'a> {
             | CatalogCommand::DropFragment { name }
             | CatalogCommand::AlterTable { table: name, change: TableChange::DetachFragment(_) }
             | CatalogCommand::Object(ObjectCommand::BeginRebuild { table: name, .. }) => std::slice::from_ref(name),
+            CatalogCommand::Transfer(transfer) => std::slice::from_ref(&transfer.target),
             _ => return Ok(()),
         };
         let mut tables = names.iter().filter_map(|name| catalog.tables().get(&catalog.names().secured_relation(name)?));

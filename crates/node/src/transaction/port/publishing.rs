@@ -15,16 +15,6 @@ impl Publishing for Txn {
         self.capture_state.lock().copy_targets = tables;
     }
 
-    async fn log_truncation(
-        &self,
-        table: &Arc<Table>,
-        partition: usize,
-        cascades: bool,
-        restarts_identity: bool,
-    ) -> Result<()> {
-        self.capture().record_truncation(table, partition, cascades, restarts_identity).await
-    }
-
     async fn log_message(&self, message: LogicalMessage) -> Result<()> {
         self.require_own_node()?;
         let stream = self.latest_catalog().logging().stream().map(|table| table.id);

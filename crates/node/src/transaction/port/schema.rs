@@ -98,6 +98,10 @@ impl SchemaChanges for Txn {
         index_uniqueness::check(table, definition, scans).await
     }
 
+    async fn has_row_outside(&self, table: &Arc<Table>, bounds: &atoll_model::PartitionBounds) -> Result<bool> {
+        self.storage().has_row_outside(table, bounds).await
+    }
+
     async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {
         schema::visibility::check_sees_all_rows(&self.branches(), table).await
     }

@@ -61,8 +61,9 @@ impl Adoption<'_> {
     }
 
     async fn clear_adopted(&self, catalog: &Catalog, tables: &[RelationName]) -> Result<()> {
-        for table in tables.iter().filter_map(|name| catalog.table(name)) {
-            for (fragment_index, fragment) in table.fragments.iter().enumerate() {
+        for (table, partition) in tables.iter().filter_map(|name| catalog.relation(name)) {
+            for fragment_index in table.positions_within(partition) {
+                let fragment = &table.fragments[fragment_index];
                 self.usage.record_write(fragment);
                 for site in fragment.adopted.keys() {
                     self.branches.branch_at(*site).await?.clear(&route::replica(table, fragment_index, *site)?).await?;

@@ -8,6 +8,7 @@ pub(super) mod adopt;
 mod connection_test;
 pub(super) mod groups;
 pub(super) mod index_uniqueness;
+mod partition_bounds;
 pub(super) mod replica_sync;
 pub(super) mod spread;
 pub(super) mod storage;
@@ -34,6 +35,7 @@ use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::BranchOptions;
 use groups::GroupChange;
 use parking_lot::Mutex;
+use partition_bounds::DefaultPartition;
 use replica_sync::ReplicaSync;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -164,6 +166,10 @@ impl SchemaChange<'_> {
         self.groups.create_missing_groups(&command).await?;
         let PlannedChange { mut ddl, command, next, is_private } = Box::pin(self.plan(&command, owner)).await?;
         self.entrance.check_command(&ddl.current, &command)?;
+        let mut default_partition = DefaultPartition::narrowed_by(&ddl.current, &next, &command);
+        if let Some(partition) = &mut default_partition {
+            Box::pin(partition.check_early(&self.storage)).await?;
+        }
         let changed = Vec::from_iter(changed_tables(&ddl.current, &next, &command));
         Box::pin(self.locks.acquire_exclusive_locks(&changed)).await?;
         for id in changed {
@@ -182,6 +188,7 @@ impl SchemaChange<'_> {
             Box::pin(layouts::release(self.node, layouts::conflicting_replicas(self.node, &next))).await?;
         }
         self.groups.check_groups(&ddl.current, &next, &command).await?;
+        Box::pin(self.capture.record_removals(&self.storage, &ddl.current, &next, &command)).await?;
         let next = Arc::new(next);
         match command {
             // The target fragments of a repartition get their storage when it starts. No other storage changes.
@@ -196,7 +203,9 @@ impl SchemaChange<'_> {
         self.adoption.process_adopted_replicas(&ddl.current, &next, &command).await?;
         self.check_truncated_sites_reachable(&ddl.current, &command).await?;
         self.storage.build_new_indexes(&ddl.current, &next).await?;
-        self.storage.check_default_fragment(&ddl.current, &next, &command).await?;
+        if let Some(partition) = &default_partition {
+            Box::pin(partition.check(&self.storage)).await?;
+        }
         self.capture.record_command(&ddl.current, &next, &command).await?;
         if is_private && let Some((session, site)) = self.groups.catalog.private_storage() {
             let branch = self.storage.branches.branch_at(site).await?;
@@ -222,7 +231,11 @@ impl SchemaChange<'_> {
             return Ok(());
         }
         let mut sole_holders = BTreeSet::new();
-        for fragment in tables.iter().filter_map(|name| catalog.table(name)).flat_map(|table| &table.fragments) {
+        let relations = tables.iter().filter_map(|name| catalog.relation(name));
+        let fragments = relations.flat_map(|(table, partition)| {
+            table.positions_within(partition).into_iter().map(move |position| &table.fragments[position])
+        });
+        for fragment in fragments {
             let participants = fragment.replicas.iter().map(|site| self.node.sites.participant(*site));
             let participants = participants.collect::<Result<BTreeSet<_>>>()?;
             sole_holders.extend(participants.first().copied().filter(|_| participants.len() == 1));
@@ -243,6 +256,7 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
                 | ObjectCommand::FinishRebuild { .. }
                 | ObjectCommand::Rename { object: ObjectId::Constraint(..) | ObjectId::Index(..), .. }
         ) | CatalogCommand::AlterTable { change: TableChange::ReplaceIndex { .. } | TableChange::RenewIndex(_), .. }
+            | CatalogCommand::Transfer(_)
     ) || widening::may_widen(command)
 }
 

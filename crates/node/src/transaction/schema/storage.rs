@@ -14,8 +14,8 @@ use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
-    Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Index, IndexId,
-    Result, RowPlacement, SiteEngine, SiteId, Table, Value,
+    Catalog, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Index, IndexId, Result, RowPlacement,
+    SiteEngine, SiteId, Table, Value,
 };
 use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
@@ -35,22 +35,31 @@ impl StorageChange<'_> {
     /// Creates the storage of new replicas, and applies definition changes to existing ones.
     pub(super) async fn define_replicas(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in next.tables().updated_since(previous.tables()) {
-            let old = earlier_definition(previous, *id, table);
+            let old = earlier_definition(previous, next, *id, table);
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
             }
-            self.define_table(next, old, table).await?;
+            self.define_table(previous, next, old, table).await?;
         }
         Ok(())
     }
 
-    async fn define_table(&self, next: &Catalog, old: Option<&Arc<Table>>, table: &Arc<Table>) -> Result<()> {
+    async fn define_table(
+        &self,
+        previous: &Catalog,
+        next: &Catalog,
+        old: Option<&Arc<Table>>,
+        table: &Arc<Table>,
+    ) -> Result<()> {
         let mut postponed: BTreeMap<SiteId, Vec<Replica>> = BTreeMap::new();
-        let unaffected = old.map(|old| unaffected_by_new_partitions(old, table)).unwrap_or_default();
+        let unaffected = old.map(|old| unaffected_by_other_partitions(old, table)).unwrap_or_default();
         for (fragment_index, fragment) in table.fragments.iter().enumerate() {
             for site in fragment.written_replicas() {
                 let has_replica = |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
-                let existing = old.filter(|old| old.fragments.iter().any(has_replica));
+                // A transferred fragment was stored under the definition of its previous owner.
+                let owner = || previous.placement().fragment_by_id(fragment.id).map(|(owner, _)| owner);
+                let has_it = |own: &&Arc<Table>| own.fragments.iter().any(has_replica);
+                let existing = old.filter(has_it).or_else(|| owner().filter(has_it));
                 // Such a group would log the definition that it already has.
                 let is_embedded_group = next.sites().is_group(site) && next.sites().is_stored_embedded(site);
                 let is_unaffected = is_embedded_group && unaffected.contains(&fragment.id);
@@ -135,7 +144,7 @@ impl StorageChange<'_> {
         }
         for (id, table) in next.tables().updated_since(previous.tables()) {
             if table.is_entry_table() && !previous.tables().contains_key(id) {
-                self.define_table(next, None, table).await?;
+                self.define_table(previous, next, None, table).await?;
             }
         }
         Ok(())
@@ -144,7 +153,8 @@ impl StorageChange<'_> {
     /// Builds the new indexes of existing tables.
     pub(super) async fn build_new_indexes(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in next.tables().updated_since(previous.tables()) {
-            let Some(old) = earlier_definition(previous, *id, table).filter(|old| !Arc::ptr_eq(old, table)) else {
+            let Some(old) = earlier_definition(previous, next, *id, table).filter(|old| !Arc::ptr_eq(old, table))
+            else {
                 continue;
             };
             let with_entries = table.valid_indexes().filter(|index| index.is_btree() || index.collated.is_some());
@@ -285,36 +295,6 @@ impl StorageChange<'_> {
         branch.begin_statement();
         scan_columns(&*branch, &replica, index, positions)
     }
-
-    /// Checks that a new fragment does not cover rows that are stored in the default fragment.
-    pub(super) async fn check_default_fragment(
-        &self,
-        previous: &IndexedCatalog,
-        next: &Arc<Catalog>,
-        command: &CatalogCommand,
-    ) -> Result<()> {
-        let CatalogCommand::CreateFragment { table, fragment } = command else { return Ok(()) };
-        let (Some(old), Some(new)) = (previous.table(table), next.table(table)) else { return Ok(()) };
-        let parent = fragment.parent.as_deref().and_then(|name| old.fragments.position_of(name));
-        let default =
-            old.fragments.children(parent).find(|at| *old.fragments[*at].bounds.own() == FragmentBounds::Default);
-        let Some(default) = default else { return Ok(()) };
-        let positions = new.placement_positions();
-        let name = &old.fragments[default].name;
-        for position in old.fragments.subtree(default) {
-            let expected = new.fragment_position(old.fragments[position].id);
-            let mut rows = self.stored_columns(old, position, None, &positions).await?;
-            while let Some(batch) = rows.try_next().await? {
-                if batch.iter().any(|values| new.place_key(&values.iter().collect::<Vec<_>>()) != expected) {
-                    let message = format!(
-                        "updated partition constraint for default partition \"{name}\" would be violated by some row"
-                    );
-                    return Err(Error::new(ErrorKind::CheckViolation, message).table(name));
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Builds an index in each replica. With a `progress`, takes steps that release 0.5 does not know.
@@ -339,11 +319,11 @@ async fn build_in_order(
     Ok(())
 }
 
-/// Returns the earlier fragments if a table has only gained fragments. It omits the default partitions, whose rows must
-/// be checked, and a sole fragment, whose logged definition lists the fragments.
-fn unaffected_by_new_partitions(old: &Table, new: &Table) -> BTreeSet<FragmentId> {
-    let has_gained = (2..new.fragments.len()).contains(&old.fragments.len());
-    if !has_gained || !old.eq_ignoring_replicas(&Table { fragments: old.fragments.clone(), ..new.clone() }) {
+/// Returns the earlier fragments if a table has only gained or lost fragments. It omits the default partitions, whose
+/// rows may have to be checked, and a sole fragment, whose logged definition lists the fragments.
+fn unaffected_by_other_partitions(old: &Table, new: &Table) -> BTreeSet<FragmentId> {
+    let has_several = old.fragments.len() > 1 && new.fragments.len() > 1;
+    if !has_several || !old.eq_ignoring_replicas(&Table { fragments: old.fragments.clone(), ..new.clone() }) {
         return BTreeSet::new();
     }
     let mut unaffected: BTreeSet<FragmentId> = old.fragments.iter().map(|fragment| fragment.id).collect();
@@ -358,10 +338,17 @@ fn unaffected_by_new_partitions(old: &Table, new: &Table) -> BTreeSet<FragmentId
 }
 
 /// Returns the definition under which a table's fragments were stored. After a rebuild, this is the staging table.
-fn earlier_definition<'c>(previous: &'c Catalog, id: atoll_model::RelationId, table: &Table) -> Option<&'c Arc<Table>> {
+fn earlier_definition<'c>(
+    previous: &'c Catalog,
+    next: &Catalog,
+    id: atoll_model::RelationId,
+    table: &Table,
+) -> Option<&'c Arc<Table>> {
     let own = previous.tables().get(&id)?;
     let foreign = table.fragments.first().filter(|first| own.fragment_position(first.id).is_none());
-    Some(foreign.and_then(|first| previous.placement().fragment_by_id(first.id)).map_or(own, |(staging, _)| staging))
+    let owner = foreign.and_then(|first| previous.placement().fragment_by_id(first.id)).map(|(owner, _)| owner);
+    // The source of a transfer still exists, and its target has all the indexes that it needs.
+    Some(owner.filter(|owner| !next.tables().contains_key(&owner.id)).unwrap_or(own))
 }
 
 /// Explains how to create a table although a site on another node is unavailable.

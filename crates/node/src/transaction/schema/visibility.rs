@@ -43,11 +43,14 @@ pub(super) async fn record_before_change(branches: &Branches<'_>, next: &Table) 
 
 /// Returns the committed replicas for which the snapshot may be too old, with their committed definition.
 fn committed_replicas(branches: &Branches<'_>, table: &Table) -> Result<Vec<Replica>> {
+    if branches.options.isolation == Isolation::ReadCommitted {
+        return Ok(vec![]);
+    }
     let committed = branches.node.catalog.latest();
-    let old = committed.tables().get(&table.id).filter(|_| branches.options.isolation != Isolation::ReadCommitted);
-    let Some(old) = old else { return Ok(vec![]) };
-    let kept = old.fragments.iter().enumerate().filter(|(_, own)| table.fragment_position(own.id).is_some());
-    kept.flat_map(|(at, own)| own.replicas.iter().map(move |site| route::replica(old, at, *site))).collect()
+    // A fragment that the transaction has attached or detached still belongs to another table there.
+    let kept = table.fragments.iter().filter_map(|own| committed.placement().fragment_by_id(own.id));
+    kept.flat_map(|(old, at)| old.fragments[at].replicas.iter().map(move |site| route::replica(old, at, *site)))
+        .collect()
 }
 
 /// Returns the branch for a replica, or `None` if the snapshot there has yet to be taken.

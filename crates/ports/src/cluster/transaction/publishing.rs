@@ -12,19 +12,6 @@ pub trait Publishing: Send + Sync {
     /// Declares the tables whose rows DDL copies or removes, until the next call. Replication slots skip such rows.
     fn set_copy_targets(&self, tables: Vec<RelationId>);
 
-    /// Tells replication slots that the transaction has emptied the partition at a position. The caller has locked the
-    /// table against writes, and has declared it a [copy target](Self::set_copy_targets) for the deletions.
-    ///
-    /// # Errors
-    /// As `write`.
-    async fn log_truncation(
-        &self,
-        table: &Arc<Table>,
-        partition: usize,
-        cascades: bool,
-        restarts_identity: bool,
-    ) -> Result<()>;
-
     /// Adds a message to the change stream when the transaction commits, if a replication slot exists.
     ///
     /// # Errors

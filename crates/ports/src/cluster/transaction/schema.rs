@@ -77,6 +77,13 @@ pub trait SchemaChanges: Send + Sync {
     /// `UniqueViolation`, and those of a scan.
     async fn check_unique_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()>;
 
+    /// Returns true if a row is outside the bounds of a partition. The transaction must have locked the table
+    /// exclusively, and [see all its rows](Self::check_sees_all_rows).
+    ///
+    /// # Errors
+    /// Any error from the sites.
+    async fn has_row_outside(&self, table: &Arc<Table>, bounds: &atoll_model::PartitionBounds) -> Result<bool>;
+
     /// Checks that the snapshot has all committed rows of a table, which the transaction has locked exclusively.
     ///
     /// # Errors

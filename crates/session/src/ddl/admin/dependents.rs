@@ -188,6 +188,7 @@ fn auxiliaries(catalog: &Catalog, object: &ObjectId) -> Vec<ObjectId> {
 fn partition_members(table: &Table, fragment: &str) -> Vec<ObjectId> {
     let members = table.partition_members.iter().filter(|member| member.fragment == fragment);
     let children = table.fragments.position_of(fragment).into_iter().flat_map(|at| table.fragments.children(Some(at)));
+    let children = children.filter(|child| table.fragments[*child].bounds.is_partition());
     let children = children.map(|child| ObjectId::Fragment(table.id, table.fragments[child].name.clone()));
     members.map(|member| ObjectId::Index(table.id, member.name.clone())).chain(children).collect()
 }

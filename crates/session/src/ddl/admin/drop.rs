@@ -95,15 +95,15 @@ fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
     Err(Error::new(ErrorKind::DependentObjects, message).hint(format!("You can drop {user} instead.")))
 }
 
-/// Returns true if subscribers get the TRUNCATE of a table's partition as such. With a hash key they get the deletions,
-/// because their hash function puts other rows into each partition.
-fn reports_truncations(catalog: &Catalog, table: &Table) -> bool {
+/// Returns true if subscribers must get the TRUNCATE of a table's partition as deletions, because their hash function
+/// puts other rows into each partition.
+fn needs_deletions(catalog: &Catalog, table: &Table) -> bool {
+    let mut levels = (0..table.fragments.len()).map(Some).chain([None]);
     (catalog.publishing().is_published(table) || catalog.logging().is_streamed(table))
-        && !table.partition_keys().any(|key| matches!(key, Fragmentation::Hash(_)))
+        && levels.any(|level| matches!(table.declared_key(level), Fragmentation::Hash(_)))
 }
 
-/// Binds TRUNCATE. It empties all fragments of each table, with or without ONLY. The rows of a single fragment are
-/// deleted instead.
+/// Binds TRUNCATE. It empties all fragments of each table or partition, with or without ONLY.
 pub(crate) fn truncate(
     binder: &Binder<'_>,
     targets: &[TableReference],
@@ -122,25 +122,7 @@ pub(crate) fn truncate(
         }
         match named {
             NamedObject::Table(_) if catalog.materialized_view(&name).is_none() => {}
-            NamedObject::Fragment(id) => {
-                if catalog.tags().any(Tag::References(*id)) {
-                    return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
-                        .hint("Use DELETE to remove the rows of one fragment."));
-                }
-                let statement = build::delete(table_name(catalog, &name), None).into();
-                let is_reported = catalog.tables().get(id).is_some_and(|table| reports_truncations(catalog, table));
-                bound.steps.push(if is_reported {
-                    DdlStep::TruncatePartition {
-                        name,
-                        statement,
-                        cascades: cascade,
-                        restarts_identity: restart_identity,
-                    }
-                } else {
-                    DdlStep::Run(statement)
-                });
-                continue;
-            }
+            NamedObject::Fragment(_) => {}
             _ => return Err(wrong_kind(&name, "table")),
         }
         if !tables.contains(&name) {
@@ -148,7 +130,7 @@ pub(crate) fn truncate(
         }
     }
     let mut next = 0;
-    while let Some(parent) = tables.get(next).and_then(|name| catalog.table(name)) {
+    while let Some((parent, _)) = tables.get(next).and_then(|name| catalog.relation(name)) {
         for child in catalog.tags().tables(Tag::References(parent.id)) {
             if tables.contains(&child.name) {
                 continue;
@@ -166,6 +148,23 @@ pub(crate) fn truncate(
         }
         next += 1;
     }
-    bound.apply(CatalogCommand::Truncate { tables, restart_identity, cascades: cascade });
+    let listed = tables.clone();
+    tables.retain(|name| {
+        let Some((table, position)) = catalog.fragment(name) else { return true };
+        let mut above =
+            table.fragments.ancestors(position).skip(1).map(|at| table.name.sibling(&table.fragments[at].name));
+        if listed.contains(&table.name) || above.any(|ancestor| listed.contains(&ancestor)) {
+            return false;
+        }
+        let is_deleted = needs_deletions(catalog, table);
+        if is_deleted {
+            bound.steps.push(DdlStep::Run(build::delete(table_name(catalog, name), None).into()));
+        }
+        !is_deleted
+    });
+    if !tables.is_empty() {
+        // The rows that reference a deleted partition must be gone first.
+        bound.steps.insert(0, DdlStep::Apply(CatalogCommand::Truncate { tables, restart_identity, cascades: cascade }));
+    }
     Ok(bound)
 }

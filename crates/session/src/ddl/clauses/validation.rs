@@ -85,7 +85,13 @@ pub(crate) fn constraint(catalog: &Catalog, table: &Table, name: &str, role: &st
 }
 
 /// `rows` is the name of `child`, or of the only fragment to which the key applies.
-fn foreign_key(catalog: &Catalog, child: &Table, rows: &RelationName, parent: &Table, key: &ForeignKey) -> DdlStep {
+pub(crate) fn foreign_key(
+    catalog: &Catalog,
+    child: &Table,
+    rows: &RelationName,
+    parent: &Table,
+    key: &ForeignKey,
+) -> DdlStep {
     let own = || column_names(child, &key.columns).into_iter().map(|name| build::qualified_column("child", &name));
     let pairs = column_names(parent, &key.parent_columns).into_iter().zip(own());
     let matches = pairs.map(|(name, own)| build::binary(build::qualified_column("parent", &name), "=", own));

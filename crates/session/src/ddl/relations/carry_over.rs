@@ -14,7 +14,7 @@ use atoll_model::{
 /// of `source` at `position`, or else `source` itself.
 pub(super) fn partition(source: &Table, position: Option<usize>, target: &RelationName, bound: &mut BoundDdl) {
     let (fragment, oid) = match position.map(|position| &source.fragments[position]) {
-        Some(own) if own.bounds.salted_key().is_some() => return,
+        Some(own) if !own.bounds.is_partition() => return,
         Some(own) => (own.name.clone(), own.oid()),
         None => (source.name.to_string(), source.id.0),
     };

@@ -265,7 +265,12 @@ fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) 
                 column::append(&mut table.columns, column::define(binder, &table.name, definition)?)?;
             }
             TableElement::Like { table: source, options } => {
-                like::copy_definition(binder, table, &binder.relation_name(source)?, options)?;
+                let source = binder.relation_name(source)?;
+                like::copy_definition(binder, table, &source, options)?;
+                // The source may become the first partition of its partitioned copy.
+                if binder.is_upgraded && create.partition_by.is_some() {
+                    table.numbered_like.get_or_insert(source);
+                }
             }
             TableElement::Constraint(_) => {}
         }

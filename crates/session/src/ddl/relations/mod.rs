@@ -13,6 +13,7 @@ pub(crate) mod layout;
 pub(crate) mod object_names;
 mod partition;
 pub(super) mod partition_member;
+mod partition_rows;
 mod replica_identity;
 pub(super) mod topic;
 pub(super) mod view;

@@ -1,8 +1,10 @@
-//! Binds ATTACH PARTITION and DETACH PARTITION. A fragment is not a table, so both copy its rows.
+//! Binds ATTACH PARTITION and DETACH PARTITION. A fragment is not a table, so both define a new relation, pass the
+//! [rows](super::partition_rows) to it, and drop the old one.
 //!
 //! Invariant: the rows, indexes, constraints and triggers of the partition survive, and no event trigger sees them
 //! dropped or created. It must have no other dependents.
 
+use super::partition_rows::{self, Attachment, CreatedIndex, TransferSteps};
 use super::{alter_constraint, carry_over, partition_member, replica_identity};
 use crate::ddl::admin::cascade;
 use crate::ddl::clauses::validation;
@@ -10,11 +12,11 @@ use crate::ddl::names::{column_names, wrong_kind};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;
 use crate::ddl::table_parts::{column, fragment, like, partition_key, rebuild, typed};
-use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name};
+use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name, undefined_table};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewForeignKey, NewFragment,
     NewFragmentation, NewIndex, NewTable, ObjectCommand, ObjectId, RelationId, RelationName, Result, RuleChange, Table,
-    TableChange, Trigger, TriggerPartition,
+    TableChange, Transfer, Trigger, TriggerPartition,
 };
 use atoll_query::system::Relations as _;
 use atoll_sql::syntax::tree::{
@@ -53,28 +55,49 @@ pub(super) fn attach(
     for own in layout.columns.iter_mut().filter(|own| own.key_expression().is_some()) {
         own.name = partition_key::find_or_add(table, partition_key::copy(own), &mut added);
     }
-    added.into_iter().for_each(|own| bound.alter(table, TableChange::AddColumn(own)));
+    let mut created = BoundDdl::empty(bound.tag);
+    let mut planned = CatalogPreview::new(binder, &created);
+    added.into_iter().for_each(|own| created.alter(table, TableChange::AddColumn(own)));
     let is_partitioned = child.fragments.is_empty() || catalog.placement().has_declared_fragments(child);
     let fragment = NewFragment {
         parent: parent.map(|position| table.fragments[position].name.clone()),
         key: declared_key(&layout, None).filter(|_| is_partitioned),
         ..NewFragment::new(&staging, bounds, sites)
     };
-    bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+    created.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
     let staged = |fragment: &Fragment| staging_fragment(binder, child, fragment);
     if is_partitioned {
         for mut fragment in subpartitions(catalog, &layout, None, staged) {
             fragment.parent.get_or_insert_with(|| staging.to_string());
-            bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+            created.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
         }
     }
-    bound.steps.push(DdlStep::Copy {
-        source: name.clone(),
-        statement: rebuild::copy(binder, table, &name, &table.name, &[]),
-        staging: None,
-        role: crate::ddl::CopyRole::Owner,
-    });
-    bound.steps.push(check_all_arrived(catalog, &name, &staging));
+    let (extended, target) = planned.table_after(&created, &table.name)?;
+    let position = target.fragments.position_of(&staging).ok_or_else(|| undefined_table(&staging))?;
+    let attachment = Attachment { binder, child, table: target, position };
+    let source = attachment.prepare(&rebuild::staging_name(&extended, &name), bound)?;
+    let mut transfer = None;
+    if let Some(source) = source {
+        let stored = preview.table_after(bound, &source)?.1.clone();
+        let first_locking = bound.steps.len();
+        bound.steps.extend(created.steps);
+        transfer = Some((TransferSteps { first_locking, transfer: bound.steps.len() }, stored));
+        let indexes = vec![];
+        bound.replace(CatalogCommand::Transfer(Transfer { source: source.clone(), target: staging.clone(), indexes }));
+        attachment.check_own_references(&staging, bound);
+        if source != name {
+            bound.replace(CatalogCommand::DropTable { name: source, cascade: false });
+        }
+    } else {
+        bound.steps.extend(created.steps);
+        bound.steps.push(DdlStep::Copy {
+            source: name.clone(),
+            statement: rebuild::copy(binder, table, &name, &table.name, &[]),
+            staging: None,
+            role: crate::ddl::CopyRole::Owner,
+        });
+        bound.steps.push(check_all_arrived(catalog, &name, &staging));
+    }
     // A partition cannot own a sequence. That of a serial column may have other users, so it stays.
     for sequence in catalog.tags().owned_sequences(child.id) {
         if !column::visible(child)
@@ -97,14 +120,16 @@ pub(super) fn attach(
             name: own.name.clone(),
         });
     }
-    for position in (0..child.fragments.len()).filter(|_| is_partitioned).map(Some).chain([None]) {
+    let partitions =
+        (0..child.fragments.len()).filter(|at| is_partitioned && child.fragments[*at].bounds.is_partition());
+    for position in partitions.map(Some).chain([None]) {
         carry_over::partition(child, position, &table.name, bound);
         replica_identity::carry_over(catalog, child, position, bound);
     }
     for trigger in catalog.triggers().of(child.id) {
         copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
     }
-    copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)?;
+    let indexes = add_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), Rows::Kept, bound)?;
     let (after, attached) = preview.table_after(bound, &table.name)?;
     carry_over::comments(catalog, after.catalog, child, attached, &name, bound);
     // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint. It comes last,
@@ -114,15 +139,26 @@ pub(super) fn attach(
         if !column::find(table, &own.name)?.not_null {
             let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
             let owner = binder.catalog.security().owner_of(table.id);
+            let first = bound.steps.len();
             alter_constraint::add_resolved(&binder, table, Some(&name), check, Some(owner), bound)?;
+            skip_validation(first, bound);
         }
+    }
+    if let Some((steps, source)) = transfer {
+        steps.carry_indexes(&source, target, &indexes, bound);
     }
     Ok(())
 }
 
+/// Removes the validations among the steps from `first` on, for a constraint that the rows are known to satisfy.
+fn skip_validation(first: usize, bound: &mut BoundDdl) {
+    let added = bound.steps.split_off(first);
+    bound.steps.extend(added.into_iter().filter(|step| !matches!(step, DdlStep::Check { .. })));
+}
+
 /// Returns the PARTITION BY clause of a fragment, or else of the table.
 fn declared_key(table: &Table, fragment: Option<usize>) -> Option<NewFragmentation> {
-    let key = table.partition_key(fragment);
+    let key = table.declared_key(fragment);
     let names = column_names(table, key.columns());
     match key {
         Fragmentation::List(_) => Some(NewFragmentation::List(names.concat())),
@@ -155,7 +191,7 @@ fn subpartitions(
             ..NewFragment::new(&name_of(own), own.bounds.own().clone(), sites)
         }
     };
-    fragments.descendants(top).filter(|at| fragments[*at].bounds.salted_key().is_none()).map(define).collect()
+    fragments.descendants(top).filter(|at| fragments[*at].bounds.is_partition()).map(define).collect()
 }
 
 /// Returns true if a constraint of `child` equals the one of that name which applies to its new parent.
@@ -281,12 +317,11 @@ fn check_all_arrived(catalog: &Catalog, source: &RelationName, fragment: &Relati
     let filter = Some(build::binary(count(source), "<>", count(fragment)));
     let query =
         Query::from(Select { targets: build::targets([build::integer(1)]), filter, ..Select::default() }).into();
-    let message = format!("partition constraint of relation \"{source}\" is violated by some row");
     DdlStep::Check {
         locked_tables: vec![],
         query,
         owner: None,
-        error: Error::new(ErrorKind::CheckViolation, message),
+        error: partition_rows::bounds_violation(source),
         subject: crate::ddl::Validated::Rows,
     }
 }
@@ -318,6 +353,16 @@ pub(super) fn detach(
         return Err(wrong_kind(&table.name, "table"));
     }
     check_can_copy(catalog, table)?;
+    cascade::drop_members(binder, object.clone(), &mut BoundDdl::empty(bound.tag))
+        .map_err(|error| with_dependents("detach", &name, error))?;
+    let bounds = table.partition_bounds(Some(position));
+    let is_checked_first = |child: &Table, key: &ForeignKey| {
+        child.id != table.id && bounds.columns().all(|(column, _)| key.parent_columns.contains(column))
+    };
+    for (child, key) in catalog.tags().references_to(table.id).filter(|(child, key)| is_checked_first(child, key)) {
+        let error = still_referenced(&name, child, key);
+        bound.steps.push(partition_rows::check_unreferenced(catalog, (table, &name), (&**child, key), error));
+    }
     let mut preview = CatalogPreview::new(binder, bound);
     let staging = rebuild::staging_name(binder, &name);
     let sites = table.fragments[position].replicas.iter().map(|site| catalog.sites().name_of(*site)).collect();
@@ -325,37 +370,53 @@ pub(super) fn detach(
     let mut new = NewTable { fragmentation, sites, ..NewTable::new(&staging, vec![]) };
     like::copy_definition(binder, &mut new, &name, &[(LikeOption::Defaults, true), (LikeOption::Generated, true)])?;
     let keys: Vec<_> =
-        table.fragments.subtree(position).flat_map(|at| table.partition_key(Some(at)).columns()).collect();
+        table.fragments.subtree(position).flat_map(|at| table.declared_key(Some(at)).columns()).collect();
     new.columns
         .extend(table.columns.iter().filter(|own| own.hidden && keys.contains(&&own.id)).map(partition_key::copy));
     let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names().contains_key(&name.sibling(key)));
     new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
-    bound
-        .replacing(|bound| cascade::drop_members(binder, object, bound))
-        .map_err(|error| with_dependents("detach", &name, error))?;
     bound.replace(CatalogCommand::CreateTable(Box::new(new)));
-    for own in &table.fragments[table.fragments.descendants(Some(position))] {
+    for own in
+        table.fragments[table.fragments.descendants(Some(position))].iter().filter(|own| own.bounds.is_partition())
+    {
         let object = ObjectId::Fragment(table.id, own.name.clone());
         bound.object(ObjectCommand::Rename { object, name: staging_fragment(binder, table, own) });
     }
     for fragment in subpartitions(catalog, table, Some(position), |own| own.name.clone()) {
         bound.cascade(CatalogCommand::CreateFragment { table: staging.clone(), fragment });
     }
-    bound.steps.push(DdlStep::Copy {
-        source: name.clone(),
-        statement: rebuild::copy(binder, table, &name, &staging, &[]),
-        staging: None,
-        role: crate::ddl::CopyRole::Owner,
-    });
+    let target = preview.table_after(bound, &staging)?.1.clone();
+    let is_transferred = partition_rows::can_detach(binder, table, position, &target);
+    let steps = TransferSteps { first_locking: bound.steps.len(), transfer: bound.steps.len() };
+    if is_transferred {
+        let indexes = vec![];
+        bound.replace(CatalogCommand::Transfer(Transfer { source: name.clone(), target: staging.clone(), indexes }));
+    } else {
+        bound.steps.push(DdlStep::Copy {
+            source: name.clone(),
+            statement: rebuild::copy(binder, table, &name, &staging, &[]),
+            staging: None,
+            role: crate::ddl::CopyRole::Owner,
+        });
+    }
+    let emptied = preview.after(bound)?;
+    bound.replacing(|bound| cascade::drop_members(&emptied, object, bound))?;
     let change = TableChange::DetachFragment(name.to_string());
     bound.replace(CatalogCommand::AlterTable { table: table.name.clone(), change });
-    check_unreferenced(preview.after(bound)?.catalog, table, &name, bound)?;
+    let remaining = preview.after(bound)?.catalog;
+    for (child, key) in remaining.tags().references_to(table.id).filter(|(child, key)| !is_checked_first(child, key)) {
+        let mut step = validation::constraint(remaining, child, &key.name, remaining.security().owner_of(child.id))?;
+        if let Some(DdlStep::Check { error, .. }) = &mut step {
+            *error = still_referenced(&name, child, key);
+        }
+        bound.steps.extend(step);
+    }
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
     carry_over::access(binder, table, &name, bound);
     for position in table.fragments.descendants(Some(position)) {
         carry_over::partition(table, Some(position), &name, bound);
     }
-    for position in table.fragments.subtree(position) {
+    for position in table.fragments.subtree(position).filter(|at| table.fragments[*at].bounds.is_partition()) {
         replica_identity::carry_over(catalog, table, Some(position), bound);
     }
     let (_, detached) = preview.table_after(bound, &name)?;
@@ -368,24 +429,18 @@ pub(super) fn detach(
         let is_below = table.constrained_fragments(member).is_some_and(|own| table.is_within(Some(own.start), &name));
         table.primary_key.as_deref() != Some(member) && (is_below || table.applies_to(member, Some(position)))
     };
-    copy_members(&preview.after(bound)?, table, applies, &name, None, bound)?;
+    let indexes = add_members(&preview.after(bound)?, table, applies, &name, None, Rows::Kept, bound)?;
     let (after, detached) = preview.table_after(bound, &name)?;
     carry_over::comments(catalog, after.catalog, table, detached, &name, bound);
+    if is_transferred {
+        steps.carry_indexes(table, &target, &indexes, bound);
+    }
     Ok(())
 }
 
-/// Appends the steps that fail if a row has lost its parent with the detached partition.
-fn check_unreferenced(catalog: &Catalog, table: &Table, partition: &str, bound: &mut BoundDdl) -> Result<()> {
-    for (child, key) in catalog.tags().references_to(table.id) {
-        let mut step = validation::constraint(catalog, child, &key.name, catalog.security().owner_of(child.id))?;
-        if let Some(DdlStep::Check { error, .. }) = &mut step {
-            let message =
-                format!("removing partition \"{partition}\" violates foreign key constraint \"{}\"", key.name);
-            *error = Error::new(ErrorKind::ForeignKeyViolation, message).table(&child.name).constraint(&key.name);
-        }
-        bound.steps.extend(step);
-    }
-    Ok(())
+fn still_referenced(partition: &str, child: &Table, key: &ForeignKey) -> Error {
+    let message = format!("removing partition \"{partition}\" violates foreign key constraint \"{}\"", key.name);
+    Error::new(ErrorKind::ForeignKeyViolation, message).table(&child.name).constraint(&key.name)
 }
 
 /// Adds a trigger of `source` to the table `target`, or to only its `fragment`.
@@ -425,17 +480,50 @@ pub(super) fn copy_members(
     fragment: Option<&str>,
     bound: &mut BoundDdl,
 ) -> Result<()> {
+    add_members(binder, source, is_selected, target, fragment, Rows::Other, bound).map(drop)
+}
+
+/// The rows to which copied constraints apply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rows {
+    /// Those of the source, which satisfy them already.
+    Kept,
+    Other,
+}
+
+/// Like [`copy_members`], and returns the indexes that the steps create.
+fn add_members(
+    binder: &Binder<'_>,
+    source: &Table,
+    is_selected: impl Fn(&str) -> bool,
+    target: &RelationName,
+    fragment: Option<&str>,
+    rows: Rows,
+    bound: &mut BoundDdl,
+) -> Result<Vec<CreatedIndex>> {
     let mut preview = CatalogPreview::new(binder, bound);
     let earlier_notices = bound.notices.len();
-    let mut add = |name: &str, constraint: TableConstraint<'_>| {
+    let mut created = vec![];
+    let mut add = |name: &str, constraint: TableConstraint<'_>| -> Result<()> {
         let (binder, table) = preview.table_after(bound, target)?;
         let is_valid = validation::is_valid(source, name);
         let own = source.partition_member(name).map(|member| member.fragment.as_str());
         let fragment = own.filter(|own| has_partition(binder.catalog, target, own)).or(fragment);
+        let is_index = matches!(constraint, TableConstraint::Unique(_));
+        let first = bound.steps.len();
         validation::with_stored_path(&binder, |binder| {
             let validator = is_valid.then(|| binder.catalog.security().owner_of(table.id));
             alter_constraint::add_resolved(binder, table, fragment, constraint, validator, bound)
-        })
+        })?;
+        // A reference within the source may have led to a row that is now in the other table.
+        let is_own_reference = source.foreign_keys.iter().any(|key| key.name == name && key.parent == source.id);
+        if rows == Rows::Kept && !is_own_reference {
+            skip_validation(first, bound);
+        }
+        if is_index {
+            created.extend(CreatedIndex::among(&bound.steps, first, name));
+        }
+        Ok(())
     };
     // A member gets a generated name if a constraint of the whole target has its own.
     let kept = |name: &str| {
@@ -457,7 +545,7 @@ pub(super) fn copy_members(
     }
     // The user has not declared these members anew, and has seen their notices before.
     bound.notices.truncate(earlier_notices);
-    Ok(())
+    Ok(created)
 }
 
 fn declaration(catalog: &Catalog, table: &Table, key: &ForeignKey) -> Result<NewForeignKey> {

@@ -49,7 +49,7 @@ pub(super) fn add_index(
     // Several fragments can each have a primary key.
     definition.primary = false;
     let is_plain = !definition.unique && !definition.is_exclusion();
-    let has_one_key = table.fragmentation_positions().len() == 1;
+    let has_one_key = table.without_shards().fragmentation_positions().len() == 1;
     let guards = match guards(binder.catalog, table, fragment) {
         // Without guards, the index also covers the other fragments. That changes no result.
         Err(_) if is_plain => vec![],
@@ -183,7 +183,7 @@ pub(super) fn guard_check(
 }
 
 /// Returns conditions that together hold for exactly the rows of a fragment. None of them is an AND or an OR.
-fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>> {
+pub(super) fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>> {
     let mut all = vec![];
     for position in
         table.fragments.ancestors(table.fragments.position_of(fragment).ok_or_else(|| undefined_table(fragment))?)

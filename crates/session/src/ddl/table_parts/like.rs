@@ -33,6 +33,9 @@ pub(crate) fn copy_definition(
         return columns.into_iter().try_for_each(|copy| column::append(&mut table.columns, copy));
     }
     let (source, position) = fragment::find(catalog, name)?;
+    if binder.is_upgraded && catalog.placement().has_declared_fragments(source) {
+        table.numbered_like = Some(source.name.clone());
+    }
     for original in source.listed_columns(position) {
         column::append(&mut table.columns, copy_column(binder, &table.name, source, original, options)?)?;
     }

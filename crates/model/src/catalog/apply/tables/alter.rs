@@ -99,6 +99,11 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         TableChange::DetachFragment(fragment) => {
             return remove::remove_fragment(catalog, &name.sibling(fragment), vec![]);
         }
+        TableChange::CopyIndex { from, index } => super::numbering::copy_index(catalog, &mut table, from, *index)?,
+        TableChange::SkipNumbersOf(other) => {
+            super::numbering::skip_numbers_of(&mut table, &*catalog.table_named(other)?)
+        }
+        TableChange::DeclareIndex(index, new) => super::numbering::declare_index(catalog, &mut table, *index, new)?,
         TableChange::AddPartitionMember(member) => table.partition_members.push(member.clone()),
         TableChange::SetPartitionOid { fragment, oid } => {
             let position = table.fragments.position_of(fragment).ok_or_else(|| names::no_relation(fragment))?;

@@ -1,6 +1,7 @@
 //! CREATE TABLE.
 
 use super::columns::check_indexable;
+use super::numbering::Model;
 use super::{columns, foreign_keys, fragments, indexes};
 use crate::catalog::apply::errors::{duplicate_constraint_error, missing_key_column_error};
 use crate::catalog::objects::{limits, names};
@@ -28,6 +29,7 @@ pub(crate) fn create_table(catalog: &mut Catalog, new: &NewTable) -> Result<()> 
         ..Table::new(RelationId(catalog.fresh_id()?), new.name.clone(), vec![])
     };
     catalog.names.insert(new.name.clone(), NamedObject::Table(table.id));
+    let model = Model::of(catalog, new);
     for column in &new.columns {
         if table.position_of(&column.name).is_some() {
             return Err(Error::new(
@@ -35,12 +37,21 @@ pub(crate) fn create_table(catalog: &mut Catalog, new: &NewTable) -> Result<()> 
                 format!("column \"{}\" specified more than once", column.name),
             ));
         }
-        columns::add_column(catalog, &mut table, column)?;
+        match &model {
+            Some(model) => model.number_column(&mut table, column, |own| columns::add_column(catalog, own, column))?,
+            None => columns::add_column(catalog, &mut table, column)?,
+        }
+    }
+    if let Some(model) = &model {
+        model.skip_numbers(&mut table);
     }
     add_siblings_column(catalog, &mut table)?;
     add_key(catalog, &mut table, new.primary_key.as_ref())?;
     for unique in &new.uniques {
         indexes::add_index(&mut catalog.names, &mut table, unique)?;
+    }
+    if let Some(model) = &model {
+        model.number_hidden_parts(&mut table);
     }
     let sites = catalog.placement().sites_named(&new.sites)?;
     let allocation = if catalog.placement().places_on_default_groups(new) {

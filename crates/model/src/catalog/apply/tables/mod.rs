@@ -11,9 +11,11 @@ pub(super) mod indexes;
 pub(super) mod key_comparison;
 pub(super) mod leaderless;
 pub(super) mod materialized;
+mod numbering;
 pub(super) mod partition_oids;
 mod preparation;
 pub(super) mod rebuild;
+pub(super) mod transfer;
 mod widening;
 
 pub use fragments::check_bounds;

@@ -35,7 +35,7 @@ pub(crate) fn begin_rebuild(
     staging: &RelationName,
     layout: &NewLayout,
 ) -> Result<()> {
-    let old = catalog.table_named(name)?;
+    let old = Arc::new(catalog.table_named(name)?.without_shards());
     check_can_rebuild(catalog, &old)?;
     catalog.names.check_unused(staging)?;
     errors::check_all_serve(&old)?;

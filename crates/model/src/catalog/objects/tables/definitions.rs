@@ -58,6 +58,10 @@ pub struct NewTable {
     /// The existing external table (`schema.name`) to adopt as the only replica of the only fragment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<String>,
+    /// The table whose column and index numbers this one takes as far as they match, so that it can be attached to it
+    /// or take one of its partitions without a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub numbered_like: Option<RelationName>,
 }
 
 /// The fragmentation scheme of a new table.
@@ -169,6 +173,7 @@ impl NewTable {
             auto_split: false,
             cache_ttl: None,
             adopted: None,
+            numbered_like: None,
         }
     }
 
@@ -436,6 +441,17 @@ pub enum TableChange {
     AddRowVersion(u32),
     /// Drops a declared fragment. The caller must validate the foreign keys that reference the table.
     DetachFragment(String),
+    /// Adds an index or a collated order of another table, with the same numbers. The caller must build it.
+    CopyIndex {
+        /// The other table.
+        from: RelationName,
+        /// The index.
+        index: crate::IndexId,
+    },
+    /// Makes the next columns and indexes take numbers that another table has not used either.
+    SkipNumbersOf(RelationName),
+    /// Gives its name and declaration to an index that a [transfer](crate::Transfer) has carried, and makes it valid.
+    DeclareIndex(crate::IndexId, Box<NewIndex>),
     /// Replaces the properties.
     SetProperties(TableProperties),
     /// Gives an index or the primary key a collated order, in place of any that it has.

@@ -243,9 +243,14 @@ impl Fragments {
         all
     }
 
-    /// Returns all fragments except buckets. These are the partitions shown in the PostgreSQL system catalogs.
+    /// Returns all fragments except buckets and shards. These are the partitions in PostgreSQL's system catalogs.
     pub fn partitions(&self) -> impl Iterator<Item = &Fragment> {
-        self.list.iter().filter(|fragment| fragment.bounds.salted_key().is_none())
+        self.list.iter().filter(|fragment| fragment.bounds.is_partition())
+    }
+
+    /// Returns the partition of a shard, and any other fragment as it is.
+    pub fn without_shard(&self, position: usize) -> usize {
+        self.parent(position).filter(|_| self.list[position].bounds.is_shard()).unwrap_or(position)
     }
 }
 

@@ -6,7 +6,7 @@
 //! - The fragments are listed in preorder, so the descendants of each one directly follow it.
 //! - A partitioned fragment stores no rows.
 
-use crate::fragmentation::NestedBounds;
+use crate::fragmentation::{NestedBounds, NestedRole};
 use crate::{ColumnId, Fragment, FragmentBounds, Fragmentation, Table};
 use std::collections::BTreeSet;
 
@@ -24,6 +24,33 @@ impl Table {
         }
     }
 
+    /// Like [`Table::partition_key`], but not for a key that only selects a [shard](NestedRole).
+    pub fn declared_key(&self, fragment: Option<usize>) -> &Fragmentation {
+        match fragment {
+            Some(position) => self.fragments[position].bounds.declared_key().unwrap_or(&Fragmentation::None),
+            None => self.fragmentation.root(),
+        }
+    }
+
+    /// Returns the positions of the fragments that have the rows of a partition, or else of the table.
+    pub fn positions_within(&self, partition: Option<usize>) -> Vec<usize> {
+        partition.map_or_else(|| (0..self.fragments.len()).collect(), |position| self.fragments.with_buckets(position))
+    }
+
+    /// Returns true if one of the partitions has [shards](NestedRole).
+    pub fn has_shards(&self) -> bool {
+        self.has_subpartitions() && self.fragments.iter().any(|fragment| fragment.bounds.is_shard())
+    }
+
+    /// Returns the definition with one fragment for each partition, for a command that replaces all fragments.
+    pub fn without_shards(&self) -> Table {
+        let mut table = self.clone();
+        for position in (0..self.fragments.len()).rev() {
+            table.remove_shards(position);
+        }
+        table
+    }
+
     /// Returns the keys of the table and of its partitioned fragments.
     pub fn partition_keys(&self) -> impl Iterator<Item = &Fragmentation> {
         let nested = self.fragments.iter().filter_map(|fragment| fragment.bounds.partition_key());
@@ -38,7 +65,7 @@ impl Table {
         };
         Table {
             name: fragment.map_or_else(|| self.name.clone(), |at| self.name.sibling(&self.fragments[at].name)),
-            fragmentation: self.partition_key(fragment).clone(),
+            fragmentation: self.declared_key(fragment).clone(),
             fragments: self.fragments.children(fragment).map(flat).collect(),
             ..self.clone()
         }
@@ -48,9 +75,41 @@ impl Table {
     pub(crate) fn insert_partition(&mut self, parent: Option<usize>, fragment: Fragment, key: Option<Fragmentation>) {
         let position = self.fragments.descendants(parent).end;
         let depth = parent.map_or(0, |parent| self.fragments[parent].bounds.depth() + 1);
-        let bounds = FragmentBounds::Nested(Box::new(NestedBounds { depth, bounds: fragment.bounds.clone(), key }));
+        let bounds = nested(depth, fragment.bounds.clone(), key, NestedRole::Declared);
         self.fragments.insert(position, Fragment { bounds, ..fragment });
         self.normalize_nesting();
+    }
+
+    /// Makes hash fragments the shards of a partition that has no rows.
+    pub(crate) fn insert_shards(&mut self, position: usize, key: Vec<ColumnId>, shards: Vec<Fragment>) {
+        let partition = &mut self.fragments[position];
+        let depth = partition.bounds.depth();
+        let key = Some(Fragmentation::Hash(key));
+        partition.bounds = nested(depth, partition.bounds.own().clone(), key, NestedRole::Sharded);
+        let taken: BTreeSet<String> = self.fragments.iter().map(|fragment| fragment.name.clone()).collect();
+        // No partition can get a name with this prefix.
+        let names = (0..u32::MAX).map(|number| format!("atoll.shard_{number}")).filter(|name| !taken.contains(name));
+        let shards = shards.into_iter().zip(names).map(|(shard, name)| Fragment {
+            name,
+            bounds: nested(depth + 1, shard.bounds.clone(), None, NestedRole::Shard),
+            ..shard
+        });
+        self.fragments.splice(position + 1..position + 1, shards);
+        self.normalize_nesting();
+    }
+
+    /// Removes and returns the shards of a fragment, if it has any.
+    pub(crate) fn remove_shards(&mut self, position: usize) -> Vec<Fragment> {
+        let bounds = &self.fragments[position].bounds;
+        if bounds.nested().is_none_or(|own| own.role != NestedRole::Sharded) {
+            return vec![];
+        }
+        let bounds = nested(bounds.depth(), bounds.own().clone(), None, NestedRole::Declared);
+        let below = self.fragments.descendants(Some(position));
+        let shards: Vec<Fragment> = self.fragments.drain(below).collect();
+        self.fragments[position].bounds = bounds;
+        self.normalize_nesting();
+        shards
     }
 
     /// Removes and returns a fragment and its descendants.
@@ -71,11 +130,7 @@ impl Table {
         let columns: BTreeSet<ColumnId> = self.partition_keys().flat_map(Fragmentation::columns).copied().collect();
         for fragment in self.fragments.iter_mut().filter(|own| own.bounds.nested().is_some() != is_nested) {
             let bounds = fragment.bounds.own().clone();
-            fragment.bounds = if is_nested {
-                FragmentBounds::Nested(Box::new(NestedBounds { depth: 0, bounds, key: None }))
-            } else {
-                bounds
-            };
+            fragment.bounds = if is_nested { nested(0, bounds, None, NestedRole::Declared) } else { bounds };
         }
         self.fragmentation = if is_nested {
             Fragmentation::Nested { columns: columns.into_iter().collect(), root: Box::new(root) }
@@ -83,4 +138,8 @@ impl Table {
             root
         };
     }
+}
+
+fn nested(depth: usize, bounds: FragmentBounds, key: Option<Fragmentation>, role: NestedRole) -> FragmentBounds {
+    FragmentBounds::Nested(Box::new(NestedBounds { depth, bounds, key, role }))
 }

@@ -34,6 +34,9 @@ pub struct Table {
     pub next_column: u16,
     /// The next index ID.
     pub next_index: u16,
+    /// The earlier IDs that are still free.
+    #[serde(default, skip_serializing_if = "crate::SkippedNumbers::is_empty")]
+    pub skipped: crate::SkippedNumbers,
     /// The columns that determine the storage order of rows: the primary key, or the hidden column [`ROW_ID_COLUMN`].
     pub key: Vec<ColumnId>,
     /// The name of the primary key constraint, or `None` if the table is keyed by the hidden column.
@@ -252,6 +255,7 @@ impl Table {
             next_column: columns.iter().map(|column| column.id.0).max().unwrap_or(0).saturating_add(1),
             columns,
             next_index: 1,
+            skipped: crate::SkippedNumbers::default(),
             key: vec![],
             primary_key: None,
             indexes: vec![],

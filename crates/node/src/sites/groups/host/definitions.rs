@@ -97,8 +97,11 @@ fn is_newer(stored: &Table, in_catalog: &Table) -> bool {
         || in_catalog
             .columns
             .iter()
-            .any(|column| column.id.0 < stored.next_column && stored.position(column.id).is_none())
-        || in_catalog.indexes.iter().any(|index| index.id.0 < stored.next_index && stored.index(index.id).is_none())
+            .any(|column| !stored.has_never_used_column(column.id) && stored.position(column.id).is_none())
+        || in_catalog
+            .indexes
+            .iter()
+            .any(|index| !stored.has_never_used_index(index.id) && stored.index(index.id).is_none())
 }
 
 /// Returns true if `stored` lacks only a change of columns, which the node log gets with the fragment's next write.

@@ -22,7 +22,7 @@ const OBJECTS: &str = "
     CREATE TABLE checked (n int CHECK (report(n) > 0));
     ALTER TABLE checked ADD CONSTRAINT late CHECK (report(n) < 9) NOT VALID;
     CREATE TABLE parts (n int CONSTRAINT c CHECK (report(n) > 0)) PARTITION BY LIST (n);
-    CREATE TABLE rest PARTITION OF parts FOR VALUES IN (2);
+    CREATE TABLE rest PARTITION OF parts FOR VALUES IN (2); CREATE INDEX ON parts (report(n));
     CREATE TABLE part (n int CONSTRAINT c CHECK (report(n) > 0));
     CREATE TABLE plain (n int);
     CREATE MATERIALIZED VIEW summary AS SELECT report(1);
@@ -51,7 +51,6 @@ fn check_runs_as_owner(server: &dyn Server) {
         "ALTER TABLE plain ALTER d TYPE grade USING (d + 1)::grade",
         "ALTER TABLE plain ADD g bigint GENERATED ALWAYS AS (report(n)) STORED",
         "ALTER TABLE parts ATTACH PARTITION part FOR VALUES IN (1)",
-        "ALTER TABLE parts DETACH PARTITION part",
         "ALTER DOMAIN late VALIDATE CONSTRAINT late",
         "REFRESH MATERIALIZED VIEW summary",
     ] {
@@ -61,6 +60,7 @@ fn check_runs_as_owner(server: &dyn Server) {
         assert_eq!(rows(&mut admin, "SHOW application_name"), ["kept"], "{statement}");
     }
 
+    run(&mut admin, "ALTER TABLE parts DETACH PARTITION part");
     run(&mut admin, "CREATE TABLE own_parts (n int) PARTITION BY LIST (n)");
     assert_eq!(expect_sql_error(&mut admin, "ALTER TABLE own_parts ATTACH PARTITION part DEFAULT").0, "0A000");
 

@@ -1,0 +1,162 @@
+//! Decides whether one table can read the stored rows of another, so that a fragment can change its table.
+//!
+//! A stored row refers to its columns by number, and so do the keys of index entries. Two tables therefore need the
+//! same numbers for what they share, and a number that only one of them has must have left nothing in the other's rows.
+
+use crate::{Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, Table};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The numbers that a table has skipped. Unlike the number of a dropped column or index, such a number has no stored
+/// values or entries, so the table may still take it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkippedNumbers {
+    /// The numbers of columns.
+    pub columns: BTreeSet<ColumnId>,
+    /// The numbers of indexes.
+    pub indexes: BTreeSet<IndexId>,
+}
+
+impl SkippedNumbers {
+    /// Returns true if there are none.
+    pub fn is_empty(&self) -> bool {
+        self.columns.is_empty() && self.indexes.is_empty()
+    }
+
+    /// Adds the numbers of an index and of its hidden columns.
+    pub(crate) fn add(&mut self, index: &Index) {
+        self.indexes.insert(index.id);
+        self.columns.extend(index.hidden.iter().map(|(column, _)| *column));
+    }
+}
+
+impl Column {
+    /// Returns `other` with the name, the default and the constraints of this column.
+    pub(crate) fn with_stored_form_of(&self, other: &Column) -> Column {
+        Column {
+            name: self.name.clone(),
+            not_null: self.not_null,
+            not_null_name: self.not_null_name.clone(),
+            default: self.default.clone(),
+            expression: self.expression.clone(),
+            generated: self.generated.clone(),
+            ..other.clone()
+        }
+    }
+
+    /// Returns true if this column reads the same values from the stored rows of another table as its `source` does.
+    fn reads_like(&self, source: &Column) -> bool {
+        // A row that lacked such a column would violate its constraint.
+        let is_in_all_rows = source.not_null && source.missing.is_null();
+        let missing = if is_in_all_rows { source.missing.clone() } else { self.missing.clone() };
+        (self.hidden || self.name == source.name)
+            && self.expression == source.expression
+            && Column { missing, ..self.clone() } == self.with_stored_form_of(source)
+    }
+}
+
+impl<C: Clone + PartialEq> IndexDefinition<C> {
+    /// Returns true if two indexes compute the same entries for a row that satisfies the predicates of both.
+    pub fn has_same_entries(&self, other: &Self) -> bool {
+        IndexDefinition { predicate: other.predicate.clone(), primary: other.primary, ..self.clone() } == *other
+    }
+}
+
+impl Table {
+    /// Returns true if no stored row has a value with this number.
+    pub fn has_never_used_column(&self, id: ColumnId) -> bool {
+        id.0 >= self.next_column || (self.skipped.columns.contains(&id) && self.position(id).is_none())
+    }
+
+    /// Returns true if no entry has this number.
+    pub fn has_never_used_index(&self, id: IndexId) -> bool {
+        id.0 >= self.next_index || (self.skipped.indexes.contains(&id) && self.index(id).is_none())
+    }
+
+    /// Returns true if this table could take the numbers that an index of another table has.
+    pub fn has_room_for(&self, index: &Index) -> bool {
+        self.has_never_used_index(index.id) && index.hidden.iter().all(|(id, _)| self.has_never_used_column(*id))
+    }
+
+    /// Returns an index, followed by its collated order if it has one.
+    pub fn with_order<'a>(&'a self, index: &'a Index) -> impl Iterator<Item = &'a Index> {
+        std::iter::once(index).chain(self.indexes.iter().filter(move |other| other.is_order_of(Some(index.id))))
+    }
+
+    /// Returns the only partition in whose rows an index or a collated order has entries and hidden values.
+    pub fn partition_of_index(&self, index: &Index) -> Option<&str> {
+        let declared = self.index(self.declared_index_id(Some(index.id))?)?;
+        let member = self.partition_member(&declared.name).filter(|member| member.guards > 0)?;
+        declared.hidden_column(HiddenValue::Member).map(|_| member.fragment.as_str())
+    }
+
+    /// Returns the indexes that `source` must [copy](crate::TableChange::CopyIndex) before its rows can become those of
+    /// a new partition of the fragment `parent`, or else of this table. Returns `None` if that would not be enough.
+    pub fn indexes_missing_in(&self, source: &Table, parent: Option<usize>) -> Option<Vec<IndexId>> {
+        if self.key != source.key || self.has_hidden_key() != source.has_hidden_key() {
+            return None;
+        }
+        let mut missing = vec![];
+        let mut absent_columns = BTreeSet::new();
+        for index in &self.indexes {
+            let is_same = |own: &Index| {
+                own.declared().predicate == index.declared().predicate
+                    && own.declared().has_same_entries(&index.declared())
+                    && Index {
+                        name: index.name.clone(),
+                        constraint: index.constraint,
+                        definition: index.definition.clone(),
+                        ..own.clone()
+                    } == *index
+            };
+            if index.invalid {
+                return None;
+            }
+            if source.index(index.id).is_some_and(is_same) {
+                continue;
+            }
+            if !source.has_room_for(index) {
+                return None;
+            }
+            absent_columns.extend(index.hidden.iter().map(|(column, _)| *column));
+            if self.partition_of_index(index).is_none_or(|partition| self.is_within(parent, partition)) {
+                missing.push(index.id);
+            }
+        }
+        let row_version = self.row_version_position();
+        let is_readable = |(position, column): (usize, &Column)| match source.position(column.id) {
+            // Older rows may get another `xmin`, as they would from a copy.
+            found if row_version == Some(position) => {
+                found.map_or(column.id.0 >= source.next_column, |found| source.row_version_position() == Some(found))
+            }
+            Some(found) => column.reads_like(&source.columns[found]),
+            None => absent_columns.contains(&column.id),
+        };
+        self.columns.iter().enumerate().all(is_readable).then_some(missing)
+    }
+
+    /// Adds an index of another table with its numbers, for which this table [has room](Table::has_room_for).
+    pub(crate) fn take_numbers_of(&mut self, index: Index, source: &Table) {
+        let hidden = index.hidden.iter().filter_map(|(id, _)| source.position(*id));
+        for column in hidden.map(|position| &source.columns[position]) {
+            self.insert_column(column.clone());
+        }
+        self.skipped.indexes.extend((self.next_index..index.id.0).map(IndexId));
+        self.skipped.indexes.remove(&index.id);
+        self.next_index = self.next_index.max(index.id.0 + 1);
+        let position = self.indexes.partition_point(|other| other.id < index.id);
+        self.indexes.insert(position, index);
+    }
+
+    /// Adds a hidden column that has its number. Rows are encoded fastest if the columns are in the order of those.
+    pub(crate) fn insert_column(&mut self, mut column: Column) {
+        while self.position_of(&column.name).is_some() {
+            column.name.push('_');
+        }
+        self.skipped.columns.extend((self.next_column..column.id.0).map(ColumnId));
+        self.skipped.columns.remove(&column.id);
+        self.next_column = self.next_column.max(column.id.0 + 1);
+        let position = self.columns.partition_point(|other| other.id < column.id);
+        self.columns.insert(position, column);
+    }
+}

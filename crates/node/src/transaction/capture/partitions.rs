@@ -1,0 +1,165 @@
+//! Records the commands that remove the rows of a partition or pass them to another table.
+//!
+//! The archive gets one record, which names the bounds. Replication slots get what PostgreSQL sends, which is only a
+//! truncation. The events of a changefeed are rows, so those of its tables are read and logged too.
+//!
+//! Invariant: the record precedes these rows, so that they change nothing in a restore.
+
+use super::{Audience, Capture};
+use crate::metadata::stream_entry::StreamEntry;
+use crate::transaction::capture::entries::Entry;
+use crate::transaction::placement::PlacedChange;
+use crate::transaction::schema::storage::StorageChange;
+use atoll_model::{Catalog, CatalogCommand, RelationName, Result, Row, Table, TableChange};
+use atoll_ports::change_log::{GapCause, LoggedAction, Removal};
+use atoll_ports::cluster::Release;
+use atoll_ports::site::RowChange;
+use futures::TryStreamExt as _;
+use std::sync::Arc;
+
+/// The rows of a partition or of a whole table, which leave their table.
+pub(super) struct RemovedRows<'c> {
+    pub(super) table: &'c Arc<Table>,
+    partition: Option<usize>,
+    /// The table that gets them, as it is afterwards.
+    pub(super) target: Option<&'c Arc<Table>>,
+}
+
+/// Returns the rows that a command removes, apart from those of the tables that it truncates or drops.
+pub(super) fn removed_rows<'c>(
+    previous: &'c Catalog,
+    next: &'c Catalog,
+    command: &CatalogCommand,
+) -> Vec<RemovedRows<'c>> {
+    let partition = |name: &RelationName| {
+        let (table, position) = previous.fragment(name)?;
+        Some(RemovedRows { table, partition: Some(position), target: None })
+    };
+    match command {
+        CatalogCommand::Truncate { tables, .. } => tables.iter().filter_map(partition).collect(),
+        CatalogCommand::DropFragment { name } | CatalogCommand::DropTable { name, .. } => {
+            Vec::from_iter(partition(name))
+        }
+        CatalogCommand::AlterTable { table, change: TableChange::DetachFragment(name) } => {
+            Vec::from_iter(partition(&table.sibling(name)))
+        }
+        CatalogCommand::Transfer(transfer) => {
+            let target = next.relation(&transfer.target).map(|(table, _)| table);
+            let source = previous.relation(&transfer.source);
+            Vec::from_iter(source.map(|(table, partition)| RemovedRows { table, partition, target }))
+        }
+        _ => vec![],
+    }
+}
+
+impl Capture<'_> {
+    /// Records the [`removed_rows`] of a command. The sites must still have the definitions of `previous`.
+    pub(in crate::transaction) async fn record_removals(
+        &self,
+        storage: &StorageChange<'_>,
+        previous: &Catalog,
+        next: &Catalog,
+        command: &CatalogCommand,
+    ) -> Result<()> {
+        if previous.logging().id().is_none() {
+            return Ok(());
+        }
+        for removed in removed_rows(previous, next, command) {
+            if !previous.logging().is_logged(removed.table) {
+                continue;
+            }
+            self.record_removal(storage, previous, &removed, command).await?;
+            if let (CatalogCommand::Truncate { restart_identity, cascades, .. }, Some(position)) =
+                (command, removed.partition)
+            {
+                self.record_truncation(removed.table, position, *cascades, *restart_identity).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn record_removal(
+        &self,
+        storage: &StorageChange<'_>,
+        catalog: &Catalog,
+        removed: &RemovedRows<'_>,
+        command: &CatalogCommand,
+    ) -> Result<()> {
+        let RemovedRows { table, partition, target } = *removed;
+        let has_changefeed = |own: &Table| catalog.changefeeds().values().any(|feed| feed.tables.contains(&own.id));
+        let mut logs_deletes = has_changefeed(table);
+        let inserted = target.filter(|target| has_changefeed(target));
+        if self.node.role.all_nodes_run(Release::V0_6) {
+            let itemized = Some(table).filter(|_| logs_deletes).into_iter().chain(inserted);
+            let removal = Removal {
+                bounds: table.partition_bounds(partition),
+                target: target.map(|target| target.id),
+                itemized: itemized.map(|own| own.id).collect(),
+            };
+            self.state.lock().add_schema_change(table.id, LoggedAction::Remove(Box::new(removal)));
+        } else if matches!(command, CatalogCommand::Truncate { .. }) {
+            // Release 0.5.0 knows no such record.
+            logs_deletes = true;
+        } else {
+            self.state.lock().add_schema_change(table.id, LoggedAction::Gap(GapCause::DroppedFragment));
+            return Ok(());
+        }
+        if !(logs_deletes || inserted.is_some()) || !self.audience(table).has_archive {
+            return Ok(());
+        }
+        let columns: Vec<usize> = (0..table.columns.len()).collect();
+        for position in table.positions_within(partition) {
+            let mut chunks = storage.stored_columns(table, position, None, &columns).await?;
+            let mut has_rows = false;
+            while let Some(rows) = chunks.try_next().await? {
+                has_rows |= !rows.is_empty();
+                // A reader finds the columns by their numbers, which are the same in both tables.
+                if let Some(target) = inserted {
+                    let entries = archived(table, target, position, rows.clone(), RowChange::Insert)?;
+                    self.record(table, entries).await?;
+                }
+                if logs_deletes {
+                    self.record(table, archived(table, table, position, rows, RowChange::Delete)?).await?;
+                }
+            }
+            if has_rows {
+                self.join_commit(&table.fragments[position].replicas).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells replication slots that the partition at a position is emptied.
+    async fn record_truncation(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+        cascades: bool,
+        restarts_identity: bool,
+    ) -> Result<()> {
+        let Some(database) = self.audience(table).stream else { return Ok(()) };
+        let is_leaf = |own: &usize| table.fragments[*own].bounds.partition_key().is_none();
+        let Some(fragment) = table.fragments.subtree(position).find(is_leaf) else { return Ok(()) };
+        let partition = table.fragments[position].id;
+        let entry =
+            StreamEntry::TruncatePartition { database, table: table.id, partition, cascades, restarts_identity };
+        let bytes = entry.encode()?;
+        self.record(table, vec![Entry { fragment, bytes }]).await?;
+        self.join_commit(&table.fragments[fragment].replicas[..]).await
+    }
+}
+
+/// Encodes rows of a fragment of `stored` for the archive, as changes of the table `changed`.
+fn archived(
+    stored: &Table,
+    changed: &Table,
+    position: usize,
+    rows: Vec<Row>,
+    change: fn(Row) -> RowChange,
+) -> Result<Vec<Entry>> {
+    let place = |row| PlacedChange { change: change(row), from: Some(position), to: Some(position) };
+    let placed: Vec<PlacedChange> = rows.into_iter().map(place).collect();
+    let table =
+        Table { key: stored.key.clone(), ..Table::new(changed.id, changed.name.clone(), stored.columns.clone()) };
+    Audience { has_archive: true, stream: None }.encode(&table, None, &placed)
+}
