@@ -18,7 +18,7 @@ pub(crate) use indexes::has_stored_order;
 pub use rules::applicable_policies;
 pub(crate) use rules::{transition_table, triggers_read_version};
 pub(crate) use tables::is_exact_composite;
-pub use tables::{input_table, row_of};
+pub use tables::{input_table, not_null_condition, row_of};
 pub use visibility::sees_database;
 
 use crate::access::{Identity, TransitionTable};

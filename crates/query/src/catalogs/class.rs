@@ -4,7 +4,7 @@ use super::declare::list;
 use super::table::Context;
 use crate::system::members::{IndexEntry, TableEntry};
 use crate::system::{definitions as def, operator_classes};
-use atoll_model::{Catalog, CheckOption, Fragment, RelationId, RelationName, SchemaId, Table, Tag, TypeKind};
+use atoll_model::{Catalog, CheckOption, Fragment, RelationId, RelationName, SchemaId, Table, TypeKind};
 
 const HEAP_METHOD: u32 = 2;
 

@@ -243,6 +243,7 @@ impl SystemTable {
             columns,
             column_order: Vec::new(),
             unique_keys,
+            pending_not_null: Vec::new(),
             indexes,
             fragment_key: algebra::FragmentKey::default(),
             computed,

@@ -34,6 +34,7 @@ pub(super) fn empty_table(oid: u32, schema: &str, name: &str) -> algebra::Table 
         name: name.into(),
         columns: Vec::new(),
         unique_keys: Vec::new(),
+        pending_not_null: Vec::new(),
         indexes: Vec::new(),
         fragment_key: algebra::FragmentKey::default(),
         computed: algebra::Computed::default(),
@@ -65,6 +66,11 @@ pub fn row_of(catalog: &Catalog, table: &Table) -> Result<Arc<algebra::Table>> {
     stored_table(catalog, table, schema, name).map(Arc::new)
 }
 
+/// Returns the condition of the hidden CHECK constraint through which writers enforce a NOT NULL that is being added.
+pub fn not_null_condition(column: &str) -> String {
+    format!("NOT {} IS NULL", atoll_sql::syntax::quote_identifier(column))
+}
+
 /// Translates a stored table, which has the given name in statements.
 pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name: &str) -> Result<algebra::Table> {
     let visible: Vec<_> = table.columns.iter().filter(|column| !column.hidden).collect();
@@ -92,6 +98,11 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
     }
     for check in &table.checks {
         translated.checks.push((Name::from(&check.name), stored_expression(&check.expression)));
+        if table.is_hidden_constraint(&check.name)
+            && let Some(index) = visible.iter().position(|column| check.expression == not_null_condition(&column.name))
+        {
+            translated.pending_not_null.push((Name::from(&check.name), index));
+        }
     }
     translated.checks.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(translated)

@@ -1,10 +1,10 @@
-//! Runs one of the transactions of a statement that has several, and retries it until the session's `lock_timeout`
-//! has passed.
+//! Runs one of the transactions of a statement that has several, and retries it after conflicts and failovers for as
+//! long as the session's `lock_timeout`.
 //!
 //! Invariant: each transaction is READ COMMITTED, and is durable before the next one starts.
 
 use crate::statement::{SessionView, StatementContext};
-use atoll_model::ErrorKind::{CoordinatorChanged, Deadlock};
+use atoll_model::ErrorKind::{CoordinatorChanged, Deadlock, SerializationFailure, SiteUnavailable};
 use atoll_model::{Outcome, Result};
 use atoll_ports::site::BranchOptions;
 use futures::FutureExt as _;
@@ -12,6 +12,9 @@ use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The time after which an unavailable site is no longer expected to get a new leader.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of deadlocks after which the work fails. A cycle through the locks of the client's transaction recurs.
 const MAX_DEADLOCKS: u32 = 4;
@@ -36,7 +39,7 @@ async fn retry<T, F: Future<Output = Result<T>>>(
     cx: &StatementContext,
     work: impl Fn(StatementContext) -> F,
 ) -> Result<T> {
-    let started_at = Instant::now();
+    let mut failing_since = None;
     let timeout = cx.txn.options().lock_timeout;
     let notices = &cx.view.session.notices;
     let earlier_notices = notices.lock().len();
@@ -56,8 +59,14 @@ async fn retry<T, F: Future<Output = Result<T>>>(
         };
         txn.rollback();
         deadlocks += u32::from(error.kind() == Deadlock);
-        let can_retry = (error.kind().is_conflict() || error.kind() == CoordinatorChanged) && deadlocks < MAX_DEADLOCKS;
-        let has_time = timeout.is_zero() || started_at.elapsed() < timeout;
+        let can_retry = matches!(error.kind(), SerializationFailure | Deadlock | CoordinatorChanged | SiteUnavailable)
+            && deadlocks < MAX_DEADLOCKS;
+        // An attempt that reads a large table can itself take longer than the timeout.
+        let elapsed = failing_since.get_or_insert_with(Instant::now).elapsed();
+        let has_time = match error.kind() {
+            SiteUnavailable => elapsed < FAILOVER_TIMEOUT,
+            _ => timeout.is_zero() || elapsed < timeout,
+        };
         if !(can_retry && has_time && error.outcome() == Outcome::Determinate) {
             return Err(error);
         }

@@ -31,6 +31,8 @@ pub struct Table {
     pub computed: super::Computed,
     /// The CHECK constraints by name, in the order in which they are tested.
     pub checks: Vec<(Name, tree::Expr)>,
+    /// Those CHECK constraints that stand in for a NOT NULL which is being added, each with the index of its column.
+    pub pending_not_null: Vec<(Name, usize)>,
     /// The query of a view.
     pub view: Option<tree::Query>,
 }
@@ -100,6 +102,9 @@ impl Table {
 
     /// Returns the error for a row that violates a CHECK constraint.
     pub fn check_violation(&self, name: &str, row: &[Datum], settings: &Settings) -> Error {
+        if let Some((_, index)) = self.pending_not_null.iter().find(|(own, _)| own.as_str() == name) {
+            return self.not_null_violation(*index, row, settings);
+        }
         let message = format!("new row for relation \"{}\" violates check constraint \"{name}\"", self.name);
         self.with_violating_row(Error::new(ErrorKind::CheckViolation, message).constraint(name), row, settings)
     }

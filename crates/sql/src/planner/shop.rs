@@ -60,6 +60,7 @@ fn table(name: &str, columns: &[(&str, TypeId)], rows: i32, sample: Vec<Vec<Datu
         schema: "public".into(),
         name: name.into(),
         columns: columns.iter().map(column).collect(),
+        pending_not_null: vec![],
         unique_keys: vec![UniqueKey { name: "key".into(), columns: vec![0], primary: true }],
         indexes: columns.iter().enumerate().filter(|(_, (name, _))| *name != "note").map(index).collect(),
         fragment_key: FragmentKey::default(),

@@ -7,10 +7,10 @@ use super::preparation::mentions;
 use super::task::{Task, Work};
 use crate::ddl::{DdlStep, Validated};
 use atoll_model::{
-    Catalog, CatalogCommand, Column, NewIndex, PartitionMember, ReferentialAction, Result, Table, TableChange,
-    choose_name,
+    Catalog, CatalogCommand, Column, NewForeignKey, NewIndex, PartitionMember, ReferentialAction, Result, Table,
+    TableChange, choose_name,
 };
-use atoll_sql::syntax::build;
+use atoll_query::schema;
 
 /// The tasks of a statement, in the order of their steps.
 pub(super) struct Plan {
@@ -79,8 +79,8 @@ impl Planner<'_> {
 
     fn not_null(&self, column: &str) -> Option<Work> {
         let name = choose_name(&self.table.name, column, "not_null", |_| false);
-        let expression = build::not(build::is_null(build::column(column))).to_string();
-        let change = TableChange::AddCheck { name, expression };
+        let expression = schema::not_null_condition(column);
+        let change = Box::new(TableChange::AddCheck { name, expression });
         self.is_unchanged(column).then_some(Work::Constraint { change, parent: None, member: None })
     }
 
@@ -96,7 +96,7 @@ impl Planner<'_> {
         let member = self.member(name);
         let TableChange::AddForeignKey(new) = change else {
             let check = self.altered.checks.iter().find(|check| check.name == name)?;
-            let work = Work::Constraint { change: change.clone(), parent: None, member };
+            let work = Work::Constraint { change: Box::new(change.clone()), parent: None, member };
             return self.reads_unchanged(&check.expression).then_some(work);
         };
         let stored = self.altered.foreign_keys.iter().find(|key| key.name == name)?;
@@ -106,7 +106,7 @@ impl Planner<'_> {
         key.on_update = ReferentialAction::NoAction;
         key.options.delete_columns.clear();
         // The key may need an index that the statement creates.
-        let trial = TableChange::AddForeignKey(atoll_model::NewForeignKey { name: None, ..key.clone() });
+        let trial = TableChange::AddForeignKey(NewForeignKey { name: None, ..key.clone() });
         let trial = self.catalog.apply(&CatalogCommand::AlterTable { table: self.table.name.clone(), change: trial });
         let trial = trial.ok()?;
         let early = trial.tables().get(&self.table.id)?.foreign_keys.last()?;
@@ -115,7 +115,7 @@ impl Planner<'_> {
             && (stored.parent != self.table.id
                 || self.altered.column_names(&stored.parent_columns).iter().all(|column| self.is_unchanged(column)));
         let parent = Some((stored.parent, stored.parent_columns.clone()));
-        is_prepared.then_some(Work::Constraint { change: TableChange::AddForeignKey(key), parent, member })
+        is_prepared.then_some(Work::Constraint { change: Box::new(TableChange::AddForeignKey(key)), parent, member })
     }
 
     /// Plans VALIDATE CONSTRAINT, for a constraint that writers already enforce.

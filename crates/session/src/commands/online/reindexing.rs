@@ -169,12 +169,13 @@ impl Stages for Rebuild {
 }
 
 impl Rebuilt {
-    /// Publishes the work. Returns false if the name now stands for another index.
+    /// Publishes the work. Returns false if the index remains to be built.
     async fn switch(&self, cx: &StatementContext, id: RelationId) -> Result<bool> {
         let table = reindex::current_table(&cx.catalog(), id)?;
         let stored = table.indexes.iter().find(|index| index.name == self.name);
+        // Another statement may have built the index anew, as a rewrite of the table does.
         if stored.map(|index| index.id) != self.current.as_ref().map(|index| index.id) {
-            return Ok(false);
+            return Ok(stored.is_none_or(|index| !index.invalid));
         }
         let mut changes = Vec::from_iter(stored.filter(|own| own.invalid).map(|own| TableChange::AdvanceIndex(own.id)));
         match &self.upgrade {

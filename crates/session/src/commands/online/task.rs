@@ -26,7 +26,11 @@ pub(super) enum Work {
     /// Builds an index, which has its final name.
     Index { index: NewIndex, member: Option<PartitionMember> },
     /// Makes writers enforce a new constraint, and validates the existing rows. A CHECK stands in for NOT NULL.
-    Constraint { change: TableChange, parent: Option<(RelationId, Vec<ColumnId>)>, member: Option<PartitionMember> },
+    Constraint {
+        change: Box<TableChange>,
+        parent: Option<(RelationId, Vec<ColumnId>)>,
+        member: Option<PartitionMember>,
+    },
     /// Validates a constraint that writers already enforce.
     Validation { name: String, expression: Option<String> },
 }
@@ -47,8 +51,10 @@ impl Task {
                 });
                 keys.chain(declared.predicate).collect()
             }
-            Work::Constraint { change: TableChange::AddCheck { expression, .. }, .. } => vec![expression.clone()],
-            Work::Constraint { .. } => vec![],
+            Work::Constraint { change, .. } => match &**change {
+                TableChange::AddCheck { expression, .. } => vec![expression.clone()],
+                _ => vec![],
+            },
             Work::Validation { expression, .. } => expression.iter().cloned().collect(),
         }
     }
@@ -70,7 +76,7 @@ impl Task {
                 (PreparedPart::Index(id), name, member)
             }
             Work::Constraint { change, member, .. } => {
-                let name = declare_constraint(cx, table, change.clone()).await?;
+                let name = declare_constraint(cx, table, TableChange::clone(change)).await?;
                 (PreparedPart::Constraint(name.clone()), name, member)
             }
             Work::Validation { .. } => return Ok(vec![]),

@@ -56,6 +56,7 @@ impl TableBuilder {
             name,
             columns: vec![],
             unique_keys: vec![],
+            pending_not_null: vec![],
             computed: Default::default(),
             indexes: vec![],
             fragment_key: Default::default(),
