@@ -31,6 +31,7 @@ pub mod join;
 pub mod leaderless;
 pub mod mailbox;
 pub mod monitor;
+mod notice;
 pub mod objects;
 mod prepared_name;
 pub mod progress;

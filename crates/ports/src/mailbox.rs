@@ -1,8 +1,10 @@
-//! What reaches a client without being requested: the notifications of LISTEN, and the termination of its session.
+//! What reaches a client without being requested: the notifications of LISTEN, the urgent notices of a running
+//! statement, and the termination of its session.
 //!
 //! Invariant: a [`Mailbox`] never drops a notification silently. If it cannot keep one, it closes.
 
 use crate::counters::Event;
+use crate::notice::Notice;
 use atoll_model::{Error, ErrorKind, Result};
 use futures::task::AtomicWaker;
 use serde::{Deserialize, Serialize};
@@ -59,6 +61,7 @@ pub enum ChannelCommand {
 pub struct Mailbox {
     state: Mutex<MailboxState>,
     has_notifications: AtomicBool,
+    has_notices: AtomicBool,
     closed: OnceLock<Error>,
     end: OnceLock<Option<Event>>,
     reader: AtomicWaker,
@@ -69,6 +72,7 @@ struct MailboxState {
     channels: BTreeSet<Channel>,
     queue: Vec<Arc<Notification>>,
     queued_bytes: usize,
+    notices: Vec<Notice>,
 }
 
 impl Mailbox {
@@ -138,6 +142,32 @@ impl Mailbox {
         self.has_notifications.store(false, Ordering::Release);
         state.queued_bytes = 0;
         std::mem::take(&mut state.queue)
+    }
+
+    /// Queues notices that the client should get before its statement ends.
+    pub fn send_notices(&self, notices: Vec<Notice>) {
+        let mut state = self.state();
+        state.notices.extend(notices);
+        self.has_notices.store(true, Ordering::Release);
+        self.reader.wake();
+    }
+
+    /// Removes and returns the queued notices.
+    pub fn take_notices(&self) -> Vec<Notice> {
+        if !self.has_notices.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let mut state = self.state();
+        self.has_notices.store(false, Ordering::Release);
+        std::mem::take(&mut state.notices)
+    }
+
+    /// Waits until notices are queued. Only one task may wait for the mailbox.
+    pub fn wait_for_notices(&self) -> impl Future<Output = ()> {
+        std::future::poll_fn(|context| {
+            self.reader.register(context.waker());
+            if self.has_notices.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+        })
     }
 
     /// Ends the session with a fatal error, as soon as it runs no statement.

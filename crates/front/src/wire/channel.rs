@@ -5,6 +5,7 @@
 //! the engine. Output that is ready to be sent is called *due*. Buffers are bounded: a client that does not read blocks
 //! the statement that produces its rows.
 
+use super::backend;
 use super::frontend::{self, Frame};
 use super::stop::Stop;
 use super::stream::ClientStream;
@@ -92,11 +93,6 @@ impl Channel {
             // No file descriptor was available. The stream still works, with readiness events from its previous thread.
             tracing::debug!(%error, "could not move client socket to another thread");
         }
-    }
-
-    /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
-    pub(super) async fn fill(&mut self) -> Result<(), Stop> {
-        fill(&mut self.io, &mut self.input, self.limit).await
     }
 
     /// Returns the next message if all of it has arrived.
@@ -193,7 +189,7 @@ impl Channel {
         }
     }
 
-    /// Awaits `work` while sending due output and watching for a disconnect, which cancels the statement. The work
+    /// Awaits `work` while sending due output and urgent notices. A disconnect cancels the statement. The work
     /// makes progress even if the client does not read, because other sessions may be waiting for it.
     ///
     /// # Errors
@@ -203,44 +199,54 @@ impl Channel {
         if let Poll::Ready(done) = futures::poll!(work.as_mut()) {
             return Ok(done);
         }
-        let mut done = None;
-        let sent = {
-            let mut sending = pin!(self.send_due());
-            loop {
-                tokio::select! {
-                    biased;
-                    sent = &mut sending => break sent,
-                    outcome = &mut work, if done.is_none() => done = Some(outcome),
-                }
-            }
-        };
-        if let Err(stop) = sent {
-            if done.is_none() {
-                canceller.cancel();
-                work.await;
-            }
-            return Err(stop);
-        }
-        if let Some(done) = done {
-            return Ok(done);
-        }
         let mut open = true;
         loop {
-            let watch = open && self.input.len() < READ_AHEAD;
-            tokio::select! {
-                biased;
-                done = &mut work => return Ok(done),
-                read = self.fill(), if watch => match read {
-                    Ok(()) => {}
-                    // Messages received before the end of the stream must still be processed.
-                    Err(_) if !self.input.is_empty() => open = false,
-                    Err(stop) => {
-                        canceller.cancel();
-                        work.await;
-                        return Err(stop);
+            let mut done = None;
+            let sent = {
+                let mut sending = pin!(self.send_due());
+                loop {
+                    tokio::select! {
+                        biased;
+                        sent = &mut sending => break sent,
+                        outcome = &mut work, if done.is_none() => done = Some(outcome),
                     }
                 }
+            };
+            if let Err(stop) = sent {
+                if done.is_none() {
+                    canceller.cancel();
+                    work.await;
+                }
+                return Err(stop);
             }
+            if let Some(done) = done {
+                return Ok(done);
+            }
+            let watch = open && self.input.len() < READ_AHEAD;
+            let read = tokio::select! {
+                biased;
+                done = &mut work => return Ok(done),
+                () = self.mailbox.wait_for_notices() => Ok(()),
+                read = fill(&mut self.io, &mut self.input, self.limit), if watch => read,
+            };
+            match read {
+                Ok(()) => self.write_urgent_notices(),
+                // Messages received before the end of the stream must still be processed.
+                Err(_) if !self.input.is_empty() => open = false,
+                Err(stop) => {
+                    canceller.cancel();
+                    work.await;
+                    return Err(stop);
+                }
+            }
+        }
+    }
+
+    fn write_urgent_notices(&mut self) {
+        for notice in self.mailbox.take_notices() {
+            self.finalize_complete();
+            backend::notice(&mut self.out, &notice);
+            self.mark_all_due();
         }
     }
 
@@ -309,7 +315,7 @@ impl Channel {
     /// Writes CommandComplete, which [`Channel::retract_complete`] can still retract.
     pub(super) fn complete(&mut self, tag: &str, rows: Option<u64>) {
         self.complete_at = Some(self.out.len());
-        super::backend::command_complete(&mut self.out, tag, rows);
+        backend::command_complete(&mut self.out, tag, rows);
     }
 
     /// Retracts the last CommandComplete after a failed commit. Has no effect if the message was already sent.

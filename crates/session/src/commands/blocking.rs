@@ -82,6 +82,7 @@ pub(super) async fn check(cx: &StatementContext, scanned: &[RelationName]) -> Re
         }
         let message = format!("statement blocks writes to large table \"{name}\"");
         cx.notice(Notice::new("WARNING", "01000", message).hint(hint));
+        cx.view.session.flush_notices();
     }
     Ok(())
 }

@@ -505,7 +505,7 @@ impl Session for SqlSession {
 
     fn notices(&mut self) -> Vec<Notice> {
         self.state.raised_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
-        self.state.notices.if_used(std::mem::take).unwrap_or_default()
+        self.state.take_notices()
     }
 
     fn take_usage(&mut self) -> Usage {

@@ -134,6 +134,22 @@ impl SessionState {
         }
     }
 
+    /// Removes and returns the notices that the client has not received.
+    pub(crate) fn take_notices(&self) -> Vec<Notice> {
+        let take = |later: &mut Vec<Notice>| {
+            let mut notices = self.mailbox.take_notices();
+            notices.append(later);
+            notices
+        };
+        self.notices.if_used(take).unwrap_or_default()
+    }
+
+    /// Lets the client have the notices so far, without waiting for the end of the statement.
+    pub(crate) fn flush_notices(&self) {
+        let notices = std::mem::take(&mut *self.notices.lock());
+        self.mailbox.send_notices(notices);
+    }
+
     /// Sends a NOTICE that the client has requested with another setting, regardless of `client_min_messages`.
     pub(crate) fn requested_notice(&self, sqlstate: &'static str, message: String) {
         self.notices.lock().push(Notice::new("NOTICE", sqlstate, message));

@@ -65,7 +65,7 @@ impl ClusterContext<'_> {
         let bound = steps::bind_with(&cx, "", &bind).await?;
         Box::pin(steps::execute(&cx, bound)).await?;
         cx.txn.commit().await?;
-        Ok(std::mem::take(&mut *cx.view.session.notices.lock()))
+        Ok(cx.view.session.take_notices())
     }
 
     pub(super) fn relation_name(&self, name: &QualifiedName) -> Result<RelationName> {
