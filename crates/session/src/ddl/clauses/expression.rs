@@ -19,7 +19,7 @@ pub(crate) struct BoundCheck {
     /// The text to store.
     pub(crate) expression: String,
     /// The column that the constraint reads, if it reads exactly one.
-    only_column: Option<String>,
+    pub(crate) only_column: Option<String>,
 }
 
 impl BoundCheck {

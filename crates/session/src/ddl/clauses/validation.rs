@@ -7,7 +7,8 @@ use crate::ddl::{Binder, DdlStep, Validated, table_name};
 use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, Table, Zone};
 use atoll_query::access::Identity;
 use atoll_query::names::PUBLIC;
-use atoll_sql::syntax::tree::{Expr, ExprKind, FromItem, Query};
+use atoll_query::schema;
+use atoll_sql::syntax::tree::{Alias, Expr, ExprKind, FromItem, Query};
 use atoll_sql::syntax::{build, parse_expression};
 
 /// Returns `identity` with the search path of stored SQL text.
@@ -65,6 +66,29 @@ pub(crate) fn check(
         error,
         subject: Validated::Constraint(name.to_owned()),
     })
+}
+
+/// Makes the `step` that validates a CHECK constraint read only one row, for a condition that is the same in all.
+pub(crate) fn limit_to_one_row(catalog: &Catalog, table: &Table, condition: &str, step: &mut DdlStep) -> Result<()> {
+    let DdlStep::Check { query, subject, .. } = step else { return Ok(()) };
+    let rows = build::select([parse_expression(condition)?], build::table(table_name(catalog, &table.name)), None);
+    let first = FromItem::Subquery {
+        query: Box::new(Query { limit: Some(build::integer(1)), ..rows }),
+        alias: Some(Alias { name: "checked".into(), columns: vec!["result".into()] }),
+        lateral: false,
+    };
+    *query = first_row(first, Some(build::not(build::column("result")))).into();
+    *subject = Validated::OneRow;
+    Ok(())
+}
+
+/// Returns true if a valid CHECK constraint says that a column has no NULL. Other clients can write to an external
+/// table, so its constraints prove nothing.
+pub(crate) fn is_proven_not_null(catalog: &Catalog, table: &Table, column: &str) -> bool {
+    let condition = build::is_not_null(build::column(column)).to_string();
+    schema::is_embedded(catalog, table)
+        && table.leaderless().is_none()
+        && table.checks.iter().any(|check| !check.not_valid && check.expression == condition)
 }
 
 /// Returns false for a constraint that is NOT VALID.

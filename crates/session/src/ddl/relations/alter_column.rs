@@ -52,7 +52,8 @@ pub(super) fn alter_column(
         AlterIdentity(_) if !is_identity => return not_applicable(false, "is not an identity column"),
         AlterIdentity(_) | DropIdentity { .. } => return alter_identity(binder, table, stored, action, bound),
         SetNotNull => {
-            bound.steps.extend((!stored.not_null).then(|| validation::not_null(binder.catalog, &table.name, name)));
+            let is_known = stored.not_null || validation::is_proven_not_null(binder.catalog, table, name);
+            bound.steps.extend((!is_known).then(|| validation::not_null(binder.catalog, &table.name, name)));
             TableChange::SetNotNull { column, not_null: true }
         }
         DropNotNull => TableChange::SetNotNull { column, not_null: false },

@@ -9,10 +9,10 @@ use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;
 use crate::ddl::table_parts::{column, index, index_constraint, rebuild};
 use crate::ddl::table_parts::{constraint, table_constraint};
-use crate::ddl::{Binder, BoundDdl};
+use crate::ddl::{Binder, BoundDdl, DdlStep};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NewIndex, ObjectCommand, ObjectId, Result, Table, TableChange,
-    choose_name,
+    Value, choose_name,
 };
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{ColumnAction, Constraint, ConstraintAttributes, ConstraintKind};
@@ -107,6 +107,9 @@ pub(super) fn add_resolved(
     let owner = fragment.unwrap_or(&table.name);
     let is_taken = |name: &str| table.has_constraint(name);
     let free = |name: Option<String>| name.map(|name| partition_member::stored_name(table, fragment, name));
+    // A column that the statement has added needs no scan.
+    let mut constant_condition = None;
+    let mut has_only_nulls = false;
     let (name, guards) = match (constraint, fragment) {
         (TableConstraint::PrimaryKey { name, columns }, None) => {
             binder.check_create(table.name.schema())?;
@@ -130,6 +133,11 @@ pub(super) fn add_resolved(
             let columns: Vec<_> = column::visible(table).map(rebuild::same_type).collect();
             let check = constraint::bind_check(binder, &table.name.sibling(owner), &columns, expr)?;
             let name = free(name).unwrap_or_else(|| check.default_name(owner, is_taken));
+            if fragment.is_none()
+                && check.only_column.as_ref().is_some_and(|own| added_value(bound, table, own).is_some())
+            {
+                constant_condition = Some(check.expression.clone());
+            }
             let expression = partition_member::guard_check(binder.catalog, table, fragment, check.expression)?;
             bound.alter(table, TableChange::AddCheck { name: name.clone(), expression });
             (name, 1)
@@ -147,6 +155,7 @@ pub(super) fn add_resolved(
             }
             let name = free(key.name).unwrap_or_else(|| choose_name(owner, &key.columns.join("_"), "fkey", is_taken));
             key.name = Some(name.clone());
+            has_only_nulls = key.columns.iter().all(|own| added_value(bound, table, own).is_some_and(Value::is_null));
             bound.alter(table, TableChange::AddForeignKey(key));
             (name, 0)
         }
@@ -156,11 +165,32 @@ pub(super) fn add_resolved(
     }
     let (binder, table) = preview.table_after(bound, &table.name)?;
     if let Some(role) = validator {
-        bound.steps.extend(validation::constraint(binder.catalog, table, &name, role)?);
+        let mut step = validation::constraint(binder.catalog, table, &name, role)?.filter(|_| !has_only_nulls);
+        if let Some((step, condition)) = step.as_mut().zip(constant_condition) {
+            validation::limit_to_one_row(binder.catalog, table, &condition, step)?;
+        }
+        bound.steps.extend(step);
     } else {
         bound.alter(table, TableChange::SetValid { name, valid: false });
     }
     Ok(())
+}
+
+/// Returns the value that a column has in all rows, if the statement has added it with a constant.
+fn added_value<'b>(bound: &'b BoundDdl, table: &Table, column: &str) -> Option<&'b Value> {
+    let mut value = None;
+    for step in &bound.steps {
+        match step {
+            DdlStep::Apply(CatalogCommand::AlterTable { table: name, change: TableChange::AddColumn(new) })
+                if *name == table.name && new.name == column && new.expression.is_none() && new.identity.is_none() =>
+            {
+                value = Some(&new.missing);
+            }
+            DdlStep::Copy { .. } | DdlStep::Run(_) => value = None,
+            _ => {}
+        }
+    }
+    value
 }
 
 /// Binds VALIDATE CONSTRAINT.
