@@ -13,6 +13,7 @@ mod rewrites;
 mod row_locks;
 mod row_versions;
 mod schedules;
+mod schema_changes;
 mod snapshots;
 mod transaction_ids;
 mod write_rules;

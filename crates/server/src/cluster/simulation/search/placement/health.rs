@@ -46,6 +46,9 @@ fn unfinished_change(catalog: &Catalog) -> Option<String> {
         if table.change_id().is_some() {
             return Some(format!("the fragments of table {} are changing", table.name));
         }
+        if table.preparation.is_some() {
+            return Some(format!("table {} has the hidden parts of a schema change", table.name));
+        }
         for fragment in &table.fragments {
             if fragment.lost || !fragment.joining.is_empty() || !fragment.stale_replicas.is_empty() {
                 return Some(format!("not all replicas serve in {fragment:?}"));
