@@ -1,5 +1,6 @@
 //! The query layer's interface to the node: the catalog, cluster state and [`Transaction`]s.
 
+mod parent_changes;
 mod private;
 mod rules;
 mod services;
@@ -7,8 +8,9 @@ pub mod slots;
 mod snapshot;
 mod transaction;
 
+pub use parent_changes::{ParentChange, ParentChanges, ParentChangesCodec, PostponedChanges, TableNumbers};
 pub use private::PrivateObjects;
-pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
+pub use rules::{DeferredTrigger, RowRules};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{

@@ -1,13 +1,15 @@
-//! Finds the rows on either side of a foreign key, and reports a missing parent.
+//! Finds the rows on either side of a foreign key, and reports its violations.
 
-use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, IndexId, Result, SqlType, Table, Value, probes};
+use atoll_model::{
+    ColumnId, DetailValues, Error, ErrorKind, ForeignKey, IndexId, Result, SqlType, Table, Value, probes,
+};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::site::{Branch, KeyRange, Replica, ScanRequest};
 use futures::TryStreamExt;
 use std::ops::Bound;
 
 use crate::rows::references;
-use crate::rows::{self, Describe};
+use crate::rows::{self, Describe, Key};
 
 pub(super) const SCAN_BATCH_ROWS: usize = 1024;
 
@@ -62,7 +64,34 @@ pub(super) fn missing_parent_error(
     .table(&child.name)
 }
 
-pub(super) fn missing_parent_detail(parent: &Table) -> String {
+/// Like [`missing_parent_error`], for the values that a key compares. It shows them only if they are the visible ones.
+pub(super) fn missing_key_error(child: &Table, key: &ForeignKey, values: &[Value], parent: &Table) -> Error {
+    let error = missing_parent_error(child, &key.name, key.compared_columns(), values, parent);
+    if key.options.compared.is_none() {
+        return error;
+    }
+    error.detail(missing_parent_detail(parent)).showing(DetailValues::None)
+}
+
+/// Returns the error for a parent row whose removed values a child row still references (23503).
+pub(super) fn still_referenced_error(child: &Table, key: &ForeignKey, values: &[Value], parent: &Table) -> Error {
+    let message = format!(
+        "update or delete on table \"{}\" violates foreign key constraint \"{}\" on table \"{}\"",
+        parent.name, key.name, child.name
+    );
+    let described = parent.describe(&key.parent_columns, values);
+    Error::new(ErrorKind::ForeignKeyViolation, message)
+        .detail(format!("Key {described} is still referenced from table \"{}\".", child.name))
+        .showing(DetailValues::Key {
+            table: parent.id,
+            columns: key.parent_columns.clone(),
+            redacted: format!("Key is still referenced from table \"{}\".", child.name),
+        })
+        .constraint(&key.name)
+        .table(&child.name)
+}
+
+fn missing_parent_detail(parent: &Table) -> String {
     format!("Key is not present in table \"{}\".", parent.name)
 }
 
@@ -90,35 +119,39 @@ impl CoveringIndex {
     }
 }
 
-/// Returns the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
+/// Receives the primary key of a row, and returns false to end the search.
+pub(super) type KeySink<'a> = &'a mut (dyn FnMut(Key) -> Result<bool> + Send);
+
+/// Visits the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
 /// starts with those columns. The values may come from the other side of a foreign key.
-pub(super) async fn matching_keys(
+pub(super) async fn visit_matching_keys(
     branch: &dyn Branch,
     replica: &Replica,
     positions: &[usize],
     columns: &[ColumnId],
     values: &[Value],
-) -> Result<Vec<Vec<Value>>> {
+    sink: KeySink<'_>,
+) -> Result<()> {
     let table = &replica.table;
-    let Some(stored) = references::convert_all(values, table, columns) else { return Ok(vec![]) };
+    let Some(stored) = references::convert_all(values, table, columns) else { return Ok(()) };
     let is_searchable = values.iter().zip(positions).all(|(v, p)| references::is_searchable(v, &table.columns[*p].ty));
     let (index, range) = match CoveringIndex::for_columns(table, columns).filter(|_| is_searchable) {
         Some(covering) => (covering.index, KeyRange::prefix(covering.prefix(&stored))),
         None => (None, KeyRange::ALL),
     };
     let matches = |own: &[Value]| own.iter().zip(values).all(|(a, b)| references::are_equal(a, b));
-    scan_keys(branch, replica, positions, (index, range), &matches, usize::MAX).await
+    visit_keys(branch, replica, positions, (index, range), &matches, sink).await
 }
 
-/// Returns the primary keys of the rows in a range whose values at `positions` match. Ends once it has `limit` keys.
-pub(super) async fn scan_keys(
+/// Visits the primary keys of the rows in a range whose values at `positions` match.
+pub(super) async fn visit_keys(
     branch: &dyn Branch,
     replica: &Replica,
     positions: &[usize],
     (index, range): (Option<IndexId>, KeyRange),
     matches: &(dyn Fn(&[Value]) -> bool + Sync),
-    limit: usize,
-) -> Result<Vec<Vec<Value>>> {
+    sink: KeySink<'_>,
+) -> Result<()> {
     let table = &replica.table;
     let subject = Subject::of_scan(table.id, index, range.lower != Bound::Unbounded);
     counters::add_scans(table.name.schema(), subject, 1, 0);
@@ -134,16 +167,17 @@ pub(super) async fn scan_keys(
         batch_size: probes::threshold("foreign key: rows in a batch of children", 1, SCAN_BATCH_ROWS),
     };
     let mut batches = branch.scan(replica, request)?;
-    let mut keys = vec![];
-    while keys.len() < limit
-        && let Some(batch) = batches.try_next().await?
-    {
+    while let Some(batch) = batches.try_next().await? {
         counters::add_scans(table.name.schema(), subject, 0, batch.num_rows() as u64);
         for mut row in rows::from_batch(&batch, &types)? {
-            if matches(&row.split_off(key.len())) {
-                keys.push(row);
+            if matches(&row.split_off(key.len())) && !sink(row)? {
+                return Ok(());
             }
         }
+        // The scan of an embedded site never waits, so nothing else would let the statement be cancelled.
+        if batch.num_rows() >= SCAN_BATCH_ROWS {
+            tokio::task::yield_now().await;
+        }
     }
-    Ok(keys)
+    Ok(())
 }

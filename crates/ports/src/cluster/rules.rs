@@ -3,9 +3,10 @@
 //! Invariant: a transaction passes each changed row once, whatever the number of its replicas. It passes no row that
 //! only moves to another fragment.
 
+use super::parent_changes::ParentChanges;
 use crate::site::RowChange;
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, Deferral, RelationId, Result, Row, Table, Value};
+use atoll_model::{ColumnId, Deferral, RelationId, Result, Table, Value};
 use std::any::Any;
 use std::sync::Arc;
 
@@ -21,7 +22,10 @@ pub trait RowRules: Send + Sync {
     fn is_partial(&self) -> bool;
 
     /// Keeps the changes of a partial write whose foreign key actions have not run.
-    fn postpone(&self, changes: ParentChanges);
+    ///
+    /// # Errors
+    /// Those of a spill file.
+    fn postpone(&self, changes: ParentChanges) -> Result<()>;
 
     /// Evaluates the default of the column at `position`.
     ///
@@ -29,7 +33,7 @@ pub trait RowRules: Send + Sync {
     /// Those of the default.
     async fn default_value(&self, table: &Arc<Table>, position: usize) -> Result<Value>;
 
-    /// Completes the changes of a referential action, which assigns `columns` or, if there are none, deletes rows.
+    /// Completes some changes of a referential action, which assigns `columns` or, if there are none, deletes rows.
     /// Returns one entry for each change, which is `None` if a trigger skips the row.
     ///
     /// # Errors
@@ -41,21 +45,6 @@ pub trait RowRules: Send + Sync {
         changes: Vec<RowChange>,
     ) -> Result<Vec<Option<RowChange>>>;
 }
-
-/// A change to a row that other rows may reference.
-pub struct ParentChange {
-    /// The row before the change.
-    pub old: Row,
-    /// The row after an update.
-    pub new: Option<Row>,
-    /// The position of the old row's fragment.
-    pub from: usize,
-    /// The position of the new row's fragment.
-    pub to: Option<usize>,
-}
-
-/// The changes that one write has made to a referenced table.
-pub type ParentChanges = (Arc<Table>, Vec<ParentChange>);
 
 /// An event of a constraint trigger.
 #[derive(Clone)]

@@ -2,17 +2,19 @@
 //!
 //! Every write is checked immediately, and a violation of a deferred constraint is recorded. The commit rechecks only
 //! those values, so a transaction without violations has no extra cost. Under a deferred unique or exclusion
-//! constraint, the written rows are recorded instead, and are checked only by the commit.
+//! constraint, the written rows are recorded instead, and are checked only by the commit. Both records can spill.
 //!
 //! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
 
 use super::exclusion::{ConflictSearch, NewRow};
+use super::records::{KeyWithTables, UncheckedRow, UncheckedRowCodec, Violation, ViolationCodec};
+use crate::rows::Key;
 use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
-use crate::transaction::foreign_keys::{ParentIndex, matching_keys};
-use crate::transaction::placement::Placement;
+use crate::transaction::foreign_keys::{ParentIndex, visit_matching_keys};
+use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, Placement};
 use crate::transaction::row_locks::RowLockSource;
 use crate::transaction::statement::Statements;
 use atoll_model::{
@@ -20,22 +22,25 @@ use atoll_model::{
     Result, Table, Value,
 };
 use atoll_ports::cluster::DeferredTrigger;
+use atoll_ports::join::join_all;
 use atoll_ports::rare_mutex::RareMutex;
+use atoll_ports::spool::{Allowance, Spool};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Maximum number of recorded violations.
-const MAX_DEFERRED_CHECKS: usize = 1_000_000;
+/// Selects constraints by their tables and names.
+type ConstraintFilter<'a> = &'a (dyn Fn(&(RelationId, String)) -> bool + Sync);
 
 /// A transaction's deferred constraint checks.
 #[derive(Default)]
 pub(crate) struct DeferredState {
     modes: ConstraintModes,
-    violations: Vec<Violation>,
+    violations: Spool<ViolationCodec>,
     /// The immediate foreign keys whose violations wait for the end of their statement.
     postponed: BTreeSet<(RelationId, String)>,
-    /// The rows that wait for the check of an index's constraint, each with the definition that it was written under.
-    unchecked: Vec<(Arc<Table>, IndexId, NewRow)>,
+    /// True while a cascade writes a part of its rows.
+    is_in_partial_cascade: bool,
+    unchecked: Spool<UncheckedRowCodec>,
     /// True if a conflict under a deferrable unique or exclusion constraint is an error only if it remains at commit.
     tolerates_conflicts: bool,
 }
@@ -49,13 +54,16 @@ pub(crate) struct ConstraintModes {
     copied_table: Option<RelationId>,
 }
 
-/// Foreign key values that had no parent row.
-struct Violation {
-    child: RelationId,
-    key: String,
-    values: Vec<Value>,
-    /// The error to return if the violation remains.
-    error: Error,
+/// Postpones the violations of immediate constraints until it is dropped.
+pub(crate) struct PartialCascade<'a> {
+    state: &'a RareMutex<DeferredState>,
+    was_partial: bool,
+}
+
+impl Drop for PartialCascade<'_> {
+    fn drop(&mut self) {
+        self.state.lock().is_in_partial_cascade = self.was_partial;
+    }
 }
 
 /// The deferred state at a savepoint: the modes and the numbers of recorded violations and rows.
@@ -123,32 +131,33 @@ pub(crate) struct DeferredChecks<'a> {
 }
 
 impl DeferredChecks<'_> {
-    /// Records a foreign key violation if the constraint is deferred, and otherwise returns `error`.
-    pub(crate) fn report_violation(
+    /// Records a foreign key violation if the constraint is deferred, and otherwise returns its error.
+    pub(in crate::transaction) fn report_violation(
         &self,
-        child: &Table,
-        key: &ForeignKey,
-        values: &[Value],
-        error: Error,
+        violation: Violation,
+        tables: KeyWithTables<'_>,
     ) -> Result<()> {
+        let (child, key, _) = tables;
         let mut deferred = self.deferred_state.lock();
         let awaits_copy = key.parent == child.id && deferred.modes.copied_table == Some(child.id);
         if !awaits_copy && !deferred.modes.is_deferred(child.id, key) {
-            if !self.postpones_violations {
-                return Err(error);
+            if !self.postpones_violations && !deferred.is_in_partial_cascade {
+                return Err(violation.error(tables));
             }
             deferred.postponed.insert((child.id, key.name.clone()));
         }
-        if deferred.violations.len() >= MAX_DEFERRED_CHECKS {
-            return Err(Error::new(
-                ErrorKind::OutOfMemory,
-                format!("more than {MAX_DEFERRED_CHECKS} deferred foreign key checks are pending"),
-            )
-            .hint("Insert the referenced rows first."));
-        }
-        let violation = Violation { child: child.id, key: key.name.clone(), values: values.to_vec(), error };
-        deferred.violations.push(violation);
-        Ok(())
+        deferred.violations.push(violation, &self.branches.node.spill)
+    }
+
+    /// Lets the rows that a cascade writes violate constraints which its later rows may satisfy.
+    pub(crate) fn begin_partial_cascade(&self) -> PartialCascade<'_> {
+        let was_partial = std::mem::replace(&mut self.deferred_state.lock().is_in_partial_cascade, true);
+        PartialCascade { state: self.deferred_state, was_partial }
+    }
+
+    /// Returns true if further writes of the statement will follow, after which the postponed checks run.
+    pub(crate) fn is_postponing(&self) -> bool {
+        self.postpones_violations || self.deferred_state.lock().is_in_partial_cascade
     }
 
     /// Checks written rows against an exclusion constraint, or records them if it is deferred and `may_defer` is true.
@@ -168,12 +177,11 @@ impl DeferredChecks<'_> {
         } else if !(may_defer && self.delays(table, index)) {
             return search().check(rows).await;
         }
-        let unchecked = &mut self.deferred_state.lock().unchecked;
-        if unchecked.len() + rows.len() > MAX_DEFERRED_CHECKS {
-            let message = format!("more than {MAX_DEFERRED_CHECKS} deferred constraint checks are pending");
-            return Err(Error::new(ErrorKind::OutOfMemory, message).hint("Use SET CONSTRAINTS ALL IMMEDIATE first."));
+        let mut state = self.deferred_state.lock();
+        for row in rows {
+            let unchecked = UncheckedRow { table: table.clone(), index: index.id, row };
+            state.unchecked.push(unchecked, &self.branches.node.spill)?;
         }
-        unchecked.extend(rows.into_iter().map(|row| (table.clone(), index.id, row)));
         Ok(())
     }
 
@@ -186,31 +194,48 @@ impl DeferredChecks<'_> {
         let mut state = self.deferred_state.lock();
         let deferral = index.declared().deferral;
         let is_deferred = state.modes.defers(table.id, &index.name, deferral);
-        let is_postponed = !is_deferred && self.postpones_violations && !deferral.is_never();
+        let is_partial = self.postpones_violations || state.is_in_partial_cascade;
+        let is_postponed = !is_deferred && is_partial && !deferral.is_never();
         state.postponed.extend(is_postponed.then(|| (table.id, index.name.clone())));
         is_deferred || is_postponed
     }
 
     /// Checks the recorded rows against the constraints that `filter` accepts.
-    async fn check_rows(
-        &self,
-        catalog: &Catalog,
-        filter: &(dyn Fn(&(RelationId, String)) -> bool + Sync),
-    ) -> Result<()> {
-        let mut by_index: BTreeMap<(RelationId, IndexId), Vec<NewRow>> = BTreeMap::new();
-        for (written, index, row) in &self.deferred_state.lock().unchecked {
-            if let Some(table) = row.current_table(written, catalog) {
-                by_index.entry((table.id, *index)).or_default().push(row.converted(written, table));
+    async fn check_rows(&self, catalog: &Catalog, filter: ConstraintFilter<'_>) -> Result<()> {
+        let mut position = 0;
+        loop {
+            let chunk = self.unchecked_rows(position)?;
+            if chunk.is_empty() {
+                return Ok(());
+            }
+            position += chunk.len();
+            let mut by_index: BTreeMap<(RelationId, IndexId), Vec<NewRow>> = BTreeMap::new();
+            for UncheckedRow { table: written, index, row } in chunk {
+                if let Some(table) = row.current_table(&written, catalog) {
+                    by_index.entry((table.id, index)).or_default().push(row.converted(&written, table));
+                }
+            }
+            for ((table, index), rows) in by_index {
+                let table = &catalog.tables()[&table];
+                let index = table.index(index).filter(|index| filter(&(table.id, index.name.clone())));
+                if let Some(exclusion) = index.and_then(|index| Exclusion::of(table, index)) {
+                    self.check_or_defer(table, &exclusion, rows, false).await?;
+                }
             }
         }
-        for ((table, index), rows) in by_index {
-            let table = &catalog.tables()[&table];
-            let index = table.index(index).filter(|index| filter(&(table.id, index.name.clone())));
-            if let Some(exclusion) = index.and_then(|index| Exclusion::of(table, index)) {
-                self.check_or_defer(table, &exclusion, rows, false).await?;
-            }
+    }
+
+    /// Returns as many recorded rows as one check may hold, from a position on.
+    fn unchecked_rows(&self, position: usize) -> Result<Vec<UncheckedRow>> {
+        let state = self.deferred_state.lock();
+        let mut chunk: Vec<UncheckedRow> = vec![];
+        let mut bytes = 0;
+        while position + chunk.len() < state.unchecked.len() && bytes < Allowance::limit(&self.branches.node.spill) {
+            let page = state.unchecked.read_from(position + chunk.len())?;
+            bytes += page.iter().map(|unchecked| unchecked.row.bytes()).sum::<usize>();
+            chunk.extend(page);
         }
-        Ok(())
+        Ok(chunk)
     }
 
     /// Rechecks the violations that a statement has caused before its last write.
@@ -247,24 +272,47 @@ impl DeferredChecks<'_> {
         self.statements.begin().await?;
         let definitions = self.catalog.definitions();
         Box::pin(self.check_rows(&definitions, &filter)).await?;
+        Box::pin(self.check_violations(&definitions, &filter)).await
+    }
+
+    /// Returns the error of the first recorded violation that remains.
+    async fn check_violations(&self, catalog: &Catalog, filter: ConstraintFilter<'_>) -> Result<()> {
+        // Concurrency helps only if lookups need a round trip.
+        let is_local = self.branches.node.coordinator.has_single_participant();
+        let concurrency = if is_local { 1 } else { MAX_CONCURRENT_LOOKUPS };
         let mut position = 0;
         loop {
-            let (child, key, values, error) = {
-                let deferred = self.deferred_state.lock();
-                let Some(violation) = deferred.violations.get(position) else { return Ok(()) };
-                (violation.child, violation.key.clone(), violation.values.clone(), violation.error.clone())
-            };
-            position += 1;
-            // Skip constraints that were dropped in the meantime.
-            let Some(child) = definitions.tables().get(&child).filter(|child| filter(&(child.id, key.clone()))) else {
-                continue;
-            };
-            let Some(key) = child.foreign_keys.iter().find(|constraint| constraint.name == key) else { continue };
-            let Some(parent) = definitions.tables().get(&key.parent) else { continue };
-            if !self.has_parent(parent, key, &values).await? && self.has_child(child, key, &values).await? {
-                return Err(error);
+            let page = self.deferred_state.lock().violations.read_from(position)?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            // The lookups at an embedded site never wait, so nothing else would let the commit be cancelled.
+            if position > 0 {
+                tokio::task::yield_now().await;
+            }
+            position += page.len();
+            for together in page.chunks(concurrency) {
+                let mut checks = Vec::with_capacity(together.len());
+                for violation in together {
+                    checks.push(self.recheck(catalog, filter, violation));
+                }
+                // Run every lookup to completion, even after a failure, so that none is cancelled halfway.
+                join_all(checks).await.into_iter().collect::<Result<()>>()?;
             }
         }
+    }
+
+    async fn recheck(&self, catalog: &Catalog, filter: ConstraintFilter<'_>, violation: &Violation) -> Result<()> {
+        let Violation { child, key: name, values, .. } = violation;
+        // Skip constraints that were dropped in the meantime.
+        let child = catalog.tables().get(child).filter(|child| filter(&(child.id, name.clone())));
+        let Some(child) = child else { return Ok(()) };
+        let Some(key) = child.foreign_keys.iter().find(|key| key.name == *name) else { return Ok(()) };
+        let Some(parent) = catalog.tables().get(&key.parent) else { return Ok(()) };
+        if !self.has_parent(parent, key, values).await? && self.has_child(child, key, values).await? {
+            return Err(violation.error((&**child, key, &**parent)));
+        }
+        Ok(())
     }
 
     async fn has_parent(&self, parent: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
@@ -307,7 +355,13 @@ impl DeferredChecks<'_> {
         for fragment_index in fragments {
             let replica = route::first_replica(table, fragment_index)?;
             let branch = self.branches.branch_at(replica.site).await?;
-            if !matching_keys(&*branch, &replica, &positions, columns, values).await?.is_empty() {
+            let mut is_found = false;
+            let mut sink = |_: Key| -> Result<bool> {
+                is_found = true;
+                Ok(false)
+            };
+            visit_matching_keys(&*branch, &replica, &positions, columns, values, &mut sink).await?;
+            if is_found {
                 return Ok(true);
             }
         }

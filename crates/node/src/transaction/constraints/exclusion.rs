@@ -21,12 +21,14 @@ use atoll_model::{
 };
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, LockMode, LockWait, Replica, ScanRequest};
+use atoll_ports::spool::{Codec as _, Rows, Spool};
 use futures::TryStreamExt;
+use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 use std::sync::Arc;
 
 /// A row that is to be checked.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct NewRow {
     /// `None` if the row has not been written.
     fragment: Option<FragmentId>,
@@ -57,6 +59,10 @@ impl NewRow {
         Some(NewRow { fragment: Some(table.fragments[fragment_index].id), values })
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        Rows::size(&self.values)
+    }
+
     /// Converts the row to a later definition of its table.
     pub(super) fn converted(&self, from: &Table, to: &Table) -> NewRow {
         let value = |id| from.position(id).map_or(Value::Null, |at| self.values[at].clone());
@@ -80,6 +86,9 @@ struct Group {
     /// The fragments that can have the prefix.
     fragments: Vec<usize>,
 }
+
+/// A group, and the keys of the rows that may conflict with it.
+type Suspects<'g> = (&'g Group, Spool<Rows>);
 
 /// A new row, and the row that it conflicts with.
 struct Conflict {
@@ -124,9 +133,11 @@ impl ConflictSearch<'_> {
             }
             for fragment_index in 0..table.fragments.len() {
                 let groups: Vec<_> = groups.iter().filter(|group| group.fragments.contains(&fragment_index)).collect();
-                for (group, key) in self.suspects(fragment_index, &groups, is_shared).await? {
-                    if let Some(conflict) = self.confirm(group, fragment_index, key).await? {
-                        return Ok(Some(conflict));
+                for (group, keys) in self.suspects(fragment_index, &groups, is_shared).await? {
+                    for key in keys {
+                        if let Some(conflict) = self.confirm(group, fragment_index, key?).await? {
+                            return Ok(Some(conflict));
+                        }
                     }
                 }
             }
@@ -176,7 +187,7 @@ impl ConflictSearch<'_> {
         fragment_index: usize,
         groups: &[&'g Group],
         is_shared: bool,
-    ) -> Result<Vec<(&'g Group, Key)>> {
+    ) -> Result<Vec<Suspects<'g>>> {
         if groups.is_empty() {
             return Ok(vec![]);
         }
@@ -194,10 +205,10 @@ impl ConflictSearch<'_> {
             }
         }
         // Run every scan to completion, even after a failure, so that none is cancelled halfway.
-        Ok(join_all(scans).await.into_iter().collect::<Result<Vec<_>>>()?.concat())
+        join_all(scans).await.into_iter().collect()
     }
 
-    async fn scan<'g>(&self, view: &dyn Branch, replica: &Replica, group: &'g Group) -> Result<Vec<(&'g Group, Key)>> {
+    async fn scan<'g>(&self, view: &dyn Branch, replica: &Replica, group: &'g Group) -> Result<Suspects<'g>> {
         let table = self.table;
         let exclusion = self.exclusion;
         let positions = needed_positions(table, exclusion);
@@ -214,18 +225,18 @@ impl ConflictSearch<'_> {
             batch_size: SCAN_BATCH_ROWS,
         };
         let mut batches = view.scan(replica, request)?;
-        let mut suspects = vec![];
+        let mut suspects = Spool::<Rows>::default();
         let mut stored = vec![Value::Null; table.columns.len()];
         while let Some(batch) = batches.try_next().await? {
             for values in rows::from_batch(&batch, &types)? {
                 positions.iter().zip(values).for_each(|(at, value)| stored[*at] = value);
                 if group.rows.iter().any(|new| self.conflicts(new, &stored, &key)) {
-                    suspects.push((group, table.key_of(&stored)));
+                    suspects.push(table.key_of(&stored), &self.row_locks.node.spill)?;
                 }
                 tokio::task::coop::consume_budget().await;
             }
         }
-        Ok(suspects)
+        Ok((group, suspects))
     }
 
     fn conflicts(&self, new: &NewRow, stored: &Row, key: &[usize]) -> bool {

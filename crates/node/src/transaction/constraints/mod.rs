@@ -6,10 +6,11 @@
 
 pub(super) mod deferred;
 pub(super) mod exclusion;
+pub(super) mod records;
 mod steps;
 
 use super::branches::Branches;
-use super::foreign_keys::{ParentIndex, missing_parent_detail, missing_parent_error};
+use super::foreign_keys::{ParentIndex, missing_parent_error};
 use super::placement::{MAX_CONCURRENT_LOOKUPS, Placement};
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows::Describe;
@@ -22,6 +23,7 @@ use atoll_ports::site::{Branch, LockMode, Replica};
 use atoll_ports::work::{join_all, try_join_all};
 use deferred::DeferredChecks;
 use exclusion::NewRow;
+use records::Violation;
 use std::sync::Arc;
 
 /// The maximum number of parent rows that one phase locks.
@@ -254,11 +256,7 @@ impl ConstraintChecker<'_> {
         {
             return Ok(());
         }
-        let mut missing = missing_parent_error(table, &key.name, key.compared_columns(), &lookup.values, parent);
-        if key.options.compared.is_some() {
-            missing = missing.detail(missing_parent_detail(parent)).showing(DetailValues::None);
-        }
-        self.deferred.report_violation(table, key, &lookup.values, missing)
+        self.deferred.report_violation(Violation::new(table, key, &lookup.values, None), (table, key, &**parent))
     }
 
     /// Returns the number of lookups to run concurrently. Concurrency helps only if lookups need a round trip.

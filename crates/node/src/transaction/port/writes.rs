@@ -5,7 +5,7 @@ use crate::transaction::write::at_site::can_update_at_site;
 use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
 use atoll_model::{EntryTable, Result, Row, Table, Value};
-use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules, RowWrites, SiteUpdate, WriteMode};
+use atoll_ports::cluster::{FragmentRef, PostponedChanges, RowRules, RowWrites, SiteUpdate, WriteMode};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::RowChange;
 use std::pin::pin;
@@ -53,7 +53,7 @@ impl RowWrites for Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().check_self_references(table)).await
     }
 
-    async fn complete_writes(&self, postponed: Vec<ParentChanges>, rules: &dyn RowRules) -> Result<()> {
+    async fn complete_writes(&self, postponed: PostponedChanges, rules: &dyn RowRules) -> Result<()> {
         let writer = self.writer(WriteMode::WithRules(rules));
         self.node.deadlocks().with_deadlock_detection(self.id, writer.complete_writes(postponed)).await
     }

@@ -3,30 +3,33 @@
 //! The order of the checks and actions decides whether a statement succeeds, so it is PostgreSQL's: the keys apply in
 //! the order of their creation, and the actions that follow from an action come after all earlier ones. Deleted
 //! rows are handled one at a time, unless [that order cannot matter](super::cascade_order).
+//!
+//! Invariants:
+//! - Memory does not grow with the number of rows. The queue and the keys of the children can spill, and the children
+//!   are locked and written in chunks.
+//! - The queue keeps the order of the writes. A row can take over the key of another only in the same write or in a
+//!   later one, so no child is mistaken for that of its parent's successor.
 
-use super::cascade_order::is_order_irrelevant;
-use super::children::{ChildQuery, ChildSearch, Children, LostValues};
-use super::{ParentChange, Writer};
-use crate::rows::references;
-use crate::rows::{self, Describe};
+use super::Writer;
+use super::cascade_order::{is_order_irrelevant, vacating_order};
+use super::child_rows::{Child, ChildRows};
+use super::children::{ChildKeys, ChildQuery, ChildSearch, LostValues, max_set_rows};
+use crate::rows::{self, references};
+use crate::transaction::constraints::records::Violation;
 use crate::transaction::foreign_keys::ParentIndex;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{
     ColumnId, ColumnMask, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row,
-    Table, Value,
+    Table, Value, probes,
 };
+use atoll_ports::cluster::{ParentChange, PostponedChanges};
 use atoll_ports::site::{LockMode, RowChange};
 use futures::future::BoxFuture;
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Written changes to the rows of a referenced table.
-pub(super) struct ChangedParents {
-    pub(super) table: Arc<Table>,
-    pub(super) changes: Vec<ParentChange>,
-    /// The number of actions that have led to these changes.
-    pub(super) depth: usize,
-}
+/// The number of parents and children after which a cascade lets other tasks run, and can be cancelled.
+const ROWS_PER_TURN: usize = 1024;
 
 /// A foreign key with its tables.
 struct Reference<'a> {
@@ -64,31 +67,78 @@ impl Reference<'_> {
 /// Applies the referential actions that follow from a write.
 pub(super) struct Cascades<'a> {
     writer: &'a Writer<'a>,
-    /// The changes whose actions have yet to run. The size limit of the transaction bounds them.
-    pending: VecDeque<ChangedParents>,
+    /// The changes that the actions have made. Their own actions run after those of all earlier changes.
+    pending: PostponedChanges,
+    /// The number of cascades within which this one runs.
+    depth: usize,
+    /// True if an action has written its rows in several chunks, and may thus have postponed checks.
+    has_partial_writes: bool,
+    rows_in_turn: usize,
 }
 
 impl<'a> Cascades<'a> {
+    fn new(writer: &'a Writer<'a>, depth: usize) -> Self {
+        Cascades { writer, pending: PostponedChanges::default(), depth, has_partial_writes: false, rows_in_turn: 0 }
+    }
+
     /// Applies all actions that follow from `changed`, or fails if a changed row is still referenced.
-    pub(super) fn run(writer: &'a Writer<'a>, changed: ChangedParents) -> BoxFuture<'a, Result<()>> {
+    pub(super) fn run(writer: &'a Writer<'a>, changed: PostponedChanges, depth: usize) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let mut cascades = Cascades { writer, pending: VecDeque::from([changed]) };
-            while let Some(changed) = cascades.pending.pop_front() {
-                cascades.apply_to_children(changed).await?;
+            let mut cascades = Cascades::new(writer, depth);
+            for changes in changed {
+                let (table, changes) = changes?;
+                cascades.apply_to_children(table, changes).await?;
             }
-            Ok(())
+            cascades.finish().await
         })
     }
 
-    async fn apply_to_children(&mut self, ChangedParents { table, mut changes, depth }: ChangedParents) -> Result<()> {
+    /// Like [`Cascades::run`], for the earlier writes of a statement.
+    pub(super) fn run_postponed(writer: &'a Writer<'a>, postponed: PostponedChanges) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut cascades = Cascades::new(writer, 0);
+            for changes in postponed {
+                let (table, changes) = changes?;
+                writer.catalog.check_current(&table)?;
+                cascades.apply_to_children(table, changes).await?;
+            }
+            cascades.finish().await
+        })
+    }
+
+    /// Applies the actions that follow from the actions so far.
+    async fn finish(&mut self) -> Result<()> {
+        while !self.pending.is_empty() {
+            for changes in std::mem::take(&mut self.pending) {
+                let (table, changes) = changes?;
+                self.apply_to_children(table, changes).await?;
+            }
+        }
+        if self.has_partial_writes && !self.writer.deferred.is_postponing() {
+            Box::pin(self.writer.deferred.check_postponed()).await?;
+        }
+        Ok(())
+    }
+
+    /// Counts rows that have been handled. The calls to an embedded site never wait.
+    async fn count_rows(&mut self, rows: usize) {
+        self.rows_in_turn += rows;
+        if self.rows_in_turn >= ROWS_PER_TURN {
+            self.rows_in_turn = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn apply_to_children(&mut self, table: Arc<Table>, mut changes: Vec<ParentChange>) -> Result<()> {
         let definitions = self.writer.catalog.definitions();
         let Some(children) = definitions.children(&table) else {
             return self.writer.catalog.check_children(&table, &definitions);
         };
-        let mut search = ChildSearch::new(&self.writer.row_locks, &table);
+        let writer = self.writer;
+        let mut search = ChildSearch::new(&writer.row_locks, &table);
         for child in &children.derived {
             let Some(child) = definitions.tables().get(child) else { continue };
-            self.move_derived_rows(&mut search, &table, child, &changes, depth).await?;
+            self.move_derived_rows(&mut search, &table, child, &changes).await?;
         }
         let mut references = vec![];
         for (child, key_index) in &children.references {
@@ -107,12 +157,12 @@ impl<'a> Cascades<'a> {
         let is_one_set = deleted.len() > 1 && is_order_irrelevant(&definitions, table.id);
         for set in deleted.chunks(if is_one_set { deleted.len() } else { 1 }) {
             for reference in &references {
-                self.enforce(&mut search, reference, set, depth).await?;
+                self.enforce(&mut search, reference, set).await?;
             }
         }
         // One row may take over the key of another, so the children of all updated rows are found before any changes.
         for reference in &references {
-            self.enforce(&mut search, reference, &changes, depth).await?;
+            self.enforce(&mut search, reference, &changes).await?;
         }
         self.writer.catalog.check_children(&table, &definitions)
     }
@@ -123,7 +173,6 @@ impl<'a> Cascades<'a> {
         search: &mut ChildSearch<'_>,
         reference: &Reference<'_>,
         changes: &[ParentChange],
-        depth: usize,
     ) -> Result<()> {
         let (changes, lost): (Vec<&ParentChange>, Vec<LostValues>) =
             changes.iter().filter_map(|change| Some((change, reference.lost_values(change)?))).unzip();
@@ -138,26 +187,69 @@ impl<'a> Cascades<'a> {
             || (!deletes && reference.moves_children())
             || self.writer.catalog.definitions().logging().copies_whole_rows(reference.child);
         let query = reference.query(if needs_values { ColumnMask::ALL } else { ColumnMask::NONE });
+        let writer = self.writer;
         let mut done = 0;
         while action != ReferentialAction::NoAction && done < lost.len() {
-            let found = if is_update {
-                search.all(query, &lost, mode).await?
+            let mut keys = ChildKeys::default();
+            let mut is_indivisible = false;
+            if is_update {
+                keys = search.all(query, &lost).await?;
+                done = lost.len();
+                // A child can take over the unique value of another too, which must then be written no later.
+                if keys.len() > 1
+                    && let Some(order) = order_of_takeovers(reference, &changes, &lost)
+                {
+                    is_indivisible = keys.len() <= max_set_rows();
+                    if !is_indivisible {
+                        keys = Box::pin(find_in_order(search, query, &lost, order)).await?;
+                    }
+                }
             } else {
-                search.first(query, &lost[done..], mode).await?
-            };
-            let set = &changes[done..done + found.len()];
-            done += set.len();
-            self.cascade(reference, set, found, action, depth).await?;
+                done = search.first(query, &lost, done..lost.len(), &mut keys).await?;
+            }
+            let mut children = ChildRows::new(&writer.row_locks, query, &lost, keys, mode);
+            if is_indivisible {
+                children.keep_together();
+            }
+            loop {
+                let chunk = children.next_chunk().await?;
+                let is_partial = children.has_more();
+                self.cascade(reference, &changes, chunk, action, is_partial).await?;
+                if !is_partial {
+                    break;
+                }
+            }
         }
         // The default may be the value that was removed.
-        let mut checked = 0;
-        while matches!(action, ReferentialAction::NoAction | ReferentialAction::SetDefault) && checked < lost.len() {
-            for children in search.first(reference.query(ColumnMask::NONE), &lost[checked..], LockMode::Shared).await? {
-                if !children.is_empty() {
-                    self.report_referenced(reference, changes[checked], &lost[checked].values).await?;
-                }
-                checked += 1;
+        if matches!(action, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
+            self.check_unreferenced(search, reference, &changes, &lost).await?;
+        }
+        self.count_rows(lost.len()).await;
+        Ok(())
+    }
+
+    /// Reports each parent that still has a child.
+    async fn check_unreferenced(
+        &self,
+        search: &mut ChildSearch<'_>,
+        reference: &Reference<'_>,
+        changes: &[&ParentChange],
+        lost: &[LostValues],
+    ) -> Result<()> {
+        let query = reference.query(ColumnMask::NONE);
+        let mut done = 0;
+        while done < lost.len() {
+            let mut keys = ChildKeys::default();
+            let end = search.first(query, lost, done..lost.len(), &mut keys).await?;
+            let mut children = ChildRows::new(&self.writer.row_locks, query, lost, keys, LockMode::Shared);
+            let mut referenced = BTreeSet::new();
+            while referenced.len() < end - done && children.has_more() {
+                referenced.extend(children.next_chunk().await?.into_iter().map(|child| child.parent));
             }
+            for parent in referenced {
+                self.report_referenced(reference, changes[parent], &lost[parent].values).await?;
+            }
+            done = end;
         }
         Ok(())
     }
@@ -175,34 +267,29 @@ impl<'a> Cascades<'a> {
         if !restricts && self.has_replacement_parent(table, key, parent_change, values, is_co_located).await? {
             return Ok(());
         }
-        let error = Error::new(
-            ErrorKind::ForeignKeyViolation,
-            format!(
-                "update or delete on table \"{}\" violates foreign key constraint \"{}\" on table \"{}\"",
-                table.name, key.name, child.name
-            ),
-        )
-        .detail(format!(
-            "Key {} is still referenced from table \"{}\".",
-            table.describe(&key.parent_columns, &values_of(table, &key.parent_columns, &parent_change.old)),
-            child.name
-        ))
-        .showing(DetailValues::Key {
-            table: table.id,
-            columns: key.parent_columns.clone(),
-            redacted: format!("Key is still referenced from table \"{}\".", child.name),
-        })
-        .constraint(&key.name)
-        .table(&child.name);
-        if restricts { Err(error) } else { self.writer.deferred.report_violation(child, key, values, error) }
+        let removed = values_of(table, &key.parent_columns, &parent_change.old);
+        let violation = Violation::new(child, key, values, Some(removed));
+        let tables = (&**child, key, &**table);
+        if restricts { Err(violation.error(tables)) } else { self.writer.deferred.report_violation(violation, tables) }
     }
 
-    /// Writes the changes of an action, and queues the actions that follow from them.
-    async fn write(&mut self, child: &Arc<Table>, placed: Vec<PlacedChange>, depth: usize) -> Result<()> {
-        if !placed.is_empty() {
-            self.pending.extend(self.writer.write_cascaded(child, placed, depth + 1).await?);
+    /// Writes changes of an action, and queues the actions that follow from them. If the action `is_partial`, its other
+    /// changes will follow.
+    async fn write(&mut self, child: &Arc<Table>, placed: Vec<PlacedChange>, is_partial: bool) -> Result<()> {
+        if placed.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let writer = self.writer;
+        self.count_rows(placed.len()).await;
+        self.has_partial_writes |= is_partial;
+        let _partial = is_partial.then(|| {
+            probes::rare("foreign key: an action is written in chunks");
+            writer.deferred.begin_partial_cascade()
+        });
+        match writer.write_cascaded(child, placed, self.depth + 1).await? {
+            Some(changed) => self.pending.push(changed, &writer.node.spill),
+            None => Ok(()),
+        }
     }
 
     /// Moves derived rows together with their parent rows.
@@ -212,7 +299,6 @@ impl<'a> Cascades<'a> {
         table: &Arc<Table>,
         child: &Arc<Table>,
         parent_changes: &[ParentChange],
-        depth: usize,
     ) -> Result<()> {
         let Fragmentation::Derived { column, parent_column, .. } = child.fragmentation else { return Ok(()) };
         let Some(position) = table.position(parent_column) else { return Ok(()) };
@@ -230,39 +316,40 @@ impl<'a> Cascades<'a> {
         }
         let columns = [column];
         let query = ChildQuery { child, columns: &columns, is_co_located: true, needed: ColumnMask::ALL };
-        let mut moved = vec![];
-        for (children, to) in search.all(query, &lost, LockMode::Exclusive).await?.into_iter().zip(targets) {
-            for (from, row) in children {
+        let writer = self.writer;
+        let keys = search.all(query, &lost).await?;
+        let mut children = ChildRows::new(&writer.row_locks, query, &lost, keys, LockMode::Exclusive);
+        while children.has_more() {
+            let mut moved = vec![];
+            for Child { parent, fragment, row } in children.next_chunk().await? {
                 let change = RowChange::Update { old: row.clone(), new: row };
-                moved.push(PlacedChange { change, from: Some(from), to: Some(to) });
+                moved.push(PlacedChange { change, from: Some(fragment), to: Some(targets[parent]) });
             }
+            self.write(child, moved, children.has_more()).await?;
         }
-        self.write(child, moved, depth).await
+        Ok(())
     }
 
-    /// Deletes or updates the locked children of parent rows.
+    /// Deletes or updates locked children.
     async fn cascade(
         &mut self,
         reference: &Reference<'_>,
         parent_changes: &[&ParentChange],
-        found: Vec<Children>,
+        children: Vec<Child>,
         action: ReferentialAction,
-        depth: usize,
+        is_partial: bool,
     ) -> Result<()> {
         let Reference { parent: table, child, key, .. } = *reference;
-        let is_update = parent_changes.iter().any(|change| change.new.is_some());
+        let is_update = parent_changes.first().is_some_and(|change| change.new.is_some());
         let deletes = action == ReferentialAction::Cascade && !is_update;
-        let mut child_rows = vec![];
-        for (change, children) in parent_changes.iter().zip(found) {
-            child_rows.extend(children.into_iter().map(|row| (*change, row)));
-        }
         let listed = &key.options.delete_columns;
         let is_set = |number: &usize| is_update || listed.is_empty() || listed.contains(number);
         let numbers: Vec<usize> = (0..key.columns.len()).filter(|number| !deletes && is_set(number)).collect();
         let mut sources = Vec::new();
         let mut changes = Vec::new();
-        for (parent_change, (from, old)) in child_rows {
-            sources.push(from);
+        for Child { parent, fragment, row: old } in children {
+            let parent_change = parent_changes[parent];
+            sources.push(fragment);
             if deletes {
                 changes.push(RowChange::Delete(old));
                 continue;
@@ -287,7 +374,7 @@ impl<'a> Cascades<'a> {
             Some(rules) => rules.complete(child, &columns, changes).await?,
             None => changes.into_iter().map(Some).collect(),
         };
-        self.write_children(child, sources, changes, depth).await
+        self.write_children(child, sources, changes, is_partial).await
     }
 
     /// Writes the changes of a referential action. `sources` has the fragment of each old row.
@@ -296,7 +383,7 @@ impl<'a> Cascades<'a> {
         child: &Arc<Table>,
         sources: Vec<usize>,
         changes: Vec<Option<RowChange>>,
-        depth: usize,
+        is_partial: bool,
     ) -> Result<()> {
         let mut placed = Vec::with_capacity(changes.len());
         for (from, change) in sources.into_iter().zip(changes) {
@@ -316,7 +403,7 @@ impl<'a> Cascades<'a> {
             placed.push(PlacedChange { change, from: Some(from), to });
         }
         self.writer.row_version.stamp(child, placed.iter_mut().map(|own| &mut own.change));
-        self.write(child, placed, depth).await
+        self.write(child, placed, is_partial).await
     }
 
     /// Returns true if another parent row now has the removed values, for example because two rows swapped their keys.
@@ -345,6 +432,32 @@ impl<'a> Cascades<'a> {
             .await?
             .is_some())
     }
+}
+
+/// Returns an order of updated parents in which each value is lost before it is taken over, unless none is taken over.
+fn order_of_takeovers(reference: &Reference<'_>, changes: &[&ParentChange], lost: &[LostValues]) -> Option<Vec<usize>> {
+    if changes.len() < 2 || reference.key.on_update != ReferentialAction::Cascade {
+        return None;
+    }
+    let columns = reference.key.compared_parent_columns();
+    let old: Vec<&[Value]> = lost.iter().map(|parent| parent.values.as_slice()).collect();
+    let new_rows = changes.iter().filter_map(|change| change.new.as_ref());
+    let new: Vec<Vec<Value>> = new_rows.map(|row| values_of(reference.parent, columns, row)).collect();
+    vacating_order(&old, &new)
+}
+
+/// Returns the children of one parent after the other.
+async fn find_in_order(
+    search: &mut ChildSearch<'_>,
+    query: ChildQuery<'_>,
+    parents: &[LostValues],
+    order: Vec<usize>,
+) -> Result<ChildKeys> {
+    let mut keys = ChildKeys::default();
+    for position in order {
+        search.first(query, parents, position..position + 1, &mut keys).await?;
+    }
+    Ok(keys)
 }
 
 fn check_not_null(table: &Table, row: &Row) -> Result<()> {

@@ -1,26 +1,25 @@
-//! Finds and locks the rows that reference a set of changed parent rows.
+//! Finds the keys of the rows that reference a set of changed parent rows. There can be any number, so they may spill.
 //!
 //! A transaction that adds or moves a child row holds a key share lock on the parent row until it ends. A transaction
 //! that deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
 //! therefore either committed or written by this transaction, and keeps its key and its fragment.
 //!
 //! Child rows are searched for in both the transaction's snapshot and a new one, because the statement's snapshot may
-//! be older than the newest child. The rows found are then locked. Locking returns each row's current version, and
-//! fails with 40001 if the isolation level requires it.
+//! be older than the newest child. The rows found are then [locked](super::child_rows).
 
 use crate::rows::{self, Key, references};
 use crate::sites::route::{self, Route};
-use crate::transaction::foreign_keys::{self, CoveringIndex};
+use crate::transaction::foreign_keys::{CoveringIndex, visit_keys, visit_matching_keys};
 use crate::transaction::phase::Phase;
 use crate::transaction::row_locks::RowLocker;
-use atoll_model::{ColumnId, ColumnMask, EntryTable, Result, Row, SiteId, SqlType, Table, Value, hash_values, probes};
+use atoll_model::{ColumnId, ColumnMask, EntryTable, Result, SiteId, SqlType, Table, Value, hash_values, probes};
 use atoll_ports::cluster::{FragmentKeys, TableLock};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::join::try_join_all;
-use atoll_ports::site::{
-    Branch, BranchOptions, Isolation, KeyRange, LockMode, ParticipantId, Replica, StepAction, StepResult,
-};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, ParticipantId, Replica, StepAction, StepResult};
+use atoll_ports::spool::{self, Codec, Rows, SpillMap, Spool};
 use atoll_ports::task::delay_point;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,7 +27,7 @@ use std::sync::Arc;
 /// The maximum number of parents whose children are found together.
 const MAX_SET_PARENTS: usize = 1024;
 
-/// The number of children at which a set of parents is divided.
+/// The number of children at which a set of parents is divided, or the keys of one parent's children are spooled.
 const MAX_SET_ROWS: usize = 16 << 10;
 
 /// The number of a cluster's fragments that are scanned together, if no index finds the children.
@@ -54,15 +53,43 @@ pub(super) struct LostValues {
     pub(super) fragments: Range<usize>,
 }
 
-/// The children of one parent, each with its fragment.
-pub(super) type Children = Vec<(usize, Row)>;
+/// A row that has referenced one of a set of parents.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ChildKey {
+    /// The positions of that set's parents.
+    pub(super) parents: Range<usize>,
+    pub(super) fragment: usize,
+    pub(super) key: Key,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct ChildKeyCodec;
+
+impl Codec for ChildKeyCodec {
+    type Item = ChildKey;
+
+    fn size(child: &ChildKey) -> usize {
+        size_of::<ChildKey>() + Rows::size(&child.key)
+    }
+
+    fn encode(&mut self, child: &ChildKey, out: &mut Vec<u8>) -> Result<()> {
+        spool::encode(child, out)
+    }
+
+    fn decode(&self, mut bytes: &[u8]) -> Result<ChildKey> {
+        spool::decode(&mut bytes)
+    }
+}
+
+/// Distinct rows. Those of one set are consecutive, and in the order of their fragments.
+pub(super) type ChildKeys = Spool<ChildKeyCodec>;
 
 /// Parents whose children are found together.
-struct ParentSet<'a> {
+pub(super) struct ParentSet<'a> {
     query: ChildQuery<'a>,
     parents: &'a [LostValues],
     /// The positions of the query's columns.
-    positions: Vec<usize>,
+    pub(super) positions: Vec<usize>,
     /// The values of each parent as the child stores them, unless no child can have them.
     stored: Vec<Option<Vec<Value>>>,
     /// The parents by the hash of those values.
@@ -75,7 +102,7 @@ struct ParentSet<'a> {
 
 impl<'a> ParentSet<'a> {
     /// Returns a set of the first parents. It has only one if the children's values need not hash alike.
-    fn new(query: ChildQuery<'a>, parents: &'a [LostValues]) -> Self {
+    pub(super) fn new(query: ChildQuery<'a>, parents: &'a [LostValues]) -> Self {
         let ChildQuery { child, columns, .. } = query;
         let positions: Vec<usize> = columns.iter().filter_map(|column| child.position(*column)).collect();
         let holds = |parent: &LostValues, test: fn(&Value, &SqlType) -> bool| {
@@ -96,7 +123,7 @@ impl<'a> ParentSet<'a> {
     }
 
     /// Returns the parent that a row of a fragment references, given the row's values in the query's columns.
-    fn parent_of(&self, fragment: usize, values: &[&Value]) -> Option<usize> {
+    pub(super) fn parent_of(&self, fragment: usize, values: &[&Value]) -> Option<usize> {
         let candidates: &[usize] =
             if self.parents.len() == 1 { &[0] } else { self.by_hash.get(&hash_values(values))? };
         candidates.iter().copied().find(|number| {
@@ -119,6 +146,11 @@ impl<'a> ParentSet<'a> {
     }
 }
 
+/// Returns the number of keys that a search keeps in memory.
+pub(super) fn max_set_rows() -> usize {
+    probes::threshold("foreign key: children of a set", 2, MAX_SET_ROWS)
+}
+
 /// Returns the number of children at which the search of one of several fragments gives up. Most have about their
 /// share of the children.
 fn step_limit(fragments: usize) -> usize {
@@ -138,7 +170,7 @@ enum Snapshot {
     Latest,
 }
 
-/// Finds and locks the children of a table's rows.
+/// Finds the children of a table's rows.
 pub(super) struct ChildSearch<'a> {
     row_locks: &'a RowLocker<'a>,
     parent: &'a Arc<Table>,
@@ -152,54 +184,86 @@ impl<'a> ChildSearch<'a> {
         ChildSearch { row_locks, parent, set_size }
     }
 
-    /// Returns and locks the children of all parents.
-    pub(super) async fn all(
-        &mut self,
-        query: ChildQuery<'_>,
-        parents: &[LostValues],
-        mode: LockMode,
-    ) -> Result<Vec<Children>> {
-        let mut all = Vec::with_capacity(parents.len());
-        while all.len() < parents.len() {
-            let found = self.first(query, &parents[all.len()..], mode).await?;
-            all.extend(found);
+    /// Returns the children of all parents.
+    pub(super) async fn all(&mut self, query: ChildQuery<'_>, parents: &[LostValues]) -> Result<ChildKeys> {
+        let mut found = ChildKeys::default();
+        let mut done = 0;
+        while done < parents.len() {
+            done = self.first(query, parents, done..parents.len(), &mut found).await?;
         }
-        Ok(all)
+        Ok(found)
     }
 
-    /// Returns and locks the children of the first parents, and at least those of one. `parents` must not be empty.
+    /// Adds the children of the first parents in a range to `found`, and at least those of one. Returns the position
+    /// after those parents. The range must not be empty.
     pub(super) async fn first(
         &mut self,
         query: ChildQuery<'_>,
         parents: &[LostValues],
-        mode: LockMode,
-    ) -> Result<Vec<Children>> {
+        range: Range<usize>,
+        found: &mut ChildKeys,
+    ) -> Result<usize> {
+        let row_locks = self.row_locks;
         loop {
-            let set = ParentSet::new(query, &parents[..parents.len().min(self.set_size)]);
-            if let Some(keys) = self.keys(&set).await? {
-                delay_point("foreign key: between finding and locking the children").await;
-                return self.lock(&set, &keys, mode).await;
-            }
-            self.set_size = (set.parents.len() / 8).max(1);
-        }
-    }
-
-    async fn lock(&self, set: &ParentSet<'_>, keys: &[FragmentKeys], mode: LockMode) -> Result<Vec<Children>> {
-        let mut locked =
-            self.row_locks.lock_in_fragments(set.query.child, keys, mode, set.query.needed).await?.into_iter();
-        let mut children = vec![vec![]; set.parents.len()];
-        for (fragment, keys) in keys {
-            for row in locked.by_ref().take(keys.len()).filter_map(|locked| locked.row) {
-                let values: Vec<&Value> = set.positions.iter().map(|position| &row[*position]).collect();
-                if let Some(parent) = set.parent_of(*fragment, &values) {
-                    children[parent].push((*fragment, row));
+            let set = ParentSet::new(query, &parents[range.start..range.end.min(range.start + self.set_size)]);
+            let positions = range.start..range.start + set.parents.len();
+            match self.keys(&set).await? {
+                Some(by_fragment) => {
+                    for (fragment, keys) in by_fragment {
+                        for key in keys {
+                            found
+                                .push(ChildKey { parents: positions.clone(), fragment, key }, &row_locks.node.spill)?;
+                        }
+                    }
+                }
+                None if set.parents.len() == 1 => Box::pin(self.spool_keys(&set, range.start, found)).await?,
+                None => {
+                    self.set_size = (set.parents.len() / 8).max(1);
+                    continue;
                 }
             }
+            delay_point("foreign key: between finding and locking the children").await;
+            return Ok(positions.end);
         }
-        Ok(children)
     }
 
-    /// Returns the keys of the children, or `None` if several parents have too many.
+    /// Adds any number of children to `found`. The set has only the parent at `position`.
+    async fn spool_keys(&self, set: &ParentSet<'_>, position: usize, found: &mut ChildKeys) -> Result<()> {
+        probes::rare("foreign key: a parent has very many children");
+        let ChildQuery { child, columns, .. } = set.query;
+        let values = &set.parents[0].values;
+        let space = &self.row_locks.node.spill;
+        let hash = |key: &Key| (0_u32, hash_values(&key.iter().collect::<Vec<_>>()).to_le_bytes());
+        for &fragment in set.by_fragment.keys() {
+            let replica = route::first_replica(child, fragment)?;
+            let child_key = |key: Key| ChildKey { parents: position..position + 1, fragment, key };
+            // The keys in the transaction's own snapshot, by a hash that equal keys share.
+            let mut own_keys = SpillMap::<[u8; 8], KeyLists>::default();
+            if self.needs_own_snapshot(child) {
+                let branch = self.branch(set, replica.site, Snapshot::Own).await?;
+                let mut sink = |key: Key| -> Result<bool> {
+                    let mut with_hash = own_keys.take(&hash(&key))?.unwrap_or_default();
+                    with_hash.push(key.clone());
+                    own_keys.insert(hash(&key), with_hash, space)?;
+                    found.push(child_key(key), space).map(|()| true)
+                };
+                visit_matching_keys(&*branch, &replica, &set.positions, columns, values, &mut sink).await?;
+                own_keys.compact(space)?;
+            }
+            let branch = self.branch(set, replica.site, Snapshot::Latest).await?;
+            let mut sink = |key: Key| -> Result<bool> {
+                let with_hash = own_keys.get(&hash(&key))?.unwrap_or_default();
+                if !with_hash.iter().any(|own| is_same_key(own, &key)) {
+                    found.push(child_key(key), space)?;
+                }
+                Ok(true)
+            };
+            visit_matching_keys(&*branch, &replica, &set.positions, columns, values, &mut sink).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the keys of the children, or `None` if there are too many.
     async fn keys(&self, set: &ParentSet<'_>) -> Result<Option<Vec<FragmentKeys>>> {
         let mut keys = vec![vec![]; set.by_fragment.len()];
         if self.needs_own_snapshot(set.query.child) {
@@ -236,7 +300,7 @@ impl<'a> ChildSearch<'a> {
             }
         }
         let mut keys = Vec::with_capacity(set.by_fragment.len());
-        let mut remaining = MAX_SET_ROWS;
+        let mut remaining = max_set_rows();
         let branches = &self.row_locks.branches;
         let fragments: Vec<usize> = set.by_fragment.keys().copied().collect();
         let is_concurrent = branches.has_remote_fragment(child)
@@ -253,7 +317,7 @@ impl<'a> ChildSearch<'a> {
                 remaining = remaining.saturating_sub(found.len());
                 keys.push(found);
             }
-            if remaining == 0 && !is_single {
+            if remaining == 0 {
                 return Ok(None);
             }
         }
@@ -400,8 +464,7 @@ impl<'a> ChildSearch<'a> {
     }
 }
 
-/// Returns the keys of the children in one fragment. One scan serves all parents, and ends after about `limit` keys
-/// unless there is only one.
+/// Returns the keys of the children in one fragment. One scan serves all parents, and ends after `limit` keys.
 async fn scan(
     branch: &dyn Branch,
     replica: &Replica,
@@ -409,14 +472,45 @@ async fn scan(
     fragment: usize,
     limit: usize,
 ) -> Result<Vec<Key>> {
+    let mut keys = vec![];
+    let mut sink = |key: Key| -> Result<bool> {
+        keys.push(key);
+        Ok(keys.len() < limit)
+    };
     if let [parent] = set.parents {
-        return foreign_keys::matching_keys(branch, replica, &set.positions, set.query.columns, &parent.values).await;
+        visit_matching_keys(branch, replica, &set.positions, set.query.columns, &parent.values, &mut sink).await?;
+    } else {
+        let matches = |values: &[Value]| set.parent_of(fragment, &values.iter().collect::<Vec<_>>()).is_some();
+        visit_keys(branch, replica, &set.positions, (None, KeyRange::ALL), &matches, &mut sink).await?;
     }
-    let matches = |values: &[Value]| set.parent_of(fragment, &values.iter().collect::<Vec<_>>()).is_some();
-    foreign_keys::scan_keys(branch, replica, &set.positions, (None, KeyRange::ALL), &matches, limit).await
+    Ok(keys)
 }
 
-/// Appends those of `further` that `keys` lacks. A parent row can have very many children.
+/// The codec of the keys that share a hash.
+#[derive(Clone, Default)]
+struct KeyLists;
+
+impl Codec for KeyLists {
+    type Item = Vec<Key>;
+
+    fn size(keys: &Vec<Key>) -> usize {
+        size_of::<Vec<Key>>() + keys.iter().map(Rows::size).sum::<usize>()
+    }
+
+    fn encode(&mut self, keys: &Vec<Key>, out: &mut Vec<u8>) -> Result<()> {
+        spool::encode(keys, out)
+    }
+
+    fn decode(&self, mut bytes: &[u8]) -> Result<Vec<Key>> {
+        spool::decode(&mut bytes)
+    }
+}
+
+fn is_same_key(a: &[Value], b: &[Value]) -> bool {
+    a == b || rows::same_values(a, b)
+}
+
+/// Appends those of `further` that `keys` lacks.
 fn add_missing_keys(keys: &mut Vec<Key>, mut further: Vec<Key>) {
     if *keys == further {
         return;
@@ -426,7 +520,7 @@ fn add_missing_keys(keys: &mut Vec<Key>, mut further: Vec<Key>) {
     further.retain(|key| {
         let first = known.partition_point(|own| rows::compare_keys(own, key).is_lt());
         let mut equal = known[first..].iter().take_while(|own| rows::compare_keys(own, key).is_eq());
-        !equal.any(|own| *own == key.as_slice() || rows::same_values(own, key))
+        !equal.any(|own| is_same_key(own, key))
     });
     keys.append(&mut further);
 }

@@ -10,10 +10,12 @@ pub(super) mod backfill;
 mod batches;
 mod cascade;
 mod cascade_order;
+mod child_rows;
 mod children;
 mod entries;
 pub(super) mod event_buffer;
 mod in_phase;
+mod parents;
 pub(super) mod repartition;
 pub(super) mod row_version;
 mod unread_values;
@@ -33,14 +35,14 @@ use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value, probes};
-use atoll_ports::cluster::{ParentChange, ParentChanges, WriteMode};
+use atoll_ports::cluster::{ParentChanges, PostponedChanges, WriteMode};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{Buffering, RowChange};
 use atoll_ports::work::join_all;
 use backfill::BackfillWriter;
 use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks};
-use cascade::{Cascades, ChangedParents};
+use cascade::Cascades;
 use event_buffer::BrokerEventBuffer;
 use futures::future::BoxFuture;
 use repartition::{TargetWriter, target_writes};
@@ -48,7 +50,7 @@ use row_version::RowVersion;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Maximum nesting depth of foreign key cascades.
+/// Maximum nesting depth of the cascades that cannot wait in a queue, because co-located rows follow their parents.
 const MAX_CASCADE_DEPTH: usize = 200;
 
 /// Minimum number of rows for which all fragments are written concurrently. At this size, throughput matters more than
@@ -125,7 +127,7 @@ impl Writer<'_> {
         } else {
             let placed = self.place(table, changes).await?;
             if let Some(changed) = self.write_placed(table, placed, 0).await? {
-                Cascades::run(self, changed).await?;
+                Cascades::run(self, PostponedChanges::of(vec![changed]), 0).await?;
             }
         }
         if is_visible {
@@ -166,10 +168,9 @@ impl Writer<'_> {
     }
 
     /// Runs the foreign key actions and checks that the earlier writes of a statement have postponed.
-    pub(super) async fn complete_writes(&self, postponed: Vec<ParentChanges>) -> Result<()> {
-        for (table, changes) in postponed {
-            self.catalog.check_current(&table)?;
-            Cascades::run(self, ChangedParents { table, changes, depth: 0 }).await?;
+    pub(super) async fn complete_writes(&self, postponed: PostponedChanges) -> Result<()> {
+        if !postponed.is_empty() {
+            Cascades::run_postponed(self, postponed).await?;
         }
         self.deferred.check_postponed().await
     }
@@ -180,7 +181,7 @@ impl Writer<'_> {
         table: &'a Arc<Table>,
         placed: Vec<PlacedChange>,
         depth: usize,
-    ) -> BoxFuture<'a, Result<Option<ChangedParents>>> {
+    ) -> BoxFuture<'a, Result<Option<ParentChanges>>> {
         Box::pin(async move {
             if depth > MAX_CASCADE_DEPTH {
                 return Err(Error::new(ErrorKind::ProgramLimit, "foreign key cascade is nested too deeply"));
@@ -199,7 +200,7 @@ impl Writer<'_> {
         table: &WritableTable<'_>,
         mut placed: Vec<PlacedChange>,
         depth: usize,
-    ) -> Result<Option<ChangedParents>> {
+    ) -> Result<Option<ParentChanges>> {
         let audience = self.capture.audience(table);
         if self.lacks_values(table, audience, &placed) {
             Box::pin(self.read_missing_values(table, &mut placed)).await?;
@@ -207,7 +208,6 @@ impl Writer<'_> {
         let definitions = self.catalog.definitions();
         let children = definitions.children(table);
         let mut checks = PendingChecks::new(table, &definitions)?;
-        let mut parent_changes = vec![];
         for p in &placed {
             let (old, new) = match &p.change {
                 RowChange::Insert(new) => (None, Some(new)),
@@ -220,10 +220,11 @@ impl Writer<'_> {
                     checks.add_move(old, (new, fragment_index));
                 }
             }
-            if let (Some(_), Some(old), Some(from)) = (children, old, p.from) {
-                parent_changes.push(ParentChange { old: old.clone(), new: new.cloned(), from, to: p.to });
-            }
         }
+        let parent_changes = match children {
+            Some(children) => parents::parent_changes(table, children, &definitions, &placed),
+            None => vec![],
+        };
         if !parent_changes.is_empty() {
             self.parent_cache.if_used(|parents| parents.evict_table(table.id));
         }
@@ -238,12 +239,12 @@ impl Writer<'_> {
         if let Some(children) = children
             && !parent_changes.is_empty()
         {
-            let changed = ChangedParents { table: Arc::clone(table), changes: parent_changes, depth };
+            let changed: ParentChanges = (Arc::clone(table), parent_changes);
             if !children.derived.is_empty() {
                 // Co-located rows must follow their parent at once.
-                Cascades::run(self, changed).await?;
+                Cascades::run(self, PostponedChanges::of(vec![changed]), depth).await?;
             } else if let Some(rules) = self.mode.rules().filter(|rules| rules.is_partial()) {
-                rules.postpone((changed.table, changed.changes));
+                rules.postpone(changed)?;
             } else {
                 pending = Some(changed);
             }

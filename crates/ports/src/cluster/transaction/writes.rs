@@ -1,7 +1,7 @@
 //! Changes of rows.
 
 use super::reads::FragmentRef;
-use crate::cluster::{ParentChanges, RowRules};
+use crate::cluster::{PostponedChanges, RowRules};
 use crate::query::SiteExpr;
 use crate::site::RowChange;
 use atoll_macros::dyn_async;
@@ -88,5 +88,5 @@ pub trait RowWrites: Send + Sync {
     ///
     /// # Errors
     /// As `write`, and those of the rules.
-    async fn complete_writes(&self, postponed: Vec<ParentChanges>, rules: &dyn RowRules) -> Result<()>;
+    async fn complete_writes(&self, postponed: PostponedChanges, rules: &dyn RowRules) -> Result<()>;
 }

@@ -13,7 +13,7 @@ use crate::row::state::open_scans::{OpenScans, OriginalRows};
 use crate::row::triggers::{Cascades, EventQueue};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
-use atoll_ports::cluster::ParentChanges;
+use atoll_ports::cluster::PostponedChanges;
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::catalog::Volatility;
@@ -31,7 +31,7 @@ pub(crate) struct Frame {
     pub events: EventQueue,
     pub scans: OpenScans,
     /// The written changes whose foreign key actions wait for the end of the statement.
-    pub postponed: Mutex<Vec<ParentChanges>>,
+    pub postponed: Mutex<PostponedChanges>,
     /// The statement's buffered changes, while it waits.
     changes: Mutex<Vec<TableChanges>>,
     /// An entry is an error if its rows have exceeded the memory limit.

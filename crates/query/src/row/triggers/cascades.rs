@@ -34,8 +34,8 @@ impl RowRules for Cascades<'_> {
         self.is_partial
     }
 
-    fn postpone(&self, changes: ParentChanges) {
-        self.frame.postponed.lock().push(changes);
+    fn postpone(&self, changes: ParentChanges) -> Result<()> {
+        self.frame.postponed.lock().push(changes, &self.frame.cx)
     }
 
     async fn default_value(&self, table: &Arc<Table>, position: usize) -> Result<Value> {
