@@ -24,7 +24,7 @@ const injectedName = `"${INJECTION.replaceAll('"', '""')}"`;
 const SECTIONS = {
   Health: ['Overview', 'Nodes', 'Replication'],
   Data: ['Tables', 'Placement'],
-  Performance: ['Statements', 'Sessions', 'Load', 'Indexes'],
+  Performance: ['Statements', 'Sessions', 'Progress', 'Load', 'Indexes'],
   Backups: ['Backups'],
   Query: ['Query'],
   Applications: ['API', 'Streams'],
@@ -218,6 +218,15 @@ async function activity(sql) {
   await click('Cancel', page.getByRole('row', { name: "name = 'waits'" }));
   await confirm();
   assert.equal(await waited, '57014');
+  const quoted = INJECTION.replaceAll("'", "''");
+  const slept = waiter.query(`SELECT pg_sleep(60), '${quoted}'`).catch((error) => error.code);
+  await open('Progress');
+  await waitForText('<img src=x', panel('Long work'));
+  await screenshot('progress');
+  await click('Cancel', page.getByRole('row', { name: 'pg_sleep(60)' }));
+  await confirm();
+  assert.equal(await slept, '57014');
+  await open('Sessions');
   const ended = new Promise((resolve) => holder.once('error', resolve));
   await click('Terminate', page.getByRole('row', { name: "name = 'held'" }));
   await confirm();

@@ -10,7 +10,7 @@ const SECTIONS = [
   ['Health', 'Is it healthy?', { overview: 'Overview', nodes: 'Nodes', replication: 'Replication' }],
   ['Data', 'Where is my data?', { tables: 'Tables', placement: 'Placement' }],
   ['Performance', 'What is slow?',
-    { statements: 'Statements', sessions: 'Sessions', load: 'Load', indexes: 'Indexes' }],
+    { statements: 'Statements', sessions: 'Sessions', progress: 'Progress', load: 'Load', indexes: 'Indexes' }],
   ['Backups', 'Is it backed up?', { backups: 'Backups' }],
   ['Query', 'Run SQL', { query: 'Query' }],
   ['Applications', 'Are my applications working?', { api: 'API', streams: 'Streams' }],

@@ -5,7 +5,7 @@
 use crate::advisory::AdvisoryKey;
 use crate::connection::ClientConnection;
 use crate::counters::{CounterReport, ResetTarget};
-use crate::progress::{Command, ProgressState};
+use crate::progress::{Command, NodeWork, ProgressState, WorkReport};
 use crate::replication::SenderState;
 use crate::scheduler::RoleUsage;
 use crate::supervisor::JobStatus;
@@ -32,6 +32,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the connections and the progress of each node's sessions.
     async fn session_details(&self) -> NodeReports<Vec<SessionDetails>>;
+
+    /// Returns the long work that each node has reported.
+    async fn work(&self) -> NodeReports<NodeWork>;
 
     /// Returns each node's [`LocalMonitor::senders`].
     async fn senders(&self) -> NodeReports<BTreeMap<i32, SenderState>>;
@@ -83,6 +86,9 @@ pub trait LocalMonitor: Send + Sync {
 
     /// Returns the sessions that are sending the changes of a slot, by process ID.
     fn senders(&self) -> BTreeMap<i32, SenderState>;
+
+    /// Returns the long work that sessions have reported, by process ID.
+    fn work(&self) -> BTreeMap<i32, WorkReport>;
 
     /// Returns the waits that sessions have reported, by process ID.
     fn waits(&self) -> BTreeMap<i32, WaitEvent>;

@@ -6,6 +6,7 @@ use crate::rare_mutex::RareMutex;
 use atoll_model::clock;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 /// A command that reports its progress.
@@ -88,14 +89,41 @@ pub struct WorkReport {
     pub kind: WorkKind,
     /// The OID of the table, or zero.
     pub relation: u32,
-    /// The current phase, if the work has named one.
-    pub phase: Option<String>,
-    /// The time since the start of the phase.
-    pub phase_micros: u64,
-    /// The rows that the phase has processed.
+    /// Its counts.
+    pub phase: PhaseReport,
+}
+
+/// How far the current phase of some work has come. Nodes exchange it, so its fields never change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PhaseReport {
+    /// The name, if the work has given one.
+    pub name: Option<String>,
+    /// The time since the counts began.
+    pub micros: u64,
+    /// The rows that have been processed.
     pub rows: u64,
-    /// The estimated number of rows that the phase will process, or zero.
+    /// The estimated number of rows to process, or zero.
     pub total_rows: u64,
+}
+
+/// A node's work that belongs to no session. Nodes exchange it, so its fields never change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TaskReport {
+    /// What the work is for.
+    pub description: String,
+    /// The start, in microseconds since the Unix epoch.
+    pub started_at: i64,
+    /// Its counts.
+    pub phase: PhaseReport,
+}
+
+/// The long work of a node. Nodes exchange it, so its fields never change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeWork {
+    /// The work that sessions have reported, by process ID.
+    pub sessions: BTreeMap<i32, WorkReport>,
+    /// The rebuilds of members in the groups that the node hosts.
+    pub rebuilds: Vec<TaskReport>,
 }
 
 struct Tracked {
@@ -103,6 +131,25 @@ struct Tracked {
     phase: Option<&'static str>,
     /// In microseconds since the Unix epoch.
     phase_started_at: i64,
+}
+
+impl Tracked {
+    fn shared(relation: u32) -> Arc<Mutex<Tracked>> {
+        let state = ProgressState { relation, ..ProgressState::default() };
+        Arc::new(Mutex::new(Tracked { state, phase: None, phase_started_at: clock::now() }))
+    }
+
+    fn report(&self) -> PhaseReport {
+        let ProgressState { rows, total_rows, bytes, total_bytes, .. } = self.state;
+        // COPY knows only the size of its files.
+        let extrapolated = (u128::from(rows) * u128::from(total_bytes)).checked_div(u128::from(bytes));
+        PhaseReport {
+            name: self.phase.map(str::to_owned),
+            micros: u64::try_from(clock::now() - self.phase_started_at).unwrap_or(0),
+            rows,
+            total_rows: total_rows.max(extrapolated.and_then(|rows| u64::try_from(rows).ok()).unwrap_or(0)),
+        }
+    }
 }
 
 /// A command's handle to its state. The default handle discards updates.
@@ -175,8 +222,14 @@ impl RunningCommands {
     /// Reports a command on the table with this OID, until the handle and its clones are dropped.
     #[must_use]
     pub fn start(&self, command: Command, relation: u32) -> Progress {
-        let kind = if matches!(command, Command::Index(_)) { WorkKind::SchemaChange } else { WorkKind::Statement };
-        self.register(kind, Some(command), relation)
+        let (kind, phase) = match command {
+            Command::Analyze => (WorkKind::Statement, "sampling rows"),
+            Command::Copy { .. } => (WorkKind::Statement, "copying rows"),
+            Command::Index(_) => (WorkKind::SchemaChange, "building index"),
+        };
+        let progress = self.register(kind, Some(command), relation);
+        progress.set_phase(phase);
+        progress
     }
 
     /// Like [`RunningCommands::start`], for work that only `atoll.progress` shows.
@@ -187,8 +240,7 @@ impl RunningCommands {
 
     fn register(&self, kind: WorkKind, command: Option<Command>, relation: u32) -> Progress {
         self.end_statement();
-        let state = ProgressState { relation, ..ProgressState::default() };
-        let tracked = Arc::new(Mutex::new(Tracked { state, phase: None, phase_started_at: clock::now() }));
+        let tracked = Tracked::shared(relation);
         let mut running = self.running.lock();
         running.retain(|earlier| earlier.tracked.strong_count() > 0);
         running.push(Running { kind, command, tracked: Arc::downgrade(&tracked) });
@@ -222,14 +274,43 @@ impl RunningCommands {
         let kind = running.iter().find(|own| own.tracked.strong_count() > 0)?.kind;
         let tracked = running.iter().rev().find_map(|own| own.tracked.upgrade())?;
         let tracked = tracked.lock();
-        Some(WorkReport {
-            kind,
-            relation: tracked.state.relation,
-            phase: tracked.phase.map(str::to_owned),
-            phase_micros: u64::try_from(clock::now() - tracked.phase_started_at).unwrap_or(0),
-            rows: tracked.state.rows,
-            total_rows: tracked.state.total_rows,
-        })
+        let mut phase = tracked.report();
+        if matches!(tracked.state.phase, IndexPhase::WaitingToBuild | IndexPhase::WaitingToValidate) {
+            phase.name = Some("waiting for writers".to_owned());
+        }
+        Some(WorkReport { kind, relation: tracked.state.relation, phase })
+    }
+}
+
+struct RunningTask {
+    description: String,
+    started_at: i64,
+    tracked: Weak<Mutex<Tracked>>,
+}
+
+/// Running tasks that belong to no session. Their owner bounds their number.
+#[derive(Default)]
+pub struct RunningTasks(Mutex<Vec<RunningTask>>);
+
+impl RunningTasks {
+    /// Reports a task until the handle and its clones are dropped.
+    #[must_use]
+    pub fn start(&self, description: String) -> Progress {
+        let tracked = Tracked::shared(0);
+        let mut running = self.0.lock();
+        running.retain(|earlier| earlier.tracked.strong_count() > 0);
+        running.push(RunningTask { description, started_at: clock::now(), tracked: Arc::downgrade(&tracked) });
+        Progress(Some(tracked))
+    }
+
+    /// Returns the state of each task.
+    pub fn report(&self) -> Vec<TaskReport> {
+        let report = |task: &RunningTask| {
+            let tracked = task.tracked.upgrade()?;
+            let phase = tracked.lock().report();
+            Some(TaskReport { description: task.description.clone(), started_at: task.started_at, phase })
+        };
+        self.0.lock().iter().filter_map(report).collect()
     }
 }
 
@@ -240,7 +321,8 @@ mod tests {
     #[test]
     fn innermost_work_is_reported_until_it_ends() {
         let commands = RunningCommands::default();
-        let shown = || commands.report_work().map(|work| (work.kind, work.phase, work.rows, work.total_rows));
+        let shown =
+            || commands.report_work().map(|work| (work.kind, work.phase.name, work.phase.rows, work.phase.total_rows));
         let outer = commands.start_work(WorkKind::SchemaChange, 1);
         outer.begin_phase("outer", 10);
         outer.add_rows(4);

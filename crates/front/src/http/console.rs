@@ -47,6 +47,7 @@ const FILES: &[(&str, &str)] = files![
     "screens/placement.js",
     "screens/query.js",
     "screens/sessions.js",
+    "screens/progress.js",
     "screens/load.js",
     "screens/indexes.js",
     "screens/statements.js",

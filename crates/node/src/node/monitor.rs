@@ -18,6 +18,7 @@ use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources, SessionDetails,
     SessionInfo, Signal, StatementHistory,
 };
+use atoll_ports::progress::NodeWork;
 use atoll_ports::replication::SenderState;
 use atoll_ports::scheduler::{self, RoleUsage};
 use atoll_ports::supervisor::{self, JobStatus};
@@ -63,6 +64,7 @@ impl ClusterMonitor {
                 wire::encode(epoch, &local.signal(process_id, started_at, signal))
             }
             MonitorRequest::SessionDetails => wire::encode(epoch, &local.session_details()),
+            MonitorRequest::Work => wire::encode(epoch, &self.local_work(&*local)),
             MonitorRequest::Senders => wire::encode(epoch, &local.senders()),
             MonitorRequest::Waits => wire::encode(epoch, &local.waits()),
             MonitorRequest::RoleUsage => wire::encode(epoch, &scheduler::role_usage()),
@@ -112,6 +114,10 @@ impl ClusterMonitor {
             session.locks.extend(session.transaction_id.and_then(|id| locks.remove(&id)).unwrap_or_default());
         }
         sessions
+    }
+
+    fn local_work(&self, local: &dyn LocalMonitor) -> NodeWork {
+        NodeWork { sessions: local.work(), rebuilds: self.node.sites.hosts.rebuilds.report() }
     }
 
     async fn gather<T: DeserializeOwned + Send>(&self, own: Option<T>, request: MonitorRequest) -> Responses<T> {
@@ -203,6 +209,11 @@ impl Monitor for ClusterMonitor {
     async fn session_details(&self) -> NodeReports<Vec<SessionDetails>> {
         let own = self.local().map(|local| local.session_details());
         self.gather_all(own, MonitorRequest::SessionDetails).await
+    }
+
+    async fn work(&self) -> NodeReports<NodeWork> {
+        let own = self.local().map(|local| self.local_work(&*local));
+        self.gather_all(own, MonitorRequest::Work).await
     }
 
     async fn senders(&self) -> NodeReports<BTreeMap<i32, SenderState>> {

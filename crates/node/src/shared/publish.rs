@@ -137,6 +137,7 @@ fn start_hosting(node: &NodeContext) {
         me: node.coordinator.me(),
         writer_pause: node.sites.hosts.writer_pause.clone(),
         copy_limiter: node.sites.hosts.copy_limiter.clone(),
+        rebuilds: node.sites.hosts.rebuilds.clone(),
     };
     let sites = Arc::downgrade(&node.sites) as Weak<dyn HostSites>;
     node.sites.hosts.start(HostContext { driver, role: node.role.clone(), sites });

@@ -30,7 +30,7 @@ use atoll_ports::connection::Addresses;
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, Monitor};
-use atoll_ports::progress::RunningCommands;
+use atoll_ports::progress::{PhaseReport, RunningCommands};
 use atoll_ports::site::FragmentStatistics;
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -101,6 +101,23 @@ pub enum BackupView {
     Backups,
     /// `atoll.backup_jobs`
     Jobs,
+}
+
+/// A backup, a verification or a restore that is running on any node.
+#[derive(Clone, Debug)]
+pub struct RunningBackup {
+    /// Its ID in `atoll.backup_jobs`.
+    pub id: String,
+    /// Its kind in that view.
+    pub kind: String,
+    /// The name of its repository.
+    pub repository: String,
+    /// The role, or `None` for a scheduled backup.
+    pub started_by: Option<String>,
+    /// The start, in microseconds since the Unix epoch.
+    pub started_at: i64,
+    /// Its counts.
+    pub phase: PhaseReport,
 }
 
 /// An index or primary key that is only recorded, or that REINDEX would upgrade.
@@ -254,6 +271,13 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn clear_cache(&self) -> Result<()>;
     /// Returns the rows of a view about backups. Only superusers see any.
     fn backup_view(&self, view: BackupView) -> BoxFuture<'_, Result<Vec<Row>>>;
+    /// Returns the running jobs of `atoll.backup_jobs`. Only superusers see any.
+    fn running_backups(&self) -> BoxFuture<'_, Result<Vec<RunningBackup>>>;
+    /// Implements `atoll.cancel_backup_job(…)`. Returns false if no such job is running.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`, or an error of the home site.
+    fn cancel_backup_job<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<bool>>;
     /// Returns the size of one replica of a fragment, if it is known.
     fn fragment_size<'a>(&'a self, table: &'a Table, fragment: FragmentId)
     -> BoxFuture<'a, Option<FragmentStatistics>>;

@@ -29,6 +29,7 @@ mod keys;
 mod large_objects;
 mod layout_advice;
 mod leaderless;
+mod long_work;
 mod lookup;
 mod maps;
 mod moves;
@@ -178,6 +179,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, vec![layout_advice::definition()]),
         (ATOLL, vec![vector_indexes::definition()]),
         (ATOLL, vec![role_usage::definition()]),
+        (ATOLL, vec![long_work::definition()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

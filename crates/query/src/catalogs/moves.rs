@@ -57,7 +57,7 @@ pub(super) fn layout_changes() -> Declaration {
 }
 
 /// Returns the moves of the tables that the role may see. Superusers also see those of renamed and dropped tables.
-async fn visible_moves(cx: Context<'_>) -> Vec<MoveInfo> {
+pub(super) async fn visible_moves(cx: Context<'_>) -> Vec<MoveInfo> {
     let mut moves = cx.cluster.views().moves().await;
     if !cx.rights.roles().is_superuser(cx.user) {
         let names: HashSet<_> =

@@ -84,16 +84,16 @@ async fn rows(cx: Context<'_>, needs_blockers: bool, rows_of: fn(&Context<'_>, &
 }
 
 /// Returns the session if the current role may see its details.
-fn details<'a>(cx: &Context<'_>, session: &'a SessionInfo) -> Option<&'a SessionInfo> {
+pub(super) fn details<'a>(cx: &Context<'_>, session: &'a SessionInfo) -> Option<&'a SessionInfo> {
     cx.session.sees_activity_of(&session.user).then_some(session)
 }
 
-fn user(session: &SessionInfo) -> Option<&str> {
+pub(super) fn user(session: &SessionInfo) -> Option<&str> {
     (session.user != DROPPED_ROLE).then_some(session.user.as_str())
 }
 
 /// Returns a session's statement. `pg_read_all_stats` does not suffice for one that may have a password or a URL.
-fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
+pub(super) fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
     let is_secret = |query: &str| may_contain_password(query) || query.contains("://");
     let shown = details.filter(|session| !is_secret(&session.query) || cx.session.can_monitor(&session.user));
     shown.map_or(t(HIDDEN_TEXT), |session| t(session.query.as_str()))

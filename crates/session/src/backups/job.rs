@@ -8,7 +8,9 @@ use atoll_backup::{Progress, ProgressReport};
 use atoll_model::Result;
 use atoll_model::clock::now;
 use atoll_ports::cluster::Cluster;
+use atoll_ports::progress::PhaseReport;
 use atoll_ports::task::{self, Task};
+use atoll_query::access::RunningBackup;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,8 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 const KEY_PREFIX: &str = "backup/job/";
+/// A key with this prefix and the ID of a job asks that job to stop.
+const CANCEL_PREFIX: &str = "backup/cancel/";
 const MAX_RECORDS: usize = 100;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -93,6 +97,10 @@ impl Reporter {
                 Ok(outcome) => break outcome.unwrap_or_else(|_| Err("the statement was canceled".to_owned())),
                 Err(_) => self.report().await,
             };
+            let request = self.cluster.job_store().get(&format!("{CANCEL_PREFIX}{}", self.record.id)).await;
+            if matches!(request, Ok(Some(_))) {
+                self.progress.cancel();
+            }
         };
         self.record.outcome = Some(outcome);
         // A job that a change of coordinator has ended can only report that in the next term.
@@ -116,8 +124,44 @@ impl Reporter {
         for (key, _) in store.list(KEY_PREFIX).await?.into_iter().rev().skip(MAX_RECORDS) {
             store.put(&key, None).await?;
         }
+        // The requests are listed first, so the job of each has a record by now.
+        let requests = store.list(CANCEL_PREFIX).await?;
+        if !requests.is_empty() {
+            let running = running(&*self.cluster).await?;
+            for (key, _) in requests {
+                if !running.iter().any(|job| key.strip_prefix(CANCEL_PREFIX) == Some(job.id.as_str())) {
+                    store.put(&key, None).await?;
+                }
+            }
+        }
         Ok(())
     }
+}
+
+/// Asks a job on any node to stop. Returns false if it is not running.
+pub(crate) async fn cancel(cluster: &dyn Cluster, id: &str) -> Result<bool> {
+    if !running(cluster).await?.iter().any(|job| job.id == id) {
+        return Ok(false);
+    }
+    cluster.job_store().put(&format!("{CANCEL_PREFIX}{id}"), Some(vec![1])).await.map(|()| true)
+}
+
+/// Returns the jobs that are running on any node, oldest first.
+pub(crate) async fn running(cluster: &dyn Cluster) -> Result<Vec<RunningBackup>> {
+    let describe = |job: JobRecord| RunningBackup {
+        id: job.id,
+        kind: job.kind,
+        repository: job.repository,
+        started_by: job.started_by,
+        started_at: job.started_at,
+        phase: PhaseReport {
+            name: Some(job.progress.phase).filter(|name| !name.is_empty()),
+            micros: u64::try_from(job.updated_at - job.started_at).unwrap_or(0),
+            rows: job.progress.rows,
+            total_rows: job.progress.total_rows,
+        },
+    };
+    Ok(records(cluster).await?.into_iter().filter(|job| job.outcome.is_none()).map(describe).collect())
 }
 
 /// Returns the records of all nodes, oldest first.

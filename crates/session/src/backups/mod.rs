@@ -8,7 +8,7 @@ mod run;
 mod state;
 pub(crate) mod views;
 
-pub(crate) use job::Job;
+pub(crate) use job::{Job, cancel as cancel_job, running as running_jobs};
 pub(crate) use run::{BackupFlags, back_up};
 pub(crate) use state::{forget_dropped_repositories, repository_statuses};
 

@@ -39,7 +39,7 @@ pub(crate) async fn back_up(
     let source = engine.cluster.backups();
     let records = engine.cluster.job_store();
     progress.set_phase("waiting for another backup");
-    let _lock = with_retries(|| source.lock()).await?;
+    let _lock = progress.unless_cancelled(with_retries(|| source.lock())).await?;
     let state = RepositoryState::load(&*records, repository).await?;
     let mut opened = None::<RepositoryStore>;
     let is_established = state.last_backup_at.is_some();
@@ -51,7 +51,7 @@ pub(crate) async fn back_up(
         let run = BackupRun { engine, source, records: &*records, store: &store, is_established, full, progress };
         with_retries(|| run.attempt()).await
     };
-    let result: Result<BackupSummary> = Box::pin(write).await;
+    let result: Result<BackupSummary> = progress.unless_cancelled(Box::pin(write)).await;
     let mut state = match &result {
         Ok(backup) => {
             tracing::info!(repository = repository.name, backup = backup.id, rows = backup.rows, "backup is complete");

@@ -6,7 +6,7 @@ use super::{describe, save};
 use crate::shared::MAX_CLOCK_SKEW_MICROS;
 use atoll_backup::BackupSummary;
 use atoll_model::clock::now;
-use atoll_model::{Error, Repository, Result};
+use atoll_model::{Error, ErrorKind, Repository, Result};
 use atoll_ports::backup::{JobStore, RepositoryStatus};
 use atoll_ports::change_log::LogPosition;
 use atoll_ports::cluster::Cluster;
@@ -32,6 +32,8 @@ pub(super) struct RepositoryState {
     failures: u32,
     failed_at: i64,
     last_error: Option<String>,
+    /// True if a user has cancelled the last attempt. The schedule then skips a backup instead of repeating it.
+    is_cancelled: bool,
 }
 
 impl RepositoryState {
@@ -55,14 +57,16 @@ impl RepositoryState {
 
     pub(super) fn after_failure(self, error: &Error) -> Self {
         let failures = self.failures.saturating_add(1);
-        RepositoryState { failures, failed_at: now(), last_error: Some(describe(error)), ..self }
+        let is_cancelled = error.kind() == ErrorKind::QueryCanceled;
+        RepositoryState { failures, is_cancelled, failed_at: now(), last_error: Some(describe(error)), ..self }
     }
 
     /// Returns the time of the next backup. `log_needs_backup` is true if no backup follows the log's last gap.
     fn next_backup_at(&self, every: Option<Duration>, log_needs_backup: bool) -> Option<i64> {
         let after = |time: i64, delay: Duration| time.saturating_add_unsigned(delay.as_micros() as u64);
         let interval = if log_needs_backup { Duration::ZERO } else { every? };
-        let due = self.last_backup_at.map_or(0, |time| after(time, interval));
+        let last = if self.is_cancelled { Some(self.failed_at) } else { self.last_backup_at };
+        let due = last.map_or(0, |time| after(time, interval));
         let delay = Duration::from_secs(2_u64.saturating_pow(self.failures));
         Some(due.max(after(self.failed_at, delay.min(MAX_RETRY_DELAY).min(every.unwrap_or(delay)))))
     }
@@ -123,6 +127,8 @@ mod tests {
         assert_eq!(good.next_backup_at(hour, true), Some(100 * second));
         let failing = RepositoryState { failures: 3, failed_at: 4000 * second, ..good };
         assert_eq!(failing.next_backup_at(hour, false), Some(4008 * second));
+        let cancelled = RepositoryState { is_cancelled: true, last_error: None, ..failing };
+        assert_eq!(cancelled.next_backup_at(hour, false), Some(7600 * second));
         assert_eq!(RepositoryState { failures: 99, ..failing }.next_backup_at(None, true), Some(4600 * second));
     }
 }

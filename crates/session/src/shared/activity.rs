@@ -9,7 +9,7 @@ use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{LockInfo, LockTarget, SessionDetails, SessionInfo, Signal};
-use atoll_ports::progress::RunningCommands;
+use atoll_ports::progress::{RunningCommands, WorkReport};
 use atoll_ports::replication::SenderState;
 use atoll_ports::session::{Canceller, TransactionStatus};
 use atoll_ports::waits::{WaitEvent, Waits};
@@ -167,6 +167,12 @@ impl Sessions {
         let senders =
             entries.iter().filter_map(|entry| Some((entry.process_id, entry.activity.lock().sender.upgrade()?)));
         senders.map(|(process_id, state)| (process_id, *state.lock())).collect()
+    }
+
+    /// Returns the long work that the sessions' statements have reported.
+    pub(super) fn work(&self) -> BTreeMap<i32, WorkReport> {
+        let entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
+        entries.iter().filter_map(|entry| Some((entry.process_id, entry.commands.report_work()?))).collect()
     }
 
     /// Returns the waits that the sessions' statements have reported.

@@ -8,6 +8,7 @@ use atoll_ports::counters::{self, CounterReport, ResetTarget, Subject};
 use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
 };
+use atoll_ports::progress::WorkReport;
 use atoll_ports::replication::SenderState;
 use atoll_ports::waits::WaitEvent;
 use atoll_query::subscriptions;
@@ -24,6 +25,10 @@ impl LocalMonitor for EngineShared {
 
     fn senders(&self) -> BTreeMap<i32, SenderState> {
         self.sessions.senders()
+    }
+
+    fn work(&self) -> BTreeMap<i32, WorkReport> {
+        self.sessions.work()
     }
 
     fn waits(&self) -> BTreeMap<i32, WaitEvent> {

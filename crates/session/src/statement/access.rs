@@ -351,6 +351,19 @@ impl SessionAccess for SessionView {
             .boxed()
     }
 
+    fn running_backups(&self) -> BoxFuture<'_, Result<Vec<atoll_query::access::RunningBackup>>> {
+        let is_superuser = self.authorization_context().current().roles().is_superuser(self.role());
+        async move { if is_superuser { crate::backups::running_jobs(&*self.shared().cluster).await } else { Ok(vec![]) } }
+            .boxed()
+    }
+
+    fn cancel_backup_job<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            privileges::check_superuser(self.authorization_context().current(), self.role(), "cancel a backup job")?;
+            crate::backups::cancel_job(&*self.shared().cluster, id).await
+        })
+    }
+
     fn fragment_size<'a>(
         &'a self,
         table: &'a Table,

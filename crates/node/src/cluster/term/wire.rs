@@ -343,6 +343,8 @@ pub(crate) enum MonitorRequest {
     RoleUsage,
     /// Response: `BTreeMap<u64, LongCall>`, by transaction.
     LongCalls,
+    /// Response: `NodeWork`.
+    Work,
 }
 
 impl NodeRequest {
@@ -364,7 +366,7 @@ impl NodeRequest {
                 | MonitorRequest::ResetCounters(_),
             ) => 12,
             NodeRequest::Monitor(MonitorRequest::Senders) => 13,
-            NodeRequest::Monitor(MonitorRequest::Waits | MonitorRequest::RoleUsage) => 14,
+            NodeRequest::Monitor(MonitorRequest::Waits | MonitorRequest::RoleUsage | MonitorRequest::Work) => 14,
             NodeRequest::Monitor(MonitorRequest::LongCalls) => 14,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,

@@ -32,6 +32,7 @@ use crate::cluster::term::{Term, term_ended};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId, costly_invariant};
 use atoll_ports::cpu;
 use atoll_ports::join::join_all;
+use atoll_ports::progress::RunningTasks;
 use atoll_ports::site::Site as _;
 use atoll_ports::task;
 use atoll_protocol::hosts::{Assignment, Assignments};
@@ -50,6 +51,8 @@ pub(crate) struct GroupHosts {
     pub(crate) writer_pause: Arc<WriterPause>,
     /// The backfills of fragments share it with the rebuilds of members.
     pub(crate) copy_limiter: Arc<CopyLimiter>,
+    /// The rebuilds of members in the groups that run here.
+    pub(crate) rebuilds: Arc<RunningTasks>,
     context: OnceLock<HostContext>,
     catalog: watch::Sender<Option<Arc<Catalog>>>,
     assignments: watch::Sender<Assignments>,

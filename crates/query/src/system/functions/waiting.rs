@@ -40,6 +40,7 @@ pub(super) enum Operation {
     TransactionAge,
     CurrentSnapshot,
     ResolveTransaction,
+    CancelBackupJob,
     Slot(SlotFunction),
 }
 
@@ -70,6 +71,7 @@ impl Operation {
             "pg_database_size" => Operation::DatabaseSize,
             "pg_tablespace_size" => Operation::SiteSize,
             "locate" => Operation::Locate,
+            "cancel_backup_job" => Operation::CancelBackupJob,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
             _ if let Some(function) = SlotFunction::named(name) => Operation::Slot(function),
@@ -113,6 +115,10 @@ impl Operation {
             Operation::DatabaseSize => Box::pin(sizes::database_size(cx, call)).await,
             Operation::SiteSize => Box::pin(sizes::site_size(cx, call)).await,
             Operation::Locate => locate(cx, call).await,
+            Operation::CancelBackupJob => {
+                let id: &str = call.argument(0)?;
+                cx.session.cancel_backup_job(id).await.map(Datum::from)
+            }
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
             Operation::Slot(function) => Box::pin(function.run(cx, call)).await,
         }

@@ -53,7 +53,7 @@ pub(super) async fn run(
     };
     let job = Job::start(&cx.shared.cluster, kind, &request.repository.name, Some(&cx.identity.current_user)).await;
     if request.wait {
-        let result = request.execute(cx, &job.progress, notices).await;
+        let result = request.execute_job(cx, &job.progress, notices).await;
         return job.finish(result).await;
     }
     let shared = cx.shared.clone();
@@ -64,7 +64,7 @@ pub(super) async fn run(
     task::spawn(Work::anonymous(Group::BACKGROUND).run(Box::pin(async move {
         let cx = ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None, ddl };
         let mut notices = vec![];
-        let result = request.execute(&cx, &job.progress, &mut notices).await.map(drop);
+        let result = request.execute_job(&cx, &job.progress, &mut notices).await.map(drop);
         notices.iter().for_each(|notice| tracing::warn!(kind, "{}", notice.message));
         if let Err(error) = job.finish(result).await {
             tracing::warn!(kind, %error, "job failed");
@@ -110,6 +110,17 @@ impl Request {
             return Err(Error::invalid_value(format!("unrecognized {} option \"{name}\"", describe(&action).0)));
         }
         Ok(Request { action, repository, wait: wait.unwrap_or(true), flags })
+    }
+
+    /// Executes the request until its job is cancelled. A backup notices that itself, in order to record it.
+    async fn execute_job(
+        &self,
+        cx: &ClusterContext<'_>,
+        progress: &Arc<Progress>,
+        notices: &mut Vec<Notice>,
+    ) -> Result<Execution> {
+        let work = Box::pin(self.execute(cx, progress, notices));
+        if matches!(self.action, BackupAction::Create(_)) { work.await } else { progress.unless_cancelled(work).await }
     }
 
     async fn execute(

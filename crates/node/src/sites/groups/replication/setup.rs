@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use atoll_model::{Catalog, ClusterId, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_ports::progress::RunningTasks;
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_protocol::Incarnation;
 use atoll_protocol::election::nomination::Policy;
@@ -34,6 +35,7 @@ pub(crate) struct DriverContext {
     pub(crate) me: Incarnation,
     pub(crate) writer_pause: Arc<WriterPause>,
     pub(crate) copy_limiter: Arc<CopyLimiter>,
+    pub(crate) rebuilds: Arc<RunningTasks>,
 }
 
 /// The immutable configuration of a driver.

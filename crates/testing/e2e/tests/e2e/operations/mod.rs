@@ -7,6 +7,7 @@ mod deployment;
 mod index_usage;
 mod monitoring;
 mod packaging;
+mod progress;
 mod releases;
 mod sessions;
 mod statement_history;

@@ -26,6 +26,7 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value, probes};
 use atoll_ports::cluster::Release;
 use atoll_ports::digest::whole_rows;
 use atoll_ports::group::{LogCommand, PhysicalRequest};
+use atoll_ports::progress::Progress;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
 use atoll_ports::task::delay_point;
 use atoll_protocol::group::{History, MemberRole};
@@ -41,7 +42,10 @@ const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rebuilds a member and makes it a learner, which receives the log but does not count toward the quorum yet.
 pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
+    let description = format!("member \"{}\" of group \"{}\"", member.name, driver.name());
+    let progress = driver.setup.node.rebuilds.start(description);
     loop {
+        progress.begin_phase("waiting for a donor", 0);
         let (donor, session) = driver.wait_until(choose_donor).await?;
         tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
         probes::rare("groups: a member is rebuilt");
@@ -53,12 +57,13 @@ pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> 
             None => None,
         };
         if resumed.is_none() {
+            progress.set_phase("removing old rows");
             erase(driver, member).await?;
         }
         let copy = async {
             match &transfer {
-                Some(transfer) => transfer.run(resumed).await,
-                None => copy_snapshot(driver, &donor, member, history).await,
+                Some(transfer) => transfer.run(resumed, &progress).await,
+                None => progress.scope(copy_snapshot(driver, &donor, member, history)).await,
             }
         };
         let donor_lost = || Err(Error::member_outage(&donor.name, "became unavailable while it was being copied"));
@@ -135,6 +140,8 @@ pub(crate) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
 }
 
 async fn copy_snapshot(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
+    let progress = Progress::current();
+    progress.begin_phase("copying", 0);
     let snapshot = open_snapshot(donor).await?;
     if let (Some(from), Some(to)) = (&donor.node_log, &member.node_log) {
         return copy_keys(driver, donor, (&*snapshot, from), to, history).await;
@@ -144,6 +151,7 @@ async fn copy_snapshot(driver: &Driver, donor: &Member, member: &Member, history
     let definitions = check_donor(driver, donor, donor.store.definitions(&*snapshot).await)?;
     let donor_replicas = MemberReplicas::from_definitions(donor, &definitions)?;
     let target_replicas = MemberReplicas::from_definitions(member, &definitions)?;
+    progress.begin_phase("copying", definitions.iter().map(|(id, _)| donor.site.statistics(*id).rows).sum());
     let store = &member.store;
     let epoch = driver.epoch;
     for (fragment, table) in &definitions {
@@ -226,6 +234,7 @@ async fn copy_rows(
             bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
             changes.extend(rows.into_iter().map(RowChange::Insert));
         }
+        Progress::current().add_rows(changes.len() as u64);
         let branch = member.store.begin().await?;
         branch.apply(to, changes).await?;
         member.store.update_promise_and_commit(&*branch, driver.epoch, |_| ()).await?;

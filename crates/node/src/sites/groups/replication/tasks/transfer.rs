@@ -14,6 +14,7 @@
 //! - A transfer resumes only in a log that has all entries from its start to its last piece.
 //!   Test: `checkpoint_is_valid_only_in_the_log_that_it_was_copied_from`.
 
+use super::copied_rows::CopiedRows;
 use super::donor::{check_donor, pause_after};
 use crate::sites::groups::embedded::node_log::NodeLog;
 use crate::sites::groups::log::entry;
@@ -22,7 +23,8 @@ use crate::sites::groups::replication::driver::{Driver, DriverState};
 use crate::sites::groups::replication::log_reader::read_batches;
 use crate::sites::groups::replication::member::Member;
 use atoll_model::{Error, Result, probes};
-use atoll_ports::group::{Applied, Blob, CopiedPiece, CopyRange, LogCommand};
+use atoll_ports::group::{Applied, Blob, CopiedPiece, CopyRange, FragmentOutline, LogCommand};
+use atoll_ports::progress::Progress;
 use atoll_ports::scheduler;
 use atoll_ports::task::delay_point;
 use atoll_protocol::election::nomination::Position;
@@ -92,27 +94,30 @@ impl Transfer<'_> {
     }
 
     /// Makes the member a learner. Without a checkpoint, it must be empty.
-    pub(super) async fn run(&self, resumed: Option<Checkpoint>) -> Result<()> {
+    pub(super) async fn run(&self, resumed: Option<Checkpoint>, progress: &Progress) -> Result<()> {
+        let (start, fragments) = check_donor(self.driver, self.donor, self.from.outline(self.driver.epoch).await)?;
+        let first = resumed.as_ref().and_then(|checkpoint| checkpoint.rest.as_ref()?.fragments.first().copied());
+        let mut rows = CopiedRows::start(progress, &fragments, first);
         let mut checkpoint = match resumed {
             Some(checkpoint) => {
                 probes::rare("groups: a rebuild resumes");
                 tracing::info!(group = self.driver.name(), copied = checkpoint.copied_bytes, "resuming a rebuild");
                 checkpoint
             }
-            None => self.begin().await?,
+            None => self.begin(start, fragments).await?,
         };
         while checkpoint.rest.is_some() {
-            self.copy_slice(&mut checkpoint).await?;
+            self.copy_slice(&mut checkpoint, &mut rows).await?;
             delay_point("groups: after a slice of a rebuild").await;
         }
+        progress.set_phase("copying the log");
         self.copy_log(&checkpoint).await?;
         delay_point("groups: before a rebuild is finished").await;
         self.to.finish_transfer(self.driver.epoch, self.history.clone()).await
     }
 
-    async fn begin(&self) -> Result<Checkpoint> {
+    async fn begin(&self, start: Applied, fragments: Vec<FragmentOutline>) -> Result<Checkpoint> {
         let epoch = self.driver.epoch;
-        let (start, fragments) = check_donor(self.driver, self.donor, self.from.outline(epoch).await)?;
         delay_point("groups: after the snapshot of a donor").await;
         let ids = fragments.iter().map(|fragment| fragment.id).collect();
         let rest = Some(CopyRange { fragments: ids, next_key: Blob::default() });
@@ -123,7 +128,7 @@ impl Transfer<'_> {
     }
 
     /// Copies the next slice, and advances the checkpoint. After an error, only the member's checkpoint is valid.
-    async fn copy_slice(&self, checkpoint: &mut Checkpoint) -> Result<()> {
+    async fn copy_slice(&self, checkpoint: &mut Checkpoint, rows: &mut CopiedRows) -> Result<()> {
         let epoch = self.driver.epoch;
         let full_at = checkpoint.copied_bytes + probes::threshold("groups: bytes of a slice", 1, SLICE_BYTES);
         let deadline = Instant::now() + SLICE_DURATION;
@@ -136,6 +141,7 @@ impl Transfer<'_> {
             }
             let bytes = piece.0.len();
             self.to.execute(epoch, LogCommand::Stage(piece)).await?;
+            rows.add_piece(bytes as u64, rest.as_ref());
             checkpoint.rest = rest;
             checkpoint.copied_bytes += bytes as u64;
             pause_after(self.driver, started_at.elapsed(), bytes).await;

@@ -1,0 +1,109 @@
+//! Tests of the view `atoll.progress`, and of the commands that it offers.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, Server as _};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::net::TcpListener;
+use std::thread;
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+fn create_table(client: &mut Client) {
+    run(client, "CREATE TABLE \"T t\" (id int PRIMARY KEY, s text)");
+    run(client, "INSERT INTO \"T t\" SELECT g, repeat(md5(g::text), 12) FROM generate_series(1, 10000) g");
+}
+
+/// Waits for the only work of a kind, and runs its command.
+fn cancel(client: &mut Client, kind: &str) {
+    let listed = format!("FROM atoll.progress WHERE kind = '{kind}'");
+    await_query_result(client, &format!("SELECT count(cancel_command) {listed}"), &["1"]);
+    let command = rows(client, &format!("SELECT cancel_command {listed}")).remove(0);
+    run(client, &command);
+    await_query_result(client, &format!("SELECT count(*) {listed}"), &["0"]);
+}
+
+#[test]
+fn work_of_other_nodes_is_listed_and_cancelled() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    let mut admin = connect(cluster.node(1));
+    let mut worker = connect(cluster.node(2));
+    create_table(&mut admin);
+    run(&mut admin, "CREATE ROLE ann");
+    let mut other = connect(cluster.node(3));
+    run(&mut other, "SET ROLE ann");
+
+    let statement = thread::spawn(move || (expect_sql_error(&mut worker, "SELECT pg_sleep(60)").0, worker));
+    let shown = "SELECT node, description, started_at IS NULL, cancel_command IS NULL FROM atoll.progress \
+        WHERE pid <> pg_backend_pid() AND node = 2";
+    await_query_result(&mut admin, shown, &["2,SELECT pg_sleep(60),f,f"]);
+    assert_eq!(rows(&mut other, shown), ["2,<insufficient privilege>,t,t"]);
+    let command = rows(&mut admin, "SELECT cancel_command FROM atoll.progress WHERE node = 2").remove(0);
+    assert_eq!(expect_sql_error(&mut other, &command).0, "42501");
+    run(&mut admin, &command);
+    let (sqlstate, mut worker) = statement.join().map_err(|_| "the session panicked")?;
+    assert_eq!(sqlstate, "57014");
+
+    run(&mut admin, "ALTER CLUSTER SET copy_rate_limit = '1MB'");
+    let change = thread::spawn(move || worker.query("ALTER TABLE \"T t\" SET (fragments = 3)").is_ok());
+    let counted = |kind: &str| {
+        format!(
+            "SELECT phase FROM atoll.progress WHERE kind = '{kind}' AND rows_done BETWEEN 1 AND rows_total \
+             AND rows_per_second > 0 AND remaining_seconds > 0 AND rows_total > 9000"
+        )
+    };
+    await_query_result(&mut admin, &counted("layout change"), &["copying"]);
+    assert_eq!(rows(&mut other, "SELECT count(cancel_command) FROM atoll.progress WHERE pid IS NULL"), ["0"]);
+    cancel(&mut admin, "layout change");
+    assert_eq!(change.join().ok(), Some(false));
+
+    cluster.stop(3)?;
+    cluster.replace_disk(3, None)?;
+    cluster.launch(3)?;
+    cluster.eventually("a rebuild is listed", |client| Ok(client.query(&counted("rebuild"))?.rows.len() == 1))?;
+    Ok(())
+}
+
+#[test]
+fn index_build_and_backup_are_listed_and_cancelled() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let atoll = Atoll::start();
+    let mut admin = atoll.connect()?;
+    let mut holder = atoll.connect()?;
+    create_table(&mut admin);
+    let setup = "CREATE FUNCTION pause() RETURNS event_trigger LANGUAGE plpgsql
+          AS 'BEGIN PERFORM pg_advisory_xact_lock(1); END';
+        CREATE ROLE ann;
+        CREATE EVENT TRIGGER pause ON ddl_command_end WHEN TAG IN ('CREATE INDEX') EXECUTE FUNCTION pause()";
+    run(&mut admin, setup);
+    run(&mut admin, &format!("CREATE REPOSITORY r OPTIONS (url '{}')", directory.path().display()));
+
+    // The build has written its entries, and has not committed them.
+    run(&mut holder, "SELECT pg_advisory_lock(1)");
+    let mut builder = atoll.connect()?;
+    let build = thread::spawn(move || expect_sql_error(&mut builder, "CREATE INDEX ON \"T t\" (s)").0);
+    let counts = "SELECT tuples_done, tuples_total FROM pg_stat_progress_create_index";
+    await_query_result(&mut admin, counts, &["10000,10000"]);
+    let shown = "SELECT table_name, phase, rows_done FROM atoll.progress WHERE kind = 'schema change'";
+    await_query_result(&mut admin, shown, &["T t,committing,10000"]);
+
+    // This server never responds.
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let bucket = format!("'http://{}/bucket' OPTIONS (access_key 'a', secret_key 'b')", listener.local_addr()?);
+    run(&mut admin, &format!("BACKUP TO {bucket} WITH (wait = false)"));
+    run(&mut holder, "SET ROLE ann");
+    assert_eq!(rows(&mut holder, "SELECT count(*) FROM atoll.progress WHERE kind = 'backup'"), ["0"]);
+    assert_eq!(expect_sql_error(&mut holder, "SELECT atoll.cancel_backup_job('x')").0, "42501");
+    assert_eq!(rows(&mut admin, "SELECT atoll.cancel_backup_job('x')"), ["f"]);
+    cancel(&mut admin, "backup");
+    assert_eq!(
+        rows(&mut admin, "SELECT state, error FROM atoll.backup_jobs"),
+        ["failed,canceling job due to user request"]
+    );
+
+    cancel(&mut admin, "schema change");
+    assert_eq!(build.join().ok().as_deref(), Some("57014"));
+    assert!(rows(&mut admin, counts).is_empty());
+    run(&mut admin, "BACKUP TO r");
+    Ok(())
+}
