@@ -25,7 +25,6 @@
 //! then no longer commit. Their locks are immediately passed to the waiters, and they cannot acquire new ones.
 //! *Prepared* transactions keep their locks.
 
-mod block;
 mod grants;
 mod ids;
 mod implicit;

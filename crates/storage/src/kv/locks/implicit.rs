@@ -10,9 +10,8 @@ use super::grants::Grants;
 use super::ids::LockKey;
 use super::queue::Queue;
 use super::run::Run;
-use super::set::{LockSet, RunReads};
+use super::set::{LockSet, RunReads, fits_in_set};
 use super::{LockMode, LockOwner, LockTable, LockWait, Shard};
-use crate::kv::keys::MAX_KEY;
 use atoll_model::{Result, costly_invariant, probes};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
@@ -153,7 +152,7 @@ impl LockOwner {
         let is_blocked = !needed.is_empty();
         if let Some(own) = sets.iter().find(|set| set.owner == self.holder) {
             let is_free = |queue: &Queue| queue.waiters.is_empty() && queue.can_grant(self.holder, mode, false);
-            if !is_blocked && held.is_none() && queue.is_none_or(is_free) && key.key.len() <= MAX_KEY {
+            if !is_blocked && held.is_none() && queue.is_none_or(is_free) && fits_in_set(&key.key) {
                 self.buffered.fetch_add(own.add(&[&key.key[..]], mode, None), Ordering::Relaxed);
                 return SetDecision::Granted;
             }
@@ -197,7 +196,7 @@ impl LockOwner {
 
     /// Adds those of the sorted `keys` to this owner's set that no queue and no other set has. Returns the others.
     fn lock_free_keys<'a>(&self, space: u64, keys: &[&'a [u8]]) -> Result<BTreeSet<&'a [u8]>> {
-        let mut contended: BTreeSet<&'a [u8]> = keys.iter().copied().filter(|key| key.len() > MAX_KEY).collect();
+        let mut contended: BTreeSet<&'a [u8]> = keys.iter().copied().filter(|key| !fits_in_set(key)).collect();
         let mut searched: Vec<Arc<Run>> = Vec::new();
         loop {
             let mut implicit = self.table.implicit.write();
@@ -218,8 +217,8 @@ impl LockOwner {
             }
             drop(implicit);
             for run in unread {
-                for key in keys.iter().copied().filter(|key| run.may_contain(key)) {
-                    if run.get(key).map_err(|error| self.table.limits.read_error(&error))?.is_some() {
+                for key in keys.iter().copied().filter(|key| run.overlaps(key, key)) {
+                    if run.spill().get(key).map_err(|error| self.table.limits.read_error(&error))?.is_some() {
                         contended.insert(key);
                     }
                 }

@@ -31,7 +31,7 @@ impl Merge {
             let entries = Cursor::new(map, Bound::Unbounded, Bound::Unbounded);
             Box::new(entries.filter_map(|(key, payload)| Some(Ok((key, payload?)))))
         });
-        let on_disk = runs.into_iter().map(|run| -> Entries { Box::new(run.into_entries()) });
+        let on_disk = runs.into_iter().map(|run| -> Entries { Box::new(run.entries()) });
         let sources = in_memory.chain(on_disk).map(|entries| Source { entries, head: None }).collect();
         Merge { sources, undone }
     }

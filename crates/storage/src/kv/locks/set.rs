@@ -10,6 +10,7 @@ use super::ids::Holder;
 use super::merge::Merge;
 use super::run::Run;
 use super::savepoints::{Level, LockLog};
+use crate::kv::keys::MAX_KEY;
 use crate::kv::sorted::{NewEntry, SortedMap};
 use fjall::Slice;
 use parking_lot::Mutex;
@@ -28,6 +29,11 @@ impl LockedRange {
     fn contains(&self, key: &[u8]) -> bool {
         &self.first[..] <= key && key <= &self.last[..]
     }
+}
+
+/// Returns true if a set can store a key. Any other key is locked explicitly.
+pub(super) fn fits_in_set(key: &[u8]) -> bool {
+    (1..=MAX_KEY).contains(&key.len())
 }
 
 /// The payload of each key is its encoded [`Grants`].
@@ -70,7 +76,7 @@ impl RunReads {
 
     pub(super) fn complete(&mut self, key: &[u8]) -> io::Result<()> {
         for run in self.pending.drain(..) {
-            let payload = run.get(key)?;
+            let payload = run.spill().get(key)?;
             self.done.push((run, payload));
         }
         Ok(())
@@ -145,7 +151,7 @@ impl LockSet {
         for range in layers.ranges.iter().filter(|range| range.contains(key)) {
             encoded.extend_from_slice(&Grants::single(range.mode, 0).encode());
         }
-        for (run, _) in layers.runs.iter().filter(|(run, _)| run.may_contain(key)) {
+        for (run, _) in layers.runs.iter().filter(|(run, _)| run.overlaps(key, key)) {
             match reads.done.iter().find(|(other, _)| Arc::ptr_eq(other, run)) {
                 Some((_, Some(payload))) => encoded.extend_from_slice(payload),
                 Some((_, None)) => {}
@@ -193,6 +199,6 @@ impl LockSet {
     /// Returns the number of keys in all layers.
     pub(super) fn key_count(&self) -> usize {
         let layers = self.layers.lock();
-        layers.maps().map(SortedMap::len).chain(layers.runs.iter().map(|(run, _)| run.keys)).sum()
+        layers.maps().map(SortedMap::len).chain(layers.runs.iter().map(|(run, _)| run.spill().entry_count())).sum()
     }
 }

@@ -10,9 +10,9 @@ use super::merge::Merge;
 use super::run::Run;
 use super::set::LockSet;
 use super::{LOCK_BYTES, LockOwner};
-use crate::disk_space::available_space;
 use crate::error::io_error;
 use crate::kv::options::StoreOptions;
+use crate::kv::spill::{SpillDirectory, SpillWriter};
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, Result, invariant, probes};
 use atoll_scheduler::{BulkThread, Priority};
@@ -22,8 +22,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::{io, mem, thread};
 
-/// The size of an owner's buffers from which it spills, and the maximum size of a run's filter.
+/// The size of an owner's buffers from which it spills.
 const MAX_BUFFER_BYTES: usize = 4 << 20;
+
+/// The memory in which the runs of all owners may cache their filters and indexes.
+const CACHE_BYTES: usize = 16 << 20;
 
 /// The number of explicit locks from which an owner puts further ones into sets.
 const MAX_EXPLICIT_LOCKS: usize = 4096;
@@ -33,7 +36,7 @@ const RUNS_PER_MERGE: usize = 4;
 
 /// The limits on the locks of one owner, and the directory to which they spill.
 pub(crate) struct LockLimits {
-    dir: PathBuf,
+    directory: Arc<SpillDirectory>,
     buffer_bytes: usize,
     pub(super) explicit_locks: usize,
     disk_reserve: u64,
@@ -44,7 +47,7 @@ impl LockLimits {
         let buffer_bytes = MAX_BUFFER_BYTES.min(options.transaction_bytes / 8);
         let explicit_locks = MAX_EXPLICIT_LOCKS.min(buffer_bytes / LOCK_BYTES);
         LockLimits {
-            dir,
+            directory: SpillDirectory::new(dir, probes::threshold("locks: cache of runs", 1, CACHE_BYTES)),
             buffer_bytes: probes::threshold("locks: bytes in the buffers of an owner", 64, buffer_bytes),
             explicit_locks: probes::threshold("locks: explicit locks of an owner", 1, explicit_locks),
             disk_reserve: options.disk_reserve,
@@ -52,11 +55,11 @@ impl LockLimits {
     }
 
     pub(crate) fn read_error(&self, error: &io::Error) -> Error {
-        io_error("reading a temporary file of row locks in", &self.dir, error)
+        io_error("reading a temporary file of row locks in", self.directory.path(), error)
     }
 
     fn write_error(&self, error: &io::Error) -> Error {
-        io_error("writing a temporary file of row locks in", &self.dir, error)
+        io_error("writing a temporary file of row locks in", self.directory.path(), error)
     }
 }
 
@@ -149,7 +152,7 @@ impl LockOwner {
             let layers = set.layers.lock();
             buffered += layers.buffer.bytes();
             indexed += layers.frozen.as_ref().map_or(0, |map| map.bytes());
-            indexed += layers.runs.iter().map(|(run, _)| run.bytes()).sum::<usize>();
+            indexed += layers.runs.iter().map(|(run, _)| run.spill().bytes()).sum::<usize>();
         }
         self.buffered.store(buffered, Ordering::Relaxed);
         self.indexed.store(indexed, Ordering::Relaxed);
@@ -160,7 +163,8 @@ impl LockOwner {
 
     /// Returns the size of the files of this owner's locks, in bytes.
     pub(crate) fn spilled(&self) -> u64 {
-        let file_bytes = |set: &Arc<LockSet>| set.layers.lock().runs.iter().map(|(run, _)| run.file_bytes).sum::<u64>();
+        let file_bytes =
+            |set: &Arc<LockSet>| set.layers.lock().runs.iter().map(|(run, _)| run.spill().file_bytes()).sum::<u64>();
         self.own_sets().iter().map(file_bytes).sum()
     }
 }
@@ -183,21 +187,18 @@ fn spill(weak: &Weak<LockSet>, limits: &LockLimits, step: &mut dyn FnMut()) -> i
         let maps = Vec::from_iter(frozen.filter(|_| runs.is_empty()));
         let kept_runs = layers.runs.len() - runs.len();
         let run_count = layers.runs.len();
-        let keys: usize = maps.iter().map(|map| map.len()).chain(runs.iter().map(|run| run.keys)).sum();
-        let bytes: u64 = maps.iter().map(|map| map.bytes() as u64).chain(runs.iter().map(|run| run.file_bytes)).sum();
         let merge = Merge::new(maps, runs, set.held.lock().undone.clone());
         drop(layers);
         drop(set);
 
         // Leave the disk reserve free for the journal.
-        if available_space(&limits.dir).is_ok_and(|free| free < limits.disk_reserve.saturating_add(bytes)) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let entries = merge.take_while(|_| weak.strong_count() > 0).map(|entry| {
+        let mut writer = SpillWriter::new(&limits.directory, limits.disk_reserve, tier > 0)?;
+        for lock in merge.take_while(|_| weak.strong_count() > 0) {
+            let (key, grants) = lock?;
+            writer.push(&key, &grants.encode())?;
             step();
-            entry.map(|(key, grants)| (key, grants.encode()))
-        });
-        let run = Run::write(entries, keys, limits.buffer_bytes, &limits.dir)?;
+        }
+        let run = Run::new(writer.finish()?);
 
         let Some(set) = weak.upgrade() else { return Ok(()) };
         let mut layers = set.layers.lock();

@@ -2,9 +2,8 @@
 //! proportion to their number.
 
 use super::ids::LockKey;
-use super::set::LockedRange;
+use super::set::{LockedRange, fits_in_set};
 use super::{LockMode, LockOwner};
-use crate::kv::keys::MAX_KEY;
 use fjall::Slice;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -44,7 +43,7 @@ impl LockOwner {
     /// Grants a lock without checking for conflicts. The caller must ensure that there are none. A rollback to a
     /// savepoint does not release the lock. This can write files.
     pub(crate) fn restore(&self, space: u64, key: &[u8], mode: LockMode) {
-        let uses_set = self.is_large.load(Ordering::Relaxed) && key.len() <= MAX_KEY;
+        let uses_set = self.is_large.load(Ordering::Relaxed) && fits_in_set(key);
         let set = uses_set.then(|| self.open_set(space));
         let key = LockKey::new(space, key);
         let implicit = self.table.implicit.read();
