@@ -32,6 +32,9 @@ const PAGE_BYTES: usize = 4 << 20;
 /// Number of pieces that one transaction deletes.
 const DELETED_PIECES: u32 = 16;
 
+/// The position of the column `part`.
+const PART_COLUMN: usize = 2;
+
 /// An ID below those of the catalog's objects.
 const TABLE_ID: RelationId = RelationId(2);
 
@@ -245,12 +248,33 @@ impl Outbox {
     /// Deletes commit records. Their pieces are deleted first, because only the records lead to them.
     pub(crate) async fn delete(&self, site: &dyn Site, records: &[CommitRecord]) -> Result<()> {
         for CommitRecord { pieces, .. } in records {
-            for first in (0..pieces.count).step_by(DELETED_PIECES as usize) {
+            // The pieces of a huge transaction take many calls, each of which ends with a timeout.
+            let is_long = pieces.count > DELETED_PIECES;
+            let remaining = if is_long { self.first_piece(site, *pieces).await? } else { 0 };
+            for first in (remaining..pieces.count).step_by(DELETED_PIECES as usize) {
                 let indexes = first..pieces.count.min(first.saturating_add(DELETED_PIECES));
                 self.delete_keys(site, indexes.map(|index| self.piece_key(*pieces, index)).collect()).await?;
             }
         }
         self.delete_keys(site, records.iter().map(|record| self.record_key(record.stamp)).collect()).await
+    }
+
+    /// Returns the index of the first piece that has not been deleted, or else their number.
+    async fn first_piece(&self, site: &dyn Site, pieces: Pieces) -> Result<u32> {
+        let range = KeyRange {
+            lower: Bound::Included(self.piece_key(pieces, 0)),
+            upper: Bound::Excluded(self.piece_key(pieces, pieces.count)),
+        };
+        let request = ScanRequest { columns: vec![PART_COLUMN], limit: Some(1), ..whole_rows(&self.replica, &range) };
+        let branch = site.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
+        let mut batches = branch.scan(&self.replica, request)?;
+        while let Some(batch) = batches.try_next().await? {
+            if let Some([Value::Int8(part)]) = rows::from_batch(&batch, &[&SqlType::Int8])?.first().map(Vec::as_slice) {
+                // The upper half is the fragment's ID.
+                return Ok(*part as u32);
+            }
+        }
+        Ok(pieces.count)
     }
 
     async fn delete_keys(&self, site: &dyn Site, keys: Vec<Vec<Value>>) -> Result<()> {

@@ -116,6 +116,12 @@ impl BranchSet {
         self.state.lock().branches.iter().any(|(_, branch)| branch.has_writes())
     }
 
+    /// Ends the statement of a guest that is about to leave work which its caller cannot take over. A huge statement
+    /// would otherwise run twice in full.
+    pub(super) fn check_not_guest(&self) -> Result<()> {
+        self.guest().map_or(Ok(()), |guest| Err(guest.decline()))
+    }
+
     pub(super) fn has_large_branch(&self) -> bool {
         self.state.lock().branches.iter().any(|(_, branch)| branch.is_large())
     }

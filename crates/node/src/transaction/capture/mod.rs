@@ -346,6 +346,7 @@ impl Capture<'_> {
 
     async fn write_pieces(&self, pieces: Vec<Piece>) -> Result<()> {
         for (outbox, earlier, bytes) in pieces {
+            self.branches.branch_set.check_not_guest()?;
             let write = async {
                 let branch = self.branches.branch_at(outbox.site()).await?;
                 outbox.write_piece(&*branch, earlier, bytes).await

@@ -146,6 +146,7 @@ impl DeferredChecks<'_> {
             }
             deferred.postponed.insert((child.id, key.name.clone()));
         }
+        self.branches.branch_set.check_not_guest()?;
         deferred.violations.push(violation, &self.branches.node.spill)
     }
 
@@ -179,6 +180,7 @@ impl DeferredChecks<'_> {
         }
         let mut state = self.deferred_state.lock();
         for row in rows {
+            self.branches.branch_set.check_not_guest()?;
             let unchecked = UncheckedRow { table: table.clone(), index: index.id, row };
             state.unchecked.push(unchecked, &self.branches.node.spill)?;
         }
