@@ -2,6 +2,7 @@
 //! feedback.
 
 use crate::publisher::Lsn;
+use crate::spool::{self, Codec, Spool};
 use atoll_macros::dyn_async;
 use atoll_model::datetime::calendar::POSTGRES_EPOCH_MICROS;
 use atoll_model::{Error, ErrorKind, Result, text};
@@ -60,6 +61,32 @@ pub struct OutputMessage {
     pub is_preamble: bool,
     /// The content.
     pub data: Vec<u8>,
+}
+
+/// Any number of messages.
+pub type OutputMessages = Spool<OutputMessageCodec>;
+
+/// The codec of an [`OutputMessage`].
+#[derive(Clone, Default)]
+pub struct OutputMessageCodec;
+
+impl Codec for OutputMessageCodec {
+    type Item = OutputMessage;
+
+    fn size(message: &OutputMessage) -> usize {
+        size_of::<OutputMessage>() + message.data.capacity()
+    }
+
+    fn encode(&mut self, message: &OutputMessage, out: &mut Vec<u8>) -> Result<()> {
+        spool::encode(&(message.lsn, message.xid, message.is_preamble), out)?;
+        out.extend_from_slice(&message.data);
+        Ok(())
+    }
+
+    fn decode(&self, mut bytes: &[u8]) -> Result<OutputMessage> {
+        let (lsn, xid, is_preamble) = spool::decode::<(Lsn, u32, bool)>(&mut bytes)?;
+        Ok(OutputMessage { lsn, xid, is_preamble, data: bytes.to_vec() })
+    }
 }
 
 /// Consecutive messages of an output plugin.

@@ -2,8 +2,9 @@
 
 use atoll_macros::dyn_async;
 use atoll_model::Result;
-use atoll_ports::replication::{OutputMessage, PluginOption};
+use atoll_ports::replication::{OutputMessages, PluginOption};
 use atoll_ports::slots::Lsn;
+use atoll_ports::spool::SpillSpace;
 
 /// A call of `pg_logical_slot_get_changes(…)` or one of its relatives.
 #[derive(Clone, Debug)]
@@ -29,8 +30,8 @@ pub trait SlotAccess: Send + Sync {
     async fn drop_slot(&self, name: &str) -> Result<()>;
     /// Implements `pg_replication_slot_advance(…)`. Returns the new position.
     async fn advance_slot(&self, name: &str, target: Lsn) -> Result<Lsn>;
-    /// Decodes the changes of a slot.
-    async fn read_slot(&self, name: &str, read: SlotRead) -> Result<Vec<OutputMessage>>;
+    /// Decodes the changes of a slot. Those that do not fit in memory go to `space`.
+    async fn read_slot(&self, name: &str, read: SlotRead, space: &dyn SpillSpace) -> Result<OutputMessages>;
     /// Implements `pg_logical_emit_message(…)`.
     async fn emit_message(&self, is_transactional: bool, prefix: &str, content: &[u8]) -> Result<Lsn>;
     /// Implements `pg_current_wal_lsn()`.

@@ -7,17 +7,13 @@ use super::view::SessionView;
 use crate::privileges;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::replication::OutputMessage;
+use atoll_ports::replication::OutputMessages;
 use atoll_ports::session::Notice;
 use atoll_ports::slots::{LogicalMessage, Lsn, Slot, SlotEvent};
+use atoll_ports::spool::SpillSpace;
 use atoll_query::access::{SlotAccess, SlotRead};
 use atoll_query::decoding::{Decoder, PluginKind};
 use std::sync::Arc;
-
-/// The size of the messages that one call can return.
-const MAX_RESULT_BYTES: usize = 256 << 20;
-/// The memory that a row of the result takes besides its message.
-const ROW_OVERHEAD_BYTES: usize = 256;
 
 impl SessionView {
     fn check_replication(&self) -> Result<()> {
@@ -39,7 +35,7 @@ impl SessionView {
         Ok(slot.confirmed())
     }
 
-    async fn decode(&self, slot: &dyn Slot, read: &SlotRead) -> Result<Vec<OutputMessage>> {
+    async fn decode(&self, slot: &dyn Slot, read: &SlotRead, space: &dyn SpillSpace) -> Result<OutputMessages> {
         let plugin = &slot.definition().plugin;
         let catalog = self.txn.latest_catalog();
         let kind = PluginKind::named(plugin)?;
@@ -52,7 +48,8 @@ impl SessionView {
         }
         let end = self.current_lsn().await?;
         let until = read.until.map_or(end, |until| until.min(end));
-        let (messages, position) = collect(slot, &mut decoder, until, read.limit.unwrap_or(usize::MAX)).await?;
+        let limit = read.limit.unwrap_or(usize::MAX);
+        let (messages, position) = collect(slot, &mut decoder, until, limit, space).await?;
         for warning in decoder.take_warnings() {
             self.session.notice(&self.settings, Notice::new("WARNING", "01000", warning));
         }
@@ -71,11 +68,12 @@ async fn collect(
     decoder: &mut Decoder,
     until: Lsn,
     limit: usize,
-) -> Result<(Vec<OutputMessage>, Lsn)> {
+    space: &dyn SpillSpace,
+) -> Result<(OutputMessages, Lsn)> {
     let mut position = slot.confirmed();
     let mut events = slot.read(position).await?;
-    let mut messages = Vec::new();
-    let mut bytes = 0;
+    let mut messages = OutputMessages::default();
+    let mut decoded = Vec::new();
     while position < until {
         let event = slots::next_event(&mut events).await?;
         match &event {
@@ -84,13 +82,8 @@ async fn collect(
             SlotEvent::Message { lsn, .. } if *lsn > until => break,
             _ => {}
         }
-        let known = messages.len();
-        decoder.decode(&event, &mut messages)?;
-        bytes += messages[known..].iter().map(|message| message.data.len() + ROW_OVERHEAD_BYTES).sum::<usize>();
-        if bytes > MAX_RESULT_BYTES {
-            return Err(Error::new(ErrorKind::ProgramLimit, "the changes are too large for one result")
-                .hint("Set upto_nchanges, or read the slot through a replication connection."));
-        }
+        decoder.decode(&event, &mut decoded)?;
+        decoded.drain(..).try_for_each(|message| messages.push(message, space))?;
         if let Some(reached) = slots::position_after(&event) {
             position = position.max(reached);
             if messages.len() >= limit {
@@ -123,9 +116,9 @@ impl SlotAccess for SessionView {
         slots::release(&*slot).await.and(result)
     }
 
-    async fn read_slot(&self, name: &str, read: SlotRead) -> Result<Vec<OutputMessage>> {
+    async fn read_slot(&self, name: &str, read: SlotRead, space: &dyn SpillSpace) -> Result<OutputMessages> {
         let slot = self.hold_slot(name).await?;
-        let result = self.decode(&*slot, &read).await;
+        let result = self.decode(&*slot, &read, space).await;
         // An error here would lose the consumed changes, and the slot is then released in the background.
         _ = slots::release(&*slot).await;
         result

@@ -75,11 +75,11 @@ async fn function_rows<'a>(m: &mut Machine<'a>, function: &'a TableFunction) -> 
             (Box::new(values.into_iter().map(|value| Ok(vec![value]))), false)
         }
         ExprKind::Call(call) if call.function.returns_set && call.code.is_none() => {
-            let elements = match evaluate(m, &function.expr).await? {
-                Datum::Array(array) => array.elements().to_vec(),
-                _ => Vec::new(),
-            };
-            (Box::new(elements.into_iter().map(|element| Ok(vec![element]))), false)
+            let arguments = evaluate_all(m, &call.arguments).await?;
+            if call.function.strict && arguments.iter().any(Datum::is_null) {
+                return Ok(Box::new(std::iter::empty()));
+            }
+            (m.calls()?.call_session_set(call.function, &arguments, call.is_implicit).await?, false)
         }
         ExprKind::Call(call) if call.function.returns_set => {
             let Some(Implementation::Set(code)) = call.code else {

@@ -10,6 +10,7 @@ use atoll_model::{Error, ErrorKind, Result, costly_invariant, runs_costly_checks
 use atoll_ports::slots::{Invalidation, SlotDefinition, SlotTotals};
 use atoll_ports::task::{self, delay_point};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
@@ -32,6 +33,8 @@ pub(super) struct SlotCoordinator {
     pub(super) head_awaited: Arc<Notify>,
     /// Wakes the retention job when a slot may have ended.
     pub(super) slot_ended: Arc<Notify>,
+    /// The number of times that the merger has written chunks beyond the head.
+    pub(super) partial_writes: AtomicU64,
 }
 
 impl SlotCoordinator {
@@ -44,6 +47,7 @@ impl SlotCoordinator {
             head,
             head_awaited: Arc::default(),
             slot_ended: Arc::default(),
+            partial_writes: AtomicU64::new(0),
         })
     }
 
@@ -180,10 +184,14 @@ impl SlotCoordinator {
     }
 
     /// Returns the end of the stream. With `is_current`, waits until it has every commit that has obtained a stamp.
+    ///
+    /// # Errors
+    /// `LockTimeout` if the merger is still copying a large transaction. The request can then be repeated.
     async fn end(&self, is_current: bool) -> Result<u64> {
         let deadline = Instant::now() + MERGE_TIMEOUT;
         let mut heads = self.head.subscribe();
         let mut last_commit = None;
+        let partial_writes = self.partial_writes.load(Ordering::Relaxed);
         loop {
             if let Some(start) = self.next_stream_start().await? {
                 return Ok(start);
@@ -200,9 +208,13 @@ impl SlotCoordinator {
                 _ = heads.changed() => {}
                 () = tokio::time::sleep(POLL_TIMEOUT / 10) => self.node.role.confirm_coordinator(self.epoch).await?,
             }
-            if Instant::now() >= deadline {
+            if Instant::now() < deadline {
+                continue;
+            }
+            if self.partial_writes.load(Ordering::Relaxed) == partial_writes {
                 return Err(not_merged_error());
             }
+            return Err(Error::new(ErrorKind::LockTimeout, "the change stream is still receiving a large transaction"));
         }
     }
 

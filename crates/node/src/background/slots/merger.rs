@@ -19,6 +19,7 @@ use atoll_ports::task::delay_point;
 use atoll_ports::ticks;
 use futures::TryStreamExt as _;
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -203,6 +204,7 @@ impl Merger<'_> {
             }
             if chunker.ready.len() >= probes::threshold("slots: chunks of a write", 1, MAX_READY_CHUNKS) {
                 self.table.write(Some(head), head, std::mem::take(&mut chunker.ready)).await?;
+                self.coordinator.partial_writes.fetch_add(1, Ordering::Relaxed);
                 delay_point("slots: after chunks beyond the head").await;
             }
         }

@@ -242,6 +242,11 @@ impl Registry {
         self.valid().filter_map(|slot| slot.position).min()
     }
 
+    /// Returns the positions of the valid slots.
+    pub(super) fn positions(&self) -> Vec<u64> {
+        self.valid().filter_map(|slot| slot.position).collect()
+    }
+
     /// Returns the tables that the valid slots need.
     pub(super) fn scope(&self) -> StreamScope {
         let mut scope = StreamScope::new();

@@ -76,9 +76,9 @@ impl Retention {
         // A slot that gets its position after the registry is read has one at or after this head.
         let head = coordinator.head();
         let end = head.map_or(0, |head| head.lsn);
-        coordinator
-            .invalidate(Invalidation::ExceededLimit, move |_, position| end.saturating_sub(position) > limit)
-            .await?;
+        if let Some(head) = head {
+            enforce_limit(StreamTable { node: &client.node, id: head.table }, coordinator, end, limit).await?;
+        }
         let registry = coordinator.update(|slots| Ok(slots.clone())).await?;
         let oldest = registry.oldest_position().map_or(end, |position| position.min(end));
         report(&registry, end - oldest, limit);
@@ -127,6 +127,21 @@ impl Retention {
         self.finished = is_complete.then_some((head, oldest));
         Ok(())
     }
+}
+
+/// Invalidates the slots that lag by more than `limit`. A transaction that exceeds the limit by itself does not count,
+/// because not even the fastest consumer could keep its slot.
+async fn enforce_limit(table: StreamTable<'_>, coordinator: &SlotCoordinator, end: u64, limit: u64) -> Result<()> {
+    let positions = coordinator.update(|slots| Ok(slots.positions())).await?;
+    let mut exceeding = vec![];
+    for position in positions.into_iter().filter(|position| end.saturating_sub(*position) > limit) {
+        let crossing = table.transaction_at(position + limit, end).await?;
+        let huge = crossing.filter(|lsns| lsns.start >= position && lsns.end - lsns.start > limit);
+        if huge.is_none_or(|lsns| (lsns.start - position) + end.saturating_sub(lsns.end) > limit) {
+            exceeding.push(position);
+        }
+    }
+    coordinator.invalidate(Invalidation::ExceededLimit, move |_, position| exceeding.contains(&position)).await
 }
 
 fn report(registry: &Registry, lag: u64, limit: u64) {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The time between two attempts to start a slot, in which paused commits proceed.
+/// The time between two attempts to find the end of the stream, or to start a slot. Paused commits proceed in it.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Implements [`ReplicationSlots`].
@@ -54,7 +54,12 @@ impl SlotService {
     }
 
     async fn end(&self, is_current: bool) -> Result<Lsn> {
-        self.client.call(SlotRequest::End { is_current }).await.map(Lsn)
+        loop {
+            match self.client.call(SlotRequest::End { is_current }).await {
+                Err(error) if error.kind() == ErrorKind::LockTimeout => tokio::time::sleep(RETRY_DELAY).await,
+                end => return end.map(Lsn),
+            }
+        }
     }
 
     /// Returns the start of a registered slot, and gives `reader` the matching snapshot.

@@ -5,7 +5,7 @@
 //! Invariant: a transaction that changes anything beyond the head locks the head and checks its writer. A deposed
 //! merger therefore cannot mix its chunks with those of its successor.
 
-use super::format::{Chunk, chunk_bytes};
+use super::format::{Chunk, HEADER_BYTES, Header, chunk_bytes};
 use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
@@ -19,7 +19,7 @@ use atoll_ports::cluster::{
 };
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use futures::TryStreamExt as _;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 const HEAD_KEY: u64 = 0;
@@ -114,6 +114,14 @@ impl<'a> StreamTable<'a> {
             return Ok(None);
         }
         Ok(self.begin(true).await?.scan(after, through, Some(1), BODY_COLUMN).await?.pop())
+    }
+
+    /// Returns the LSNs of the transaction with which the chunk at `lsn` starts. `end` is that of the stream.
+    pub(super) async fn transaction_at(self, lsn: u64, end: u64) -> Result<Option<Range<u64>>> {
+        let Some(Chunk { restart, .. }) = self.first(lsn, end).await? else { return Ok(None) };
+        let first = self.begin(true).await?.scan(restart, end, Some(1), TYPES.len()).await?.pop();
+        let header = first.and_then(|chunk| Some(Header::read(&mut chunk.body.get(..HEADER_BYTES)?)));
+        Ok(header.map(|header| restart..restart + header.length))
     }
 
     /// Returns the stored head, after any commit in progress.

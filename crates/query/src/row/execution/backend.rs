@@ -631,4 +631,19 @@ impl Calls for TransactionBackend<'_> {
         functions::call(&CallContext { session, ..self.cx.call_context(self.plan, &settings) }, function, arguments)
             .await
     }
+
+    async fn call_session_set(
+        &mut self,
+        function: &Function,
+        arguments: &[Datum],
+        is_implicit: bool,
+    ) -> Result<functions::Rows> {
+        if self.plan.has_effects && function.volatility == Volatility::Volatile {
+            self.write_postponed().await?;
+        }
+        let settings = self.plan.settings_at(self.cx.session.transaction_start());
+        let cx =
+            CallContext { session: self.cx.session_for(is_implicit), ..self.cx.call_context(self.plan, &settings) };
+        functions::call_set(&cx, function, arguments, self.cx).await
+    }
 }

@@ -40,10 +40,15 @@ impl<'a> Call<'a> {
         self.arguments.get(index) == Some(&Datum::Bool(true))
     }
 
+    /// Returns the type of the rows of a function with several output parameters.
+    pub(super) fn row_type(&self) -> Arc<RowType> {
+        let fields = self.function.outputs.iter().map(|&(name, ty)| Field { name: name.into(), ty: ty.into() });
+        Arc::new(RowType::new(fields.collect()))
+    }
+
     /// Returns the result of a set-returning function with several output parameters.
     pub(super) fn records(&self, rows: Vec<Vec<Datum>>) -> Datum {
-        let fields = self.function.outputs.iter().map(|&(name, ty)| Field { name: name.into(), ty: ty.into() });
-        let row_type = Arc::new(RowType::new(fields.collect()));
+        let row_type = self.row_type();
         let records = rows.into_iter().map(|row| Datum::Record(Record::new(row_type.clone(), row)));
         Array::from_elements(TypeId::RECORD, records.collect()).into()
     }

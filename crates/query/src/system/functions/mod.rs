@@ -1,7 +1,7 @@
 //! The built-in functions that need the catalog or the session. `atoll_sql::catalog` declares their signatures.
 //!
 //! Invariant: the code for a name serves all overloads of that name. A set-returning function returns an array with one
-//! element for each row.
+//! element for each row, unless it reads a slot.
 
 mod acl_items;
 mod auxiliaries;
@@ -27,7 +27,9 @@ mod updatable;
 mod waiting;
 
 use atoll_model::{Error, Result};
+use atoll_ports::spool::SpillSpace;
 use atoll_sql::catalog::Function;
+pub use atoll_sql::functions::Rows;
 use atoll_sql::types::Datum;
 pub use context::CallContext;
 use context::{Call, Code};
@@ -53,6 +55,7 @@ fn lookup(name: &str) -> Option<Code> {
 /// Returns true if [`call`] or a [routine](routines) implements the function.
 pub fn exists(function: &Function) -> bool {
     waiting::Operation::named(function.name).is_some()
+        || slots::SlotReader::named(function.name).is_some()
         || lookup(function.name).is_some()
         || routines::is_routine(function)
 }
@@ -90,4 +93,25 @@ pub async fn call(cx: &CallContext<'_>, function: &Function, arguments: &[Datum]
     }
     let unsupported = || Error::unsupported(format!("function {function:?} is not supported"));
     lookup(function.name).ok_or_else(unsupported)?(cx, &call)
+}
+
+/// Like [`call`], for a function that returns a set. Each row has one value.
+///
+/// # Errors
+/// As [`call`], and those of a spill file.
+pub async fn call_set(
+    cx: &CallContext<'_>,
+    function: &Function,
+    arguments: &[Datum],
+    space: &dyn SpillSpace,
+) -> Result<Rows> {
+    if let Some(reader) = slots::SlotReader::named(function.name) {
+        cx.session.require_own_node()?;
+        return reader.run(cx, &Call { function, arguments }, space).await;
+    }
+    let elements = match call(cx, function, arguments).await? {
+        Datum::Array(array) => array.elements().to_vec(),
+        _ => Vec::new(),
+    };
+    Ok(Box::new(elements.into_iter().map(|element| Ok(vec![element]))))
 }

@@ -5,15 +5,16 @@ use crate::access::SlotRead;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::replication::{OutputMessage, PluginOption};
 use atoll_ports::slots::Lsn;
-use atoll_sql::types::{self, Array, Datum};
+use atoll_ports::spool::SpillSpace;
+use atoll_sql::functions::Rows;
+use atoll_sql::types::{self, Array, Datum, Record};
 
-/// One of the functions.
+/// One of the functions that return a single row.
 #[derive(Clone, Copy)]
 pub(super) enum SlotFunction {
     Create,
     Drop,
     Advance,
-    Read { consumes: bool, is_binary: bool },
     Emit,
     CurrentLsn,
 }
@@ -24,10 +25,6 @@ impl SlotFunction {
             "pg_create_logical_replication_slot" => SlotFunction::Create,
             "pg_drop_replication_slot" => SlotFunction::Drop,
             "pg_replication_slot_advance" => SlotFunction::Advance,
-            "pg_logical_slot_get_changes" => SlotFunction::Read { consumes: true, is_binary: false },
-            "pg_logical_slot_get_binary_changes" => SlotFunction::Read { consumes: true, is_binary: true },
-            "pg_logical_slot_peek_changes" => SlotFunction::Read { consumes: false, is_binary: false },
-            "pg_logical_slot_peek_binary_changes" => SlotFunction::Read { consumes: false, is_binary: true },
             "pg_logical_emit_message" => SlotFunction::Emit,
             "pg_current_wal_lsn" | "pg_current_wal_flush_lsn" | "pg_current_wal_insert_lsn" => SlotFunction::CurrentLsn,
             _ => return None,
@@ -46,21 +43,6 @@ impl SlotFunction {
                 let target = Lsn(call.argument::<&types::Lsn>(1)?.0);
                 slot_position(call, slots.advance_slot(call.argument(0)?, target).await?)
             }
-            SlotFunction::Read { consumes, is_binary } => {
-                let name = call.argument::<Option<&str>>(0)?.ok_or_else(|| null_argument("slot name"))?;
-                let until = call.argument::<Option<&types::Lsn>>(1)?.map(|lsn| Lsn(lsn.0));
-                let limit = call.argument::<Option<i32>>(2)?.map(|limit| usize::try_from(limit).unwrap_or(1));
-                let read = SlotRead {
-                    // Zero means no limit.
-                    until: until.filter(|lsn| lsn.0 != 0),
-                    limit: limit.filter(|limit| *limit != 0),
-                    options: plugin_options(call)?,
-                    consumes,
-                    accepts_binary: is_binary,
-                };
-                let messages = slots.read_slot(name, read).await?;
-                Ok(call.records(messages.into_iter().map(|message| change_row(message, is_binary)).collect()))
-            }
             SlotFunction::Emit => {
                 let content = match call.argument::<&Datum>(2)? {
                     Datum::Bytea(bytes) => &**bytes,
@@ -70,6 +52,46 @@ impl SlotFunction {
             }
             SlotFunction::CurrentLsn => slots.current_lsn().await.map(lsn_value),
         }
+    }
+}
+
+/// One of the functions that return the changes of a slot. One transaction can have any number of them.
+#[derive(Clone, Copy)]
+pub(super) struct SlotReader {
+    consumes: bool,
+    is_binary: bool,
+}
+
+impl SlotReader {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "pg_logical_slot_get_changes" => SlotReader { consumes: true, is_binary: false },
+            "pg_logical_slot_get_binary_changes" => SlotReader { consumes: true, is_binary: true },
+            "pg_logical_slot_peek_changes" => SlotReader { consumes: false, is_binary: false },
+            "pg_logical_slot_peek_binary_changes" => SlotReader { consumes: false, is_binary: true },
+            _ => return None,
+        })
+    }
+
+    pub(super) async fn run(self, cx: &CallContext<'_>, call: &Call<'_>, space: &dyn SpillSpace) -> Result<Rows> {
+        let SlotReader { consumes, is_binary } = self;
+        let name = call.argument::<Option<&str>>(0)?.ok_or_else(|| null_argument("slot name"))?;
+        let until = call.argument::<Option<&types::Lsn>>(1)?.map(|lsn| Lsn(lsn.0));
+        let limit = call.argument::<Option<i32>>(2)?.map(|limit| usize::try_from(limit).unwrap_or(1));
+        let read = SlotRead {
+            // Zero means no limit.
+            until: until.filter(|lsn| lsn.0 != 0),
+            limit: limit.filter(|limit| *limit != 0),
+            options: plugin_options(call)?,
+            consumes,
+            accepts_binary: is_binary,
+        };
+        let messages = cx.session.slots().read_slot(name, read, space).await?;
+        let row_type = call.row_type();
+        let row = move |message: OutputMessage| {
+            vec![Datum::Record(Record::new(row_type.clone(), change_row(message, is_binary)))]
+        };
+        Ok(Box::new(messages.into_iter().map(move |message| message.map(&row))))
     }
 }
 

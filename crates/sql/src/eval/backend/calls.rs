@@ -2,6 +2,7 @@
 
 use crate::algebra::RoutineCall;
 use crate::catalog::Function;
+use crate::functions::Rows;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
@@ -26,11 +27,14 @@ pub trait Calls: Send {
     async fn next_identity(&mut self, sequence: u32) -> Result<i64>;
 
     /// Runs a function that has no entry in the [registry](crate::functions::lookup) because it needs the catalog or
-    /// the session, such as `nextval` or `current_setting`. A set is returned as an array.
+    /// the session, such as `nextval` or `current_setting`.
     async fn call_session_function(
         &mut self,
         function: &Function,
         arguments: &[Datum],
         is_implicit: bool,
     ) -> Result<Datum>;
+
+    /// Like [`Calls::call_session_function`], for a function that returns a set. Each row has one value.
+    async fn call_session_set(&mut self, function: &Function, arguments: &[Datum], is_implicit: bool) -> Result<Rows>;
 }

@@ -17,7 +17,7 @@ use atoll_sql::eval::{
     Announcements, Backend, Calls, ChangeTargets, Execution, Executor, LockRequest, Locked, LookupCost, Restriction,
     RowId, ScanRequest, Spilling, StoredRow, TableRows, TableSize, Triggers, WriteBatches, Writes,
 };
-use atoll_sql::functions::Environment;
+use atoll_sql::functions::{Environment, Rows};
 use atoll_sql::syntax::tree::Expr;
 use atoll_sql::types::{Datum, Type};
 use futures::executor::block_on;
@@ -83,7 +83,7 @@ impl Backend for StatementBackend<'_> {
             id: request.identifies_rows.then(|| row.id.clone()),
             values: request.columns.iter().map(|column| row.values[*column].clone()).collect(),
         });
-        Ok(Box::new(Rows { rows: rows.collect(), is_ordered }))
+        Ok(Box::new(ScannedRows { rows: rows.collect(), is_ordered }))
     }
 
     /// No other session can hold a lock.
@@ -175,6 +175,15 @@ impl Calls for StatementBackend<'_> {
     ) -> Result<Datum> {
         functions::call(self.scope, function, arguments)
     }
+
+    async fn call_session_set(&mut self, function: &Function, arguments: &[Datum], _is_implicit: bool) -> Result<Rows> {
+        let elements = match functions::call(self.scope, function, arguments)? {
+            Datum::Array(array) => array.elements().to_vec(),
+            _ => Vec::new(),
+        };
+        let rows: Rows = Box::new(elements.into_iter().map(|element| Ok(vec![element])));
+        Ok(rows)
+    }
 }
 
 fn admits(restriction: &Restriction, value: &Datum) -> bool {
@@ -199,13 +208,13 @@ fn compare(a: &Datum, b: &Datum, order: Order) -> Ordering {
     if is_reversed { ordering.reverse() } else { ordering }
 }
 
-struct Rows {
+struct ScannedRows {
     rows: Vec<StoredRow>,
     is_ordered: bool,
 }
 
 #[dyn_async]
-impl TableRows for Rows {
+impl TableRows for ScannedRows {
     fn sorted_prefix(&self) -> usize {
         if self.is_ordered { usize::MAX } else { 0 }
     }
