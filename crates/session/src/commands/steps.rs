@@ -79,6 +79,10 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
     }
+    if steps.len() > 1 && (tag == "ALTER TABLE" || tag.starts_with("DROP ")) {
+        let commands = steps.iter().filter_map(DdlStep::command).cloned().collect();
+        cx.txn.lock_changed_tables(commands).await?;
+    }
     let mut versioned = vec![];
     for (position, step) in steps.iter().enumerate() {
         match step {

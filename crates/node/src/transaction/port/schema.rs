@@ -24,6 +24,14 @@ impl SchemaChanges for Txn {
         Ok(has_switched)
     }
 
+    async fn lock_changed_tables(&self, commands: Vec<CatalogCommand>) -> Result<()> {
+        let tables = self.schema().predict_changed_tables(&commands);
+        if tables.len() < 2 || self.is_read_only() {
+            return Ok(());
+        }
+        self.locker().acquire_exclusive_locks(&tables).await
+    }
+
     async fn apply(&self, command: CatalogCommand) -> Result<()> {
         self.apply_as(command, None).await
     }

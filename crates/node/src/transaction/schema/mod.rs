@@ -90,6 +90,23 @@ impl SchemaChange<'_> {
         Ok(Some(catalog))
     }
 
+    /// Returns the existing tables that commands will lock. It stops at a command that fails here, or that scans rows
+    /// before it locks.
+    pub(super) fn predict_changed_tables(&self, commands: &[CatalogCommand]) -> Vec<RelationId> {
+        let initial = self.groups.catalog.definitions().catalog.clone();
+        let mut previous = IndexedCatalog::new(initial.clone());
+        let mut tables: BTreeSet<RelationId> = BTreeSet::new();
+        for command in commands {
+            let Ok((command, next)) = self.evaluate(&previous, command, None, previous.next_id()) else { break };
+            if DefaultPartition::narrowed_by(&previous, &next, &command).is_some() {
+                break;
+            }
+            tables.extend(changed_tables(&previous, &next, &command));
+            previous = IndexedCatalog::new(Arc::new(next));
+        }
+        tables.into_iter().filter(|id| initial.tables().contains_key(id)).collect()
+    }
+
     /// Returns a command with its placement, and its result if new objects get the IDs from `first_id`.
     fn evaluate(
         &self,

@@ -24,6 +24,13 @@ pub trait SchemaChanges: Send + Sync {
     /// As [`lock_definitions`](Self::lock_definitions).
     async fn lock_footprint(&self, footprint: &Footprint) -> Result<bool>;
 
+    /// Locks the tables that a statement's commands will change, if there are several. None of them then stays locked
+    /// while a later command waits for the writers of another.
+    ///
+    /// # Errors
+    /// As [`lock_definitions`](Self::lock_definitions).
+    async fn lock_changed_tables(&self, commands: Vec<CatalogCommand>) -> Result<()>;
+
     /// Applies DDL within the transaction and builds any new indexes. Locks the affected tables exclusively until the
     /// transaction ends. Unless the transaction has [locked a footprint](Self::lock_footprint), it also excludes
     /// all other DDL. The change becomes visible at commit, atomically with the data.

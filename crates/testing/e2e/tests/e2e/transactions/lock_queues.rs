@@ -61,6 +61,8 @@ fn check_writers_pass_ddl(servers: [&dyn Server; 3]) {
         "BEGIN; CREATE INDEX ON parent (n); COMMIT",
         // Neither table is locked while the other has a long writer.
         "ALTER TABLE other ADD FOREIGN KEY (id) REFERENCES parent",
+        "ALTER TABLE other ADD COLUMN owner int REFERENCES parent",
+        "BEGIN; DROP TABLE other, parent CASCADE; ROLLBACK",
     ] {
         sessions.while_blocked(holds, ddl, "parent", write_all);
     }
@@ -83,7 +85,7 @@ fn check_writers_pass_ddl(servers: [&dyn Server; 3]) {
         }
         run(holder, resolves);
     }
-    assert_eq!(rows(writer, "SELECT * FROM parent ORDER BY id"), ["1,0", "2,8"]);
+    assert_eq!(rows(writer, "SELECT * FROM parent ORDER BY id"), ["1,0", "2,10"]);
 }
 
 /// Checks that DDL on two tables gets its turn among writers that always overlap, and that none of them fails.
