@@ -124,6 +124,12 @@ impl<'a> Computer<'a> {
         self.run(Task::Indexes(indexes, &mut rows)).await
     }
 
+    /// Returns the positions of the columns from which an index is computed.
+    pub(crate) fn inputs(&self, index: &Index) -> Result<Vec<usize>> {
+        let bound = self.bound.computed.index(&index.name).ok_or_else(|| unbound(self.table))?;
+        Ok(read_columns(bound).into_iter().map(|at| self.visible[at]).collect())
+    }
+
     /// Replaces the hidden columns in the detail of a unique violation, which one of `rows` has caused.
     pub(crate) async fn with_declared_key(&self, error: Error, rows: &[Row]) -> Error {
         let Some((index, row)) = self.violating_row(&error, rows) else { return error };

@@ -1,5 +1,8 @@
 //! Computes the hidden columns of an index for the existing rows. Writing them adds the index's entries.
 //!
+//! A row that does not satisfy the predicate of a partial index is not written. It can remain pending, because its
+//! hidden columns are NULL either way, and a writer that changes their inputs computes them all.
+//!
 //! Invariant: only the latest version of a row is written, under the table's exclusive lock or under the row's lock.
 
 use crate::row::authorized::AuthorizedPlan;
@@ -8,7 +11,7 @@ use crate::row::execution::computed::Computer;
 use crate::row::state::context::RunContext;
 use crate::rows;
 use crate::schema::is_embedded;
-use arrow::array::Array as _;
+use arrow::array::{Array as _, RecordBatch};
 use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value, probes};
 use atoll_ports::cluster::{FragmentRef, TableLock, WriteMode};
 use atoll_ports::join::join_all;
@@ -21,6 +24,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 const CHUNK_ROWS: usize = 1024;
+
+/// The size of the rows in the chunk of a concurrent pass, according to the fragment's statistics.
+const MAX_CHUNK_BYTES: u64 = 8 << 20;
 
 /// The number of fragments of a cluster's table that are read and written together.
 const CONCURRENT_FRAGMENTS: usize = 4;
@@ -68,9 +74,10 @@ impl<'a> IndexBuild<'a> {
 
     /// Updates one chunk of each fragment, with one write. Returns the cursors of those that may have more rows.
     async fn update_next_chunks(&self, cursors: Vec<Cursor>, progress: &Progress) -> Result<Vec<Cursor>> {
+        let columns = &Vec::from_iter(0..self.table.columns.len());
         let mut reads = Vec::with_capacity(cursors.len());
         for (position, after) in cursors {
-            reads.push(async move { (position, self.chunk(position, after).await) });
+            reads.push(async move { (position, self.chunk(position, after, columns, CHUNK_ROWS).await) });
         }
         let mut advanced = Vec::new();
         let mut keys = Vec::new();
@@ -97,23 +104,59 @@ impl<'a> IndexBuild<'a> {
         Ok(advanced)
     }
 
-    /// Updates the next rows of a fragment, apart from those that other transactions have locked. Returns the last key
-    /// that was read, the number of rows that were read, and the keys that were skipped.
+    /// Updates up to `max_rows` further rows of a fragment, apart from those that other transactions have locked. Returns
+    /// the last key that was read, the number of rows that were read, and the keys that were skipped.
     ///
     /// # Errors
     /// Also 40001 if the table's definition has changed.
-    pub async fn update_chunk(&self, position: usize, after: Option<Key>) -> Result<(Option<Key>, u64, Vec<Key>)> {
+    pub async fn update_chunk(
+        &self,
+        position: usize,
+        after: Option<Key>,
+        max_rows: usize,
+    ) -> Result<(Option<Key>, u64, Vec<Key>)> {
         self.cx.txn.lock_table(self.table, TableLock::Write).await?;
-        let mut rows = self.chunk(position, after).await?;
+        let size = self.cx.cluster.sites().statistics(self.table, self.table.fragments[position].id);
+        let fitting_rows = MAX_CHUNK_BYTES / (size.bytes / size.rows.max(1)).max(1);
+        let limit = max_rows.min(fitting_rows as usize).max(1);
+        let rows = self.chunk(position, after, &self.examined_columns()?, limit).await?;
         delay_point("index build: between the read of a chunk and its locks").await;
         let last = rows.last().map(|row| self.table.key_of(row));
         let count = rows.len() as u64;
-        if self.index.invalid {
-            rows.retain(|row| self.index.is_pending(self.table, row));
-        } else {
-            rows = self.changes(rows).await?.0;
+        let keys = self.keys(&self.outdated(rows).await?);
+        Ok((last, count, self.update_rows(position, keys, LockWait::SkipLocked).await?))
+    }
+
+    /// Returns true if the index has a predicate, and no entry for a row whose hidden columns are NULL.
+    fn is_partial(&self) -> bool {
+        self.index.definition.as_ref().is_some_and(|definition| definition.predicate.is_some())
+            && (self.index.hidden_column(HiddenValue::Member).is_some() || !self.index.is_btree())
+    }
+
+    /// Returns the positions of the key, and of the columns that [`IndexBuild::outdated`] needs.
+    fn examined_columns(&self) -> Result<Vec<usize>> {
+        let mut columns = self.table.key_positions();
+        columns.extend(self.index.hidden.iter().filter_map(|(id, _)| self.table.position(*id)));
+        if !self.index.invalid || self.is_partial() {
+            columns.extend(Computer::new(&self.plan, &self.cx, self.table)?.inputs(self.index)?);
         }
-        Ok((last, count, self.update_rows(position, self.keys(&rows), LockWait::SkipLocked).await?))
+        columns.sort_unstable();
+        columns.dedup();
+        Ok(columns)
+    }
+
+    /// Returns those of the rows that must be updated. Their hidden columns may have changed.
+    async fn outdated(&self, mut rows: Vec<Row>) -> Result<Vec<Row>> {
+        if !self.index.invalid {
+            return Ok(self.changes(rows).await?.0);
+        }
+        rows.retain(|row| self.index.is_pending(self.table, row));
+        if self.is_partial() && !rows.is_empty() {
+            Computer::new(&self.plan, &self.cx, self.table)?.fill(std::slice::from_ref(self.index), &mut rows).await?;
+            let hidden: Vec<usize> = self.index.hidden.iter().filter_map(|(id, _)| self.table.position(*id)).collect();
+            rows.retain(|row| hidden.iter().any(|position| !row[*position].is_null()));
+        }
+        Ok(rows)
     }
 
     /// Locks and updates rows of a fragment. Returns the keys that were skipped.
@@ -139,7 +182,8 @@ impl<'a> IndexBuild<'a> {
         self.write(old, new).await.map(|()| skipped)
     }
 
-    /// Returns true if a consistent snapshot of all fragments has a [pending](HiddenValue::Pending) row.
+    /// Returns true if a consistent snapshot of all fragments has a [pending](HiddenValue::Pending) row that must be
+    /// updated.
     ///
     /// # Errors
     /// Those of a scan.
@@ -150,10 +194,13 @@ impl<'a> IndexBuild<'a> {
         for fragment in &fragments {
             self.cx.txn.site_for_read(fragment);
         }
+        let columns = if self.is_partial() { self.examined_columns()? } else { vec![flag] };
+        let flag_column = columns.partition_point(|position| *position < flag);
         for fragment in &fragments {
-            let mut batches = self.cx.txn.scan(fragment, request(vec![flag]))?.1;
+            let mut batches = self.cx.txn.scan(fragment, request(columns.clone()))?.1;
             while let Some(batch) = batches.try_next().await? {
-                if batch.column(0).null_count() < batch.num_rows() {
+                let has_flags = batch.column(flag_column).null_count() < batch.num_rows();
+                if has_flags && !self.outdated(self.rows_of(&batch, &columns)?).await?.is_empty() {
                     return Ok(true);
                 }
                 tokio::task::yield_now().await;
@@ -171,17 +218,29 @@ impl<'a> IndexBuild<'a> {
     }
 
     /// Reads the next rows with a scan of their own, so that no scan is open during a write.
-    async fn chunk(&self, position: usize, after: Option<Key>) -> Result<Vec<Row>> {
+    async fn chunk(&self, position: usize, after: Option<Key>, columns: &[usize], limit: usize) -> Result<Vec<Row>> {
         let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), ..KeyRange::ALL };
-        let types: Vec<SqlType> = self.table.columns.iter().map(|column| column.ty.clone()).collect();
-        let limit = probes::threshold("index build: rows of a chunk", 1, CHUNK_ROWS);
-        let request = ScanRequest { range, limit: Some(limit), ..request((0..types.len()).collect()) };
+        let limit = probes::threshold("index build: rows of a chunk", 1, limit);
+        let request = ScanRequest { range, limit: Some(limit), ..request(columns.to_vec()) };
         let mut batches = self.cx.txn.scan(&self.fragment(position), request)?.1;
         let mut chunk = Vec::new();
         while let Some(batch) = batches.try_next().await? {
-            chunk.extend(rows::from_batch(&batch, &types)?);
+            chunk.extend(self.rows_of(&batch, columns)?);
         }
         Ok(chunk)
+    }
+
+    /// Converts a batch with the columns at some ascending positions to rows, which have NULL in the others.
+    fn rows_of(&self, batch: &RecordBatch, columns: &[usize]) -> Result<Vec<Row>> {
+        let types: Vec<SqlType> = columns.iter().map(|position| self.table.columns[*position].ty.clone()).collect();
+        let mut rows = rows::from_batch(batch, &types)?;
+        if columns.len() < self.table.columns.len() {
+            for row in &mut rows {
+                let values = std::mem::replace(row, vec![Value::Null; self.table.columns.len()]);
+                columns.iter().zip(values).for_each(|(position, value)| row[*position] = value);
+            }
+        }
+        Ok(rows)
     }
 
     /// Returns the old and the new versions of the rows whose hidden columns are outdated.
@@ -192,9 +251,11 @@ impl<'a> IndexBuild<'a> {
     }
 
     async fn write(&self, old: Vec<Row>, new: Vec<Row>) -> Result<()> {
-        let changes = old.into_iter().zip(new.clone()).map(|(old, new)| RowChange::Update { old, new }).collect();
+        // Only the error of a unique index names a row.
+        let named = if self.index.unique { new.clone() } else { Vec::new() };
+        let changes = old.into_iter().zip(new).map(|(old, new)| RowChange::Update { old, new }).collect();
         let Err(error) = self.cx.txn.write(self.table, changes, WriteMode::IndexValues).await else { return Ok(()) };
-        let error = Computer::new(&self.plan, &self.cx, self.table)?.with_declared_key(error, &new).await;
+        let error = Computer::new(&self.plan, &self.cx, self.table)?.with_declared_key(error, &named).await;
         Err(error.while_building_index(&self.index.name, self.table.name.as_str()))
     }
 }

@@ -1,6 +1,7 @@
 //! Updates the rows of a table a chunk at a time, so that the ordinary write path adds them to an index.
 //!
-//! Invariant: no write makes a row pending. The index is therefore complete once a snapshot has no pending row.
+//! Invariant: no write makes a row pending, or changes the index's inputs in a row that stays pending. The index is
+//! therefore complete once a snapshot has no pending row that belongs to it.
 
 use super::target::Fill;
 use crate::commands::computed::start_build;
@@ -10,6 +11,15 @@ use atoll_model::{FragmentId, Result, probes};
 use atoll_ports::progress::IndexPhase;
 use atoll_ports::scheduler;
 use atoll_ports::site::LockWait;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The number of rows in the first chunk of a fragment, and in any. A larger one would commit as files of its own.
+const FIRST_CHUNK_ROWS: usize = 1024;
+const MAX_CHUNK_ROWS: usize = 8192;
+
+/// The time for which the transaction of a chunk should hold its row locks.
+const CHUNK_DURATION: Duration = Duration::from_millis(400);
 
 impl Fill<'_> {
     pub(super) async fn clear_pending_rows(self) -> Result<()> {
@@ -40,14 +50,21 @@ impl Fill<'_> {
 
     async fn update_fragment(self, fragment: FragmentId) -> Result<()> {
         let mut after = None;
+        let mut max_rows = FIRST_CHUNK_ROWS;
         loop {
+            let started_at = Instant::now();
             let start = &after;
             let update_chunk = |cx: StatementContext| async move {
                 let (table, index) = self.resolve(&cx.catalog())?;
                 let Some(position) = table.fragment_position(fragment) else { return Ok((None, 0, vec![])) };
-                start_build(&cx, &table, &index)?.update_chunk(position, Option::clone(start)).await
+                start_build(&cx, &table, &index)?.update_chunk(position, Option::clone(start), max_rows).await
             };
             let (last, count, skipped) = phase::shared(self.cx, update_chunk).await?;
+            max_rows = match started_at.elapsed() {
+                elapsed if elapsed > CHUNK_DURATION => (max_rows / 2).max(FIRST_CHUNK_ROWS / 4),
+                elapsed if elapsed < CHUNK_DURATION / 2 => MAX_CHUNK_ROWS.min(2 * max_rows),
+                _ => max_rows,
+            };
             // A transaction that waits for a row holds no other, so it causes no deadlock.
             for key in &skipped {
                 probes::rare("index build: waits for a row that it has skipped");
