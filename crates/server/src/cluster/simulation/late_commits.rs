@@ -66,7 +66,7 @@ fn move_waits_for_the_commit_of_a_failed_node() -> Result<(), String> {
     child::run(Run { seed: 1, trace: Trace::Off }, move_table)
 }
 
-fn build_index(seed: u64) -> Result<(), String> {
+fn build_index(seed: u64, key: &str) -> Result<(), String> {
     probes::install(Box::new(LateCommit));
     let mut console = Console::start(World::new(seed, fixed_latency(Duration::from_millis(1))), NODES)?;
     console.query(1, "CREATE SITE trio ENGINE quorum OPTIONS (members 'main, node2, node3')")?;
@@ -82,7 +82,7 @@ fn build_index(seed: u64) -> Result<(), String> {
     console.cluster.run_until("the vote is held", HOLD, || !HOLDS_NEXT_VOTE.load(Ordering::Relaxed))?;
     console.cluster.kill(client);
     console.cluster.run_for(FAILOVER_TIME);
-    console.submit(leader, "CREATE INDEX CONCURRENTLY i ON t ((k % 3))".into());
+    console.submit(leader, format!("CREATE INDEX CONCURRENTLY i ON t ({key})"));
     console.cluster.run_for(HOLD);
 
     console.cluster.start_node(client);
@@ -99,5 +99,10 @@ fn build_index(seed: u64) -> Result<(), String> {
 
 #[test]
 fn index_build_waits_for_the_commit_of_a_failed_node() -> Result<(), String> {
-    child::run(Run { seed: 1, trace: Trace::Off }, build_index)
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| build_index(seed, "(k % 3)"))
+}
+
+#[test]
+fn sort_of_index_entries_waits_for_the_commit_of_a_failed_node() -> Result<(), String> {
+    child::run(Run { seed: 1, trace: Trace::Off }, |seed| build_index(seed, "k"))
 }

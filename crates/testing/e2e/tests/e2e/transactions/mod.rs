@@ -4,6 +4,7 @@ mod anomalies;
 mod as_of;
 mod concurrent_ddl;
 mod implicit_blocks;
+mod index_builds;
 pub(crate) mod isolation;
 mod large_changes;
 mod list_append;

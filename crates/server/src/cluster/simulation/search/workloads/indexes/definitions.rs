@@ -76,6 +76,9 @@ impl Index {
                 Index { is_inverted: true, can_be_global: false, ..on("tags").with_shape("USING gin ({})") }
             }
             Kind::Unique if rng.chance(300) => Index { is_unique: true, ..on("w").with_predicate("a > 0".to_owned()) },
+            Kind::Unique if rng.chance(400) => {
+                Index { is_unique: true, other_column: "t", ..on("w").with_shape("({}) INCLUDE (t)") }
+            }
             Kind::Unique => Index { is_unique: true, ..on("w") },
             Kind::UniqueExpression => Index { is_unique: true, can_be_global: false, ..on("(w + 1)") },
         }

@@ -144,20 +144,27 @@ impl Indexes {
 
     /// Returns the writes that accompany a build. Those that only change keys leave the index's values to the build.
     fn draw_racing_writes(&self, index: &Index, rng: &mut Rng) -> Vec<Write> {
-        match rng.below(4) {
+        match rng.below(6) {
             0 | 1 if index.table == TABLE => vec![Write::ShiftKeys, Write::ShiftKeys, Write::UpdateKey],
             2 if index.table == TABLE => self.writes.clone(),
+            // These remove the entries that a build has sorted, and add them again.
+            3 | 4 if index.table == TABLE => vec![Write::UpdateRow, Write::UpdateRange, Write::Upsert, Write::Delete],
             _ => vec![],
         }
     }
 
     async fn build(&self, cx: &mut Context, index: Index, writes: &[Write]) -> Verdict {
         self.indexes.lock().push((index.clone(), State::Building));
-        if index.is_unique {
+        if index.is_unique && cx.rng.chance(800) {
             rows::remove_duplicates(cx).await?;
         }
         let is_concurrent = cx.rng.chance(750);
-        self.alter(cx, &index, &index.create_statement(is_concurrent), writes).await?;
+        let built = self.alter(cx, &index, &index.create_statement(is_concurrent), writes).await;
+        if is_concurrent && index.is_unique && matches!(built, Err(Failure::Pending(_))) {
+            self.resume(cx, &index, writes).await?;
+        } else {
+            built?;
+        }
         if let (_, state @ State::Building) = &mut self.indexes.lock()[index.number] {
             *state = State::Valid;
         }
@@ -166,6 +173,19 @@ impl Indexes {
         }
         // The next write of a row would repair what the build has missed.
         self.compare(cx, index.number, View::Present).await
+    }
+
+    /// Completes a unique index whose build has failed. It keeps the entries that it has, also those of duplicates.
+    async fn resume(&self, cx: &mut Context, index: &Index, writes: &[Write]) -> Verdict {
+        let name = index.name();
+        let invalid = format!("SELECT FROM pg_index WHERE indexrelid = to_regclass('{name}') AND NOT indisvalid");
+        if cx.client.query(&invalid).await?.is_empty() {
+            return Err(Failure::Pending(format!("the build of {name} has left no invalid index")));
+        }
+        rows::remove_duplicates(cx).await?;
+        self.alter(cx, index, &format!("REINDEX INDEX CONCURRENTLY {name}"), writes).await?;
+        probes::rare("workload indexes: a failed build is completed");
+        Ok(())
     }
 
     /// Rebuilds an index, or makes it global or local.

@@ -1,0 +1,112 @@
+//! Tests of index builds that merge sorted entries while writers continue.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::rng::Rng;
+use atoll_e2e::server::{Atoll, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
+use atoll_e2e::wire::Client;
+use std::{io, thread};
+
+const ROWS: usize = 3000;
+const UNIQUE: &str = "CREATE UNIQUE INDEX CONCURRENTLY i ON t (n) INCLUDE (s)";
+const PHASE: &str = "SELECT phase FROM atoll.progress WHERE kind = 'schema change'";
+const LOCK_WAITS: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+
+fn create_table(client: &mut Client, options: &str) {
+    run(client, &format!("DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, n int, s text) {options}"));
+    run(client, &format!("INSERT INTO t SELECT g, g * 7 % {ROWS}, md5(g::text) FROM generate_series(1, {ROWS}) g"));
+}
+
+fn check_index(client: &mut Client) {
+    assert_eq!(rows(client, "SELECT indisvalid FROM pg_index WHERE indexrelid = 'i'::regclass"), ["t"]);
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), Vec::<String>::new());
+    let query = |key: &str| format!("SELECT n, s FROM t WHERE {key} < 500 AND s < 'c' ORDER BY n, s");
+    assert_eq!(rows(client, &query("n")), rows(client, &query("n + 0")));
+}
+
+fn builds_under_writes(first: &dyn Server, second: &dyn Server, options: &str) {
+    let mut builder = connect(first);
+    let mut writer = connect(second);
+    let mut rng = Rng::new(1);
+    let mut fresh = ROWS;
+    create_table(&mut builder, options);
+    for create in [
+        UNIQUE,
+        "CREATE INDEX CONCURRENTLY i ON t (s COLLATE \"de-x-icu\", n DESC)",
+        "CREATE INDEX CONCURRENTLY i ON t (n) WHERE s < 'c' AND n < 500",
+    ] {
+        thread::scope(|scope| {
+            let build = scope.spawn(|| run(&mut builder, create));
+            while !build.is_finished() {
+                fresh += 1;
+                let changes = ["UPDATE t SET n = -#", "UPDATE t SET s = '#'", "UPDATE t SET id = -#", "DELETE FROM t"];
+                let change = rng.pick(&changes).replace('#', &fresh.to_string());
+                run(&mut writer, &format!("{change} WHERE id = {}", rng.below(ROWS)));
+                run(&mut writer, &format!("INSERT INTO t VALUES ({fresh}, {fresh}, 'new')"));
+            }
+        });
+        check_index(&mut writer);
+        run(&mut builder, "DROP INDEX i");
+    }
+}
+
+/// Leaves an invalid unique index, which writers maintain.
+fn fail_build(client: &mut Client) {
+    run(client, "INSERT INTO t VALUES (0, 14, 'twin')");
+    let (sqlstate, message) = expect_sql_error(client, UNIQUE);
+    assert_eq!((sqlstate.as_str(), message.as_str()), ("23505", "could not create unique index \"i\""));
+    run(client, "DELETE FROM t WHERE id = 0");
+}
+
+#[test]
+fn merge_waits_only_for_the_entries_of_a_writer_and_resumes_after_a_crash() -> io::Result<()> {
+    let mut atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    create_table(&mut client, "");
+    fail_build(&mut client);
+    run(&mut client, "CREATE SITE spare ENGINE embedded");
+    assert_eq!(expect_sql_error(&mut client, "MOVE FRAGMENT t TO spare").0, "55000");
+    let mut writer = connect(&atoll);
+    run(&mut writer, "BEGIN; DELETE FROM t WHERE id = 1");
+    let mut builder = connect(&atoll);
+    let build = thread::spawn(move || builder.query("REINDEX INDEX CONCURRENTLY i").is_ok());
+    await_query_result(&mut client, LOCK_WAITS, &["1"]);
+    assert_eq!(rows(&mut client, PHASE), ["writing index entries"]);
+    run(&mut client, "UPDATE t SET n = -n WHERE id BETWEEN 2 AND 100");
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO t VALUES (0, 1400, '')").0, "23505");
+
+    atoll.kill();
+    assert_eq!(build.join().ok(), Some(false));
+    atoll.restart()?;
+    let mut client = connect(&atoll);
+    run(&mut client, "REINDEX INDEX CONCURRENTLY i");
+    check_index(&mut client);
+    assert_eq!(rows(&mut client, "SELECT id FROM t WHERE n IN (7, 14, -14) ORDER BY 1"), ["1", "2"]);
+    Ok(())
+}
+
+#[test]
+fn works_in_a_standalone_server() {
+    let atoll = Atoll::start();
+    builds_under_writes(&atoll, &atoll, "");
+}
+
+#[test]
+fn works_on_all_members_of_three_groups() {
+    let cluster = Cluster::start(3);
+    builds_under_writes(cluster.node(2), cluster.node(3), "WITH (fragments = 3)");
+
+    // These rows are in several fragments, none of which has a duplicate.
+    let mut client = connect(cluster.node(1));
+    run(&mut client, "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, n int, s text) PARTITION BY RANGE (id)");
+    for (name, from) in [("a", 0), ("b", 10), ("c", 20)] {
+        run(&mut client, &format!("CREATE TABLE {name} PARTITION OF t FOR VALUES FROM ({from}) TO ({from} + 10)"));
+    }
+    run(&mut client, "INSERT INTO t SELECT g, nullif(g % 28, 5), 'a' FROM generate_series(1, 29) g");
+    for create in ["CREATE UNIQUE INDEX i ON t (n)", UNIQUE] {
+        assert_eq!(expect_sql_error(&mut client, create).0, "23505");
+    }
+    run(&mut client, "UPDATE t SET n = NULL WHERE id = 29");
+    run(&mut client, "REINDEX INDEX CONCURRENTLY i");
+    check_index(&mut client);
+}
