@@ -61,8 +61,11 @@ pub(crate) fn keeps_columns(old: &Table, new: &Table) -> bool {
     let keeps_column = |column: &Column| match old.columns.iter().find(|earlier| earlier.id == column.id) {
         Some(earlier) => {
             let is_widened = column.is_widened_version_of(earlier) && !old.widening_changes_keys(earlier);
-            (is_widened || earlier.ty.widens_to(&column.ty)) && (earlier.not_null || !column.not_null)
+            (is_widened || earlier.ty.widens_to(&column.ty))
+                && (earlier.not_null || !column.not_null)
+                && (earlier.is_backfilled || !column.is_backfilled)
         }
+        None if column.is_backfilled => false,
         None => column.hidden || !column.missing.is_null() || !(column.not_null || column.expression.is_some()),
     };
     old.name == new.name && old.key == new.key && new.columns.iter().all(keeps_column)

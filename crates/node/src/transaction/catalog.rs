@@ -280,6 +280,9 @@ impl CatalogView<'_> {
         if let Some(snapshot) = snapshot.filter(|_| self.keeps_history(&catalog, table, fragment_index, site)) {
             catalog = snapshot.later_catalog.clone();
         }
+        if catalog.tables().get(&table.id).is_some_and(|later| table.has_replaced_column_in(later)) {
+            return Err(self.stale_read_error(definition_changed_error(table)));
+        }
         // An external database maintains the indexes that it uses.
         if catalog.sites().is_stored_embedded(site) && indexes.has_dropped(table, &catalog) {
             return Err(self.stale_read_error(definition_changed_error(table)));

@@ -52,6 +52,9 @@ pub use execution::system_time::resolve_system_time;
 pub use explain::explain;
 pub use loading::bulk::BulkInsert;
 pub use loading::index_build::IndexBuild;
+pub use loading::shadow_fill::{
+    DrawnValues, FilledRows, ShadowCheck, ShadowFill, ShadowRules, ShadowSource, ShadowValue,
+};
 pub use loading::table_copier::TableCopier;
 pub use nested::{InsertScope, NestedOptions, NestedResult, postpone_insert, run_nested};
 pub use output::tag;

@@ -43,7 +43,8 @@ impl ComputedBinder<'_> {
                 partition_keys.push((position, self.expression(&parse_expression(text)?, RowUsage::IndexKey)?));
             }
         }
-        let indexes = self.table.indexes.iter().filter(|index| !index.hidden.is_empty());
+        let indexes =
+            self.table.indexes.iter().filter(|index| !index.hidden.is_empty() && !self.table.is_shadow_index(index.id));
         Ok(Computed {
             generated,
             partition_keys,

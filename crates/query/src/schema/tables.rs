@@ -91,7 +91,7 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
     let unique = table
         .declared_indexes()
         .filter(|index| index.unique && !index.invalid)
-        .map(|index| (&index.name, &index.columns, false));
+        .map(|index| (&index.name, &index.columns, index.hidden.is_empty() && index.is_primary()));
     for (name, columns, primary) in table.primary_key.iter().map(|name| (name, &table.key, true)).chain(unique) {
         let columns = columns.iter().map(index_of).collect::<Option<_>>().unwrap_or_default();
         translated.unique_keys.push(UniqueKey { name: name.into(), columns, primary });

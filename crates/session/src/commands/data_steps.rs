@@ -187,6 +187,21 @@ pub(super) async fn restart_sequence(
     Ok(())
 }
 
+/// Positions the sequence of a new column after `last`.
+pub(super) async fn continue_sequence(
+    cx: &StatementContext,
+    name: &RelationName,
+    column: &str,
+    last: i64,
+) -> Result<()> {
+    let catalog = cx.catalog();
+    let column = catalog.table(name).and_then(|table| table.columns.iter().find(|own| own.name == column));
+    let sequence = column.and_then(|column| catalog.sequences().of_column(column)).map(|sequence| sequence.id);
+    let sequence = sequence.ok_or_else(|| Error::internal("a new identity column has no sequence"))?;
+    cx.shared.cluster.sequences().set_sequence(sequence, last, true).await?;
+    Ok(())
+}
+
 /// Rejects the new CHECK constraints of a leaderless table that merged writes could violate.
 pub(super) fn check_mergeable(cx: &StatementContext, command: &CatalogCommand) -> Result<()> {
     let catalog = cx.catalog();

@@ -110,10 +110,15 @@ pub(super) async fn before_rewrites(cx: &StatementContext, steps: &[DdlStep]) ->
     let Some(tag) = tag.filter(|tag| ddl::tags::can_fire(tag, DdlEvent::TableRewrite)) else { return Ok(()) };
     let catalog = cx.catalog();
     for step in steps {
-        if let Some(CatalogCommand::Object(ObjectCommand::BeginRebuild { table, layout, .. })) = step.command()
-            && let Some(table) = catalog.table(table).filter(|_| !layout.columns.is_empty())
-        {
-            let is_retyped = layout.columns.iter().any(|new| table.columns.iter().any(|old| old.name == new.name));
+        let (table, columns) = match step.command() {
+            Some(CatalogCommand::Object(ObjectCommand::BeginRebuild { table, layout, .. })) => {
+                (table, layout.columns.as_slice())
+            }
+            Some(CatalogCommand::AlterTable { table, .. }) => (table, step.published_columns()),
+            _ => continue,
+        };
+        if let Some(table) = catalog.table(table).filter(|_| !columns.is_empty()) {
+            let is_retyped = columns.iter().any(|new| table.columns.iter().any(|old| old.name == new.name));
             let row = vec![Datum::Oid(table.id.0), Datum::Int4(if is_retyped { NEW_TYPE } else { NEW_DEFAULT })];
             fire(cx, &tag, DdlEvent::TableRewrite, vec![row]).await?;
         }

@@ -58,8 +58,7 @@ pub(super) fn with_exact_binder<T>(cx: &StatementContext, text: &str, bind: impl
     bind(&Binder {
         session: Some(&*cx.view),
         exact_types: true,
-        is_upgraded: cx.shared.cluster.maintenance().all_nodes_run(atoll_ports::cluster::Release::V0_6),
-        may_use_new_formats: cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6),
+        is_upgraded: cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6),
         ..Binder::new(&definitions, cx.identity(), text, &cx.view.session.interrupt)
     })
 }
@@ -133,6 +132,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                     versioned.extend(used);
                 }
             }
+            DdlStep::Drawn { table, column, last } => data_steps::continue_sequence(cx, table, column, *last).await?,
             DdlStep::Restart { sequence, value } => {
                 data_steps::restart_sequence(cx, &initial_catalog, sequence, *value).await?
             }

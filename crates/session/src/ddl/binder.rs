@@ -32,8 +32,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) exact_types: bool,
     /// True if all nodes are known to run this release, so that the statement may use its formats.
     pub(crate) is_upgraded: bool,
-    /// True if all nodes run this release. Otherwise a statement prefers the stored formats of the previous one.
-    pub(crate) may_use_new_formats: bool,
+    /// True if a new primary key becomes an index, instead of the key by which the rows are stored.
+    pub(crate) keeps_storage_key: bool,
 }
 
 impl<'a> Binder<'a> {
@@ -53,7 +53,7 @@ impl<'a> Binder<'a> {
             interrupt,
             exact_types: false,
             is_upgraded: false,
-            may_use_new_formats: false,
+            keeps_storage_key: false,
         }
     }
 

@@ -48,6 +48,7 @@ pub(crate) use table_parts::index_constraint::constraint_names;
 pub(crate) use table_parts::index_upgrade::{
     Upgrade, has_other_sort_keys, missing_order, new_graph, outdated_indexes, upgrade,
 };
+pub(crate) use table_parts::rebuild::copied_value;
 pub(crate) use table_parts::sequence::check_within_limits;
 
 use atoll_model::Result;

@@ -62,6 +62,15 @@ pub(crate) enum DdlStep {
         /// The next value, or `None` to continue from the old counter.
         value: Option<i64>,
     },
+    /// Makes the sequence of a new column continue after the values that the existing rows have.
+    Drawn {
+        /// The table.
+        table: RelationName,
+        /// The column.
+        column: String,
+        /// The last value.
+        last: i64,
+    },
 }
 
 /// The subject of a [`DdlStep::Check`].
@@ -84,6 +93,14 @@ impl DdlStep {
             DdlStep::Apply(command) | DdlStep::Cascade(command) | DdlStep::Replace(command) => Some(command),
             _ => None,
         }
+    }
+
+    /// Returns the shadow columns that the step makes visible.
+    pub(crate) fn published_columns(&self) -> &[atoll_model::NewColumn] {
+        let Some(CatalogCommand::AlterTable { change: TableChange::Shadows(step), .. }) = self.command() else {
+            return &[];
+        };
+        if let atoll_model::ShadowStep::Publish { columns, .. } = step { columns } else { &[] }
     }
 
     /// Returns true if all objects continue to exist for the user, even those whose [`atoll_model::ObjectId`] changes.

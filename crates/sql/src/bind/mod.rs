@@ -27,7 +27,7 @@ pub use calls::user_operators::{UserCast, UserOperator, UserOperators};
 pub use expressions::system_column::TableOid;
 pub use expressions::variables::{Variables, variable_field};
 pub use lenient::converts_integer_parameter;
-pub use row_expression::{RowUsage, row_expression};
+pub use row_expression::{RowUsage, row_expression, row_value};
 pub use rules::Rules;
 pub use typing::literal::LiteralDependency;
 

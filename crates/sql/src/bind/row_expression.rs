@@ -3,13 +3,14 @@
 //! Invariant: the result reads the table's column `n` as `ColumnId(n)`, and has no subquery or parameter.
 
 use super::Context;
+use super::binder::Binder;
 use super::changes::assign;
 use super::clause::{self, Clause};
 use super::expressions::column_name;
 use super::queries::from;
 use super::queries::query::{Output, Target};
 use super::typing::coerce;
-use crate::algebra::{Command, Expr, Relation, Table};
+use crate::algebra::{Column, Command, Expr, Relation, Table};
 use crate::syntax::tree::{self, Name};
 use atoll_model::{Error, ErrorKind, Result};
 use std::sync::Arc;
@@ -35,23 +36,44 @@ pub fn row_expression(
     syntax: &tree::Expr,
     usage: RowUsage,
 ) -> Result<(Expr, Name)> {
+    bind_over_row(context, table, syntax, &|b| match usage {
+        RowUsage::IndexKey => clause::bind_in(b, Clause::IndexKey, syntax),
+        RowUsage::IndexPredicate => {
+            let condition = clause::bind_in(b, Clause::IndexPredicate, syntax)?;
+            coerce::to_boolean(b, condition, "WHERE")
+        }
+        RowUsage::Generated(index) => {
+            let value = clause::bind_in(b, Clause::Generation, syntax)?;
+            assign::to_column(b, value, &table.columns[index].name, &table.columns[index].ty)
+        }
+    })
+}
+
+/// Binds an expression over a row of `table` whose value is assigned to `target`, which the table need not have.
+///
+/// # Errors
+/// As for [`Context::statement`].
+pub fn row_value(context: Context<'_>, table: &Arc<Table>, syntax: &tree::Expr, target: &Column) -> Result<Expr> {
+    let bound = bind_over_row(context, table, syntax, &|b| {
+        let value = clause::bind_in(b, Clause::Transform, syntax)?;
+        assign::to_column(b, value, &target.name, &target.ty)
+    });
+    bound.map(|(expr, _)| expr)
+}
+
+fn bind_over_row(
+    context: Context<'_>,
+    table: &Arc<Table>,
+    syntax: &tree::Expr,
+    bind: &dyn Fn(&mut Binder<'_>) -> Result<Expr>,
+) -> Result<(Expr, Name)> {
     let plan = context.plan(Command::Select, &[], |b| {
         b.is_row_expression = true;
         b.in_query(|b| {
             let access = b.new_access(table);
             let (scan, item) = from::scan(b, table, access);
             b.scopes.current().items.push(item);
-            let expr = match usage {
-                RowUsage::IndexKey => clause::bind_in(b, Clause::IndexKey, syntax)?,
-                RowUsage::IndexPredicate => {
-                    let condition = clause::bind_in(b, Clause::IndexPredicate, syntax)?;
-                    coerce::to_boolean(b, condition, "WHERE")?
-                }
-                RowUsage::Generated(index) => {
-                    let value = clause::bind_in(b, Clause::Generation, syntax)?;
-                    assign::to_column(b, value, &table.columns[index].name, &table.columns[index].ty)?
-                }
-            };
+            let expr = bind(b)?;
             let target = Target { name: column_name::of(b, syntax, &expr), expr };
             Ok(Output::new(Relation::Scan(Box::new(scan)), vec![target]))
         })

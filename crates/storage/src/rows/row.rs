@@ -46,11 +46,22 @@ impl RowEncoder {
             return self.encode_unordered(slots, row, out);
         }
         let count = slots.last().map_or(0, |(slot, _)| usize::from(*slot) + 1);
+        self.encode_in_order(count, slots.iter().zip(row), out)
+    }
+
+    /// Encodes a row with `count` slots, given its cells in ascending order of their slots.
+    #[inline]
+    fn encode_in_order<'r>(
+        &mut self,
+        count: usize,
+        cells: impl Iterator<Item = (&'r (u16, SqlType), &'r Value)>,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
         self.data.clear();
         self.end_offsets.clear();
         self.present.clear();
         self.present.resize(count.div_ceil(8), 0);
-        for ((slot, ty), value) in slots.iter().zip(row) {
+        for ((slot, ty), value) in cells {
             let slot = usize::from(*slot);
             // Slots without a column are empty.
             if self.end_offsets.len() < slot {
@@ -81,15 +92,15 @@ impl RowEncoder {
         Ok(())
     }
 
-    /// Encodes a row whose columns are not in slot order. No DDL command currently produces such a table.
+    /// Encodes a row whose columns are not in slot order, as after an online change of a column's type.
     fn encode_unordered(&mut self, slots: &[(u16, SqlType)], row: &[Value], out: &mut Vec<u8>) -> Result<()> {
-        let mut pairs: Vec<_> = slots.iter().cloned().zip(row.iter().cloned()).collect();
+        let mut pairs: Vec<_> = slots.iter().zip(row).collect();
         pairs.sort_by_key(|((slot, _), _)| *slot);
         if pairs.windows(2).any(|pair| pair[0].0.0 == pair[1].0.0) {
             return Err(Error::internal("duplicate column ID"));
         }
-        let (slots, row): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
-        self.encode(&slots, &row, out)
+        let count = pairs.last().map_or(0, |((slot, _), _)| usize::from(*slot) + 1);
+        self.encode_in_order(count, pairs.into_iter(), out)
     }
 }
 

@@ -131,7 +131,8 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     let repartitioning = &table.repartitioning;
     newest(&[
         (13, !table.column_orders.is_empty() || !table.skipped.is_empty() || table.has_shards()),
-        (13, table.columns.iter().any(|column| column.widened_from.is_some())),
+        (13, table.columns.iter().any(|column| column.widened_from.is_some() || column.is_backfilled)),
+        (13, table.shadows.is_some()),
         (13, table.indexes.iter().any(|index| index.removals.is_some())),
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),
         (12, table.columns.iter().any(|column| column.missing.has_infinite_interval())),

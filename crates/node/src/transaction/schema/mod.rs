@@ -272,8 +272,13 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
             ObjectCommand::BeginRebuild { .. }
                 | ObjectCommand::FinishRebuild { .. }
                 | ObjectCommand::Rename { object: ObjectId::Constraint(..) | ObjectId::Index(..), .. }
-        ) | CatalogCommand::AlterTable { change: TableChange::ReplaceIndex { .. } | TableChange::RenewIndex(_), .. }
-            | CatalogCommand::Transfer(_)
+        ) | CatalogCommand::AlterTable {
+            change: TableChange::ReplaceIndex { .. }
+                | TableChange::RenewIndex(_)
+                | TableChange::Shadows(_)
+                | TableChange::Preparation(_),
+            ..
+        } | CatalogCommand::Transfer(_)
     ) || widening::may_widen(command)
 }
 

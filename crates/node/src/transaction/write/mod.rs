@@ -103,8 +103,8 @@ impl Writer<'_> {
     fn skips_foreign_keys(&self, changed: &Table, child: &Table) -> bool {
         let skips = match self.mode {
             WriteMode::WithRules(rules) => rules.skips_foreign_keys(changed),
-            // All rows keep their references.
-            WriteMode::IndexValues => true,
+            // All rows keep their references, except in shadow columns.
+            WriteMode::IndexValues => changed.shadows.is_none(),
             WriteMode::Plain | WriteMode::Load(_) => false,
         };
         skips && !matches!(child.fragmentation, Fragmentation::Derived { .. })
@@ -204,6 +204,9 @@ impl Writer<'_> {
         let audience = self.capture.audience(table);
         if self.lacks_values(table, audience, &placed) {
             Box::pin(self.read_missing_values(table, &mut placed)).await?;
+        }
+        if table.shadows.is_some() && !matches!(self.mode, WriteMode::IndexValues) {
+            track_outdated_rows(table, &mut placed);
         }
         let definitions = self.catalog.definitions();
         let children = definitions.children(table);
@@ -411,6 +414,19 @@ impl Writer<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Marks the new rows whose [shadow columns](atoll_model::Shadows) the backfill must fill, or fill again.
+#[cold]
+fn track_outdated_rows(table: &Table, placed: &mut [PlacedChange]) {
+    let Some(tracker) = table.shadow_tracker() else { return };
+    for PlacedChange { change, from, to } in placed {
+        match change {
+            RowChange::Insert(new) => tracker.track(None, new),
+            RowChange::Update { old, new } => tracker.track((from == to).then_some(old.as_slice()), new),
+            RowChange::Delete(_) => {}
+        }
     }
 }
 

@@ -15,7 +15,7 @@ pub enum WriteMode<'a> {
     Plain,
     /// The rules complete the rows that foreign key actions change.
     WithRules(&'a dyn RowRules),
-    /// The changes update only the hidden columns of an index. The rows keep their `xmin`.
+    /// The changes update only shadow columns, or the hidden columns of an index. The rows keep their `xmin`.
     IndexValues,
     /// The changes insert stored rows into the fragment at this position, for RESTORE and the copy of a database. No
     /// foreign key is checked, and no key in another fragment.

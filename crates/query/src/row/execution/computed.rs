@@ -36,7 +36,7 @@ pub(crate) async fn write(
     }
     fill_keys(plan, cx, table, changes.iter_mut().filter_map(versions).map(|(_, row)| row))?;
     let mode = rules.map_or(WriteMode::Plain, WriteMode::WithRules);
-    if table.indexes.iter().all(|index| index.hidden.is_empty()) {
+    if table.indexes.iter().all(|index| index.hidden.is_empty() || table.is_shadow_index(index.id)) {
         return cx.txn.write(table, changes, mode).await;
     }
     let computer = Computer::new(plan, cx, table)?;
@@ -206,7 +206,7 @@ impl<'a> Computer<'a> {
         index: &Index,
         rows: &mut [Versions<'_>],
     ) -> Result<()> {
-        if index.hidden.is_empty() {
+        if index.hidden.is_empty() || self.table.is_shadow_index(index.id) {
             return Ok(());
         }
         let bound = self.bound.computed.index(&index.name).ok_or_else(|| unbound(self.table))?;

@@ -3,4 +3,5 @@
 pub(super) mod bulk;
 mod copied_object_ids;
 pub(super) mod index_build;
+pub(super) mod shadow_fill;
 pub(super) mod table_copier;

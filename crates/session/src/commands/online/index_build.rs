@@ -10,7 +10,8 @@
 use crate::commands::{index_fill, index_progress, phase};
 use crate::statement::StatementContext;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Index, IndexId, RelationId, Result, Table, TableChange, probes,
+    Catalog, CatalogCommand, Error, ErrorKind, Index, IndexId, KeySource, NewIndex, PreparationStep, RelationId,
+    Result, Table, TableChange, probes,
 };
 use atoll_ports::cluster::Release;
 use atoll_ports::progress::{IndexPhase, Progress};
@@ -87,4 +88,21 @@ impl Target {
         };
         phase::exclusive(cx, advance).await
     }
+}
+
+/// Returns the changes that turn a hidden index, which has all its rows, into `index`.
+pub(super) fn publish_index(id: IndexId, index: &NewIndex) -> Vec<TableChange> {
+    let name = index.name.clone().unwrap_or_default();
+    let publish = PreparationStep::PublishIndex { index: id, name, constraint: index.constraint };
+    vec![TableChange::AdvanceIndex(id), TableChange::Preparation(publish)]
+}
+
+/// Returns the key expressions and the predicate of an index.
+pub(super) fn index_expressions(index: &NewIndex) -> Vec<String> {
+    let declared = index.declared();
+    let keys = declared.keys.into_iter().filter_map(|key| match key.source {
+        KeySource::Expression { text, .. } => Some(text),
+        KeySource::Column(_) => None,
+    });
+    keys.chain(declared.predicate).collect()
 }

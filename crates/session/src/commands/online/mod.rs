@@ -15,6 +15,8 @@
 //! - Work counts at the switch only if its preparation still exists, and if the statement binds to the same tasks.
 
 mod cleanup;
+mod column_fill;
+mod column_plan;
 pub(crate) mod concurrently;
 mod index_build;
 mod plan;

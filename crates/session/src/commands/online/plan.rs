@@ -3,6 +3,8 @@
 //! Invariant: a task reads only columns that the earlier steps of its statement have left unchanged, so it means the
 //! same for the committed table.
 
+use super::column_fill::ColumnWork;
+use super::column_plan::{self, PlannedColumns};
 use super::preparation::mentions;
 use super::task::{Task, Work};
 use crate::ddl::{DdlStep, Validated};
@@ -24,14 +26,30 @@ pub(super) struct Plan {
 /// # Errors
 /// Those of the statement's commands.
 pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep]) -> Result<Plan> {
-    let mut current = catalog.clone();
-    let mut tasks = vec![];
+    let mut catalogs = vec![catalog.clone()];
     for (position, step) in steps.iter().enumerate() {
-        if let Some(command) = step.command() {
-            current = current.apply(command)?;
+        let before = &catalogs[position];
+        let after = step.command().map_or_else(|| Ok(before.clone()), |command| before.apply(command))?;
+        catalogs.push(after);
+    }
+    let result = catalogs[steps.len()].clone();
+    let Some(PlannedColumns { plan: columns, replaced }) = column_plan::plan(table, steps, &catalogs) else {
+        return Ok(Plan { tasks: vec![], result });
+    };
+    let shadows: Vec<String> = columns.shadows.columns.iter().map(|column| column.name.clone()).collect();
+    let mut fill = Some(Box::new(ColumnWork::new(columns)));
+    let mut tasks = vec![];
+    for (range, publication) in replaced {
+        let step = steps[range.start].clone();
+        tasks.push(Task { work: Work::Columns { fill: fill.take(), publication }, steps: range, step });
+    }
+    for (position, step) in steps.iter().enumerate() {
+        if tasks.iter().any(|task| task.steps.contains(&position)) {
+            continue;
         }
+        let current = &catalogs[position + 1];
         let Some(altered) = current.tables().get(&table.id) else { continue };
-        let planner = Planner { catalog, table, altered, steps, position };
+        let planner = Planner { catalog, table, altered, steps, position, shadows: &shadows };
         let work = match step {
             DdlStep::Apply(CatalogCommand::CreateIndex { table: name, index }) if *name == table.name => {
                 planner.index(index)
@@ -47,12 +65,13 @@ pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep]) -> Resul
             }
             DdlStep::Apply(_) | DdlStep::Cascade(_) | DdlStep::Replace(_) | DdlStep::Restart { .. } => None,
             // The statement changes rows under the table's lock anyway.
-            _ => return Ok(Plan { tasks: vec![], result: current }),
+            _ => return Ok(Plan { tasks: vec![], result }),
         };
         let task = work.map(|work| Task { work, steps: position..position + 1, step: step.clone() });
         tasks.extend(task);
     }
-    Ok(Plan { tasks, result: current })
+    tasks.sort_by_key(|task| task.steps.start);
+    Ok(Plan { tasks, result })
 }
 
 /// Examines one step.
@@ -64,6 +83,8 @@ struct Planner<'a> {
     altered: &'a Table,
     steps: &'a [DdlStep],
     position: usize,
+    /// The columns whose values the statement computes.
+    shadows: &'a [String],
 }
 
 impl Planner<'_> {
@@ -160,6 +181,7 @@ impl Planner<'_> {
             return false;
         };
         have_same_values(&self.table.columns[old], &self.altered.columns[new])
+            && self.shadows.iter().all(|own| own != name)
     }
 
     fn reads_unchanged(&self, expression: &str) -> bool {

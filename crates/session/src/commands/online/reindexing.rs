@@ -1,7 +1,7 @@
 //! Prepares REINDEX. It completes invalid indexes and computes hidden columns in place, which changes no result of a
 //! query. An index that needs another layout is built anew as a hidden part.
 
-use super::index_build::Target;
+use super::index_build::{Target, publish_index};
 use super::preparation::{self, Completed, Stages};
 use super::task;
 use crate::commands::{blocking, copy, index_fill, index_progress, locks, reindex};
@@ -179,9 +179,9 @@ impl Rebuilt {
         }
         let mut changes = Vec::from_iter(stored.filter(|own| own.invalid).map(|own| TableChange::AdvanceIndex(own.id)));
         match &self.upgrade {
-            Some((new, Upgrade::Order(_))) => changes.extend(task::publish_index(*new, &NewIndex::new(vec![]))),
+            Some((new, Upgrade::Order(_))) => changes.extend(publish_index(*new, &NewIndex::new(vec![]))),
             Some((new, Upgrade::Layout(old, index))) => {
-                changes.extend(task::publish_index(*new, index));
+                changes.extend(publish_index(*new, index));
                 changes.push(TableChange::ReplaceIndex { old: *old, new: *new });
             }
             None => {}

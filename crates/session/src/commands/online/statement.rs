@@ -2,7 +2,7 @@
 
 use super::plan::{Plan, plan};
 use super::preparation::{self, Completed, Stages};
-use super::task::{self, Task};
+use super::task::{self, Task, Work};
 use crate::commands::{blocking, locks, steps};
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
@@ -37,7 +37,13 @@ pub(in crate::commands) async fn prepare(
     let Some(completed) = preparation::run(cx, table.id, &change).await? else { return Ok(None) };
     locks::lock_relations(cx, &[table.id]).await?;
     change.check_privileges(cx)?;
-    steps::bind_with(cx, text, &|binder| change.bind_switch(binder, &completed)).await.map(Some)
+    let mut bound = steps::bind_with(cx, text, &|binder| change.bind_switch(binder, &completed)).await?;
+    for (task, _) in &completed.declared {
+        if let Work::Columns { fill: Some(fill), .. } = &task.work {
+            Box::pin(fill.finish(cx, table.id, &mut bound.steps)).await?;
+        }
+    }
+    Ok(Some(bound))
 }
 
 fn moves_partitions(statement: &Statement) -> bool {
@@ -59,7 +65,8 @@ impl Change<'_> {
     }
 
     fn bind(&self, binder: &Binder<'_>) -> Result<BoundDdl> {
-        ddl::bind(self.statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
+        let binder = Binder { keeps_storage_key: true, ..*binder };
+        ddl::bind(self.statement, &binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
     }
 
     /// Binds, authorizes and plans the statement, as if the table had no hidden parts.

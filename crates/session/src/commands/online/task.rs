@@ -1,12 +1,14 @@
 //! What each kind of step does in the three stages of an online schema change.
 
-use super::index_build::Target;
+use super::column_fill::ColumnWork;
+use super::column_plan::Publication;
+use super::index_build::{Target, index_expressions, publish_index};
 use crate::commands::{data_steps, index_progress, phase, reindex};
 use crate::ddl::DdlStep;
 use crate::statement::StatementContext;
 use atoll_model::{
-    CatalogCommand, ColumnId, Error, IndexId, KeySource, NewIndex, PartitionMember, PreparationStep, PreparedPart,
-    RelationId, Result, Table, TableChange, choose_name,
+    CatalogCommand, ColumnId, Error, IndexId, NewIndex, PartitionMember, PreparedPart, RelationId, Result, Table,
+    TableChange, choose_name,
 };
 use atoll_ports::progress::{IndexCommand, Progress, WorkKind};
 use std::ops::Range;
@@ -33,6 +35,8 @@ pub(super) enum Work {
     },
     /// Validates a constraint that writers already enforce.
     Validation { name: String, expression: Option<String> },
+    /// Publishes shadow columns, or what depends on them. The first such task of a statement fills them all.
+    Columns { fill: Option<Box<ColumnWork>>, publication: Publication },
 }
 
 impl Task {
@@ -43,14 +47,8 @@ impl Task {
     /// Returns the expressions that the task evaluates.
     pub(super) fn expressions(&self) -> Vec<String> {
         match &self.work {
-            Work::Index { index, .. } => {
-                let declared = index.declared();
-                let keys = declared.keys.into_iter().filter_map(|key| match key.source {
-                    KeySource::Expression { text, .. } => Some(text),
-                    KeySource::Column(_) => None,
-                });
-                keys.chain(declared.predicate).collect()
-            }
+            Work::Index { index, .. } => index_expressions(index),
+            Work::Columns { fill, .. } => fill.iter().flat_map(|fill| fill.expressions()).collect(),
             Work::Constraint { change, .. } => match &**change {
                 TableChange::AddCheck { expression, .. } => vec![expression.clone()],
                 _ => vec![],
@@ -79,7 +77,8 @@ impl Task {
                 let name = declare_constraint(cx, table, TableChange::clone(change)).await?;
                 (PreparedPart::Constraint(name.clone()), name, member)
             }
-            Work::Validation { .. } => return Ok(vec![]),
+            Work::Columns { fill: Some(fill), .. } => return Box::pin(fill.declare(cx, table)).await,
+            Work::Validation { .. } | Work::Columns { fill: None, .. } => return Ok(vec![]),
         };
         if let Some(member) = member {
             let member = PartitionMember { name, ..member.clone() };
@@ -90,6 +89,11 @@ impl Task {
 
     /// Reads the existing rows, in side transactions.
     pub(super) async fn work(&self, cx: &StatementContext, table: RelationId, parts: &[PreparedPart]) -> Result<()> {
+        match &self.work {
+            Work::Columns { fill: Some(fill), .. } => return Box::pin(fill.work(cx, table)).await,
+            Work::Columns { fill: None, .. } => return Ok(()),
+            _ => {}
+        }
         let definition = reindex::current_table(&cx.shared.cluster.catalog(), table)?;
         if let (Work::Index { index, .. }, [PreparedPart::Index(id)]) = (&self.work, parts) {
             let progress = index_progress::start(cx, IndexCommand::Create, Some(&*definition));
@@ -104,6 +108,9 @@ impl Task {
 
     /// Returns the steps that replace those of the task. The parts that they do not publish are discarded first.
     pub(super) fn switch(&self, table: &Table, parts: &[PreparedPart]) -> Vec<DdlStep> {
+        if let Work::Columns { publication, .. } = &self.work {
+            return publication.steps(table);
+        }
         let (Work::Index { index, .. }, [PreparedPart::Index(id)]) = (&self.work, parts) else { return vec![] };
         let alter = |change| DdlStep::Apply(CatalogCommand::AlterTable { table: table.name.clone(), change });
         publish_index(*id, index).into_iter().map(alter).collect()
@@ -124,13 +131,6 @@ pub(super) async fn declare_index(
     let name = free_name(cx, table, index.name.as_deref().unwrap_or_default(), true)?;
     let index = NewIndex { name: Some(name.clone()), constraint: false, concurrently: true, ..index.clone() };
     Ok((reindex::create(cx, table, index, &Progress::default()).await?, name))
-}
-
-/// Returns the changes that turn a hidden index, which has all its rows, into `index`.
-pub(super) fn publish_index(id: IndexId, index: &NewIndex) -> Vec<TableChange> {
-    let name = index.name.clone().unwrap_or_default();
-    let publish = PreparationStep::PublishIndex { index: id, name, constraint: index.constraint };
-    vec![TableChange::AdvanceIndex(id), TableChange::Preparation(publish)]
 }
 
 /// Adds a constraint as NOT VALID, and returns its name.

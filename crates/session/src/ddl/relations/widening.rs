@@ -10,7 +10,7 @@ use atoll_sql::syntax::visit::{Visitor, walk_expr};
 
 /// Returns true if a column of a table in embedded sites can get a wider integer type in place.
 pub(super) fn is_possible(binder: &Binder<'_>, table: &Table, column: &Column) -> bool {
-    binder.may_use_new_formats
+    binder.is_upgraded
         && table.leaderless().is_none()
         && !binder.catalog.topics().contains_key(&table.id)
         && !shares_bounds(binder.catalog, table, column)

@@ -233,6 +233,15 @@ pub(crate) fn check_computed_columns(catalog: &Catalog, checked: &Catalog) -> Re
     Ok(())
 }
 
+/// Makes a unique constraint the primary key. Its columns must have no NULL.
+pub(super) fn promote_to_primary_key(table: &mut Table, name: &str) -> Result<()> {
+    let position = table.indexes.iter().position(|index| index.name == name).ok_or_else(dropped_index_error)?;
+    let definition = table.indexes[position].declared().into_owned();
+    declare_primary_key(table, &definition)?;
+    table.indexes[position].declare_primary();
+    Ok(())
+}
+
 /// Checks that a primary key which is an index is the only one, and makes its columns NOT NULL.
 fn declare_primary_key(table: &mut Table, definition: &IndexDefinition) -> Result<()> {
     if !table.primary_key_columns().is_empty() {

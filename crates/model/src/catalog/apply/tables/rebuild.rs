@@ -58,6 +58,7 @@ pub(crate) fn begin_rebuild(
     for column in &mut new.columns {
         column.missing = Value::Null;
         column.widened_from = None;
+        column.is_backfilled = false;
     }
     for index in old.index_names() {
         catalog.names.remove(&name.sibling(index));

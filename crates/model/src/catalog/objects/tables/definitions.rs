@@ -345,6 +345,10 @@ pub enum TableChange {
     AdvanceIndex(crate::IndexId),
     /// Changes the hidden parts of an online schema change.
     Preparation(crate::PreparationStep),
+    /// Changes the shadow columns of an online schema change.
+    Shadows(crate::ShadowStep),
+    /// Makes the named unique constraint the primary key. The table keeps its hidden key.
+    PromoteToPrimaryKey(String),
     /// Ends the first phase like `AdvanceIndex`, but makes no row pending if sorted entries can fill the index.
     MaintainIndex(crate::IndexId),
     /// Replaces the entry table of a global index with an empty one. `None` stands for the primary key.

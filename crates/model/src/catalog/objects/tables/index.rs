@@ -66,8 +66,14 @@ impl Index {
         self.collated.as_ref().is_none_or(|order| order.is_current())
     }
 
-    fn is_primary(&self) -> bool {
+    /// Returns true if the index is the primary key of a table that has a hidden key.
+    pub fn is_primary(&self) -> bool {
         self.definition.as_ref().is_some_and(|definition| definition.primary)
+    }
+
+    /// Makes the index that of the table's primary key.
+    pub(crate) fn declare_primary(&mut self) {
+        self.definition = Some(Box::new(IndexDefinition { primary: true, ..self.declared().into_owned() }));
     }
 
     pub(crate) fn needs_format_12(&self) -> bool {

@@ -24,6 +24,8 @@ pub enum PreparedPart {
     Index(IndexId),
     /// A CHECK constraint or a foreign key.
     Constraint(String),
+    /// The table's [shadow columns](Table::shadows).
+    Shadows,
 }
 
 /// A change of a table's [`Preparation`].
@@ -79,6 +81,7 @@ impl Table {
             let name = match &part {
                 PreparedPart::Index(id) => self.index(*id).map(|index| index.name.clone()).unwrap_or_default(),
                 PreparedPart::Constraint(name) => name.clone(),
+                PreparedPart::Shadows => String::new(),
             };
             self.partition_members.retain(|member| member.name != name);
             if kept.contains(&part) {
@@ -87,6 +90,7 @@ impl Table {
             match &part {
                 PreparedPart::Index(id) if name.is_empty() => self.remove_orders(|index, _| index.id == *id),
                 PreparedPart::Index(_) => drop(self.take_index(&name)),
+                PreparedPart::Shadows => self.discard_shadows(),
                 PreparedPart::Constraint(_) => {
                     self.checks.retain(|check| check.name != name);
                     self.foreign_keys.retain(|key| key.name != name);

@@ -74,6 +74,9 @@ pub struct Table {
     /// The schema change that is being prepared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparation: Option<Box<crate::Preparation>>,
+    /// The columns that this change is filling.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shadows: Option<Box<crate::Shadows>>,
 }
 
 /// A column.
@@ -111,6 +114,9 @@ pub struct Column {
     /// the coding of the column in keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub widened_from: Option<SqlType>,
+    /// True if the column was a [shadow column](crate::Shadows). Snapshots from before its publication lack its values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backfilled: bool,
 }
 
 impl Column {
@@ -130,6 +136,7 @@ impl Column {
             generated: None,
             hidden: false,
             widened_from: None,
+            is_backfilled: false,
         }
     }
 
@@ -271,6 +278,7 @@ impl Table {
             on_replica_down: OnReplicaDown::default(),
             repartitioning: RepartitionState::default(),
             preparation: None,
+            shadows: None,
         }
     }
 
