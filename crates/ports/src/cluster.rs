@@ -10,7 +10,7 @@ mod transaction;
 
 pub use parent_changes::{ParentChange, ParentChanges, ParentChangesCodec, PostponedChanges, TableNumbers};
 pub use private::PrivateObjects;
-pub use rules::{DeferredTrigger, RowRules};
+pub use rules::{DeferredTrigger, DueTriggers, RowRules, TriggerEventCodec};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{

@@ -27,6 +27,7 @@ pub mod routines;
 pub mod row;
 mod row_address;
 mod row_id;
+mod row_spool;
 pub mod rows;
 mod sample;
 pub mod schema;

@@ -1,6 +1,6 @@
 //! The identity of a row within a statement.
 
-use atoll_model::{Error, Result, Table, Value};
+use atoll_model::{Error, Result, RowPlacement, Table, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_sql::eval::RowId;
 use std::sync::Arc;
@@ -32,6 +32,11 @@ pub(crate) fn unwritten(number: usize) -> Result<RowId> {
     encode(UNWRITTEN, &[Value::Int8(number as i64)])
 }
 
+/// Returns true for an ID from [`unwritten`].
+pub(crate) fn is_unwritten(id: &[u8]) -> bool {
+    postcard::take_from_bytes::<usize>(id).is_ok_and(|(position, _)| position == UNWRITTEN)
+}
+
 /// Returns the positions of the columns that determine a row's key and fragment.
 pub(crate) fn identifying_columns(table: &Table) -> Vec<usize> {
     [table.key_positions(), table.fragmentation_positions()].concat()
@@ -47,10 +52,30 @@ pub(crate) async fn locate(id: &RowId, table: &Arc<Table>, txn: &dyn Transaction
     match decode(id) {
         Err(_) | Ok((UNWRITTEN, _)) => Err(Error::internal("a row ID refers to no stored row")),
         Ok((UNPLACED, values)) => {
-            let mut row = vec![Value::Null; table.columns.len()];
-            identifying_columns(table).into_iter().zip(values).for_each(|(position, value)| row[position] = value);
+            let row = identified_row(table, values);
             Ok((txn.place(table, &row).await?, table.key_of(&row)))
         }
         Ok(located) => Ok(located),
     }
+}
+
+/// Like [`locate`], but returns the position 0 for a row whose fragment only a lookup of its parent could tell.
+/// Otherwise it stores the position in the ID, so that the row is placed only once.
+pub(crate) fn lock_order(id: &mut RowId, table: &Table) -> Result<(usize, Vec<Value>)> {
+    let (position, values) = decode(id)?;
+    if position != UNPLACED {
+        return Ok((position, values));
+    }
+    let row = identified_row(table, values);
+    let key = table.key_of(&row);
+    let RowPlacement::Fragment(position) = table.place(&row) else { return Ok((0, key)) };
+    *id = encode(position, &key)?;
+    Ok((position, key))
+}
+
+/// Returns a row that has only the values of its [`identifying_columns`].
+fn identified_row(table: &Table, values: Vec<Value>) -> Vec<Value> {
+    let mut row = vec![Value::Null; table.columns.len()];
+    identifying_columns(table).into_iter().zip(values).for_each(|(position, value)| row[position] = value);
+    row
 }

@@ -8,6 +8,7 @@ use crate::site::RowChange;
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, Deferral, RelationId, Result, Table, Value};
 use std::any::Any;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The defaults, generated columns, constraints and triggers that apply to the referential actions of a write.
@@ -59,4 +60,36 @@ pub struct DeferredTrigger {
     pub event: Arc<dyn Any + Send + Sync>,
     /// The approximate size of the event in bytes.
     pub bytes: usize,
+    /// Creates the codec for the events of a transaction, if they do not fit in memory.
+    pub new_codec: fn() -> Arc<dyn TriggerEventCodec>,
+}
+
+impl DeferredTrigger {
+    /// Returns true if both events belong to the same trigger, as far as SET CONSTRAINTS can tell.
+    pub fn has_trigger_of(&self, other: &DeferredTrigger) -> bool {
+        self.table == other.table && self.name == other.name && self.deferral == other.deferral
+    }
+}
+
+/// Converts [`DeferredTrigger::event`] to bytes and back.
+pub trait TriggerEventCodec: Send + Sync {
+    /// Appends the bytes of an event.
+    ///
+    /// # Errors
+    /// `Internal` for an event of another type.
+    fn encode(&self, event: &(dyn Any + Send + Sync), out: &mut Vec<u8>) -> Result<()>;
+
+    /// Decodes exactly the bytes of one event.
+    ///
+    /// # Errors
+    /// `Io` if they are damaged.
+    fn decode(&self, bytes: &[u8]) -> Result<Arc<dyn Any + Send + Sync>>;
+}
+
+/// The events that have been taken from a transaction. Only that transaction interprets the fields.
+pub struct DueTriggers {
+    /// The first taken event of each trigger, with its index among all events.
+    pub first_events: Vec<(usize, DeferredTrigger)>,
+    /// The indexes that have yet to be read.
+    pub unread: Range<usize>,
 }

@@ -100,6 +100,23 @@ impl<C: Codec> Spool<C> {
         if items.len() == indexes.end - index { Ok(items) } else { Err(damaged()) }
     }
 
+    /// Returns a copy of one item.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    ///
+    /// # Panics
+    /// If there is no item with this index.
+    pub fn get(&self, index: usize) -> Result<C::Item>
+    where
+        C::Item: Clone,
+    {
+        match self.head.get(index) {
+            Some(item) => Ok(item.clone()),
+            None => Ok(self.read_from(index)?.swap_remove(0)),
+        }
+    }
+
     /// Returns the first items, which are in memory. Unless the list has spilled, these are all.
     pub fn head(&self) -> &[C::Item] {
         &self.head

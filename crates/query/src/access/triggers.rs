@@ -2,6 +2,7 @@
 //!
 //! Invariant: a row has one value for each field of [`TriggerCall::row_type`].
 
+use crate::row_spool::RowSpool;
 use atoll_model::{Fragment, RelationId, Trigger, TriggerEvent};
 use atoll_sql::algebra::Table;
 use atoll_sql::types::{Datum, Type};
@@ -39,5 +40,5 @@ pub struct TransitionTable {
     /// The name and the columns. The name of the schema is empty.
     pub table: Arc<Table>,
     /// The rows.
-    pub rows: Arc<Vec<Vec<Datum>>>,
+    pub rows: Arc<RowSpool>,
 }

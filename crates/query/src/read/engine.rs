@@ -159,11 +159,6 @@ impl Engine {
         .await
     }
 
-    /// Returns the size of the memory pool that all queries share.
-    pub(crate) fn memory_limit(&self) -> usize {
-        self.workspace.memory_limit
-    }
-
     /// See [`Workspace::reserve_memory`].
     pub(crate) fn reserve_memory(&self) -> Box<dyn MemoryPool> {
         self.workspace.reserve_memory()

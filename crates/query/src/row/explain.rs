@@ -6,6 +6,7 @@ use super::bound::outline::{self, Reaches};
 use super::bound::plan::RowPlan;
 use super::bound::program::Program;
 use super::describe::Explained;
+use super::execution::attempts;
 use super::execution::batch::Parts;
 use super::execution::query;
 use super::execution::recursions;
@@ -100,7 +101,7 @@ async fn internal_report<'a>(
     if options.analyze {
         let rows = if plan.writes_or_locks() {
             let route = route::begin_operators(plan, &cx, parameters, Purpose::Command).await?;
-            super::run_to_completion(plan, route, &cx, parameters).await?.0 as usize
+            attempts::run(plan, route, &cx, parameters).await?.count as usize
         } else {
             let batches = query::start(plan, program, &cx, parameters, parts);
             batches.try_fold(0, |rows, batch| std::future::ready(Ok(rows + batch.num_rows()))).await?

@@ -8,8 +8,8 @@
 //! `session` would otherwise have its own copy of both executors.
 //!
 //! Invariants:
-//! - A statement's scans never see its changes. These are buffered until it has read all its input, unless it only
-//!   inserts into a table that it does not read.
+//! - A statement's scans never see its changes. These are buffered or spilled until it has read all its input, unless
+//!   it only inserts into a table that it does not read.
 //! - In READ COMMITTED, a statement whose target row has changed since its snapshot runs again on a newer one. It keeps
 //!   its locks, unless the writes of its routines must be undone.
 
@@ -38,16 +38,18 @@ mod triggers;
 
 pub use crate::access::{TransitionTable, TriggerCall};
 pub use crate::metrics::{record_relayed, record_shipped};
+pub use crate::row_spool::{DatumRows, RowSpool};
 pub use authorized::{AuthorizedPlan, CurrentRole, Principal, authorize};
 pub use bound::literals::LiteralSettings;
 pub use bound::load_size::load_bytes;
 pub use bound::plan::{BindOptions, RowPlan};
 pub use bound::rules::insert_statement;
 pub use bound::violations::{redact_violation, with_table_schema};
+pub use buffers::usage::load_rows;
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use describe::{ClientRoutes, Explained, ExplainedCommand};
 pub use execution::locking_cursor::LockingCursor;
-pub use execution::query::query_rows;
+pub use execution::query::{query_rows, spool_rows};
 pub use execution::system_time::resolve_system_time;
 pub use explain::explain;
 pub use loading::bulk::BulkInsert;
@@ -85,7 +87,7 @@ use execution::overrun;
 use execution::query::{Mode, chunks, run_large};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use output::Chunk;
+use output::{Chunk, Outcome};
 use routing::route;
 use std::pin::pin;
 use std::sync::Arc;
@@ -134,13 +136,23 @@ async fn follow(plan: &Arc<RowPlan>, route: Operators, cx: RunContext, parameter
     if !plan.writes_or_locks() {
         return run_query(plan, route, cx, parameters).await;
     }
-    let (result, steps) = history::measure(pin!(run_to_completion(plan, route, &cx, &parameters))).await;
+    let (result, steps) = history::measure(pin!(attempts::run(plan, route, &cx, &parameters))).await;
     plan.history.record_steps(steps);
-    let (count, rows) = result?;
+    let Outcome { count, rows } = result?;
     let tag = tag(plan.algebra.command);
-    Ok(match plan.algebra.output {
-        Some(_) => Execution::Rows { columns: plan.columns.clone(), rows, tag },
-        None => Execution::Done { tag, rows: Some(count) },
+    if plan.algebra.output.is_none() {
+        return Ok(Execution::Done { tag, rows: Some(count) });
+    }
+    let columns = plan.columns.clone();
+    Ok(match rows.try_into_vec() {
+        Ok(rows) => {
+            let settings = cx.result_settings(&plan.settings);
+            let rows = rows.into_iter().map(|row| output::row(plan, &*cx.session, &row, settings));
+            Execution::Rows { columns, rows: rows.collect::<Result<Vec<Row>>>()?, tag }
+        }
+        Err(rows) => {
+            Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream: spooled(plan, &cx, rows), tag }
+        }
     })
 }
 
@@ -250,20 +262,13 @@ pub fn run_to_batches(
         }
         let route = route::begin_operators(&plan, &cx, &parameters, Purpose::Command).await?;
         let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
-        let (_, rows) = run_to_completion(&plan, route, &cx, &parameters).await?;
-        Ok(output::batches(&plan.columns, stream::iter([Ok(Chunk { rows, is_last: true })]).boxed()))
+        let outcome = attempts::run(&plan, route, &cx, &parameters).await?;
+        Ok(spooled(plan.as_arc(), &cx, outcome.rows))
     })
 }
 
-/// Runs a statement that writes or locks. Returns the number of affected rows, and the rows for the client.
-async fn run_to_completion(
-    plan: &RowPlan,
-    route: Operators,
-    cx: &RunContext,
-    parameters: &[Datum],
-) -> Result<(u64, Vec<Row>)> {
-    let outcome = attempts::run(plan, route, cx, parameters).await?;
-    let rows =
-        outcome.rows.into_iter().map(|row| output::row(plan, &*cx.session, &row, cx.result_settings(&plan.settings)));
-    Ok((outcome.count, rows.collect::<Result<_>>()?))
+/// Returns the rows of a statement that has run to its end.
+fn spooled(plan: &Arc<RowPlan>, cx: &RunContext, rows: RowSpool) -> BatchStream {
+    let settings = cx.result_settings(&plan.settings).clone();
+    output::batches(&plan.columns, output::spooled(plan.clone(), cx.session.clone(), rows, settings))
 }

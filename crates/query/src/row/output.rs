@@ -6,9 +6,11 @@
 use super::bound::plan::RowPlan;
 use crate::access::SessionAccess;
 use crate::datums;
+use crate::row_spool::RowSpool;
 use crate::rows;
 use arrow::array::RecordBatch;
 use atoll_model::{Result, Row, SqlType, Value};
+use atoll_ports::scheduler;
 use atoll_ports::session::{BatchStream, ResultColumn};
 use atoll_sql::algebra::Command;
 use atoll_sql::types::{Datum, Settings};
@@ -24,7 +26,22 @@ pub struct Outcome {
     /// The number of affected or returned rows.
     pub count: u64,
     /// The rows that the statement returns.
-    pub rows: Vec<Vec<Datum>>,
+    pub rows: RowSpool,
+}
+
+impl Outcome {
+    /// Creates the result of a query.
+    pub fn of(rows: RowSpool) -> Outcome {
+        Outcome { count: rows.len() as u64, rows }
+    }
+
+    /// Returns the values of the first row, or none if there is no row.
+    ///
+    /// # Errors
+    /// Those of reading a spill file.
+    pub fn into_first_row(self) -> Result<Vec<Datum>> {
+        self.rows.into_iter().next().unwrap_or(Ok(Vec::new()))
+    }
 }
 
 const MAX_CHUNK_ROWS: usize = 1024;
@@ -60,6 +77,37 @@ pub(crate) fn row<'v>(
         row.push(converted?);
     }
     Ok(row)
+}
+
+/// Converts the rows of a statement that has ended, as far as they are requested.
+pub(crate) fn spooled(
+    plan: Arc<RowPlan>,
+    session: Arc<dyn SessionAccess>,
+    rows: RowSpool,
+    settings: Settings,
+) -> Chunks {
+    let mut remaining = rows.len();
+    let mut rows = rows.into_iter();
+    let read = move || -> Option<Result<Chunk>> {
+        let mut chunk = Chunk::default();
+        let mut bytes = 0;
+        while remaining > 0 && !is_full(chunk.rows.len(), bytes) {
+            let converted = match rows.next()?.and_then(|values| row(&plan, &*session, &values, &settings)) {
+                Ok(converted) => converted,
+                Err(error) => return Some(Err(error)),
+            };
+            bytes += converted.iter().map(Value::size).sum::<usize>();
+            chunk.rows.push(converted);
+            remaining -= 1;
+        }
+        chunk.is_last = remaining == 0;
+        (!chunk.rows.is_empty()).then_some(Ok(chunk))
+    };
+    let paced = |chunk: Result<Chunk>| async move {
+        scheduler::yield_now().await;
+        chunk
+    };
+    stream::iter(std::iter::from_fn(read)).then(paced).boxed()
 }
 
 /// Returns true if [`row`] passes every value of a type in its text format.

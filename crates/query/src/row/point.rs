@@ -8,7 +8,7 @@ use super::authorized::AuthorizedPlan;
 use super::bound::history;
 use super::bound::plan::RowPlan;
 use super::bound::point_plan::{Access, Operation, Point, Update};
-use super::buffers::changes;
+use super::buffers::{change, changes};
 use super::output::{self, Outcome};
 use super::restarts::Restarts;
 use super::route_kind::RouteKind;
@@ -16,6 +16,7 @@ use super::state::context::RunContext;
 use super::tables::constraints::Constraints;
 use super::tables::stored_table::StoredTable;
 use crate::interrupt::{DetachedEnvironment, Interrupt};
+use crate::row_spool::RowSpool;
 use crate::{datums, metrics};
 use atoll_model::{Cause, ColumnMask, Error, ErrorKind, IndexId, Result, Row, SqlType, Value, invariant};
 use atoll_ports::cluster::{Cluster, FragmentRef, SiteUpdate, TableLock, Transaction, WriteMode};
@@ -94,12 +95,12 @@ pub(crate) async fn run_nested_point(
 ) -> Result<Option<Outcome>> {
     let run = Run::new(plan.as_arc(), cx, parameters)?;
     let Operation::Select(positions) = &run.point.operation else {
-        return Ok(run.change(route).await?.map(|count| Outcome { count, rows: Vec::new() }));
+        return Ok(run.change(route).await?.map(|count| Outcome { count, rows: RowSpool::default() }));
     };
     let Some(mut rows) = run.select_in_snapshot(positions).await? else { return Ok(None) };
     route.count();
     rows.truncate(max_rows.unwrap_or(usize::MAX));
-    Ok(Some(Outcome { count: rows.len() as u64, rows }))
+    Ok(Some(Outcome::of(RowSpool::of(rows))))
 }
 
 /// One execution of a point plan.
@@ -349,7 +350,7 @@ impl<'a> Run<'a> {
             for (value, position) in values.iter().zip(&stored.visible) {
                 row[*position] = datums::to_stored(&evaluator.evaluate(value).await?, &table.columns[*position].ty)?;
             }
-            changes::normalize(table, &mut row);
+            change::normalize(table, &mut row);
             rows.push(row);
         }
         constraints.check(&mut evaluator, stored, &rows, self.cx.interrupt).await?;
@@ -371,7 +372,7 @@ impl<'a> Run<'a> {
         for (position, value) in &update.values {
             new[*position] = datums::to_stored(&evaluator.evaluate(value).await?, &table.columns[*position].ty)?;
         }
-        changes::normalize(table, &mut new);
+        change::normalize(table, &mut new);
         update.constraints.check(&mut evaluator, stored, std::slice::from_ref(&new), self.cx.interrupt).await?;
         self.cx.txn.write(table, vec![RowChange::Update { old, new }], WriteMode::Plain).await.map(|()| true)
     }

@@ -6,7 +6,7 @@ use crate::ddl::{BoundDdl, DdlStep};
 use atoll_model::{Catalog, CatalogCommand, Column, RelationId, Table};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::site::Isolation;
-use atoll_query::row::{self, RowPlan};
+use atoll_query::row::{self, RowPlan, RowSpool};
 use atoll_sql::algebra::Command;
 use atoll_sql::types::Datum;
 
@@ -45,15 +45,18 @@ fn may_spread_first(table: &Table, txn: &dyn Transaction, cluster: &dyn Cluster)
         && cluster.sites().statistics(table, table.fragments[0].id).rows == 0
 }
 
-/// Makes a new table start spread if its first rows are large.
-pub(super) fn choose_layout(create: &mut BoundDdl, rows: &[Vec<Datum>], catalog: &Catalog) {
+/// Makes a new table start spread if its rows are large.
+pub(super) fn choose_layout(create: &mut BoundDdl, rows: &RowSpool, catalog: &Catalog) {
     let Some(threshold) = catalog.placement().spread_size() else { return };
-    let bytes: usize = rows.iter().flatten().map(|value| value.memory_size() - size_of::<Datum>() + VALUE_BYTES).sum();
+    // The rows in memory stand for the others.
+    let sample = rows.head();
+    let sizes = sample.iter().flatten().map(|value| value.memory_size() - size_of::<Datum>() + VALUE_BYTES);
+    let bytes = sizes.sum::<usize>() as u128 * rows.len() as u128 / sample.len().max(1) as u128;
     for step in &mut create.steps {
         if let DdlStep::Apply(CatalogCommand::CreateTable(table) | CatalogCommand::CreateMaterialized { table, .. }) =
             step
         {
-            table.may_start_unspread &= bytes as u64 <= threshold;
+            table.may_start_unspread &= bytes <= u128::from(threshold);
         }
     }
 }

@@ -11,18 +11,24 @@ use atoll_model::{
     CatalogCommand, Error, ErrorKind, MaterializedView, RelationName, Result, SqlType, UNCONSTRAINED_SCALE, Value,
     clock,
 };
+use atoll_ports::scheduler::{self, BulkThread};
 use atoll_ports::session::{Execution, Notice};
+use atoll_ports::spool;
+use atoll_ports::task::join_error;
 use atoll_query::access::Identity;
 use atoll_query::datums;
-use atoll_query::row::{self, AuthorizedPlan, BindOptions, BulkInsert, Principal, RowPlan, RunContext};
+use atoll_query::row::{
+    self, AuthorizedPlan, BindOptions, BulkInsert, DatumRows, Principal, RowPlan, RowSpool, RunContext,
+};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, QualifiedName};
 use atoll_sql::types::{self, Datum, Type};
 use std::sync::Arc;
 
-/// Number of rows that are converted and written at a time.
-const WRITE_BATCH_ROWS: usize = 8192;
+/// The most rows, and their size, that are converted and written at a time.
+const WRITE_BATCH_ROWS: usize = 4096;
+const WRITE_BATCH_BYTES: usize = 4 << 20;
 
 /// Executes CREATE TABLE … AS or CREATE MATERIALIZED VIEW. `plan` is that of its query, which runs in `run`.
 pub(super) async fn create_table_as(
@@ -79,7 +85,7 @@ async fn create_and_populate(
     // An invalid statement must fail before its query runs. The catalog can change in the meantime.
     let provisional = steps::bind_once(cx, text, &define)?;
     privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
-    let rows = if query.with_data { row::query_rows(plan, run, parameters).await? } else { vec![] };
+    let rows = if query.with_data { row::spool_rows(plan, run, parameters).await? } else { RowSpool::default() };
     let mut bound = steps::bind_with(cx, text, &define).await?;
     super::large_load::choose_layout(&mut bound, &rows, &cx.catalog());
     // With IF NOT EXISTS, the table may be one that another transaction has just created.
@@ -163,10 +169,10 @@ pub(crate) fn bind_view(
 }
 
 /// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
-async fn view_rows(cx: &StatementContext, plan: AuthorizedPlan<'_>) -> Result<Vec<Vec<Datum>>> {
+async fn view_rows(cx: &StatementContext, plan: AuthorizedPlan<'_>) -> Result<RowSpool> {
     plan.lock_for_reading(&*cx.txn).await?;
     let partials = plan.dependencies().map(|_| cx.shared.partial_aggregates.clone());
-    row::query_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
+    row::spool_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
 }
 
 fn output(plan: &RowPlan) -> &[OutputColumn] {
@@ -180,7 +186,7 @@ async fn populate(
     caller: &Identity,
     name: &RelationName,
     columns: &[OutputColumn],
-    rows: Vec<Vec<Datum>>,
+    rows: RowSpool,
 ) -> Result<u64> {
     let definitions = cx.definitions();
     let table =
@@ -192,21 +198,59 @@ async fn populate(
     }
     positions.truncate(columns.len());
     let settings = types::Settings::with_zone(&cx.identity().zone);
-    let conversions: Vec<Conversion<'_>> = std::iter::zip(columns, &positions)
+    let conversions: Vec<Conversion> = std::iter::zip(columns, &positions)
         .map(|(column, position)| Conversion::new(&column.ty, &table.columns[*position]))
         .collect::<Result<_>>()?;
-    let convert = |row: Vec<Datum>| -> Result<Vec<Value>> {
-        row.into_iter().zip(&conversions).map(|(value, conversion)| conversion.apply(value, &settings)).collect()
-    };
+    let has_spilled = rows.has_spilled();
+    let mut source = Source { rows: rows.into_iter(), conversions, settings };
     let plan = BulkInsert::server_plan(&definitions, caller, table)?;
     let plan = row::authorize(&plan, Principal::Server)?;
     let mut insert = BulkInsert::new(cx.run_context(), plan, positions).await?;
-    let mut rows = rows.into_iter();
-    while !rows.as_slice().is_empty() {
-        let batch = rows.by_ref().take(WRITE_BATCH_ROWS).map(convert).collect::<Result<_>>()?;
+    let mut batch = source.next_batch()?;
+    while !batch.is_empty() {
+        if !has_spilled {
+            insert.write(batch).await?;
+            batch = source.next_batch()?;
+            continue;
+        }
+        // Read and convert the next rows while these are being written.
+        let reading = tokio::task::spawn_blocking(move || {
+            let _thread = BulkThread::enter();
+            (source.next_batch(), source)
+        });
         insert.write(batch).await?;
+        let (next, returned) = reading.await.map_err(join_error)?;
+        batch = next?;
+        source = returned;
+        scheduler::yield_now().await;
     }
     Ok(insert.rows())
+}
+
+/// The rows of a query, which are converted to their stored form as they are read.
+struct Source {
+    rows: spool::IntoIter<DatumRows>,
+    conversions: Vec<Conversion>,
+    settings: types::Settings,
+}
+
+impl Source {
+    /// Returns no rows only at the end.
+    fn next_batch(&mut self) -> Result<Vec<Vec<Value>>> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while batch.len() < WRITE_BATCH_ROWS
+            && bytes < WRITE_BATCH_BYTES
+            && let Some(row) = self.rows.next().transpose()?
+        {
+            let values = row.into_iter().zip(&self.conversions);
+            let stored = values.map(|(value, conversion)| conversion.apply(value, &self.settings));
+            let stored = stored.collect::<Result<Vec<Value>>>()?;
+            bytes += stored.iter().map(Value::size).sum::<usize>();
+            batch.push(stored);
+        }
+        Ok(batch)
+    }
 }
 
 /// Returns the type with the scale that its column stores, if it is an inexact `numeric` or an array of those.
@@ -220,24 +264,24 @@ fn with_declared_scale(ty: &SqlType) -> SqlType {
 
 /// Converts the values of a result column for a stored column. The types differ if the result's type cannot be stored,
 /// or if an older release has created the view.
-struct Conversion<'a> {
-    stored: &'a SqlType,
+struct Conversion {
+    stored: SqlType,
     target: Type,
     changes_type: bool,
 }
 
-impl<'a> Conversion<'a> {
-    fn new(source: &Type, column: &'a atoll_model::Column) -> Result<Self> {
-        let stored = &column.ty;
+impl Conversion {
+    fn new(source: &Type, column: &atoll_model::Column) -> Result<Self> {
+        let stored = column.ty.clone();
         if column.declared.is_some() {
             return Ok(Conversion { stored, changes_type: false, target: source.clone() });
         }
-        let target = datums::type_of(&with_declared_scale(stored))?;
+        let target = datums::type_of(&with_declared_scale(&stored))?;
         Ok(Conversion { stored, changes_type: source.id != target.id, target })
     }
 
     fn apply(&self, value: Datum, settings: &types::Settings) -> Result<Value> {
-        let value = match (value, self.stored) {
+        let value = match (value, &self.stored) {
             (Datum::Null, _) => return Ok(Value::Null),
             (value, _) if !self.changes_type => value,
             (Datum::Numeric(number), SqlType::Int2) => number.to_i16()?.into(),
@@ -246,6 +290,6 @@ impl<'a> Conversion<'a> {
             (Datum::Bpchar(text), _) => Datum::parse(text.trim_end_matches(' '), &self.target, settings)?,
             (value, _) => Datum::parse(&value.try_to_text(settings)?, &self.target, settings)?,
         };
-        datums::to_stored(&value.with_modifier(&self.target, false)?, self.stored)
+        datums::to_stored(&value.with_modifier(&self.target, false)?, &self.stored)
     }
 }

@@ -108,7 +108,7 @@ pub(super) async fn by_plan(frame: &mut Frame<'_>, source: Typed, target: &Type)
     frame.valid_plans.add_conversion(&source.ty, target, &plan);
     let plan = frame.cx.authorize(&plan)?;
     let result = frame.run_plan(plan, &[source.value], None).await?;
-    Ok(result.rows.into_iter().flatten().next().unwrap_or_default())
+    Ok(result.into_first_row()?.into_iter().next().unwrap_or_default())
 }
 
 fn conversion(frame: &Frame<'_>, source: &Type, target: &Type) -> Result<Arc<RowPlan>> {

@@ -10,7 +10,7 @@ use crate::statement::{PendingSettings, SessionView, StatementContext};
 use atoll_model::{Error, ErrorKind, Result, Routine, effort};
 use atoll_ports::scheduler;
 use atoll_query::authorization::check_definer_current;
-use atoll_query::row::{self, AuthorizedPlan, NestedOptions, NestedResult, RunContext};
+use atoll_query::row::{self, AuthorizedPlan, NestedOptions, NestedResult, RowSpool, RunContext};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -182,7 +182,7 @@ impl<'a> Frame<'a> {
         max_rows: Option<usize>,
     ) -> Result<NestedResult> {
         if let Some(value) = row::evaluate_scalar(plan, &self.run, parameters) {
-            return Ok(NestedResult { count: 1, rows: vec![vec![value?]] });
+            return Ok(NestedResult::of(RowSpool::of(vec![vec![value?]])));
         }
         self.note_wait();
         if plan.needs_own_node() {

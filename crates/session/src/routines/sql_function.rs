@@ -8,6 +8,7 @@ use super::statements::{self, Names, Output, Source};
 use crate::statement::routines::PlanSlot;
 use atoll_model::Result;
 use atoll_query::access::InlineFunction;
+use atoll_query::row::{RowSpool, load_rows};
 use atoll_query::{routines, row};
 use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::catalog::TypeId;
@@ -93,7 +94,10 @@ pub(super) async fn run(
     let has_fields = routines::returns_fields(routine, last.columns.as_deref())?;
     let columns = last.columns.unwrap_or_default();
     let mut results = Vec::new();
-    for mut row in last.rows.into_iter().take(if routine.returns_set { usize::MAX } else { 1 }) {
+    // The results of a function stay in memory.
+    let rows = if routine.returns_set { RowSpool::of(load_rows(last.rows)?) } else { last.rows };
+    for row in rows.into_iter().take(if routine.returns_set { usize::MAX } else { 1 }) {
+        let mut row = row?;
         let value =
             if has_fields { Typed::row(&columns, row)? } else { Typed::new(row.pop(), columns.fields[0].ty.clone()) };
         if value.ty.is_partition_of(&routine.result) {

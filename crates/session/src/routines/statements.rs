@@ -15,7 +15,7 @@ use atoll_model::{Error, ErrorKind, Result, Value, effort};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_query::access::{SessionAccess, check_reads_setting};
-use atoll_query::row::{self, AuthorizedPlan, BindOptions, NestedResult, RowPlan, RowTracker};
+use atoll_query::row::{self, AuthorizedPlan, BindOptions, NestedResult, RowPlan, RowSpool, RowTracker};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
@@ -77,7 +77,7 @@ impl Variables for Source<'_> {
 pub(super) struct Output {
     /// `None` if the statement returns no rows.
     pub columns: Option<Arc<RowType>>,
-    pub rows: Vec<Vec<Datum>>,
+    pub rows: RowSpool,
     /// The number of rows that were returned or changed.
     pub count: u64,
     /// The procedure that CALL has run.
@@ -90,7 +90,7 @@ impl Output {
     fn lines(name: &str, lines: impl IntoIterator<Item = String>) -> Output {
         let columns = Some(Arc::new(RowType::new(vec![Field { name: name.into(), ty: TypeId::TEXT.into() }])));
         let rows: Vec<_> = lines.into_iter().map(|line| vec![line.into()]).collect();
-        Output { columns, count: rows.len() as u64, rows, ..Output::default() }
+        Output { columns, count: rows.len() as u64, rows: RowSpool::of(rows), ..Output::default() }
     }
 }
 
@@ -162,7 +162,7 @@ fn run_prepared<'a>(
         execute::check(execute, &prepared.statement, prepared.parameters.len())?;
         let plan = Arc::new(bind_arguments(frame, outer, execute, &prepared.parameters)?);
         let (plan, variables) = prepare(frame, outer, &plan)?;
-        let arguments = frame.run_plan(plan, &variables, None).await?.rows.pop().unwrap_or_default();
+        let arguments = frame.run_plan(plan, &variables, None).await?.into_first_row()?;
         let values: Vec<Typed> = arguments
             .into_iter()
             .zip(&prepared.parameters)
@@ -322,7 +322,7 @@ fn bind(frame: &Frame<'_>, source: &Source<'_>) -> Result<RowPlan> {
 /// Runs a procedure with the arguments that `plan` computes.
 pub(super) async fn call(frame: &mut Frame<'_>, plan: AuthorizedPlan<'_>, parameters: &[Datum]) -> Result<Output> {
     let procedure = plan.algebra.procedure.clone().ok_or_else(|| Error::internal("CALL has no procedure"))?;
-    let arguments = frame.run_plan(plan, parameters, None).await?.rows.pop().unwrap_or_default();
+    let arguments = frame.run_plan(plan, parameters, None).await?.into_first_row()?;
     let caller = frame.control.map_or(Caller::Statement, Caller::NonAtomic);
     let result = invoke(frame.cx.clone(), &procedure.routine, arguments, caller).await?;
     frame.follow_transaction().await?;
@@ -332,7 +332,7 @@ pub(super) async fn call(frame: &mut Frame<'_>, plan: AuthorizedPlan<'_>, parame
         _ if columns.is_some() => return Err(Error::with_sqlstate("XX000", "procedure returned null record")),
         _ => Vec::new(),
     };
-    Ok(Output { columns, rows, count: 0, procedure: Some(procedure), tracker: None })
+    Ok(Output { columns, rows: RowSpool::of(rows), count: 0, procedure: Some(procedure), tracker: None })
 }
 
 async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Output> {

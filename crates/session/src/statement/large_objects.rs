@@ -140,7 +140,7 @@ impl<'a> LargeObjectStore<'a> {
             let plan = row::authorize(&plan, Principal::Server)?;
             match row::run_nested(plan, &run, parameters, options).await {
                 Err(error) if error.is_before_any_effect() && retries > 0 => retries -= 1,
-                result => return result.map(|outcome| outcome.rows),
+                result => return result.and_then(|outcome| row::load_rows(outcome.rows)),
             }
         }
     }

@@ -128,7 +128,7 @@ impl<'a> RowLocks<'a> {
     async fn acquire(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         for RowLock { table, row_id, strength, wait } in self.locks {
             let Some(id) = m.row_id(*row_id) else { continue };
-            if m.changed.contains(&(table.oid, id.clone())) {
+            if m.has_changed(table, &id)? {
                 return Ok(false);
             }
             let scan = self.recheck.scan(*row_id);

@@ -15,7 +15,7 @@ use crate::algebra::{BoundPath, ColumnId, CommonTableId, Table};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::{Result, effort};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -59,8 +59,6 @@ pub(super) struct Machine<'a> {
     pub prefetches: BTreeMap<usize, Prefetch>,
     /// The joins that have hashed their whole right input, by their address.
     pub hashed_inputs: BTreeMap<usize, HashedInput<'a>>,
-    /// The rows that the statement has inserted, updated or deleted, with the OID of their table.
-    pub changed: HashSet<(u32, RowId)>,
     memory: Usage,
     steps: usize,
     processed_bytes: usize,
@@ -88,7 +86,6 @@ impl<'a> Machine<'a> {
             idle_cursors: BTreeMap::new(),
             memos: BTreeMap::new(),
             members: BTreeMap::new(),
-            changed: HashSet::new(),
             scans: BTreeMap::new(),
             rescans: BTreeMap::new(),
             prefetches: BTreeMap::new(),
@@ -104,6 +101,11 @@ impl<'a> Machine<'a> {
 
     pub fn writes(&mut self) -> Result<&mut dyn Writes> {
         self.backend.writes().ok_or_else(|| unavailable("writes"))
+    }
+
+    /// Returns true if the statement has inserted, updated or deleted a row.
+    pub fn has_changed(&mut self, table: &Table, id: &RowId) -> Result<bool> {
+        self.backend.writes().map_or(Ok(false), |writes| writes.is_marked(table, id))
     }
 
     pub fn triggers(&mut self, table: &Table) -> Result<&mut dyn Triggers> {

@@ -8,6 +8,7 @@ use super::cursor::Cursor;
 use super::expression::{allows, compute, evaluate, is_true, is_true_now};
 use super::lock;
 use super::machine::Machine;
+use super::spool::RowBuffer;
 use crate::algebra::{
     Action, Assignments, CheckedRow, ConflictUpdate, ExistingRow, Expr, ExprKind, Modify, OnConflict, Relation,
 };
@@ -36,25 +37,34 @@ pub(super) async fn locking<'a>(
     if !change_targets.locks_ahead() || modify.table.view.is_some() {
         return Ok(cursor);
     }
-    let columns = input.columns();
-    let mut usage = m.usage();
-    let mut rows = Vec::new();
-    let mut targets = Vec::new();
+    let mut columns = input.columns();
+    for column in &old.columns {
+        if !columns.contains(column) {
+            columns.push(*column);
+        }
+    }
+    let mut rows = RowBuffer::with_readers(m.usage(), 1);
     while cursor.advance(m).await? {
         let row = m.row(&columns);
-        usage.add(&[], &row)?;
-        rows.push(row);
-        let id = m.row_id(old.row_id).filter(|id| !m.changed.contains(&(modify.table.oid, id.clone())));
-        if let Some(id) = id
-            && may_change_old_row(m, modify)?
-        {
-            targets.push((id, m.row(&old.columns)));
+        rows.push(m, row).await?;
+    }
+    // The input can have changes of its own, whose targets must not be added between these.
+    for index in 0..rows.len() {
+        m.step().await?;
+        let row = rows.read(index).await?;
+        m.set_row(&columns, row);
+        let Some(id) = m.row_id(old.row_id) else { continue };
+        if !m.has_changed(&modify.table, &id)? && may_change_old_row(m, modify)? {
+            let values = m.row(&old.columns);
+            if let Some(change_targets) = m.backend.change_targets() {
+                change_targets.add_target(modify, id, values)?;
+            }
         }
     }
     if let Some(change_targets) = m.backend.change_targets() {
-        change_targets.lock_ahead(modify, targets).await?;
+        change_targets.lock_ahead(modify).await?;
     }
-    Ok(Cursor::over(columns, rows).holding(usage))
+    Ok(rows.into_cursor(columns))
 }
 
 /// Returns false if no action will update or delete the current row, as can happen in MERGE.
@@ -85,7 +95,6 @@ pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result
                     && batches.needs_flush()
                 {
                     batches.flush().await?;
-                    m.changed.clear();
                 }
                 Ok(has_changed)
             }
@@ -130,7 +139,8 @@ fn claim_old_row(m: &mut Machine<'_>, modify: &Modify) -> Result<Option<(RowId, 
         return Ok(Some((RowId::default(), m.row(columns))));
     }
     let id = m.row_id(*row_id).ok_or_else(missing)?;
-    if m.changed.insert((modify.table.oid, id.clone())) {
+    if !m.has_changed(&modify.table, &id)? {
+        m.writes()?.mark(&modify.table, &id, true)?;
         Ok(Some((id, m.row(columns))))
     } else if modify.rejects_second_change {
         Err(second_change("MERGE").hint("Ensure that not more than one source row matches any one target row."))
@@ -245,7 +255,7 @@ async fn insert<'a>(
     }
     if table.view.is_none() {
         let id = m.writes()?.insert(table, row)?;
-        m.changed.insert((table.oid, id));
+        m.writes()?.mark(table, &id, true)?;
     }
     Ok(report(m, modify, "INSERT"))
 }
@@ -258,7 +268,7 @@ async fn resolve_conflict<'a>(
     excluded: &[Datum],
 ) -> Result<bool> {
     let id = stored.id.ok_or_else(|| Error::internal("a conflicting row has no ID"))?;
-    if m.changed.contains(&(modify.table.oid, id.clone())) {
+    if m.has_changed(&modify.table, &id)? {
         return Err(second_change("ON CONFLICT DO UPDATE").hint(
             "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.",
         ));
@@ -271,7 +281,7 @@ async fn resolve_conflict<'a>(
     if !allows(m, conflict.filter.as_ref()).await? {
         return Ok(false);
     }
-    m.changed.insert((modify.table.oid, id.clone()));
+    m.writes()?.mark(&modify.table, &id, true)?;
     update(m, modify, &id, stored.values, &conflict.assignments).await
 }
 
@@ -307,7 +317,7 @@ async fn update<'a>(
             new: Some(table.without_version(&row)),
             assigned: &trigger_columns,
         };
-        let Some(new) = m.triggers(table)?.before_row(event).await? else { return Ok(skip(m, modify, id)) };
+        let Some(new) = m.triggers(table)?.before_row(event).await? else { return skip(m, modify, id) };
         row = new;
     }
     let row = complete(m, modify, row, Some((old.as_slice(), targets.as_slice()))).await?;
@@ -347,7 +357,7 @@ async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[
             assigned: &[],
         };
         if triggers.before_row(event).await?.is_none() {
-            return Ok(skip(m, modify, id));
+            return skip(m, modify, id);
         }
         triggers.after_row(event).await?;
     }
@@ -367,7 +377,9 @@ fn report(m: &mut Machine<'_>, modify: &Modify, action: &str) -> bool {
 }
 
 /// Leaves a row unchanged at a trigger's request, so that a later input row can still change it. Returns false.
-fn skip(m: &mut Machine<'_>, modify: &Modify, id: &RowId) -> bool {
-    m.changed.remove(&(modify.table.oid, id.clone()));
-    false
+fn skip(m: &mut Machine<'_>, modify: &Modify, id: &RowId) -> Result<bool> {
+    if let Some(writes) = m.backend.writes() {
+        writes.mark(&modify.table, id, false)?;
+    }
+    Ok(false)
 }

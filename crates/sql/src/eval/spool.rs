@@ -95,6 +95,14 @@ impl RowBuffer {
         self.get(index).ok_or_else(|| Error::internal("a buffered row does not exist"))
     }
 
+    /// Returns a cursor that writes the rows to `columns`.
+    pub fn into_cursor<'a>(self, columns: Vec<ColumnId>) -> Cursor<'a> {
+        if self.overflow.is_some() {
+            return Spool::of_rows(self).read(columns);
+        }
+        Cursor::over(columns, self.rows).holding(self.usage)
+    }
+
     /// Returns a row if it is in memory.
     fn get(&self, index: usize) -> Option<&[Datum]> {
         if let Some(row) = self.rows.get(index) {

@@ -9,14 +9,14 @@ use super::{
 use crate::catalog::TypeId;
 use crate::stack;
 use atoll_model::binary::{Reader, read_exactly};
-use atoll_model::{Error, Result, UnreadValue};
+use atoll_model::{Error, ErrorKind, Result, UnreadValue};
 use std::sync::Arc;
 
 /// A key by which a row is sorted or matched, and the row's values.
 pub(crate) type KeyedRow = (Vec<u8>, Vec<Datum>);
 
 /// What is needed to decode a value, apart from its bytes.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 enum Kind {
     Null,
     Bool,
@@ -146,7 +146,34 @@ impl Dictionary {
     }
 }
 
-#[derive(Default)]
+/// Encodes single rows, which share one dictionary. It must stay in memory until they are decoded.
+#[derive(Clone, Default)]
+pub struct ExactFormat(Encoder);
+
+impl ExactFormat {
+    /// Appends the bytes of a row.
+    pub fn encode(&mut self, values: &[Datum], out: &mut Vec<u8>) {
+        std::mem::swap(&mut self.0.out, out);
+        self.0.values(values);
+        std::mem::swap(&mut self.0.out, out);
+    }
+
+    /// Reads a row, and moves `bytes` beyond it.
+    ///
+    /// # Errors
+    /// `Io` if the bytes are damaged.
+    pub fn decode(&self, bytes: &mut &[u8]) -> Result<Vec<Datum>> {
+        let input: &[u8] = bytes;
+        let mut decoder = Decoder { input: Reader::new(input), kinds: &self.0.kinds };
+        let unreadable = |cause: Error| Error::new(ErrorKind::Io, format!("could not read spill file: {cause}"));
+        let values = decoder.values().map_err(unreadable)?;
+        let length = input.len() - decoder.input.remaining();
+        *bytes = &bytes[length..];
+        Ok(values)
+    }
+}
+
+#[derive(Clone, Default)]
 struct Encoder {
     out: Vec<u8>,
     kinds: Vec<Kind>,

@@ -40,6 +40,7 @@ pub use datetime::{
     Date, DateStyle, Interval, IntervalStyle, Settings, Time, TimeTz, TimeZone, Timestamp, TimestampTz,
 };
 pub use datum::{Datum, FromDatum};
+pub use exact_format::ExactFormat;
 pub(crate) use exact_format::{Dictionary, KeyedRow};
 pub use extended::{Extended, Hstore, Language, Lsn, Snapshot, Tid, TsQuery, TsVector, UNACCENT};
 pub use inet::Inet;

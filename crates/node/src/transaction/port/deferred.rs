@@ -3,7 +3,7 @@
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::{RelationId, RelationName, Result};
-use atoll_ports::cluster::{DeferredConstraints, DeferredTrigger};
+use atoll_ports::cluster::{DeferredConstraints, DeferredTrigger, DueTriggers};
 
 #[dyn_async]
 impl DeferredConstraints for Txn {
@@ -17,7 +17,7 @@ impl DeferredConstraints for Txn {
 
     fn defer_trigger(&self, trigger: DeferredTrigger) -> Result<bool> {
         let is_deferred = self.deferred_state.lock().defers_trigger(&trigger);
-        if is_deferred { self.trigger_events.lock().push(trigger).map(|()| true) } else { Ok(false) }
+        if is_deferred { self.trigger_events.lock().push(trigger, &self.node.spill).map(|()| true) } else { Ok(false) }
     }
 
     fn has_deferred_triggers(&self) -> bool {
@@ -28,8 +28,12 @@ impl DeferredConstraints for Txn {
         self.trigger_events.lock().pending_tables()
     }
 
-    fn take_deferred_triggers(&self, all: bool) -> Vec<DeferredTrigger> {
+    fn take_deferred_triggers(&self, all: bool) -> Option<DueTriggers> {
         let deferred = self.deferred_state.lock();
         self.trigger_events.lock().take(|trigger| all || !deferred.defers_trigger(trigger))
+    }
+
+    fn read_deferred_triggers(&self, due: &mut DueTriggers) -> Result<Vec<DeferredTrigger>> {
+        self.trigger_events.lock().read(due)
     }
 }

@@ -28,7 +28,7 @@ impl Savepoints for Txn {
         savepoints.truncate(savepoint_index + 1);
         let Some(savepoint) = savepoints.get(savepoint_index) else { return };
         self.deferred_state.lock().rollback_to(savepoint.deferred.clone());
-        self.trigger_events.lock().rollback_to(savepoint.triggers);
+        self.trigger_events.lock().rollback_to(&savepoint.triggers);
         self.capture_state.lock().clone_from(&savepoint.capture);
         self.outgoing.lock().rollback_to(savepoint.outgoing);
         self.channel_commands.lock().rollback_to(savepoint.channel_commands);

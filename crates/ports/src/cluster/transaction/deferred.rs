@@ -1,6 +1,6 @@
 //! The checks and triggers that wait for the commit.
 
-use crate::cluster::DeferredTrigger;
+use crate::cluster::{DeferredTrigger, DueTriggers};
 use atoll_macros::dyn_async;
 use atoll_model::{RelationId, RelationName, Result};
 
@@ -21,7 +21,7 @@ pub trait DeferredConstraints: Send + Sync {
     /// Keeps the event of a constraint trigger if that trigger is currently deferred, and returns true if so.
     ///
     /// # Errors
-    /// `OutOfMemory`.
+    /// Those of spill files.
     fn defer_trigger(&self, trigger: DeferredTrigger) -> Result<bool>;
 
     /// Returns true if events of deferred triggers are pending. The transaction cannot commit until they are taken.
@@ -31,6 +31,12 @@ pub trait DeferredConstraints: Send + Sync {
     fn deferred_trigger_tables(&self) -> Vec<RelationId>;
 
     /// Takes all pending events, or those whose triggers are no longer deferred. A rollback to an earlier savepoint
-    /// makes them pending again.
-    fn take_deferred_triggers(&self, all: bool) -> Vec<DeferredTrigger>;
+    /// makes them pending again. Returns `None` if there are none.
+    fn take_deferred_triggers(&self, all: bool) -> Option<DueTriggers>;
+
+    /// Returns the next of the taken events in their order, or none at the end.
+    ///
+    /// # Errors
+    /// Those of spill files.
+    fn read_deferred_triggers(&self, due: &mut DueTriggers) -> Result<Vec<DeferredTrigger>>;
 }

@@ -83,6 +83,8 @@ pub(crate) struct Writing {
     pub(crate) updates_on_conflict: Option<bool>,
     /// True if a WITH query changes a table.
     pub(crate) is_in_with: bool,
+    /// False if the statement cannot meet a row that it has changed.
+    pub(crate) may_meet_rows_twice: bool,
     pub(crate) timing: WriteTiming,
 }
 
@@ -297,6 +299,7 @@ impl RowPlan {
             writing: Writing {
                 updates_on_conflict,
                 is_in_with: changes > usize::from(algebra.command != Command::Select),
+                may_meet_rows_twice: changes > 0 && may_meet_rows_twice(&algebra.root),
                 timing: WriteTiming::AtEnd,
             },
             addresses: Addresses { row_ids, long_outputs, has_hidden_range: OnceLock::new() },
@@ -650,6 +653,29 @@ pub(crate) fn check_system_time_tables(plan: &algebra::Plan, definitions: &Defin
         return Err(Error::unsupported(format!("AS OF SYSTEM TIME cannot be applied to {kind} \"{}\"", table.name)));
     }
     Ok(())
+}
+
+/// Returns false for a plain INSERT, and for a change that reads its rows with a single scan and nothing else.
+fn may_meet_rows_twice(root: &Relation) -> bool {
+    let mut scans = 0;
+    let mut changes = 0;
+    let mut changes_stored_rows = false;
+    let mut may_repeat_rows = false;
+    for operator in root.operators() {
+        match operator {
+            Relation::Scan(_) => scans += 1,
+            Relation::Modify(_, modify) => {
+                let is_upsert = |action: &Action| matches!(action, Action::Insert(_, Some(on)) if on.update.is_some());
+                let has_upsert = modify.actions.iter().any(|(_, action)| is_upsert(action));
+                changes += 1;
+                changes_stored_rows |= has_upsert || modify.old_row.is_some();
+                may_repeat_rows |= has_upsert;
+            }
+            Relation::Filter(..) | Relation::Map(..) | Relation::Project(..) => {}
+            _ => may_repeat_rows = true,
+        }
+    }
+    changes_stored_rows && (may_repeat_rows || scans > 1 || changes > 1)
 }
 
 /// Returns true for an INSERT whose outcome stays the same if it writes some rows before it has computed the others.

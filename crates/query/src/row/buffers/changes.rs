@@ -1,112 +1,149 @@
-//! The buffered changes of one statement, and the order in which they are written.
+//! The changes that one statement has made to a table, until they are written.
 //!
-//! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
+//! Invariants:
+//! - Nothing is written until every row to update or delete is locked and known to be unchanged.
+//! - The changes are either all in memory, or all spilled.
 
-use super::admission::wait_for_memory;
+use super::change::{Change, row_bytes};
+use super::locking::Locker;
+use super::spilled::{ChangeReader, Spilled, SpilledChanges, chunk_bytes};
+use super::usage::Usage;
+use crate::datums;
 use crate::row::bound::plan::RowPlan;
-use crate::{datums, row_id};
-use atoll_model::leaderless::Rules;
-use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
-use atoll_model::{ColumnMask, Result, Row, Table, Value};
-use atoll_ports::cluster::{Cluster, FragmentKeys, Transaction};
-use atoll_ports::scheduler;
-use atoll_ports::site::{LockMode, RowChange};
-use atoll_sql::eval::RowId;
-use std::cmp::Ordering;
-use std::collections::HashSet;
+use atoll_model::memory::BUDGET;
+use atoll_model::{ColumnMask, Result, Row, Table, Value, probes};
+use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::spool::{Allowance, Flags, Rows, SpillMap, SpillSpace, Spool};
+use atoll_ports::task::delay_point;
 use std::sync::Arc;
 
 /// The keys that a single row without a primary key may try. A group thus gets at most this multiple of its share of
 /// such rows.
 const MAX_KEY_DRAWS: usize = 3;
+/// The number of spilled changes that are read between two checks for an interrupt.
+const INTERRUPT_ROWS: usize = 1024;
 
-/// Rows per write call, which bounds the size of a request to a site.
-pub(crate) const CHUNK_ROWS: usize = 8192;
-/// Rows in the first lock call, from which the size of the other rows is estimated.
-const FIRST_LOCK_ROWS: usize = 256;
-/// The most rows for which a lock call spans fragments. With more, a request for each fragment hardly matters.
-const MAX_SCATTERED_ROWS: usize = 4096;
-
-/// Returns the size of the rows in one lock call or write call. Each layer below makes a copy of them.
-pub(crate) fn max_chunk_bytes() -> usize {
-    (BUDGET.buffer_bytes() / 4).min(4 << 20)
-}
-
-/// A change of a stored row.
-pub(crate) struct Change {
-    pub(crate) id: RowId,
-    /// The latest version of the row, once it is locked.
-    pub(crate) old: Option<Row>,
-    /// The new values by position, or `None` to delete the row.
-    pub(crate) assigned: Option<Vec<(usize, Value)>>,
-}
-
-impl Change {
-    fn old_bytes(&self) -> usize {
-        self.old.as_deref().map_or(0, row_bytes)
-    }
-
-    fn assigned_bytes(&self) -> usize {
-        self.assigned.iter().flatten().map(|(_, value)| value.size()).sum()
-    }
-
-    /// Returns the approximate size of the old and the new row.
-    pub(crate) fn bytes(&self) -> usize {
-        let old = self.old_bytes();
-        if self.assigned.is_some() { old + old.max(self.assigned_bytes()) } else { old }
-    }
-
-    pub(crate) fn into_row_change(self, table: &Table) -> Option<RowChange> {
-        let old = self.old?;
-        let Some(assigned) = self.assigned else { return Some(RowChange::Delete(old)) };
-        let mut new = old.clone();
-        assigned.into_iter().for_each(|(position, value)| new[position] = value);
-        normalize(table, &mut new);
-        Some(RowChange::Update { old, new })
-    }
-}
-
-/// Returns the order in which rows are locked.
-pub(crate) fn compare_keys(a: &[Value], b: &[Value]) -> Ordering {
-    a.iter().zip(b).filter_map(|(a, b)| a.compare(b)).fold(Ordering::Equal, Ordering::then)
-}
-
-pub(crate) fn row_bytes(row: &[Value]) -> usize {
-    row.iter().map(Value::size).sum()
-}
+/// Checks a change whose row has been read again, given the version that it had before.
+pub(crate) type VersionCheck = fn(&Change, Option<&Row>) -> Result<()>;
 
 /// The changes of one table.
 pub(crate) struct TableChanges {
     pub(crate) table: Arc<Table>,
+    /// The new rows, unless the changes have spilled.
     pub(crate) inserted: Vec<Row>,
+    /// The changes of stored rows, unless they have spilled.
     pub(crate) changed: Vec<Change>,
-    pub(crate) memory: Reservation,
     /// The positions that are needed in the old rows.
     pub(crate) needed: ColumnMask,
+    allowance: Allowance,
+    /// True if a further change makes all of them spill.
+    is_full: bool,
+    /// The size of all changes when they were added.
+    bytes: usize,
+    spilled: Option<Box<Spilled>>,
 }
 
 impl TableChanges {
-    pub(crate) fn new(table: &Arc<Table>) -> Self {
-        TableChanges::needing(table, ColumnMask::ALL)
-    }
-
     pub(crate) fn needing(table: &Arc<Table>, needed: ColumnMask) -> Self {
         TableChanges {
             table: table.clone(),
             inserted: Vec::new(),
             changed: Vec::new(),
-            memory: Reservation::default(),
             needed,
+            allowance: Allowance::default(),
+            is_full: false,
+            bytes: 0,
+            spilled: None,
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.inserted.is_empty() && self.changed.is_empty()
+    /// Creates the insertion of rows that are known to fit in memory.
+    pub(crate) fn inserting(table: &Arc<Table>, inserted: Vec<Row>) -> Self {
+        TableChanges { inserted, ..TableChanges::needing(table, ColumnMask::ALL) }
     }
 
-    /// Returns true if a locked row has an [unread](atoll_model::UnreadValue) value.
-    pub(crate) fn has_unread_values(&self) -> bool {
-        self.changed.iter().flat_map(|change| &change.old).flatten().any(Value::is_unread)
+    pub(crate) fn is_empty(&self) -> bool {
+        self.inserted.is_empty() && self.changed.is_empty() && self.spilled.is_none()
+    }
+
+    pub(crate) fn has_spilled(&self) -> bool {
+        self.spilled.is_some()
+    }
+
+    /// Returns true if a statement that may write its rows early should do so now.
+    pub(crate) fn is_due(&self) -> bool {
+        // A request ID is valid for only one write to a leaderless table, whatever the memory of its role.
+        self.is_full && (self.table.leaderless().is_none() || self.bytes >= BUDGET.buffer_bytes())
+    }
+
+    /// Returns the number of stored rows to update or delete.
+    pub(crate) fn changed_rows(&self) -> usize {
+        self.spilled.as_ref().map_or(self.changed.len(), |spilled| spilled.changed.len)
+    }
+
+    /// Adds a new row. Returns the number of new rows.
+    pub(crate) fn insert(&mut self, row: Row, space: &dyn SpillSpace) -> Result<usize> {
+        self.make_room(size_of::<Row>() + row_bytes(&row), space)?;
+        let Some(spilled) = &mut self.spilled else {
+            self.inserted.push(row);
+            return Ok(self.inserted.len());
+        };
+        spilled.inserted.push(row, space)?;
+        Ok(spilled.inserted.len())
+    }
+
+    /// Adds the change of a stored row.
+    pub(crate) fn change(&mut self, change: Change, space: &dyn SpillSpace) -> Result<()> {
+        self.make_room(change.memory_size(), space)?;
+        let Some(spilled) = &mut self.spilled else {
+            self.changed.push(change);
+            return Ok(());
+        };
+        spilled.changed.push(&self.table, change, space)
+    }
+
+    fn make_room(&mut self, bytes: usize, space: &dyn SpillSpace) -> Result<()> {
+        self.bytes += bytes;
+        if self.is_full {
+            return self.spill(space);
+        }
+        self.is_full = !self.allowance.add(bytes, space);
+        Ok(())
+    }
+
+    fn spill(&mut self, space: &dyn SpillSpace) -> Result<()> {
+        if self.spilled.is_some() {
+            return Ok(());
+        }
+        probes::rare("statement: changes spill");
+        self.is_full = true;
+        self.allowance.clear();
+        let mut spilled = Box::new(Spilled { changed: SpilledChanges::new(space)?, inserted: Spool::default() });
+        for change in std::mem::take(&mut self.changed) {
+            spilled.changed.push(&self.table, change, space)?;
+        }
+        for row in std::mem::take(&mut self.inserted) {
+            spilled.inserted.push(row, space)?;
+        }
+        self.spilled = Some(spilled);
+        Ok(())
+    }
+
+    /// Brings spilled changes back, for a write that cannot be divided. The result counts their memory.
+    pub(crate) fn load(&mut self, space: &dyn SpillSpace) -> Result<Usage> {
+        let mut usage = Usage::default();
+        let (changed, inserted) = self.take().into_parts(space)?;
+        for change in changed {
+            let change = change?;
+            usage.add_bytes(change.bytes())?;
+            self.changed.push(change);
+        }
+        for row in inserted {
+            let row = row?;
+            usage.add(&row)?;
+            self.inserted.push(row);
+        }
+        Ok(usage)
     }
 
     /// Removes and returns all changes.
@@ -115,64 +152,103 @@ impl TableChanges {
         std::mem::replace(self, empty)
     }
 
+    /// Returns the changes of stored rows, and the new rows.
+    pub(crate) fn into_parts(self, space: &dyn SpillSpace) -> Result<(ChangeReader, Spool<Rows>)> {
+        let Some(spilled) = self.spilled else { return Ok((ChangeReader::of(self.changed), Spool::of(self.inserted))) };
+        let Spilled { mut changed, inserted } = *spilled;
+        Ok((changed.read(space)?, inserted))
+    }
+
+    /// Calls `visit` for each change of a stored row.
+    pub(crate) fn for_each_change(
+        &mut self,
+        space: &dyn SpillSpace,
+        visit: &mut dyn FnMut(&Change) -> Result<()>,
+    ) -> Result<()> {
+        let Some(spilled) = &mut self.spilled else { return self.changed.iter().try_for_each(visit) };
+        for (index, change) in spilled.changed.read(space)?.enumerate() {
+            visit(&change?)?;
+            if index % INTERRUPT_ROWS == 0 {
+                space.check_interrupt()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if a locked row has an [unread](atoll_model::UnreadValue) value.
+    pub(crate) fn has_unread_values(&self) -> bool {
+        self.changed.iter().any(Change::has_unread_values)
+            || self.spilled.as_ref().is_some_and(|spilled| spilled.changed.has_unread_values)
+    }
+
+    /// Returns true if a row is not locked yet or, after [`TableChanges::lock`], no longer exists.
+    pub(crate) fn lacks_old_rows(&self) -> bool {
+        self.changed.iter().any(|change| change.old.is_none())
+            || self.spilled.as_ref().is_some_and(|spilled| spilled.changed.has_unlocked)
+    }
+
     /// Locks the rows whose latest version is unknown, and reads it. Returns false if one of them has changed.
-    pub(crate) async fn lock(&mut self, txn: &dyn Transaction) -> Result<bool> {
-        // The write upgrades the lock of each row that needs it.
-        let updates = self.changed.iter().any(|change| change.assigned.is_some());
-        let mode = if updates { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
-        let mut pending: Vec<(usize, Vec<Value>, &mut Change)> = Vec::new();
-        for change in self.changed.iter_mut().filter(|change| change.old.is_none()) {
-            let (position, key) = row_id::locate(&change.id, &self.table, txn).await?;
-            pending.push((position, key, change));
+    pub(crate) async fn lock(&mut self, txn: &dyn Transaction, space: &dyn SpillSpace) -> Result<bool> {
+        if self.spilled.is_none() {
+            let allowance = &mut self.allowance;
+            let mut has_room = |bytes: usize| allowance.add(bytes, space);
+            if Locker::new(txn, &self.table, self.needed).lock(&mut self.changed, &mut has_room).await? {
+                return Ok(!self.changed.iter().any(|change| change.is_stale));
+            }
+            self.spill(space)?;
         }
-        // Lock in key order, so that two statements on the same rows do not deadlock.
-        pending.sort_by(|(a, a_key, _), (b, b_key, _)| a.cmp(b).then_with(|| compare_keys(a_key, b_key)));
-        let total_rows = pending.len();
-        let mut pending = pending.into_iter().peekable();
-        let mut locked_rows = 0;
-        let mut bytes = 0;
-        let mut chunk_rows = FIRST_LOCK_ROWS;
-        let mut is_unchanged = true;
-        while let Some(&(first, ..)) = pending.peek() {
-            let mut sets: Vec<FragmentKeys> = Vec::new();
-            let mut chunk = Vec::new();
-            while chunk.len() < chunk_rows
-                && let Some((position, key, change)) =
-                    pending.next_if(|(position, ..)| *position == first || total_rows <= MAX_SCATTERED_ROWS)
-            {
-                match sets.last_mut().filter(|(last, _)| *last == position) {
-                    Some((_, keys)) => keys.push(key),
-                    None => sets.push((position, vec![key])),
-                }
-                chunk.push(change);
-            }
-            let rows = txn.lock_in_fragments(&self.table, &sets, mode, self.needed).await?;
-            let is_first = locked_rows == 0;
-            locked_rows += chunk.len();
-            for (change, locked) in chunk.into_iter().zip(rows) {
-                is_unchanged &= !locked.changed && locked.row.is_some();
-                change.old = locked.row;
-                // The statement has counted the assigned values.
-                bytes += change.bytes() - change.assigned_bytes();
-            }
-            let average = (bytes / locked_rows).max(1);
-            chunk_rows = (max_chunk_bytes() / average).clamp(1, 8 * locked_rows.max(FIRST_LOCK_ROWS));
-            // Take all the memory at once, so that statements do not each hold a part and wait for the rest.
-            let expected = average * total_rows;
-            if is_first && expected > SMALL_BYTES && wait_for_memory(expected + BUDGET.limit() / 8).await {
-                // The estimate may exceed the limit of the role although the rows do not.
-                let _ = self.memory.try_resize(expected);
-            }
-            self.memory.try_resize(bytes.max(self.memory.bytes()))?;
-            if expected > SMALL_BYTES {
-                BUDGET.record_progress();
-            }
-            // Free locks are granted without a wait, so a large statement would occupy its thread until it has all.
-            if locked_rows > FIRST_LOCK_ROWS {
-                scheduler::yield_now().await;
-            }
+        if self.lacks_old_rows() {
+            Box::pin(self.lock_spilled(txn, space, None)).await?;
         }
-        Ok(is_unchanged)
+        Ok(self.spilled.as_ref().is_none_or(|spilled| !spilled.changed.has_stale))
+    }
+
+    /// Reads the locked rows again, which other writes of the transaction may have changed.
+    pub(crate) async fn read_again(&mut self, txn: &dyn Transaction, space: &dyn SpillSpace) -> Result<()> {
+        if self.spilled.is_some() {
+            let accept: VersionCheck = |_, _| Ok(());
+            return Box::pin(self.lock_spilled(txn, space, Some(accept))).await;
+        }
+        for change in &mut self.changed {
+            let locked_bytes = change.bytes().saturating_sub(change.assigned_bytes());
+            self.allowance.subtract(locked_bytes);
+            change.old = None;
+        }
+        self.lock(txn, space).await.map(drop)
+    }
+
+    /// Like [`TableChanges::read_again`], but checks each row.
+    pub(crate) async fn check_versions(
+        &mut self,
+        txn: &dyn Transaction,
+        space: &dyn SpillSpace,
+        check: VersionCheck,
+    ) -> Result<()> {
+        if self.spilled.is_some() {
+            return Box::pin(self.lock_spilled(txn, space, Some(check))).await;
+        }
+        lock_chunk(&mut Locker::new(txn, &self.table, self.needed), &mut self.changed, Some(check)).await
+    }
+
+    async fn lock_spilled(
+        &mut self,
+        txn: &dyn Transaction,
+        space: &dyn SpillSpace,
+        check: Option<VersionCheck>,
+    ) -> Result<()> {
+        let Some(spilled) = &mut self.spilled else { return Ok(()) };
+        let mut reader = std::mem::replace(&mut spilled.changed, SpilledChanges::new(space)?).read(space)?;
+        let mut locker = Locker::new(txn, &self.table, self.needed);
+        let max_bytes = chunk_bytes(space);
+        while let Some(mut chunk) = reader.next_chunk(locker.rows_in(max_bytes), max_bytes)? {
+            lock_chunk(&mut locker, &mut chunk, check).await?;
+            for change in chunk {
+                spilled.changed.push(&self.table, change, space)?;
+            }
+            space.check_interrupt()?;
+            delay_point("statement: has locked a chunk of spilled changes").await;
+        }
+        Ok(())
     }
 
     pub(crate) fn references(&self, other: &TableChanges) -> bool {
@@ -181,39 +257,73 @@ impl TableChanges {
 
     pub(crate) fn deletes(&self) -> bool {
         self.changed.iter().any(|change| change.assigned.is_none())
+            || self.spilled.as_ref().is_some_and(|spilled| spilled.changed.deletes)
+    }
+
+    /// Returns true if an update assigns a column whose position passes a test.
+    pub(crate) fn assigns(&self, test: impl Fn(usize) -> bool) -> bool {
+        let buffered = self.changed.iter().flat_map(|change| change.assigned.iter().flatten()).map(|(at, _)| *at);
+        buffered.chain(self.spilled.iter().flat_map(|spilled| spilled.changed.assigned.iter().copied())).any(test)
     }
 
     /// Removes the inserted rows that take the place of no changed row, so that they can be written before the others.
-    pub(crate) fn take_independent_inserts(&mut self) -> TableChanges {
-        let unique = self.table.indexes.iter().filter(|index| index.unique).map(|index| &index.columns);
+    pub(crate) fn take_independent_inserts(&mut self, space: &dyn SpillSpace) -> Result<TableChanges> {
+        let table = self.table.clone();
+        let mut independent = TableChanges::needing(&table, ColumnMask::ALL);
+        let inserted = match &mut self.spilled {
+            Some(spilled) => std::mem::take(&mut spilled.inserted),
+            None => Spool::of(std::mem::take(&mut self.inserted)),
+        };
+        if inserted.is_empty() {
+            return Ok(independent);
+        }
+        let unique = table.indexes.iter().filter(|index| index.unique).map(|index| &index.columns);
         let keys: Vec<Vec<usize>> = unique
-            .chain([&self.table.key])
-            .map(|columns| columns.iter().filter_map(|id| self.table.position(*id)).collect())
+            .chain([&table.key])
+            .map(|columns| columns.iter().filter_map(|id| table.position(*id)).collect())
             .collect();
         let sql_key = |row: &Row, key: &[usize]| {
             key.iter().try_fold(Vec::new(), |mut bytes, at| {
-                let value = datums::from_stored(row[*at].clone(), &self.table.columns[*at].ty).ok()?;
+                let value = datums::from_stored(row[*at].clone(), &table.columns[*at].ty).ok()?;
                 value.append_key(&mut bytes).ok().map(|()| bytes)
             })
         };
-        let unique_values = |row: &Row| -> Vec<_> { keys.iter().map(|key| sql_key(row, key)).enumerate().collect() };
-        let freed: HashSet<_> = self.changed.iter().flat_map(|change| &change.old).flat_map(unique_values).collect();
-        let inserted =
-            self.inserted.extract_if(.., |row| !unique_values(row).iter().any(|value| freed.contains(value))).collect();
-        TableChanges { inserted, ..TableChanges::new(&self.table) }
+        let unique_values = |row: &Row| -> Vec<(u32, Vec<u8>)> {
+            (0..).zip(keys.iter().map(|key| sql_key(row, key).unwrap_or_default())).collect()
+        };
+        let mut freed = SpillMap::<Vec<u8>, Flags>::default();
+        self.for_each_change(space, &mut |change| {
+            change.old.iter().flat_map(&unique_values).try_for_each(|value| freed.insert(value, true, space))
+        })?;
+        for row in inserted {
+            let row = row?;
+            let mut takes_freed_value = false;
+            for value in unique_values(&row) {
+                takes_freed_value |= freed.get(&value)?.is_some();
+            }
+            let target = if takes_freed_value { &mut *self } else { &mut independent };
+            target.insert(row, space)?;
+            space.check_interrupt()?;
+        }
+        Ok(independent)
     }
 
     /// Returns true if several write calls have the same effect as one. Constraints are checked after each call.
     pub(crate) fn is_divisible(&self, plan: &RowPlan) -> bool {
         let table = &self.table;
         // A row can refer to any other row of the same call, but not to one of a later call.
-        if self.references(self) || (!self.changed.is_empty() && table.leaderless().is_some()) {
+        if self.references(self) || (self.changed_rows() > 0 && table.leaderless().is_some()) {
             return false;
         }
         if self.deletes() && plan.catalog.tags().any(atoll_model::Tag::References(table.id)) {
             return false;
         }
-        // An update may take a unique value that a later one gives up.
+        !self.assigns_unique_values()
+    }
+
+    /// Returns true if an update may take a key or a unique value that a later one gives up.
+    pub(crate) fn assigns_unique_values(&self) -> bool {
+        let table = &self.table;
         let mut constrained = table.key.clone();
         for index in &table.indexes {
             let declared = index.declared();
@@ -225,9 +335,19 @@ impl TableChanges {
             }
         }
         let placement = table.placement_positions();
-        let mut assigned = self.changed.iter().flat_map(|change| change.assigned.iter().flatten());
-        !assigned.any(|(at, _)| placement.contains(at) || constrained.contains(&table.columns[*at].id))
+        self.assigns(|at| placement.contains(&at) || constrained.contains(&table.columns[at].id))
     }
+}
+
+/// Locks the rows of changes that fit in memory. With a `check`, it also reads those again that are already locked.
+async fn lock_chunk(locker: &mut Locker<'_>, changes: &mut [Change], check: Option<VersionCheck>) -> Result<()> {
+    let mut earlier: Vec<Option<Row>> = Vec::new();
+    if check.is_some() {
+        earlier.extend(changes.iter_mut().map(|change| change.old.take()));
+    }
+    locker.lock(changes, &mut |_| true).await?;
+    let Some(check) = check else { return Ok(()) };
+    changes.iter().zip(&earlier).try_for_each(|(change, earlier)| check(change, earlier.as_ref()))
 }
 
 /// Gives new rows their keys, if the table has no primary key.
@@ -261,11 +381,4 @@ fn key_in_written_group(table: &Table, cluster: &dyn Cluster, txn: &dyn Transact
         key = Value::Int8(sequences.row_ids(1));
     }
     key
-}
-
-/// Converts a row of a leaderless table to the form in which it is stored.
-pub(crate) fn normalize(table: &Table, row: &mut Row) {
-    if let Some(rules) = Rules::of(table) {
-        rules.normalise(row);
-    }
 }

@@ -1,5 +1,7 @@
-//! The rows that a statement holds in memory, and the limits on them.
+//! The rows that a statement holds, in memory or in spill files.
 
-pub(super) mod admission;
+pub(super) mod change;
 pub(super) mod changes;
+mod locking;
+pub(super) mod spilled;
 pub(super) mod usage;

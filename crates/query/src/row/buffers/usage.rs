@@ -1,17 +1,34 @@
-//! Accounts for the rows that a statement holds in memory.
+//! Accounts for the rows that a statement must hold in memory.
 
+use crate::row_spool::RowSpool;
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
+use atoll_sql::types::Datum;
 
-/// Maximum size of the changes, or of the result, that a statement holds in memory.
-pub(crate) const MAX_BUFFERED_BYTES: usize = 1 << 30;
+/// Maximum size of the rows in a buffer that cannot spill.
+const MAX_BUFFERED_BYTES: usize = 1 << 30;
+
+/// Returns the rows of a spool, for a caller that needs all of them at once.
+///
+/// # Errors
+/// 53200 if they do not fit in memory.
+pub fn load_rows(rows: RowSpool) -> Result<Vec<Vec<Datum>>> {
+    rows.try_into_vec().or_else(|rows| {
+        let mut usage = Usage::default();
+        let counted = |row: Result<Vec<Datum>>| -> Result<Vec<Datum>> {
+            let row = row?;
+            usage.add_bytes(row.iter().map(Datum::memory_size).sum())?;
+            Ok(row)
+        };
+        rows.into_iter().map(counted).collect()
+    })
+}
 
 /// The size of the rows in a buffer, which counts against the node's budget.
-#[derive(Clone)]
 pub(crate) struct Usage {
-    pub(crate) bytes: usize,
+    bytes: usize,
     limit: usize,
-    pub(crate) memory: Reservation,
+    memory: Reservation,
 }
 
 impl Default for Usage {

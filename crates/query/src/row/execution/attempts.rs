@@ -9,7 +9,6 @@ use super::recheck::{self, LatestVersions};
 use crate::row::bound::history;
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::program::Program;
-use crate::row::buffers::usage::Usage;
 use crate::row::nested::Frame;
 use crate::row::output::Outcome;
 use crate::row::restarts::Restarts;
@@ -17,6 +16,7 @@ use crate::row::route_kind::{RouteKind, RouteSet};
 use crate::row::routing::route::Operators;
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
+use crate::row_spool::RowSpool;
 use atoll_model::{Error, Result, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;
@@ -109,6 +109,8 @@ async fn repeat(
     loop {
         let mut backend = TransactionBackend::new(plan, cx, false);
         let writes = cx.nesting.writes();
+        backend.can_restart = true;
+        backend.must_converge = restarts.must_converge();
         backend.matched_rows = matched_rows.take();
         backend.latest_versions = latest_versions.take();
         let uses_batches = route.program.uses_batches;
@@ -161,15 +163,20 @@ async fn repeat(
         matched_rows = backend.matched_rows.take();
         cx.rewind_cursors(mark.as_ref())?;
         restarts.count().await?;
+        if backend.has_locked_many_rows() {
+            restarts.count_large()?;
+        }
         let is_overrun = declined.contains(RouteKind::Rows);
         let mut keeps_snapshot = matched_rows.is_none()
             && backend.latest_versions.as_ref().is_none_or(|known| known.lack_tables_of(&backend.stale_changes))
             && cx.nesting.writes() == writes
             && recheck::may_keep_snapshot(plan, &*cx.txn)
-            && (!uses_batches || (!is_overrun && recheck::has_small_tables(plan, &*cx.cluster, &*cx.txn)));
+            && (!uses_batches
+                || backend.must_converge
+                || (!is_overrun && recheck::has_small_tables(plan, &*cx.cluster, &*cx.txn)));
         if keeps_snapshot && !backend.stale_changes.is_empty() {
             let locked = std::mem::take(&mut backend.stale_changes);
-            latest_versions = Box::pin(LatestVersions::of(locked, backend.latest_versions.take(), &*cx.txn)).await?;
+            latest_versions = Box::pin(LatestVersions::of(locked, backend.latest_versions.take(), cx)).await?;
         }
         keeps_snapshot &= latest_versions.is_some();
         if !keeps_snapshot {
@@ -190,15 +197,14 @@ pub(crate) async fn evaluate(
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
     let evaluation = pin!(async {
+        let cx = backend.context();
         let mut execution = eval::Execution::new(&program.algebra, parameters, backend, environment)?;
         let mut count = 0;
-        let mut rows = Vec::new();
-        let mut usage = Usage::default();
+        let mut rows = RowSpool::default();
         while max_rows.is_none_or(|limit| rows.len() < limit) && execution.advance().await? {
             count += 1;
             if program.algebra.output.is_some() {
-                usage.add_bytes(execution.values().map(Datum::memory_size).sum())?;
-                rows.push(execution.values().cloned().collect());
+                rows.push(execution.values().cloned().collect(), cx)?;
             }
         }
         Ok::<_, Error>(Outcome { count, rows })

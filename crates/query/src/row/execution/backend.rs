@@ -9,11 +9,11 @@ use super::flush;
 use super::identities::Identities;
 use super::lock_filter::LockFilter;
 use super::overrun::Watch;
-use super::recheck::{LatestVersions, MatchedRows};
+use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows};
 use super::virtual_tables::{self, SystemTables};
 use crate::row::bound::plan::{RowPlan, WriteTiming};
-use crate::row::buffers::changes::{self, Change, TableChanges};
-use crate::row::buffers::usage::Usage;
+use crate::row::buffers::change::{Change, normalize};
+use crate::row::buffers::changes::TableChanges;
 use crate::row::nested::{Frame, LockedRows};
 use crate::row::reads::lookup::{KeyLookup, LookupTables};
 use crate::row::reads::row_source::ScanContext as _;
@@ -26,10 +26,10 @@ use crate::schema::Source;
 use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
 use atoll_macros::dyn_async;
-use atoll_model::memory::BUDGET;
 use atoll_model::{Error, RelationId, Result, Row, Value, effort};
 use atoll_ports::scheduler;
 use atoll_ports::site::{Isolation, LockWait};
+use atoll_ports::spool::{Flags, SpillMap};
 use atoll_sql::algebra::{self, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::{Function, Volatility};
 use atoll_sql::eval::{
@@ -52,10 +52,14 @@ pub(crate) struct TransactionBackend<'a> {
     cx: &'a RunContext,
     is_cursor: bool,
     changes: Vec<TableChanges>,
-    usage: Usage,
+    /// The stored rows that the statement has changed, by the OID of their table, if it can meet them again.
+    marked: SpillMap<RowId, Flags>,
     /// Present if the statement has routines or triggers, or if other statements wait for its writes.
     frame: Option<Arc<Frame>>,
-    locked_rows: LockedRows,
+    /// Present if the statement has locked rows ahead.
+    locked_rows: Option<Box<LockedRows>>,
+    /// The number of rows that locking clauses have locked.
+    lock_count: usize,
     /// Present if the statement has ON CONFLICT.
     conflicts: Option<Conflicts>,
     /// `None` if identity columns get placeholders.
@@ -74,8 +78,14 @@ pub(crate) struct TransactionBackend<'a> {
     pub(crate) lock_filter: Option<LockFilter>,
     /// True if the statement has failed because a row has changed since its snapshot.
     pub(crate) has_stale_snapshot: bool,
+    /// True if the caller will call [`TransactionBackend::finish`], and start again if that finds a stale snapshot.
+    pub(crate) can_restart: bool,
+    /// True if a locking clause has passed over an outdated row, so that the statement must start again at its end.
+    has_outdated_result: bool,
+    /// True if a large statement has started again so often that it must now ignore new rows.
+    pub(crate) must_converge: bool,
     /// The only rows that the statement may change, after a stale snapshot.
-    pub(crate) matched_rows: Option<MatchedRows>,
+    pub(crate) matched_rows: Option<Box<MatchedRows>>,
     /// The locked changes that have revealed a stale snapshot.
     pub(crate) stale_changes: Vec<TableChanges>,
     /// Present if this attempt continues on a stale snapshot.
@@ -94,9 +104,10 @@ impl<'a> TransactionBackend<'a> {
             cx,
             is_cursor,
             changes: plan.targets.iter().map(|table| TableChanges::needing(table, needed)).collect(),
-            usage: Usage::default(),
+            marked: SpillMap::default(),
             frame: needs_frame.then(|| Frame::new(plan, cx)),
-            locked_rows: LockedRows::default(),
+            locked_rows: None,
+            lock_count: 0,
             conflicts: plan.writing.updates_on_conflict.map(|updates| Conflicts::new(updates, needed)),
             identities: Some(Identities::default()),
             inlined: (!is_cursor && !plan.has_effects && plan.summary.triggered.is_empty()).then(InlinedCalls::default),
@@ -108,6 +119,9 @@ impl<'a> TransactionBackend<'a> {
             watch: None,
             lock_filter: None,
             has_stale_snapshot: false,
+            can_restart: false,
+            has_outdated_result: false,
+            must_converge: false,
             matched_rows: None,
             stale_changes: Vec::new(),
             latest_versions: None,
@@ -131,6 +145,10 @@ impl<'a> TransactionBackend<'a> {
         backend
     }
 
+    pub(crate) fn context(&self) -> &'a RunContext {
+        self.cx
+    }
+
     pub(crate) fn take_inserted_row(&mut self) -> Option<Row> {
         self.changes.first_mut()?.inserted.pop()
     }
@@ -138,6 +156,11 @@ impl<'a> TransactionBackend<'a> {
     pub(crate) fn set_parts(&mut self, parts: Parts) {
         self.fragments_read += parts.fragments();
         self.parts = Some(parts);
+    }
+
+    /// Returns true if this attempt has found its snapshot stale after locking many rows.
+    pub(crate) fn has_locked_many_rows(&self) -> bool {
+        self.lock_count + self.stale_changes.iter().map(TableChanges::changed_rows).sum::<usize>() >= LARGE_ROWS
     }
 
     /// Leaves this attempt out of the metrics.
@@ -149,27 +172,25 @@ impl<'a> TransactionBackend<'a> {
     pub(crate) async fn finish(&mut self) -> Result<Option<Arc<Frame>>> {
         if let Some(frame) = &self.frame {
             for (relation, event, columns) in frame.summary.triggered.iter().rev() {
-                frame.events.add_statement(&frame.cx, &frame.summary.rules.table(*relation)?, *event, columns);
+                frame.events.add_statement(&frame.cx, &frame.summary.rules.table(*relation)?, *event, columns)?;
             }
         }
         self.write().await.map(|()| self.frame.take())
     }
 
     async fn write(&mut self) -> Result<()> {
-        let mut is_unchanged = true;
+        let mut is_unchanged = !self.has_outdated_result;
         for table in &mut self.changes {
-            is_unchanged &= table.lock(&*self.cx.txn).await?;
+            is_unchanged &= table.lock(&*self.cx.txn, self.cx).await?;
         }
         if !is_unchanged {
-            if let [changes] = self.changes.as_slice() {
-                self.matched_rows = MatchedRows::of(self.plan, changes)?;
+            if let [changes] = self.changes.as_mut_slice() {
+                self.matched_rows = MatchedRows::of(self.plan, changes, self.must_converge, self.cx)?;
             }
             self.stale_changes = self.changes.iter_mut().map(TableChanges::take).collect();
             return Err(self.stale_snapshot());
         }
         let pending = std::mem::take(&mut self.changes);
-        // The changes count their own memory while they are written.
-        self.usage = Usage::default();
         match &self.frame {
             Some(frame) => Box::pin(frame.write(self.plan, pending, false)).await,
             None => flush::write(pending, self.plan, self.cx, None).await,
@@ -213,16 +234,16 @@ impl<'a> TransactionBackend<'a> {
 
     fn change(&mut self, table: &algebra::Table, id: &RowId, assigned: Option<Vec<(usize, Value)>>) -> Result<()> {
         effort::add_steps(effort::ROW_CHANGE);
-        let old = self.conflicts.as_mut().and_then(|conflicts| conflicts.record_old_version(table, id));
+        let cx = self.cx;
+        let old = self.conflicts.as_mut().map_or(Ok(None), |conflicts| conflicts.record_old_version(table, id, cx))?;
+        let locked = self.locked_rows.as_mut().map_or(Ok(None), |rows| rows.take(table, id))?;
         // With several changes, the row that ON CONFLICT has locked may belong to another of them.
-        let mut old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writing.is_in_with));
+        let mut old = locked.or(old.filter(|_| !self.plan.writing.is_in_with));
         // Unless the change was computed from the latest version, locking its row finds the stale snapshot again.
         if let Some(latest) = self.latest_versions.as_ref().filter(|_| old.is_none()) {
-            old = latest.rechecked(table, id)?.cloned();
+            old = latest.rechecked(table, id)?;
         }
-        self.usage.add(assigned.iter().flatten().map(|(_, value)| value).chain(old.iter().flatten()))?;
-        self.changes_of(table)?.changed.push(Change { id: id.clone(), old, assigned });
-        Ok(())
+        self.changes_of(table)?.change(Change::new(id.clone(), old, assigned), cx)
     }
 }
 
@@ -314,7 +335,7 @@ impl Backend for TransactionBackend<'_> {
         {
             let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
             let scan = TableScan::start(cx, table, &request, false);
-            let rows = originals.restore(scan, &cx.txn, table, &request);
+            let rows = originals.restore(scan, &cx.txn, table, &request)?;
             return Ok(self.registered(block_range::checked(rows, plan, cx, table, &request.restrictions), false));
         }
         if let Some(lookup) = KeyLookup::start(cx, table, &request, &mut self.lookups) {
@@ -342,12 +363,19 @@ impl Backend for TransactionBackend<'_> {
         let needed = table.needed_positions(request.needed);
         let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait, needed).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
+        self.lock_count += 1;
+        let may_restart_later = self.lock_count >= LARGE_ROWS && self.can_restart && !self.plan.has_effects;
         // Later statements have renewed the snapshot that `changed` refers to.
         let outlives_snapshot = (self.is_cursor || self.scanning_frame().is_some()) && request.accepts_change;
         match locked.row {
             Some(_) if !locked.changed && !outlives_snapshot => Ok(Locked::Unchanged),
             Some(row) if request.accepts_change => table.to_datums(row).map(Locked::Changed),
-            None if self.is_cursor || wait == LockWait::SkipLocked => Ok(Locked::Skipped),
+            None if self.is_cursor || wait == LockWait::SkipLocked || self.must_converge => Ok(Locked::Skipped),
+            // A large query first locks its other rows, or else each concurrent deletion would cost an attempt.
+            _ if may_restart_later && !self.plan.writes() => {
+                self.has_outdated_result = true;
+                Ok(Locked::Skipped)
+            }
             // A row that is missing may have moved to another key or fragment, where a new snapshot finds it.
             _ => Err(self.stale_snapshot()),
         }
@@ -459,7 +487,7 @@ impl Writes for TransactionBackend<'_> {
         }
         if stored.table.leaderless().is_some() {
             let mut row = stored.to_row(values)?;
-            changes::normalize(&stored.table, &mut row);
+            normalize(&stored.table, &mut row);
             values.iter_mut().zip(stored.to_datums(row)?).for_each(|(value, normalized)| *value = normalized);
         }
         Ok(())
@@ -469,14 +497,12 @@ impl Writes for TransactionBackend<'_> {
         effort::add_steps(effort::ROW_CHANGE);
         let row = self.plan.table(table)?.to_row(&values)?;
         self.plan.table(table)?.check_bounds(&row, &self.cx.interrupt)?;
-        self.usage.add(&row)?;
-        let inserted = &mut self.changes_of(table)?.inserted;
-        inserted.push(row);
-        let number = inserted.len();
+        let cx = self.cx;
+        let number = self.changes_of(table)?.insert(row, cx)?;
         // Only ON CONFLICT can find a row that the statement has inserted.
         let Some(conflicts) = &mut self.conflicts else { return Ok(RowId::default()) };
         let id = row_id::unwritten(number)?;
-        conflicts.record_new_version(table, &id, &values).map(|()| id)
+        conflicts.record_new_version(table, &id, &values, cx).map(|()| id)
     }
 
     fn update(&mut self, table: &algebra::Table, id: &RowId, values: Vec<Datum>, assigned: &[usize]) -> Result<()> {
@@ -487,11 +513,24 @@ impl Writes for TransactionBackend<'_> {
         let assigned = assigned.collect::<Result<Vec<_>>>()?;
         stored.check_updated(&values, &self.cx.interrupt)?;
         self.change(table, id, Some(assigned))?;
-        self.conflicts.as_mut().map_or(Ok(()), |conflicts| conflicts.record_new_version(table, id, &values))
+        let cx = self.cx;
+        self.conflicts.as_mut().map_or(Ok(()), |conflicts| conflicts.record_new_version(table, id, &values, cx))
     }
 
     fn delete(&mut self, table: &algebra::Table, id: &RowId) -> Result<()> {
         self.change(table, id, None)
+    }
+
+    fn mark(&mut self, table: &algebra::Table, id: &RowId, is_changed: bool) -> Result<()> {
+        if !self.plan.writing.may_meet_rows_twice || id.is_empty() || row_id::is_unwritten(id) {
+            return Ok(());
+        }
+        self.marked.insert((table.oid, id.clone()), is_changed, self.cx)
+    }
+
+    fn is_marked(&self, table: &algebra::Table, id: &RowId) -> Result<bool> {
+        Ok(self.plan.writing.may_meet_rows_twice
+            && (row_id::is_unwritten(id) || self.marked.get(&(table.oid, id.clone()))? == Some(true)))
     }
 }
 
@@ -503,9 +542,9 @@ impl WriteBatches for TransactionBackend<'_> {
             WriteTiming::AtEnd => false,
             // A query on another server can occupy the connection that the write needs.
             WriteTiming::WhenBufferIsFull => {
-                self.usage.bytes >= BUDGET.buffer_bytes() && !self.plan.reads_remote_site(&*self.cx.cluster)
+                self.changes.iter().any(TableChanges::is_due) && !self.plan.reads_remote_site(&*self.cx.cluster)
             }
-            WriteTiming::AfterEachRow => self.usage.bytes > 0,
+            WriteTiming::AfterEachRow => !self.changes.iter().all(TableChanges::is_empty),
         }
     }
 
@@ -513,6 +552,7 @@ impl WriteBatches for TransactionBackend<'_> {
         self.has_flushed = true;
         self.write_postponed().await?;
         self.write().await?;
+        self.marked = SpillMap::default();
         self.changes =
             self.plan.targets.iter().map(|table| TableChanges::needing(table, self.plan.large_values.locked)).collect();
         self.conflicts =
@@ -550,7 +590,7 @@ impl ChangeTargets for TransactionBackend<'_> {
 
     fn latest_version(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<Vec<Datum>>> {
         let Some(latest) = &mut self.latest_versions else { return Ok(None) };
-        let Some(row) = latest.recheck(table, id)?.cloned() else { return Ok(None) };
+        let Some(row) = latest.recheck(table, id)? else { return Ok(None) };
         self.plan.table(table)?.to_datums(row).map(Some)
     }
 
@@ -558,10 +598,15 @@ impl ChangeTargets for TransactionBackend<'_> {
         self.plan.summary.locks_ahead()
     }
 
-    async fn lock_ahead(&mut self, change: &Modify, rows: Vec<(RowId, Vec<Datum>)>) -> Result<()> {
+    fn add_target(&mut self, change: &Modify, id: RowId, values: Vec<Datum>) -> Result<()> {
+        self.locked_rows.get_or_insert_default().add(self.plan, self.cx, change, id, values)
+    }
+
+    async fn lock_ahead(&mut self, change: &Modify) -> Result<()> {
         let frame = self.frame();
-        let Some(stale) = self.locked_rows.lock(&frame, self.plan, change, rows).await? else { return Ok(()) };
-        self.matched_rows = MatchedRows::of(self.plan, &stale)?;
+        let Some(rows) = &mut self.locked_rows else { return Ok(()) };
+        let Some(mut stale) = rows.lock(&frame, self.plan, change).await? else { return Ok(()) };
+        self.matched_rows = MatchedRows::of(self.plan, &mut stale, self.must_converge, self.cx)?;
         self.stale_changes = vec![stale];
         Err(self.stale_snapshot())
     }

@@ -14,12 +14,15 @@ use crate::{datums, row_id};
 use atoll_model::{ColumnMask, Exclusion, Index, RelationId, Result, Row, Table, Value, hash_values};
 use atoll_ports::cluster::{Cluster, OnConflict, Transaction, UniqueLookup};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
+use atoll_ports::spool::{self, Codec, Flags, Rows, SpillMap, Spool};
 use atoll_sql::algebra::{self, UniqueKey};
 use atoll_sql::eval::{RowId, StoredRow};
-use atoll_sql::syntax::tree::Name;
-use atoll_sql::types::Datum;
-use datafusion_common::{HashMap, HashSet};
+use atoll_sql::types::{Datum, ExactFormat};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The capacity for the value of a unique key, which suffices for most.
+const UNIQUE_VALUE_BYTES: usize = 64;
 
 type BufferedRow = (RowId, Arc<Row>);
 
@@ -36,13 +39,13 @@ pub(crate) struct Conflicts {
     /// The positions that are needed in a conflicting row.
     needed: ColumnMask,
     /// The rows that the statement has inserted or updated, by their table, a unique key and their value in it.
-    written: HashMap<(u32, (Name, Vec<u8>)), RowId>,
+    written: SpillMap<Vec<u8>, RowIds>,
     /// The same rows for indexes with hidden columns, by their table and their [`bucket`].
-    buckets: HashMap<(u32, u64), Vec<BufferedRow>>,
+    buckets: SpillMap<[u8; 8], Buckets>,
     /// The rows that are not in `buckets` yet, by their table.
-    uncomputed: HashMap<u32, Vec<(RowId, Vec<Datum>)>>,
+    uncomputed: BTreeMap<u32, Spool<UncomputedRows>>,
     /// The stored rows that the statement has updated or deleted.
-    replaced: HashSet<(u32, RowId)>,
+    replaced: SpillMap<RowId, Flags>,
     /// The stored row that the last lookup found and locked.
     found: Option<(RowId, Row)>,
     prefetched: Prefetched,
@@ -55,10 +58,10 @@ impl Conflicts {
         Conflicts {
             action: if updates { OnConflict::Update } else { OnConflict::Skip },
             needed,
-            written: HashMap::new(),
-            buckets: HashMap::new(),
-            uncomputed: HashMap::new(),
-            replaced: HashSet::new(),
+            written: SpillMap::default(),
+            buckets: SpillMap::default(),
+            uncomputed: BTreeMap::new(),
+            replaced: SpillMap::default(),
             found: None,
             prefetched: Prefetched::default(),
             remote: None,
@@ -66,20 +69,33 @@ impl Conflicts {
     }
 
     /// Records a row that the statement has inserted or updated.
-    pub(crate) fn record_new_version(&mut self, table: &algebra::Table, id: &RowId, values: &[Datum]) -> Result<()> {
+    pub(crate) fn record_new_version(
+        &mut self,
+        table: &algebra::Table,
+        id: &RowId,
+        values: &[Datum],
+        cx: &RunContext,
+    ) -> Result<()> {
         if table.unique_keys.iter().any(|key| table.computed.index(&key.name).is_some()) {
-            self.uncomputed.entry(table.oid).or_default().push((id.clone(), values.to_vec()));
+            self.uncomputed.entry(table.oid).or_default().push((id.clone(), values.to_vec()), cx)?;
         }
         for key in &table.unique_keys {
-            self.written.extend(unique_value(key, values)?.map(|value| ((table.oid, value), id.clone())));
+            if let Some(value) = unique_value(key, values)? {
+                self.written.insert((table.oid, value), id.clone(), cx)?;
+            }
         }
         Ok(())
     }
 
     /// Records a stored row that the statement updates or deletes. Returns it if the last lookup has locked it.
-    pub(crate) fn record_old_version(&mut self, table: &algebra::Table, id: &RowId) -> Option<Row> {
-        self.replaced.insert((table.oid, id.clone()));
-        self.found.take().filter(|(found, _)| found == id).map(|(_, row)| row)
+    pub(crate) fn record_old_version(
+        &mut self,
+        table: &algebra::Table,
+        id: &RowId,
+        cx: &RunContext,
+    ) -> Result<Option<Row>> {
+        self.replaced.insert((table.oid, id.clone()), true, cx)?;
+        Ok(self.found.take().filter(|(found, _)| found == id).map(|(_, row)| row))
     }
 
     /// Returns true if a lookup in a table can need a request to another node.
@@ -165,7 +181,7 @@ impl Conflicts {
             found = latest;
         }
         let id = row_id::encode(position, &keys[0])?;
-        if self.replaced.contains(&(table.id.0, id.clone())) {
+        if self.replaced.get(&(table.id.0, id.clone()))?.is_some() {
             return Ok(None);
         }
         let values = stored.to_datums(found.clone())?;
@@ -182,8 +198,8 @@ impl Conflicts {
         row: &[Datum],
     ) -> Result<Option<Conflict>> {
         let Some(value) = unique_value(key, row)? else { return Ok(None) };
-        if let Some(id) = self.written.get(&(stored.table.id.0, value)) {
-            return Ok(Some(Conflict::Buffered(id.clone())));
+        if let Some(id) = self.written.get(&(stored.table.id.0, value))? {
+            return Ok(Some(Conflict::Buffered(id)));
         }
         self.find_stored(txn, &stored.table, index, &stored_values(stored, key, row)?).await
     }
@@ -212,13 +228,17 @@ impl Conflicts {
         row: &[Datum],
     ) -> Result<Option<Conflict>> {
         let table = &stored.table;
-        for (id, values) in self.uncomputed.remove(&table.id.0).unwrap_or_default() {
+        for written in self.uncomputed.remove(&table.id.0).unwrap_or_default() {
+            let (id, values) = written?;
             let mut row = stored.to_row(&values)?;
             computed::fill_hidden(plan, cx, table, std::slice::from_mut(&mut row)).await?;
             let row = Arc::new(row);
             for index in table.indexes.iter().filter(|index| index.unique && !index.hidden.is_empty()) {
                 let Some(values) = equal_values(table, index, &row) else { continue };
-                self.buckets.entry(bucket(table, index, &values)).or_default().push((id.clone(), row.clone()));
+                let key = bucket(table, index, &values);
+                let mut rows = self.buckets.take(&key)?.unwrap_or_default();
+                rows.push((id.clone(), row.clone()));
+                self.buckets.insert(key, rows, cx)?;
             }
         }
         let mut row = stored.to_row(row)?;
@@ -230,9 +250,9 @@ impl Conflicts {
             Some(exclusion) => exclusion.conflicts(&row, other),
             None => equal_values(table, index, other).is_some_and(is_equal),
         };
-        let buffered = self.buckets.get(&bucket(table, index, &values));
-        if let Some((id, _)) = buffered.and_then(|rows| rows.iter().find(|(_, other)| conflicts(other))) {
-            return Ok(Some(Conflict::Buffered(id.clone())));
+        let buffered = self.buckets.get(&bucket(table, index, &values))?;
+        if let Some((id, _)) = buffered.into_iter().flatten().find(|(_, other)| conflicts(other)) {
+            return Ok(Some(Conflict::Buffered(id)));
         }
         match &exclusion {
             Some(exclusion) => Ok(cx.txn.find_excluding(table, exclusion, &row).await?.map(Conflict::Excluding)),
@@ -278,18 +298,81 @@ fn equal_values(table: &Table, index: &Index, row: &Row) -> Option<Vec<Value>> {
 }
 
 /// Returns a key that is the same for the rows with [`equal_values`].
-fn bucket(table: &Table, index: &Index, values: &[Value]) -> (u32, u64) {
-    (table.id.0, hash_values(&values.iter().collect::<Vec<_>>()) ^ u64::from(index.id.0))
+fn bucket(table: &Table, index: &Index, values: &[Value]) -> (u32, [u8; 8]) {
+    let hash = hash_values(&values.iter().collect::<Vec<_>>()) ^ u64::from(index.id.0);
+    (table.id.0, hash.to_be_bytes())
 }
 
 /// Returns what identifies a row's value in a unique key, or `None` if a part is NULL.
-fn unique_value(key: &UniqueKey, row: &[Datum]) -> Result<Option<(Name, Vec<u8>)>> {
-    let mut bytes = Vec::new();
-    for value in key.columns.iter().map(|at| &row[*at]) {
-        if value.is_null() {
-            return Ok(None);
-        }
-        value.append_key(&mut bytes)?;
+fn unique_value(key: &UniqueKey, row: &[Datum]) -> Result<Option<Vec<u8>>> {
+    let mut values = key.columns.iter().map(|at| &row[*at]);
+    if values.clone().any(Datum::is_null) {
+        return Ok(None);
     }
-    Ok(Some((key.name.clone(), bytes)))
+    let mut bytes = Vec::with_capacity(UNIQUE_VALUE_BYTES);
+    spool::encode(key.name.as_str(), &mut bytes)?;
+    values.try_for_each(|value| value.append_key(&mut bytes))?;
+    Ok(Some(bytes))
+}
+
+#[derive(Clone, Default)]
+struct RowIds;
+
+impl Codec for RowIds {
+    type Item = RowId;
+
+    fn size(id: &RowId) -> usize {
+        size_of::<RowId>() + id.len()
+    }
+
+    fn encode(&mut self, id: &RowId, out: &mut Vec<u8>) -> Result<()> {
+        out.extend_from_slice(id);
+        Ok(())
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<RowId> {
+        Ok(bytes.into())
+    }
+}
+
+#[derive(Clone, Default)]
+struct Buckets;
+
+impl Codec for Buckets {
+    type Item = Vec<BufferedRow>;
+
+    fn size(rows: &Vec<BufferedRow>) -> usize {
+        // The first row stands for all, because each addition asks for the size again.
+        rows.len() * rows.first().map_or(0, |(id, row)| RowIds::size(id) + Rows::size(row))
+    }
+
+    fn encode(&mut self, rows: &Vec<BufferedRow>, out: &mut Vec<u8>) -> Result<()> {
+        spool::encode(rows, out)
+    }
+
+    fn decode(&self, mut bytes: &[u8]) -> Result<Vec<BufferedRow>> {
+        spool::decode(&mut bytes)
+    }
+}
+
+#[derive(Clone, Default)]
+struct UncomputedRows(ExactFormat);
+
+impl Codec for UncomputedRows {
+    type Item = (RowId, Vec<Datum>);
+
+    fn size((id, values): &(RowId, Vec<Datum>)) -> usize {
+        RowIds::size(id) + values.iter().map(Datum::memory_size).sum::<usize>()
+    }
+
+    fn encode(&mut self, (id, values): &(RowId, Vec<Datum>), out: &mut Vec<u8>) -> Result<()> {
+        self.0.encode(values, out);
+        out.extend_from_slice(id);
+        Ok(())
+    }
+
+    fn decode(&self, mut bytes: &[u8]) -> Result<(RowId, Vec<Datum>)> {
+        let values = self.0.decode(&mut bytes)?;
+        Ok((bytes.into(), values))
+    }
 }

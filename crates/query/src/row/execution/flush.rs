@@ -1,11 +1,10 @@
 //! Writes a statement's buffered changes to the transaction.
 
-use super::computed;
+use super::{chunked_write, computed};
 use crate::row::bound::plan::RowPlan;
-use crate::row::buffers::admission::wait_for_memory;
-use crate::row::buffers::changes::{CHUNK_ROWS, Change, TableChanges, assign_hidden_keys, max_chunk_bytes, row_bytes};
+use crate::row::buffers::change::{CHUNK_ROWS, Change, max_chunk_bytes, row_bytes};
+use crate::row::buffers::changes::{TableChanges, assign_hidden_keys};
 use crate::row::state::context::RunContext;
-use atoll_model::memory::{BUDGET, SMALL_BYTES};
 use atoll_model::{ColumnMask, Result};
 use atoll_ports::cluster::RowRules;
 use atoll_ports::scheduler;
@@ -25,7 +24,7 @@ pub(crate) async fn write(
     for index in 0..pending.len() {
         let table = &pending[index];
         if table.deletes() && pending.iter().any(|other| other.table.id != table.table.id && other.references(table)) {
-            let early = pending[index].take_independent_inserts();
+            let early = pending[index].take_independent_inserts(cx)?;
             pending.push(early);
         }
     }
@@ -41,29 +40,38 @@ pub(crate) async fn write(
             if is_kept {
                 table.needed = ColumnMask::ALL;
             }
-            table.changed.iter_mut().for_each(|change| change.old = None);
-            table.lock(&*cx.txn).await?;
+            table.read_again(&*cx.txn, cx).await?;
         }
-        table.write(plan, cx, rules).await?;
+        if table.has_spilled() {
+            Box::pin(table.write_spilled(plan, cx, rules)).await?;
+        } else {
+            table.write(plan, cx, rules).await?;
+        }
     }
     Ok(())
 }
 
 impl TableChanges {
+    async fn write_spilled(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
+        if self.table.leaderless().is_none() {
+            return chunked_write::write(self, plan, cx, rules).await;
+        }
+        let _usage = self.load(cx)?;
+        self.write(plan, cx, rules).await
+    }
+
     async fn write(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
         assign_hidden_keys(&self.table, &mut self.inserted, &*cx.cluster, &*cx.txn);
         let sizes = self.changed.iter().map(Change::bytes).chain(self.inserted.iter().map(|row| row_bytes(row)));
-        let mut bytes: usize = sizes.sum();
-        self.memory.resize(bytes);
+        let bytes: usize = sizes.sum();
         // A write to a leaderless table may have a request ID, which is valid for one call.
         let has_many_bytes = bytes > 2 * max_chunk_bytes() && self.table.leaderless().is_none();
         let is_divided = (has_many_bytes || self.inserted.len() > CHUNK_ROWS) && self.is_divisible(plan);
         let max_bytes = if is_divided && has_many_bytes { max_chunk_bytes() } else { usize::MAX };
         let max_rows = if is_divided { CHUNK_ROWS } else { usize::MAX };
-        let mut may_wait = bytes > BUDGET.buffer_bytes() / 2;
-        let TableChanges { table, inserted, changed, mut memory, .. } = self;
-        let mut changed = changed.into_iter();
-        let mut inserted = inserted.into_iter();
+        let mut changed = std::mem::take(&mut self.changed).into_iter();
+        let mut inserted = std::mem::take(&mut self.inserted).into_iter();
+        let table = &self.table;
         // Even an empty call checks that the transaction may write.
         loop {
             let mut chunk = Vec::new();
@@ -71,7 +79,7 @@ impl TableChanges {
             while chunk_bytes < max_bytes && chunk.len() < max_rows {
                 if let Some(change) = changed.next() {
                     chunk_bytes += change.bytes();
-                    chunk.extend(change.into_row_change(&table));
+                    chunk.extend(change.into_row_change(table));
                 } else if let Some(row) = inserted.next() {
                     chunk_bytes += row_bytes(&row);
                     chunk.push(RowChange::Insert(row));
@@ -79,16 +87,10 @@ impl TableChanges {
                     break;
                 }
             }
-            may_wait = may_wait && wait_for_memory(chunk_bytes + SMALL_BYTES).await;
-            cx.nesting.record(&table, chunk.iter())?;
-            computed::write(plan, cx, &table, chunk, rules).await?;
+            cx.nesting.record(table, chunk.iter())?;
+            computed::write(plan, cx, table, chunk, rules).await?;
             if changed.len() + inserted.len() == 0 {
                 return Ok(());
-            }
-            bytes -= chunk_bytes;
-            memory.resize(bytes);
-            if has_many_bytes {
-                BUDGET.record_progress();
             }
             scheduler::yield_now().await;
         }

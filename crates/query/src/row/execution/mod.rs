@@ -4,6 +4,7 @@ pub(super) mod attempts;
 pub(super) mod backend;
 pub(super) mod batch;
 mod block_range;
+mod chunked_write;
 pub(super) mod computed;
 mod conflicts;
 pub(super) mod flush;

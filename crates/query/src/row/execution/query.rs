@@ -11,12 +11,13 @@ use super::overrun::{self, Watch};
 use crate::row::authorized::AuthorizedPlan;
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::program::Program;
-use crate::row::buffers::usage::{MAX_BUFFERED_BYTES, Usage};
+use crate::row::buffers::usage::load_rows;
 use crate::row::output::{self, Chunk, ChunkSink};
 use crate::row::route_kind::{RouteKind, RouteSet};
 use crate::row::routing::route::{self, Operators, Purpose};
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
+use crate::row_spool::RowSpool;
 use atoll_model::{Error, Result, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::BatchStream;
@@ -47,10 +48,22 @@ pub fn query_rows<'a>(
     cx: &'a RunContext,
     parameters: &'a [Datum],
 ) -> BoxFuture<'a, Result<Vec<Vec<Datum>>>> {
+    collect_rows(plan.as_arc(), cx, parameters).map(|rows| load_rows(rows?)).boxed()
+}
+
+/// Like [`query_rows`], for a result that need not fit in memory.
+///
+/// # Errors
+/// Those of the query and of spill files.
+pub fn spool_rows<'a>(
+    plan: AuthorizedPlan<'a>,
+    cx: &'a RunContext,
+    parameters: &'a [Datum],
+) -> BoxFuture<'a, Result<RowSpool>> {
     collect_rows(plan.as_arc(), cx, parameters).boxed()
 }
 
-async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
+async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<RowSpool> {
     if plan.writes() {
         return Err(Error::unsupported("data-modifying statements in WITH are not supported here"));
     }
@@ -74,7 +87,7 @@ pub(crate) fn collect<'a>(
     route: Operators,
     cx: &'a RunContext,
     parameters: &'a [Datum],
-) -> BoxFuture<'a, Result<Vec<Vec<Datum>>>> {
+) -> BoxFuture<'a, Result<RowSpool>> {
     let max_rows = route.purpose.max_rows();
     let run = move |program, parts| read_rows(plan, program, cx, parameters, parts, max_rows).boxed();
     with_parts(plan, route, cx, parameters, run).boxed()
@@ -87,21 +100,17 @@ async fn read_rows(
     parameters: &[Datum],
     parts: Parts,
     max_rows: Option<usize>,
-) -> Result<Vec<Vec<Datum>>> {
+) -> Result<RowSpool> {
     let environment = StatementEnvironment::new(plan, cx);
     let mut backend = TransactionBackend::new(plan, cx, false);
     backend.set_parts(parts);
     backend.watch = Watch::new(plan, &program, parameters, None);
     let mut execution = eval::Execution::new(&program.algebra, parameters, &mut backend, &environment)?;
-    // The rows fill a table, so they may exceed the size of an ordinary result.
-    let limit = cx.engine.memory_limit().saturating_mul(2).max(MAX_BUFFERED_BYTES);
-    let mut rows = Vec::new();
-    let mut usage = Usage::up_to(limit);
+    let mut rows = RowSpool::default();
     while max_rows.is_none_or(|max_rows| rows.len() < max_rows)
         && let Some(row) = execution.next_row().await?
     {
-        usage.add_bytes(row.iter().map(Datum::memory_size).sum())?;
-        rows.push(row);
+        rows.push(row, cx)?;
     }
     Ok(rows)
 }

@@ -8,42 +8,61 @@
 //!
 //! Invariant: either applies only if all matched rows still exist. A missing row may have got another key, under which
 //! the statement must find it, so it starts again without any limit.
+//!
+//! On a busy table, each attempt of a large statement can lose a row that it is the first to match. Such a statement
+//! must *converge* after a few attempts: it takes the missing rows as deleted, and is limited to the others.
 
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::statistics_stamp::TableState;
 use crate::row::buffers::changes::TableChanges;
+use crate::row::state::context::RunContext;
 use crate::row_id;
-use atoll_model::memory::Reservation;
 use atoll_model::{ColumnMask, Result, Row};
-use atoll_ports::cluster::{Cluster, Transaction, TransactionActivity, TransactionSettings};
+use atoll_ports::cluster::{Cluster, TransactionActivity, TransactionSettings};
 use atoll_ports::site::Isolation;
+use atoll_ports::spool::{Flags, Rows, SpillMap};
 use atoll_sql::algebra::{self, Command, ExprKind, Relation};
 use atoll_sql::catalog::Volatility;
 use atoll_sql::eval::RowId;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 /// The most rows in the tables of a change for which the row executor repeats the work of the batch executor.
 const MAX_REPEATED_ROWS: u64 = 100_000;
+/// The number of locked rows from which a statement must converge. It does not depend on the memory.
+pub(super) const LARGE_ROWS: usize = 10_000;
 
 /// The rows that an abandoned attempt has matched and locked.
 pub(crate) struct MatchedRows {
     key_columns: usize,
-    keys: HashSet<RowId>,
+    keys: SpillMap<RowId, Flags>,
 }
 
 impl MatchedRows {
     /// Returns the rows of locked changes, or `None` if the next attempt must consider all rows.
-    pub(crate) fn of(plan: &RowPlan, changes: &TableChanges) -> Result<Option<MatchedRows>> {
-        if !matches_by_own_values(plan) || changes.changed.iter().any(|change| change.old.is_none()) {
+    pub(crate) fn of(
+        plan: &RowPlan,
+        changes: &mut TableChanges,
+        must_converge: bool,
+        cx: &RunContext,
+    ) -> Result<Option<Box<MatchedRows>>> {
+        let is_one_change =
+            matches!(plan.algebra.command, Command::Update | Command::Delete) && !plan.writing.is_in_with;
+        let is_exact = matches_by_own_values(plan) && !changes.lacks_old_rows();
+        if !(is_exact || (must_converge && is_one_change)) {
             return Ok(None);
         }
         let key_columns = changes.table.key.len();
-        let keys = changes.changed.iter().map(|change| key_of(&change.id, key_columns)).collect::<Result<_>>()?;
-        Ok(Some(MatchedRows { key_columns, keys }))
+        let mut keys = SpillMap::<RowId, Flags>::default();
+        changes.for_each_change(cx, &mut |change| match change.old {
+            Some(_) => keys.insert((0, key_of(&change.id, key_columns)?), true, cx),
+            None => Ok(()),
+        })?;
+        keys.compact(cx)?;
+        Ok(Some(Box::new(MatchedRows { key_columns, keys })))
     }
 
     pub(crate) fn contains(&self, id: &RowId) -> Result<bool> {
-        Ok(self.keys.contains(&key_of(id, self.key_columns)?))
+        Ok(self.keys.get(&(0, key_of(id, self.key_columns)?))?.is_some())
     }
 }
 
@@ -55,10 +74,10 @@ pub(crate) struct LatestVersions {
 
 struct LatestRows {
     key_columns: usize,
-    rows: HashMap<RowId, Row>,
+    /// Of spilled changes, only the rows that differ from the snapshot. The next attempt reads the others again.
+    rows: SpillMap<RowId, Rows>,
     /// True once the evaluator has asked for a row. It does not if it cannot recheck the operators of the change.
     is_used: bool,
-    _memory: Reservation,
 }
 
 impl LatestVersions {
@@ -66,24 +85,33 @@ impl LatestVersions {
     pub(crate) async fn of(
         locked: Vec<TableChanges>,
         known: Option<Box<LatestVersions>>,
-        txn: &dyn Transaction,
+        cx: &RunContext,
     ) -> Result<Option<Box<LatestVersions>>> {
         let mut tables = known.map(|known| known.tables).unwrap_or_default();
         for mut changes in locked {
+            if changes.lacks_old_rows() {
+                return Ok(None);
+            }
             // The statement's conditions may read large values that its write does not need.
             if changes.has_unread_values() {
                 changes.needed = ColumnMask::ALL;
-                changes.changed.iter_mut().for_each(|change| change.old = None);
-                changes.lock(txn).await?;
+                changes.read_again(&*cx.txn, cx).await?;
             }
+            let oid = changes.table.id.0;
             let key_columns = changes.table.key.len();
-            let mut rows = HashMap::new();
-            for change in changes.changed {
+            let keeps_all = !changes.has_spilled();
+            let mut rows = SpillMap::<RowId, Rows>::default();
+            for change in changes.into_parts(cx)?.0 {
+                let change = change?;
                 let Some(row) = change.old else { return Ok(None) };
-                rows.insert(key_of(&change.id, key_columns)?, row);
+                if keeps_all || change.is_stale {
+                    rows.insert((0, key_of(&change.id, key_columns)?), row, cx)?;
+                }
+                if !keeps_all {
+                    cx.interrupt.check()?;
+                }
             }
-            let latest = LatestRows { key_columns, rows, is_used: false, _memory: changes.memory };
-            tables.insert(changes.table.id.0, latest);
+            tables.insert(oid, LatestRows { key_columns, rows, is_used: false });
         }
         Ok(Some(Box::new(LatestVersions { tables })))
     }
@@ -95,7 +123,7 @@ impl LatestVersions {
     }
 
     /// Returns a row for the evaluator, which then computes all changes of that table from the latest versions.
-    pub(crate) fn recheck(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<&Row>> {
+    pub(crate) fn recheck(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<Row>> {
         if let Some(latest) = self.tables.get_mut(&table.oid) {
             latest.is_used = true;
         }
@@ -103,9 +131,9 @@ impl LatestVersions {
     }
 
     /// Returns a row if the evaluator has computed its change from it.
-    pub(crate) fn rechecked(&self, table: &algebra::Table, id: &RowId) -> Result<Option<&Row>> {
+    pub(crate) fn rechecked(&self, table: &algebra::Table, id: &RowId) -> Result<Option<Row>> {
         let Some(latest) = self.tables.get(&table.oid).filter(|latest| latest.is_used) else { return Ok(None) };
-        Ok(latest.rows.get(&key_of(id, latest.key_columns)?))
+        latest.rows.get(&(0, key_of(id, latest.key_columns)?))
     }
 }
 

@@ -7,6 +7,7 @@ use crate::catalogs::{self, Scope, SystemRows, SystemTable};
 use crate::row::bound::plan::RowPlan;
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
+use crate::row_spool::RowSpool;
 use crate::{broker, datums};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType, effort};
@@ -21,6 +22,8 @@ use std::sync::Arc;
 
 /// The effort for each unit of a [lookup's cost](SystemTable::scope).
 const STEPS_PER_ROW: u64 = 16;
+/// The most rows of a transition table that a scan copies at a time.
+const TRANSITION_BATCH_ROWS: usize = 1024;
 
 type GeneratedRows = Shared<BoxFuture<'static, Result<Arc<SystemRows>>>>;
 
@@ -128,8 +131,7 @@ pub(crate) fn scan_input(request: &ScanRequest<'_>, cx: &RunContext) -> Result<B
     let is_requested =
         |table: &atoll_sql::algebra::Table| request.table.schema.is_empty() && table.name == request.table.name;
     if let Some(transition) = cx.transition_tables.iter().find(|transition| is_requested(&transition.table)) {
-        let rows = transition.rows.iter().map(|row| request.columns.iter().map(|index| row[*index].clone()).collect());
-        return Ok(Box::new(Streamed(stream::iter([Ok(rows.map(numbering(request)).collect())]).boxed())));
+        return Ok(scan_transition_table(transition.rows.clone(), request));
     }
     let input = cx.input.as_ref().ok_or_else(|| Error::internal("the statement has no input rows"))?;
     let types = request.columns.iter().map(|index| &request.table.columns[*index].ty);
@@ -141,6 +143,23 @@ pub(crate) fn scan_input(request: &ScanRequest<'_>, cx: &RunContext) -> Result<B
         values.collect::<Result<_>>().map(&mut identify)
     });
     Ok(Box::new(Streamed(stream::iter([rows.collect::<Result<Vec<_>>>()]).boxed())))
+}
+
+fn scan_transition_table(rows: Arc<RowSpool>, request: &ScanRequest<'_>) -> Box<dyn TableRows> {
+    let columns = request.columns.to_vec();
+    let mut identify = numbering(request);
+    let mut next = 0_usize;
+    let read = move || -> Option<Result<Vec<StoredRow>>> {
+        let project = |row: &Vec<Datum>| identify(columns.iter().map(|index| row[*index].clone()).collect());
+        let batch: Result<Vec<StoredRow>> = match rows.head().get(next..).filter(|head| !head.is_empty()) {
+            Some(head) => Ok(head.iter().take(TRANSITION_BATCH_ROWS).map(project).collect()),
+            None if next == rows.len() => return None,
+            None => rows.read_from(next).map(|read| read.iter().map(project).collect()),
+        };
+        next += batch.as_ref().map_or(0, Vec::len);
+        Some(batch)
+    };
+    Box::new(Streamed(stream::iter(std::iter::from_fn(read)).boxed()))
 }
 
 /// Returns a function that gives each row its number as its ID, if the request needs one.

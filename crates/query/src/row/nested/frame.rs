@@ -5,6 +5,7 @@
 use super::comparison::is_same_row;
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::summary::Summary;
+use crate::row::buffers::change::Change;
 use crate::row::buffers::changes::TableChanges;
 use crate::row::execution::flush;
 use crate::row::state::context::RunContext;
@@ -34,7 +35,7 @@ pub(crate) struct Frame {
     pub postponed: Mutex<PostponedChanges>,
     /// The statement's buffered changes, while it waits.
     changes: Mutex<Vec<TableChanges>>,
-    /// An entry is an error if its rows have exceeded the memory limit.
+    /// An entry is an error if its rows could not be kept.
     originals: Mutex<HashMap<RelationId, Result<Arc<OriginalRows>>>>,
     /// While the statement waits for a function that is not volatile, the trigger depth of that call.
     stable_call: Mutex<Option<usize>>,
@@ -102,7 +103,7 @@ impl Frame {
     pub async fn write(&self, plan: &RowPlan, mut pending: Vec<TableChanges>, is_partial: bool) -> Result<()> {
         if self.cx.nesting.writes() != self.writes_at_start {
             for changes in &mut pending {
-                self.check_unmodified(changes).await?;
+                changes.check_versions(&*self.cx.txn, &self.cx, check_unmodified).await?;
             }
         }
         let rules = Cascades { frame: self, is_partial: is_partial || self.summary.postpones_foreign_keys };
@@ -113,20 +114,10 @@ impl Frame {
         }
         Ok(())
     }
+}
 
-    async fn check_unmodified(&self, changes: &mut TableChanges) -> Result<()> {
-        let expected: Vec<Option<Row>> = changes.changed.iter_mut().map(|change| change.old.take()).collect();
-        changes.lock(&*self.cx.txn).await?;
-        match changes
-            .changed
-            .iter()
-            .zip(&expected)
-            .find(|(change, old)| !is_same_row(change.old.as_ref(), old.as_ref()))
-        {
-            Some((change, _)) => Err(modified_by_trigger(change.assigned.is_none())),
-            None => Ok(()),
-        }
-    }
+fn check_unmodified(change: &Change, earlier: Option<&Row>) -> Result<()> {
+    if is_same_row(change.old.as_ref(), earlier) { Ok(()) } else { Err(modified_by_trigger(change.assigned.is_none())) }
 }
 
 /// Returns the error for a row that a nested statement has changed before the enclosing one could.
@@ -143,8 +134,8 @@ impl WaitingStatement for Frame {
         &self.summary
     }
 
-    fn scans(&self) -> &OpenScans {
-        &self.scans
+    async fn detach_scans(&self, all: bool) -> Result<()> {
+        self.scans.detach(all, &self.cx).await
     }
 
     fn tables(&self) -> Vec<RelationId> {
@@ -179,7 +170,7 @@ impl WaitingStatement for Frame {
         }
         let mut originals = self.originals.lock();
         let Ok(rows) = originals.entry(table.id).or_insert_with(|| Ok(Arc::default())) else { return Ok(()) };
-        match Arc::make_mut(rows).record(table, changes) {
+        match Arc::make_mut(rows).record(table, changes, &self.cx) {
             // A STABLE function may never read the table.
             Err(error) if !self.summary.scanned.contains(&table.id) => _ = originals.insert(table.id, Err(error)),
             result => result?,
@@ -197,7 +188,7 @@ impl WaitingStatement for Frame {
         let plan = self.summary.rules.table(first.table.id)?.insert_plan()?;
         for changes in &mut pending {
             // The rows are already locked, so this only reads their versions.
-            changes.lock(&*self.cx.txn).await?;
+            changes.lock(&*self.cx.txn, &self.cx).await?;
         }
         self.has_flushed.store(true, Ordering::Relaxed);
         self.write(&plan, pending, true).await.map_err(Error::after_effects)

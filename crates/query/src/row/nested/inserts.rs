@@ -11,7 +11,8 @@
 
 use crate::row::authorized::AuthorizedPlan;
 use crate::row::bound::plan::RowPlan;
-use crate::row::buffers::changes::{TableChanges, row_bytes};
+use crate::row::buffers::change::row_bytes;
+use crate::row::buffers::changes::TableChanges;
 use crate::row::execution::backend::TransactionBackend;
 use crate::row::execution::flush;
 use crate::row::route_kind::RouteKind;
@@ -258,7 +259,7 @@ impl Writer {
                 session.record_earlier_sequence_value(sequence.id, last);
             }
         }
-        let changes = TableChanges { inserted: rows, ..TableChanges::new(table) };
+        let changes = TableChanges::inserting(table, rows);
         flush::write(vec![changes], &self.plan, &self.cx, None).await
     }
 }

@@ -163,8 +163,7 @@ async fn run(
         return attempts::run(plan, route, cx, parameters).await;
     }
     if route.program.uses_batches {
-        let rows = query::collect(plan, route, cx, parameters).await?;
-        return Ok(Outcome { count: rows.len() as u64, rows });
+        return query::collect(plan, route, cx, parameters).await.map(Outcome::of);
     }
     let mut backend = TransactionBackend::new(plan, cx, false);
     let environment = StatementEnvironment::new(plan, cx);

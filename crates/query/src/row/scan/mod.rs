@@ -16,7 +16,7 @@ mod searches;
 pub(crate) use key_ranges::domains;
 pub(crate) use route::size;
 
-use super::buffers::changes::compare_keys;
+use super::buffers::change::compare_keys;
 use super::buffers::usage::Usage;
 use super::reads::mixed_order::{self, SortKey};
 use super::reads::row_source::ScanContext;

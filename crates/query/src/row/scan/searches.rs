@@ -4,7 +4,7 @@
 
 use super::key_ranges::within;
 use super::reader::{Part, Reader};
-use crate::row::buffers::changes::compare_keys;
+use crate::row::buffers::change::compare_keys;
 use crate::row::buffers::usage::Usage;
 use crate::row_id;
 use atoll_model::{ColumnMask, IndexId, Result, Row};

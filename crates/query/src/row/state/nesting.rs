@@ -1,6 +1,6 @@
 //! The statements of a session that wait for a nested statement. The module `nested` states the invariants.
 
-use super::open_scans::{OpenScans, OriginalRows};
+use super::open_scans::OriginalRows;
 use super::postponed::Postponed;
 use crate::row::RowTrackers;
 use crate::row::bound::plan::RowPlan;
@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 pub(crate) trait WaitingStatement: Send + Sync {
     fn summary(&self) -> &Summary;
 
-    fn scans(&self) -> &OpenScans;
+    /// Reads the remaining rows of all open scans, or only those of the batch executor.
+    async fn detach_scans(&self, all: bool) -> Result<()>;
 
     /// Returns the tables that the waiting statement reads or changes.
     fn tables(&self) -> Vec<RelationId>;
@@ -148,7 +149,7 @@ impl Nesting {
             let mut frames = self.frames.lock().clone();
             let disturbs_scans = disturbs_scans || frames.iter().any(|frame| frame.has_changes(is_observed));
             for frame in &frames {
-                frame.scans().detach(disturbs_scans).await?;
+                frame.detach_scans(disturbs_scans).await?;
             }
             frames.retain(|frame| frame.has_changes(is_observed));
             for frame in &frames {

@@ -6,6 +6,8 @@
 //! A session therefore creates its savepoints, and rolls back to them, only through [`RowTrackers`].
 
 use crate::row::bound::plan::RowPlan;
+use crate::row::buffers::usage::load_rows;
+use crate::row_spool::RowSpool;
 use crate::{row_address, row_id};
 use atoll_model::{RelationId, Result, Row, Table, Value};
 use atoll_ports::cluster::Savepoints;
@@ -60,14 +62,15 @@ impl RowTrackers {
     /// Removes the row IDs from the result of a plan, and tracks their rows. Returns `None` if the plan has no IDs.
     ///
     /// # Errors
-    /// 22023 if `rows` are not the plan's result.
-    pub fn track(&self, plan: &RowPlan, rows: &mut [Vec<Datum>]) -> Result<Option<Arc<RowTracker>>> {
+    /// 22023 if `result` is not that of the plan, and 53200 if it does not fit in memory.
+    pub fn track(&self, plan: &RowPlan, result: &mut RowSpool) -> Result<Option<Arc<RowTracker>>> {
         if plan.addresses.row_ids.is_empty() {
             return Ok(None);
         }
         let tables = tables(plan);
         let mut state = State::default();
-        for row in rows {
+        let mut rows = load_rows(std::mem::take(result))?;
+        for row in &mut rows {
             for (id, table) in row.drain(plan.columns.len()..).zip(&tables) {
                 let origin = match table {
                     Some(table) if !id.is_null() => Some(state.add((*table, row_id::key_bytes(id.get()?)?.into()))),
@@ -76,6 +79,7 @@ impl RowTrackers {
                 state.origins.push(origin);
             }
         }
+        *result = RowSpool::of(rows);
         let skips_changed_rows = skips_changed_rows(plan);
         Ok(Some(self.add(RowTracker { tables, skips_changed_rows, state: Mutex::new(state) })))
     }

@@ -62,7 +62,7 @@ pub(super) async fn call(
     let parameters = plan.parameters(&values, &[SqlType::Text, SqlType::Text], cx.started_at)?;
     let plan = authorize(plan, Principal::Server)?;
     let result = run_nested(plan, cx, &parameters, NestedOptions { is_volatile: false, max_rows: None }).await?;
-    new[target] = result.rows.into_iter().flatten().next().unwrap_or_default();
+    new[target] = result.into_first_row()?.into_iter().next().unwrap_or_default();
     Ok(Some(new))
 }
 

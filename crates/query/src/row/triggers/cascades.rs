@@ -79,7 +79,7 @@ impl RowRules for Cascades<'_> {
         for change in changes {
             completed.push(self.complete_row(cx, &rules, &modify, &assigned, change).await?);
         }
-        events.add_statement(cx, &rules, event, &assigned);
+        events.add_statement(cx, &rules, event, &assigned)?;
         if cx.nesting.writes() != writes {
             self.check_unmodified(table, &completed).await?;
         }

@@ -7,10 +7,10 @@ use crate::access::TransitionTable;
 use crate::object_names::{self, ObjectNames};
 use crate::row::authorized::{AuthorizedPlan, Principal, authorize};
 use crate::row::bound::plan::{BindOptions, RowPlan};
-use crate::row::buffers::usage::Usage;
 use crate::row::execution::attempts;
 use crate::row::routing::route::{self, Purpose};
 use crate::row::state::context::RunContext;
+use crate::row_spool::RowSpool;
 use crate::{rows, schema};
 use arrow::array::RecordBatch;
 use atoll_macros::dyn_async;
@@ -35,8 +35,7 @@ pub struct TriggeredCopy {
     /// The stored form of each column of `input`, apart from the default markers at its end.
     columns: Vec<Column>,
     is_one_statement: bool,
-    rows: Vec<Vec<Datum>>,
-    usage: Usage,
+    rows: RowSpool,
     count: u64,
     /// The number of rows that were not inserted, if there is a WHERE clause.
     excluded: Option<u64>,
@@ -105,20 +104,19 @@ impl TriggeredCopy {
 
         let mut triggers = insert.summary.rules.triggers(table.id).filter(|t| t.events.contains(&TriggerEvent::Insert));
         let is_one_statement = triggers.any(|trigger| !trigger.for_each_row || trigger.timing == TriggerTiming::After);
-        let (rows, usage, count) = Default::default();
+        let rows = RowSpool::default();
         if !is_one_statement {
             cx.txn.postpone_self_references(table);
         }
         let table = table.clone();
         let excluded = filter.map(|_| 0);
-        Ok(TriggeredCopy { cx, plan, table, input, columns, is_one_statement, rows, usage, count, excluded })
+        Ok(TriggeredCopy { cx, plan, table, input, columns, is_one_statement, rows, count: 0, excluded })
     }
 
     async fn insert(&mut self) -> Result<()> {
         let given = self.rows.len() as u64;
         let rows = Arc::new(std::mem::take(&mut self.rows));
         self.cx.transition_tables = vec![TransitionTable { table: self.input.clone(), rows }];
-        self.usage = Usage::default();
         let route = route::begin_operators(&self.plan, &self.cx, &[], Purpose::Command).await?;
         let inserted = attempts::run(&self.plan, route, &self.cx, &[]).await?.count;
         self.count += inserted;
@@ -134,13 +132,12 @@ impl RowSink for TriggeredCopy {
         types.resize(self.input.columns.len(), SqlType::Bool);
         let names = ObjectNames::for_columns(&self.columns, &self.plan.definitions, &self.plan.identity);
         for mut row in rows::from_batch(&batch, &types)? {
-            self.usage.add(&row)?;
             let markers = row.split_off(self.columns.len());
             let markers = markers.iter().map(|marker| Ok(Datum::Bool(matches!(marker, Value::Bool(true)))));
             let values = row.into_iter().zip(&self.columns).zip(&self.input.columns);
             let values = values
                 .map(|((value, stored), typed)| object_names::from_column(names.as_ref(), value, stored, &typed.ty));
-            self.rows.push(values.chain(markers).collect::<Result<_>>()?);
+            self.rows.push(values.chain(markers).collect::<Result<Vec<Datum>>>()?, &self.cx)?;
         }
         if self.is_one_statement { Ok(()) } else { self.insert().await }
     }

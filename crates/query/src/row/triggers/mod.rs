@@ -6,6 +6,7 @@
 mod built_in;
 mod cascades;
 mod copy;
+mod events;
 mod queue;
 mod table;
 

@@ -4,17 +4,17 @@
 //! - A statement trigger fires once for each table and operation, after the last row trigger for them.
 //! - In a job that isolates owners, a trigger runs as the role that has caused its event.
 
+use super::events::{Entries, Entry, EventRole, QueuedRow, new_deferred_codec, other_event_type};
 use super::table::{Transitions, event_of};
 use crate::row::bound::rules::{Scope, TableRules};
-use crate::row::buffers::usage::Usage;
 use crate::row::state::context::RunContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result, TriggerEvent, TriggerTiming};
 use atoll_ports::cluster::DeferredTrigger;
+use atoll_ports::spool::Spool;
 use atoll_sql::eval::RowEvent;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,36 +24,8 @@ pub(crate) struct EventQueue(Mutex<QueueState>);
 
 #[derive(Default)]
 struct QueueState {
-    entries: Vec<Entry>,
+    entries: Spool<Entries>,
     operations: BTreeMap<(RelationId, TriggerEvent), Operation>,
-    usage: Usage,
-}
-
-enum Entry {
-    Row(Arc<QueuedRow>),
-    Statement(Arc<TableRules>, TriggerEvent, EventRole),
-}
-
-/// The [isolated role](crate::access::SessionAccess::isolated_role) that has caused an event, if any.
-struct EventRole(Option<Arc<str>>);
-
-impl EventRole {
-    fn of(cx: &RunContext) -> EventRole {
-        EventRole(cx.session.isolated_role())
-    }
-
-    /// Returns the role unless it is the current one.
-    fn other_than(&self, cx: &RunContext) -> Option<&str> {
-        self.0.as_deref().filter(|_| self.0 != cx.session.isolated_role())
-    }
-
-    /// Returns the context in which the event's trigger runs.
-    fn context<'a>(&self, cx: &'a RunContext) -> Cow<'a, RunContext> {
-        match self.other_than(cx) {
-            Some(role) => Cow::Owned(RunContext { session: cx.session.restricted_to(role), ..cx.clone() }),
-            None => Cow::Borrowed(cx),
-        }
-    }
 }
 
 /// The changes of one kind to one table.
@@ -63,16 +35,6 @@ struct Operation {
     assigned: Vec<usize>,
     /// The index of the last [`Entry::Statement`], which supersedes the earlier ones.
     last_entry: Option<usize>,
-}
-
-/// A call of a row trigger.
-struct QueuedRow {
-    rules: Arc<TableRules>,
-    trigger: usize,
-    old: Option<Vec<Datum>>,
-    old_version: Option<u32>,
-    new: Option<Vec<Datum>>,
-    role: EventRole,
 }
 
 impl EventQueue {
@@ -109,29 +71,35 @@ impl EventQueue {
                     new,
                     role: EventRole::of(cx),
                 };
-                let mut state = self.0.lock();
-                state.usage.add_bytes(size(row))?;
-                state.entries.push(Entry::Row(Arc::new(queued)));
+                self.0.lock().entries.push(Entry::Row(Arc::new(queued)), cx)?;
             }
         }
         if (keeps_old || keeps_new) && scope != Scope::Partitions {
             let mut state = self.0.lock();
-            state.usage.add_bytes(size(row))?;
             let Transitions { old, new } = &mut state.operations.entry((rules.id(), event)).or_default().transitions;
-            Arc::make_mut(old).extend(row.old.filter(|_| keeps_old).map(<[Datum]>::to_vec));
-            Arc::make_mut(new).extend(row.new.filter(|_| keeps_new).map(<[Datum]>::to_vec));
+            for (rows, values) in [(old, row.old.filter(|_| keeps_old)), (new, row.new.filter(|_| keeps_new))] {
+                if let Some(values) = values {
+                    Arc::make_mut(rows).push(values.to_vec(), cx)?;
+                }
+            }
         }
         Ok(())
     }
 
     /// Queues the statement triggers for an operation, or moves them to the end of the queue.
-    pub fn add_statement(&self, cx: &RunContext, rules: &Arc<TableRules>, event: TriggerEvent, assigned: &[usize]) {
-        let QueueState { entries, operations, .. } = &mut *self.0.lock();
+    pub fn add_statement(
+        &self,
+        cx: &RunContext,
+        rules: &Arc<TableRules>,
+        event: TriggerEvent,
+        assigned: &[usize],
+    ) -> Result<()> {
+        let QueueState { entries, operations } = &mut *self.0.lock();
         let operation = operations.entry((rules.id(), event)).or_default();
         operation.assigned.retain(|column| !assigned.contains(column));
         operation.assigned.extend(assigned);
         operation.last_entry = Some(entries.len());
-        entries.push(Entry::Statement(rules.clone(), event, EventRole::of(cx)));
+        entries.push(Entry::Statement(rules.clone(), event, EventRole::of(cx)), cx)
     }
 
     pub(super) fn has_statement(&self, table: RelationId, event: TriggerEvent) -> bool {
@@ -140,10 +108,10 @@ impl EventQueue {
 
     /// Fires the queued triggers, and passes the deferred ones to the transaction.
     pub fn fire<'a>(&self, cx: &'a RunContext) -> BoxFuture<'a, Result<()>> {
-        let QueueState { entries, operations, .. } = std::mem::take(&mut *self.0.lock());
+        let QueueState { entries, operations } = std::mem::take(&mut *self.0.lock());
         Box::pin(async move {
             for (index, entry) in entries.into_iter().enumerate() {
-                match entry {
+                match entry? {
                     Entry::Row(row) if row.defer(cx)? => {}
                     Entry::Row(row) => {
                         let operation = operations.get(&(row.rules.id(), event_of(row.event())));
@@ -162,30 +130,17 @@ impl EventQueue {
     }
 }
 
-fn size(row: RowEvent<'_>) -> usize {
-    size_of::<QueuedRow>() + row.old.into_iter().chain(row.new).flatten().map(Datum::memory_size).sum::<usize>()
-}
-
 impl QueuedRow {
-    fn event(&self) -> RowEvent<'_> {
-        RowEvent {
-            table: &self.rules.table,
-            old: self.old.as_deref(),
-            old_version: self.old_version,
-            new: self.new.as_deref(),
-            assigned: &[],
-        }
-    }
-
     /// Passes the call to the transaction if the trigger is deferred there. Returns true if so.
     fn defer(self: &Arc<Self>, cx: &RunContext) -> Result<bool> {
         let trigger = &self.rules.triggers[self.trigger].definition;
         let Some(deferral) = trigger.constraint else { return Ok(false) };
         let table = self.rules.id();
         let name = trigger.declared_name().clone();
-        let bytes = size(self.event());
-        let is_deferred =
-            cx.txn.defer_trigger(DeferredTrigger { table, name, deferral, event: self.clone(), bytes })?;
+        let bytes = self.size();
+        let deferred =
+            DeferredTrigger { table, name, deferral, event: self.clone(), bytes, new_codec: new_deferred_codec };
+        let is_deferred = cx.txn.defer_trigger(deferred)?;
         if is_deferred && self.role.0.is_none() && cx.session.is_restricted() {
             // The trigger would run later with the privileges of the role that commits.
             return Err(restricted_operation());
@@ -209,22 +164,30 @@ fn restricted_operation() -> Error {
 /// # Errors
 /// Those of the triggers.
 pub async fn fire_deferred_triggers(cx: &RunContext, is_commit: bool) -> Result<()> {
-    loop {
-        // The triggers can queue further events.
-        let due = cx.txn.take_deferred_triggers(is_commit);
-        if due.is_empty() {
-            return Ok(());
-        }
-        for DeferredTrigger { table, event, .. } in due {
-            let row = event.downcast::<QueuedRow>().map_err(|_| Error::internal("a trigger event has another type"))?;
-            if !is_commit && row.role.other_than(cx).is_some() {
-                // The trigger would run with the settings of another role's code.
-                return Err(restricted_operation());
+    // The triggers can queue further events.
+    while let Some(mut due) = cx.txn.take_deferred_triggers(is_commit) {
+        loop {
+            let events = cx.txn.read_deferred_triggers(&mut due)?;
+            if events.is_empty() {
+                break;
             }
-            let id = row.rules.triggers[row.trigger].definition.id;
-            if cx.txn.catalog().triggers().of(table).iter().any(|trigger| trigger.id == id) {
-                row.fire(cx, None).await.map_err(Error::after_effects)?;
+            for event in events {
+                fire_deferred(cx, event, is_commit).await?;
             }
         }
     }
+    Ok(())
+}
+
+async fn fire_deferred(cx: &RunContext, deferred: DeferredTrigger, is_commit: bool) -> Result<()> {
+    let row = deferred.event.downcast::<QueuedRow>().map_err(|_| other_event_type())?;
+    if !is_commit && row.role.other_than(cx).is_some() {
+        // The trigger would run with the settings of another role's code.
+        return Err(restricted_operation());
+    }
+    let id = row.rules.triggers[row.trigger].definition.id;
+    if cx.txn.catalog().triggers().of(deferred.table).iter().any(|trigger| trigger.id == id) {
+        row.fire(cx, None).await.map_err(Error::after_effects)?;
+    }
+    Ok(())
 }

@@ -11,6 +11,7 @@ use crate::row::bound::trigger_columns::{accepts_unread, restore_unread, without
 use crate::row::execution::backend::TransactionBackend;
 use crate::row::state::context::RunContext;
 use crate::row::state::environment::StatementEnvironment;
+use crate::row_spool::RowSpool;
 use crate::schema;
 use atoll_model::{Error, ErrorKind, Result, TriggerEvent, TriggerFunction, TriggerTiming};
 use atoll_sql::algebra::Relation;
@@ -23,8 +24,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The rows that one operation of a statement has changed in a table.
 #[derive(Default)]
 pub(crate) struct Transitions {
-    pub old: Arc<Vec<Vec<Datum>>>,
-    pub new: Arc<Vec<Vec<Datum>>>,
+    pub old: Arc<RowSpool>,
+    pub new: Arc<RowSpool>,
 }
 
 /// Returns the operation that changes a row in this way.

@@ -9,16 +9,16 @@ use crate::statement::cursors::Cursor;
 use crate::statement::routine_rows::RoutineRows;
 use crate::statement::routines::PlanSlot;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_query::row::RowTracker;
+use atoll_query::row::{RowSpool, RowTracker, load_rows};
 use atoll_sql::algebra::{RoutineCall, RowIds};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{Command, Direction, Fetch, IntoClause, OpenCursor, Sql, Target, VariableId};
 use atoll_sql::syntax::tree::{ExprKind, Statement};
 use atoll_sql::syntax::{self, Parsed};
-use atoll_sql::types::{Datum, RowType};
+use atoll_sql::types::RowType;
 use std::sync::Arc;
 
-type Rows = (Arc<RowType>, Vec<Vec<Datum>>, Option<Arc<RowTracker>>);
+type Rows = (Arc<RowType>, RowSpool, Option<Arc<RowTracker>>);
 
 async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Result<Output> {
     let (text, parameters) = match command {
@@ -72,7 +72,7 @@ pub(super) async fn run_into(i: &mut Interpreter<'_>, command: &Command, into: O
     }
     let Output { columns, rows, count, procedure, .. } = run(i, command, RowIds::None).await?;
     let has_several = rows.len() > 1;
-    let first = rows.into_iter().next();
+    let first = rows.into_iter().next().transpose()?;
     let mut is_change = false;
     i.row_count = count;
     if let Command::Static(sql) = command {
@@ -175,7 +175,7 @@ pub(super) async fn open(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<(
     if name.is_none() {
         check_writable(i, open.variable)?;
     }
-    let cursor = Cursor::Routine(RoutineRows::new(columns, rows, tracker, open.no_scroll));
+    let cursor = Cursor::Routine(RoutineRows::new(columns, load_rows(rows)?, tracker, open.no_scroll));
     let name = view.session.cursors.lock().open(name, cursor, None, view.savepoints)?;
     i.variables[open.variable].value = name.into();
     Ok(())

@@ -149,10 +149,13 @@ impl<'a> Interpreter<'a> {
             }
         }
         // Boxing keeps this future small for the expressions that do not wait.
-        let Output { columns, mut rows, .. } = Box::pin(self.run(sql, Some(2))).await?;
+        let Output { columns, rows, .. } = Box::pin(self.run(sql, Some(2))).await?;
         match columns.as_ref().map_or(&[][..], |columns| columns.fields.as_slice()) {
             [_] if rows.len() > 1 => Err(Error::new(ErrorKind::Cardinality, "query returned more than one row")),
-            [column] => Ok(Typed::new(rows.pop().and_then(|mut row| row.pop()), column.ty.clone())),
+            [column] => {
+                let row = rows.into_iter().next().transpose()?;
+                Ok(Typed::new(row.and_then(|mut row| row.pop()), column.ty.clone()))
+            }
             columns => Err(Error::new(ErrorKind::Syntax, format!("query returned {} columns", columns.len()))),
         }
     }

@@ -8,7 +8,7 @@ use super::interpreter::{Flow, Interpreter, null_error};
 use crate::routines::convert::Typed;
 use crate::statement::current_row::CurrentRow;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_query::row::RowTracker;
+use atoll_query::row::{RowSpool, RowTracker};
 use atoll_sql::algebra::RowIds;
 use atoll_sql::syntax::plpgsql::{IntegerRange, Loop, LoopKind, OpenCursor, Target};
 use atoll_sql::types::{Array, Datum, RowType};
@@ -93,7 +93,7 @@ async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, 
         if tracker.as_ref().is_some_and(|tracker| tracker.skips(index)) {
             continue;
         }
-        i.assign(target, Typed::row(&columns, row)?).await?;
+        i.assign(target, Typed::row(&columns, row?)?).await?;
         i.loop_rows.push((open.variable, CurrentRow { tracker: tracker.clone(), index }));
         let result = control::statements_with(i, &repeated.body, &mut pending).await;
         i.loop_rows.pop();
@@ -119,17 +119,17 @@ fn flow_after(repeated: &Loop, flow: Flow) -> Option<Flow> {
 
 /// Returns the rows of a query. One that has been prefetched is visited even if the loop has changed it since.
 /// PostgreSQL prefetches rows unless the routine can end the transaction.
-fn rows(columns: Arc<RowType>, rows: Vec<Vec<Datum>>, tracker: Option<Arc<RowTracker>>, prefetches: bool) -> Items {
-    let Some(tracker) = tracker else { return Box::new(rows.into_iter().map(move |row| Typed::row(&columns, row))) };
+fn rows(columns: Arc<RowType>, rows: RowSpool, tracker: Option<Arc<RowTracker>>, prefetches: bool) -> Items {
+    let Some(tracker) = tracker else { return Box::new(rows.into_iter().map(move |row| Typed::row(&columns, row?))) };
     let mut remaining = rows.into_iter().enumerate().filter(move |(index, _)| !tracker.skips(*index));
-    let mut fetched = VecDeque::<(usize, Vec<Datum>)>::new();
+    let mut fetched = VecDeque::<(usize, Result<Vec<Datum>>)>::new();
     let mut count = FIRST_PREFETCH_ROWS;
     Box::new(std::iter::from_fn(move || {
         if fetched.is_empty() {
             fetched.extend(remaining.by_ref().take(if prefetches { count } else { 1 }));
             count = PREFETCH_ROWS;
         }
-        fetched.pop_front().map(|(_, row)| Typed::row(&columns, row))
+        fetched.pop_front().map(|(_, row)| Typed::row(&columns, row?))
     }))
 }
 

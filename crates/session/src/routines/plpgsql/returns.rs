@@ -93,7 +93,8 @@ pub(super) async fn query(i: &mut Interpreter<'_>, query: &Command) -> Result<()
     }
     i.row_count = rows.len() as u64;
     i.set_found(!rows.is_empty());
-    for mut row in rows {
+    for row in rows {
+        let mut row = row?;
         let value = match ty.id {
             TypeId::RECORD => convert::to(&mut i.frame, Typed::row(&columns, row)?, ty).await?,
             _ => row.pop().unwrap_or_default(),

@@ -27,6 +27,12 @@ pub trait Writes: Send {
 
     /// Removes a row.
     fn delete(&mut self, table: &Table, id: &RowId) -> Result<()>;
+
+    /// Records whether the statement changes a row. A backend may ignore that if no row can be met twice.
+    fn mark(&mut self, table: &Table, id: &RowId, is_changed: bool) -> Result<()>;
+
+    /// Returns true if a row has been marked as changed since the last [`WriteBatches::flush`].
+    fn is_marked(&self, table: &Table, id: &RowId) -> Result<bool>;
 }
 
 /// Handling the rows of an INSERT in batches.
@@ -66,8 +72,11 @@ pub trait ChangeTargets: Send {
     /// Returns true if [`ChangeTargets::lock_ahead`] should be called.
     fn locks_ahead(&self) -> bool;
 
-    /// Locks all rows that a change may update or delete, given as the statement has read them.
-    async fn lock_ahead(&mut self, change: &Modify, rows: Vec<(RowId, Vec<Datum>)>) -> Result<()>;
+    /// Adds a row that a change may update or delete, given as the statement has read it.
+    fn add_target(&mut self, change: &Modify, id: RowId, values: Vec<Datum>) -> Result<()>;
+
+    /// Locks the rows that have been added since the last call, all of which belong to this change.
+    async fn lock_ahead(&mut self, change: &Modify) -> Result<()>;
 }
 
 /// A change to one row, as its triggers see it.

@@ -22,18 +22,19 @@ use atoll_sql::syntax::tree::Expr;
 use atoll_sql::types::{Datum, Type};
 use futures::executor::block_on;
 use std::cmp::Ordering;
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 pub(super) struct StatementBackend<'a> {
     scope: &'a Scope<'a>,
     changed: HashMap<u32, Heap>,
+    marked: HashSet<(u32, RowId)>,
 }
 
 impl<'a> StatementBackend<'a> {
     pub fn new(scope: &'a Scope<'a>) -> Self {
-        StatementBackend { scope, changed: HashMap::new() }
+        StatementBackend { scope, changed: HashMap::new(), marked: HashSet::new() }
     }
 
     /// Returns the new rows of each table that the statement has written to, by object ID.
@@ -147,6 +148,20 @@ impl Writes for StatementBackend<'_> {
 
     fn delete(&mut self, table: &Table, id: &RowId) -> Result<()> {
         self.current_rows(table)?.delete(table, id)
+    }
+
+    fn mark(&mut self, table: &Table, id: &RowId, is_changed: bool) -> Result<()> {
+        let key = (table.oid, id.clone());
+        if is_changed {
+            self.marked.insert(key);
+        } else {
+            self.marked.remove(&key);
+        }
+        Ok(())
+    }
+
+    fn is_marked(&self, table: &Table, id: &RowId) -> Result<bool> {
+        Ok(self.marked.contains(&(table.oid, id.clone())))
     }
 }
 

@@ -176,7 +176,7 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
     ("query/row/bound", "plan rules summary", "a plan contains the plans of its triggers and constraints"),
     (
         "query/row/execution",
-        "backend batch computed conflicts flush recursions",
+        "backend batch chunked_write computed conflicts flush recursions",
         "a statement evaluates its parts and index expressions as statements",
     ),
     ("session/routines", "plpgsql self sql_function statements", "a routine's statements call routines"),

@@ -1,0 +1,304 @@
+//! Writes spilled changes in chunks, with the outcome that a single write would have.
+//!
+//! Foreign keys and deferrable constraints are checked after the last chunk. Other unique constraints are checked for
+//! each chunk, so one that takes a value from a later chunk is *blocked*. It is undone, and written after the others.
+//!
+//! Invariant: each write is valid on its own, and a row gives up a key before another takes it. The change log and the
+//! actions of foreign keys rely on that order.
+
+use super::computed;
+use crate::row::bound::plan::RowPlan;
+use crate::row::buffers::change::{CHUNK_ROWS, row_bytes};
+use crate::row::buffers::changes::{TableChanges, assign_hidden_keys};
+use crate::row::buffers::spilled::chunk_bytes;
+use crate::row::buffers::usage::Usage;
+use crate::row::state::context::RunContext;
+use atoll_macros::dyn_async;
+use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Result, Row, Table, Tag, Value, probes};
+use atoll_ports::cluster::{FragmentRef, ParentChanges, PostponedChanges, RowRules};
+use atoll_ports::scheduler;
+use atoll_ports::site::{LockMode, LockWait, RowChange};
+use atoll_ports::spool::{self, Codec, Rows, Spool};
+use atoll_ports::task::delay_point;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Writes locked changes.
+pub(super) async fn write(
+    changes: TableChanges,
+    plan: &RowPlan,
+    cx: &RunContext,
+    rules: Option<&dyn RowRules>,
+) -> Result<()> {
+    let table = &changes.table.clone();
+    let chunk_rules = ChunkRules::new(cx, rules, true);
+    let is_divisible = changes.is_divisible(plan);
+    let writer = ChunkWriter { plan, cx, table, rules: if is_divisible { rules } else { Some(&chunk_rules) } };
+    let may_block = changes.assigns_unique_values();
+    let may_reinsert = may_reinsert(&changes, plan);
+    // The actions of a table with co-located rows run at once, and can reach the rows of later chunks.
+    let may_be_outdated = !is_divisible && plan.catalog.tags().any(Tag::DerivedFrom(table.id));
+    let mut buffered = changes;
+    let (mut changed, inserted) = buffered.take().into_parts(cx)?;
+    let mut blocked = Spool::<Chunks>::default();
+    while let Some(mut chunk) = changed.next_chunk(CHUNK_ROWS, chunk_bytes(cx))? {
+        if may_be_outdated {
+            buffered.changed = chunk;
+            buffered.check_versions(&*cx.txn, cx, |_, _| Ok(())).await?;
+            chunk = std::mem::take(&mut buffered.changed);
+        }
+        let chunk: Vec<RowChange> = chunk.into_iter().filter_map(|change| change.into_row_change(table)).collect();
+        if !may_block {
+            writer.write(chunk).await?;
+        } else if writer.try_write(&chunk, &chunk_rules).await?.is_some() {
+            blocked.push(chunk, cx)?;
+        }
+    }
+    drop(changed);
+    writer.write_blocked(blocked, &chunk_rules, may_reinsert).await?;
+    writer.insert(inserted, true).await?;
+    if is_divisible || rules.is_some_and(|rules| rules.is_partial()) {
+        return Ok(());
+    }
+    let postponed = std::mem::take(&mut *chunk_rules.postponed.lock());
+    cx.txn.complete_writes(postponed, &ChunkRules::new(cx, rules, false)).await
+}
+
+/// Returns true if no other row notices that an update is replaced with a deletion and an insertion.
+fn may_reinsert(changes: &TableChanges, plan: &RowPlan) -> bool {
+    let table = &changes.table;
+    let placement = table.placement_positions();
+    let is_affected =
+        |columns: &[ColumnId]| changes.assigns(|at| placement.contains(&at) || columns.contains(&table.columns[at].id));
+    !plan.catalog.tags().any(Tag::DerivedFrom(table.id))
+        && !plan.catalog.tags().references_to(table.id).any(|(_, key)| is_affected(&key.parent_columns))
+}
+
+struct ChunkWriter<'a> {
+    plan: &'a RowPlan,
+    cx: &'a RunContext,
+    table: &'a Arc<Table>,
+    rules: Option<&'a dyn RowRules>,
+}
+
+impl ChunkWriter<'_> {
+    async fn write(&self, chunk: Vec<RowChange>) -> Result<()> {
+        self.cx.nesting.record(self.table, chunk.iter())?;
+        computed::write(self.plan, self.cx, self.table, chunk, self.rules).await?;
+        self.pause().await
+    }
+
+    async fn pause(&self) -> Result<()> {
+        scheduler::yield_now().await;
+        delay_point("statement: has written a chunk of spilled changes").await;
+        self.cx.interrupt.check()
+    }
+
+    /// Writes a chunk unless it is blocked. Returns the violation in that case.
+    async fn try_write(&self, chunk: &[RowChange], rules: &ChunkRules<'_>) -> Result<Option<Error>> {
+        let RunContext { txn, nesting, .. } = self.cx;
+        rules.has_actions.store(false, Ordering::Relaxed);
+        let savepoint = nesting.trackers.savepoint(&**txn);
+        let written = computed::write(self.plan, self.cx, self.table, chunk.to_vec(), self.rules).await;
+        let is_conflict =
+            |error: &Error| matches!(error.kind(), ErrorKind::UniqueViolation | ErrorKind::ExclusionViolation);
+        let violation = match written {
+            Ok(()) => None,
+            // The triggers of an action cannot be repeated, and the chunk itself has passed its checks by then.
+            Err(error) if is_conflict(&error) && !rules.has_actions.load(Ordering::Relaxed) => Some(error),
+            Err(error) => return Err(error),
+        };
+        if violation.is_some() {
+            probes::rare("statement: a chunk needs a value of a later one");
+            nesting.trackers.rollback_to(&**txn, savepoint);
+        } else {
+            nesting.record(self.table, chunk.iter())?;
+        }
+        txn.release(savepoint);
+        self.pause().await?;
+        Ok(violation)
+    }
+
+    /// Writes the blocked chunks, the last one first. That order suits an update which shifts all keys upwards.
+    async fn write_blocked(&self, blocked: Spool<Chunks>, rules: &ChunkRules<'_>, may_reinsert: bool) -> Result<()> {
+        let mut remaining = Spool::<Chunks>::default();
+        let mut last_violation = None;
+        for index in (0..blocked.len()).rev() {
+            let chunk = blocked.get(index)?;
+            if let Some(violation) = self.try_write(&chunk, rules).await? {
+                last_violation = Some(violation);
+                remaining.push(chunk, self.cx)?;
+            }
+        }
+        drop(blocked);
+        let Some(violation) = last_violation else { return Ok(()) };
+        if may_reinsert && remaining.has_spilled() {
+            return self.reinsert(remaining, rules).await;
+        }
+        let mut usage = Usage::default();
+        let mut all = Vec::new();
+        for chunk in remaining {
+            let chunk = chunk?;
+            if usage.add_bytes(Chunks::size(&chunk)).is_err() {
+                // PostgreSQL checks each row at once, so it also rejects rows that block each other.
+                return Err(violation);
+            }
+            all.extend(chunk);
+        }
+        self.write(all).await
+    }
+
+    /// Deletes the old rows of chunks that block each other, and then inserts their new rows.
+    async fn reinsert(&self, chunks: Spool<Chunks>, rules: &ChunkRules<'_>) -> Result<()> {
+        probes::rare("statement: updates are split into deletions and insertions");
+        let mut new_rows = Spool::<Rows>::default();
+        for chunk in chunks {
+            let mut replaced = Vec::new();
+            let mut others = Vec::new();
+            for change in chunk? {
+                match change {
+                    RowChange::Update { old, new } => {
+                        new_rows.push(self.complete_row(&old, new).await?, self.cx)?;
+                        replaced.push(RowChange::Delete(old));
+                    }
+                    other => others.push(other),
+                }
+            }
+            self.write(others).await?;
+            rules.ignores_parents.store(true, Ordering::Relaxed);
+            self.write(replaced).await?;
+            rules.ignores_parents.store(false, Ordering::Relaxed);
+        }
+        self.insert(new_rows, false).await
+    }
+
+    /// Turns the new row of an update into one that can be inserted.
+    async fn complete_row(&self, old: &Row, mut new: Row) -> Result<Row> {
+        if let Some(position) = self.table.row_version_position() {
+            // An inserted row would keep its version.
+            new[position] = Value::Null;
+        }
+        if !new.iter().any(Value::is_unread) {
+            return Ok(new);
+        }
+        let txn = &*self.cx.txn;
+        let fragment = FragmentRef { table: self.table.clone(), position: txn.place(self.table, old).await? };
+        let keys = [self.table.key_of(old)];
+        let mut locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait, ColumnMask::ALL).await?;
+        let stored = locked.pop().and_then(|locked| locked.row);
+        let stored = stored.ok_or_else(|| Error::internal("a locked row has disappeared"))?;
+        Ok(new.into_iter().zip(stored).map(|(own, stored)| if own.is_unread() { stored } else { own }).collect())
+    }
+
+    async fn insert(&self, rows: Spool<Rows>, needs_keys: bool) -> Result<()> {
+        let max_bytes = chunk_bytes(self.cx);
+        let mut rows = rows.into_iter();
+        loop {
+            let mut chunk = Vec::new();
+            let mut bytes = 0;
+            while chunk.len() < CHUNK_ROWS
+                && bytes < max_bytes
+                && let Some(row) = rows.next().transpose()?
+            {
+                bytes += row_bytes(&row);
+                chunk.push(row);
+            }
+            if chunk.is_empty() {
+                return Ok(());
+            }
+            if needs_keys {
+                assign_hidden_keys(self.table, &mut chunk, &*self.cx.cluster, &*self.cx.txn);
+            }
+            let changes: Vec<RowChange> = chunk.into_iter().map(RowChange::Insert).collect();
+            self.write(changes).await?;
+        }
+    }
+}
+
+/// Makes the checks and actions of foreign keys wait for the last chunk.
+struct ChunkRules<'a> {
+    cx: &'a RunContext,
+    /// The rules of the statement, if its actions need any.
+    own: Option<&'a dyn RowRules>,
+    is_partial: bool,
+    /// Stays empty if the statement's rules postpone the actions even longer.
+    postponed: Mutex<PostponedChanges>,
+    /// True while rows are deleted that will be inserted again.
+    ignores_parents: AtomicBool,
+    /// True if an action has run or has been postponed.
+    has_actions: AtomicBool,
+}
+
+impl<'a> ChunkRules<'a> {
+    fn new(cx: &'a RunContext, own: Option<&'a dyn RowRules>, is_partial: bool) -> Self {
+        ChunkRules {
+            cx,
+            own,
+            is_partial,
+            postponed: Mutex::default(),
+            ignores_parents: AtomicBool::new(false),
+            has_actions: AtomicBool::new(false),
+        }
+    }
+}
+
+#[dyn_async]
+impl RowRules for ChunkRules<'_> {
+    fn skips_foreign_keys(&self, table: &Table) -> bool {
+        self.own.is_some_and(|own| own.skips_foreign_keys(table))
+    }
+
+    fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    fn postpone(&self, changes: ParentChanges) -> Result<()> {
+        self.has_actions.store(true, Ordering::Relaxed);
+        match self.own.filter(|own| own.is_partial()) {
+            _ if self.ignores_parents.load(Ordering::Relaxed) => Ok(()),
+            Some(own) => own.postpone(changes),
+            None => self.postponed.lock().push(changes, self.cx),
+        }
+    }
+
+    async fn default_value(&self, table: &Arc<Table>, position: usize) -> Result<Value> {
+        let Some(own) = self.own else { return Err(Error::internal("a foreign key action has no rules")) };
+        own.default_value(table, position).await
+    }
+
+    async fn complete(
+        &self,
+        table: &Arc<Table>,
+        columns: &[ColumnId],
+        changes: Vec<RowChange>,
+    ) -> Result<Vec<Option<RowChange>>> {
+        self.has_actions.store(true, Ordering::Relaxed);
+        let Some(own) = self.own else { return Ok(changes.into_iter().map(Some).collect()) };
+        own.complete(table, columns, changes).await
+    }
+}
+
+/// The codec of whole chunks.
+#[derive(Clone, Default)]
+struct Chunks;
+
+impl Codec for Chunks {
+    type Item = Vec<RowChange>;
+
+    fn size(chunk: &Vec<RowChange>) -> usize {
+        let size = |change: &RowChange| match change {
+            RowChange::Insert(row) | RowChange::Delete(row) => Rows::size(row),
+            RowChange::Update { old, new } => Rows::size(old) + Rows::size(new),
+        };
+        chunk.iter().map(size).sum()
+    }
+
+    fn encode(&mut self, chunk: &Vec<RowChange>, out: &mut Vec<u8>) -> Result<()> {
+        spool::encode(chunk, out)
+    }
+
+    fn decode(&self, mut bytes: &[u8]) -> Result<Vec<RowChange>> {
+        spool::decode(&mut bytes)
+    }
+}
