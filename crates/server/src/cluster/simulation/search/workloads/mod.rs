@@ -14,6 +14,7 @@ mod leaderless;
 mod lists;
 mod membership;
 mod restores;
+mod rewrites;
 mod row_locks;
 mod savepoints;
 mod schema_changes;
@@ -40,7 +41,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 18] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 19] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -50,6 +51,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 18] = [
     ("savepoints", Role::Application, 80, savepoints::draw),
     ("row_locks", Role::Application, 80, row_locks::draw),
     ("large_values", Role::Application, 60, large_values::draw),
+    ("rewrites", Role::Application, 100, rewrites::draw),
     ("ddl", Role::Application, 150, ddl::draw),
     ("schema_changes", Role::Application, 150, schema_changes::draw),
     ("indexes", Role::Application, 500, indexes::draw),
