@@ -139,7 +139,7 @@ pub struct ServeArgs {
     /// Size of the in-memory write buffer [default: 64 MiB]
     #[arg(long, env = "ATOLL_CACHE_WRITE_BUFFER", value_name = "SIZE")]
     cache_write_buffer: Option<ByteSize>,
-    /// Maximum size of one transaction's uncommitted changes [default: 512 MiB]
+    /// Most memory for one transaction's changes before they spill to disk [default: 512 MiB]
     #[arg(long, env = "ATOLL_CACHE_TRANSACTION", value_name = "SIZE")]
     cache_transaction: Option<ByteSize>,
     /// Size of the result cache (see cache_ttl) [default: 64 MiB]

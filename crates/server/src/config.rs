@@ -173,7 +173,7 @@ pub struct CacheConfig {
     pub columns: Option<ByteSize>,
     /// The in-memory write buffer, shared by all embedded sites of this process.
     pub write_buffer: ByteSize,
-    /// Maximum size of one transaction's uncommitted changes in memory. A larger transaction fails.
+    /// The most memory for one transaction's uncommitted changes. Further ones spill to disk.
     pub transaction: ByteSize,
     /// The result cache, for tables and sessions that enable it.
     pub answers: ByteSize,
