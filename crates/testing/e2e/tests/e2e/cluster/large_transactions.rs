@@ -2,8 +2,12 @@
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::disk::SmallDisk;
+use atoll_e2e::prerequisite::MOUNTS;
+use atoll_e2e::require;
 use atoll_e2e::server::Server as _;
-use atoll_e2e::sql_helpers::{rows, run, verify_findings};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
+use std::thread;
 
 #[test]
 fn member_that_was_down_applies_large_transaction() -> TestResult {
@@ -79,5 +83,71 @@ fn large_commits_beside_small_ones_reach_all_members() -> TestResult {
     let summary = "SELECT count(*), sum(length(body)), (SELECT n FROM counter) FROM t";
     cluster.eventually("the groups have leaders", |client| client.query(summary).map(|_| true))?;
     assert_eq!(rows(&mut cluster.node(3).connect()?, summary), ["5000,165000,4"]);
+    Ok(())
+}
+
+/// Kills a node once the groups have logged some parts of an update. Returns true if its commit was acknowledged.
+fn kill_during_commit(cluster: &mut Cluster, victim: usize) -> Result<bool, Box<dyn std::error::Error>> {
+    let mut writer = cluster.node(2).connect()?;
+    let mut observer = cluster.node(3).connect()?;
+    run(&mut writer, "BEGIN; UPDATE t SET n = n + 1, code = -code");
+    let applied = "SELECT sum(applied) FROM atoll.group_members WHERE role = 'leader'";
+    let before = rows(&mut observer, applied).concat();
+    let has_parts = format!("SELECT ({applied}) > {before} + 2");
+    let commit = thread::spawn(move || writer.query("COMMIT").is_ok());
+    while !commit.is_finished() && rows(&mut observer, &has_parts) != ["t"] {}
+    cluster.kill(victim);
+    Ok(commit.join().expect("the writer should not panic"))
+}
+
+#[test]
+fn large_update_of_spread_table_is_atomic_and_reaches_a_slot_despite_crashes() -> TestResult {
+    const ROWS: usize = 6000;
+    let mut cluster = Cluster::start_spread(3);
+    let mut client = cluster.node(3).connect()?;
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, code int UNIQUE, n int, pad text)");
+    run(&mut client, &format!("INSERT INTO t SELECT g, g, 0, repeat('x', 1500) FROM generate_series(1, {ROWS}) g"));
+    run(&mut client, "SELECT pg_create_logical_replication_slot('s', 'test_decoding')");
+    run(&mut client, "UPDATE t SET n = n + 1, code = -code");
+
+    let mut commits = 1;
+    // The first victim leads a group. The second one also runs the transaction.
+    for victim in [1, 2] {
+        let is_acknowledged = kill_during_commit(&mut cluster, victim)?;
+        // The lock waits for the outcome, which the two other nodes must find.
+        cluster.eventually("the rows can be locked", |client| {
+            client.query("SELECT id FROM t WHERE id <= 30 FOR UPDATE").map(|_| true)
+        })?;
+        let found = rows(&mut connect(cluster.node(3)), "SELECT n, count(*) FROM t GROUP BY n");
+        commits += usize::from(is_acknowledged || found != [format!("{commits},{ROWS}")]);
+        assert_eq!(found, [format!("{commits},{ROWS}")]);
+        cluster.restart(victim)?;
+        cluster.wait_for_default_groups()?;
+    }
+
+    let mut client = cluster.node(1).connect()?;
+    let changes = "SELECT count(*) FROM pg_logical_slot_get_changes('s', NULL, NULL) \
+                   WHERE data LIKE 'table public.t: UPDATE%' GROUP BY xid::text";
+    assert_eq!(rows(&mut client, changes), vec![ROWS.to_string(); commits]);
+    assert_eq!(verify_findings(&mut client, "VERIFY ALL"), [""; 0]);
+    Ok(())
+}
+
+#[test]
+fn transaction_that_a_follower_cannot_hold_fails_and_leaves_the_group_intact() -> TestResult {
+    let disk = require!(SmallDisk::mount(450), MOUNTS);
+    let data = ("ATOLL_DATA", disk.path().join("data").display().to_string());
+    let cluster = Cluster::start_unreplicated_with(3, &|node| if node.id == 3 { vec![data.clone()] } else { vec![] });
+    let client = &mut connect(cluster.node(1));
+    run(client, "CREATE SITE g ENGINE quorum OPTIONS (members 'main, node2, node3')");
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, body text) TABLESPACE g");
+    let load = "INSERT INTO t SELECT g, repeat('x', 10000) FROM generate_series(1, 8000) g";
+    let (sqlstate, message) = expect_sql_error(client, load);
+    assert!(sqlstate == "53100" && message.contains("node3"), "{sqlstate}: {message}");
+
+    run(client, "INSERT INTO t VALUES (1, 'small')");
+    let caught_up = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
+    await_query_result(client, caught_up, &["3"]);
+    assert_eq!(rows(client, "SELECT body FROM t"), ["small"]);
     Ok(())
 }

@@ -100,6 +100,22 @@ fn slot_and_archive_share_the_log_and_outlast_each_other() {
 }
 
 #[test]
+fn slot_outlasts_one_transaction_beyond_its_limit() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, "CREATE TABLE t (body text)");
+    run(client, "ALTER CLUSTER SET slot_disk_limit = '1MB'");
+    create_slot(client, "forgotten");
+    let small = "INSERT INTO t VALUES (repeat('x', 600000))";
+    run(client, small);
+    create_slot(client, "s");
+    run(client, "INSERT INTO t SELECT repeat('x', 10000) FROM generate_series(1, 300)");
+    run(client, small);
+    await_query_result(client, "SELECT slot_name FROM pg_replication_slots WHERE wal_status = 'lost'", &["forgotten"]);
+    assert_eq!(changes(client).len(), 301);
+}
+
+#[test]
 fn only_the_slot_that_exceeds_the_limit_is_invalidated() {
     let atoll = Atoll::start();
     let client = &mut connect(&atoll);

@@ -7,6 +7,7 @@ mod implicit_blocks;
 mod index_builds;
 pub(crate) mod isolation;
 mod large_changes;
+mod large_constraints;
 mod list_append;
 mod lock_queues;
 mod online_ddl;

@@ -2,6 +2,7 @@
 
 mod application;
 mod capture;
+mod cascades;
 mod changefeeds;
 mod coordination;
 mod counters;
@@ -41,7 +42,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 19] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 20] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -52,6 +53,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 19] = [
     ("row_locks", Role::Application, 80, row_locks::draw),
     ("large_values", Role::Application, 60, large_values::draw),
     ("rewrites", Role::Application, 100, rewrites::draw),
+    ("cascades", Role::Application, 80, cascades::draw),
     ("ddl", Role::Application, 150, ddl::draw),
     ("schema_changes", Role::Application, 150, schema_changes::draw),
     ("indexes", Role::Application, 500, indexes::draw),
