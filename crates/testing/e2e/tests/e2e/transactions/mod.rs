@@ -17,5 +17,6 @@ mod row_versions;
 mod schedules;
 mod schema_changes;
 mod snapshots;
+mod spilled_writes;
 mod transaction_ids;
 mod write_rules;
