@@ -448,7 +448,7 @@ pub struct Transfer {
     /// An empty partition or table with the same tree of partitions.
     pub target: RelationName,
     /// The indexes of the source that come with the rows. The caller must [declare](TableChange::DeclareIndex) each.
-    pub indexes: Vec<crate::IndexId>,
+    pub indexes: Vec<String>,
 }
 
 /// The object of a [`Grant`].

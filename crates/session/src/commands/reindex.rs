@@ -109,7 +109,7 @@ pub(super) async fn order_new_indexes(
 
 fn new_index_names<'t>(old: Option<&Table>, table: &'t Table) -> Vec<&'t String> {
     let Some(old) = old else { return table.index_names().collect() };
-    table.declared_indexes().filter(|index| index.id.0 >= old.next_index).map(|index| &index.name).collect()
+    table.declared_indexes().filter(|index| old.index(index.id).is_none()).map(|index| &index.name).collect()
 }
 
 /// Returns the upgrade that an index needs in the transaction's catalog. A vector index is always replaced.
@@ -139,8 +139,14 @@ pub(super) async fn set_order(
     order: CollatedOrder,
     concurrently: bool,
 ) -> Result<IndexId> {
-    let new = IndexId(current_table(&cx.catalog(), id)?.next_index);
-    alter(cx, id, TableChange::SetCollatedOrder { order, concurrently }).await.map(|()| new)
+    alter(cx, id, TableChange::SetCollatedOrder { order, concurrently }).await?;
+    newest_index(&cx.catalog(), id)
+}
+
+/// Returns the index or collated order that the last command has added to a table.
+fn newest_index(catalog: &Catalog, id: RelationId) -> Result<IndexId> {
+    let table = current_table(catalog, id)?;
+    table.indexes.last().map(|index| index.id).ok_or_else(|| Error::internal("the new index is missing"))
 }
 
 /// Creates an index with its hidden values and its collated order, and returns its ID.
@@ -154,8 +160,9 @@ pub(super) async fn create(
     let table = current_table(&before, id)?;
     let command = CatalogCommand::CreateIndex { table: table.name.clone(), index };
     cx.txn.apply(command.clone()).await?;
+    let new = newest_index(&cx.catalog(), id)?;
     computed::backfill(cx, &before, &command, progress).await?;
-    order_new_indexes(cx, &before, &[]).await.map(|()| IndexId(table.next_index))
+    order_new_indexes(cx, &before, &[]).await.map(|()| new)
 }
 
 pub(super) fn has_other_sort_keys(cx: &StatementContext, table: &Table, name: &str) -> bool {

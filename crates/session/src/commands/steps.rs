@@ -78,12 +78,15 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
     }
-    if steps.len() > 1 && (tag == "ALTER TABLE" || tag.starts_with("DROP ")) {
-        let commands = steps.iter().filter_map(DdlStep::command).cloned().collect();
-        cx.txn.lock_changed_tables(commands).await?;
-    }
-    let mut versioned = vec![];
+    // The steps before a transfer read or write rows, and must not block the partitioned table meanwhile.
+    let transfer = steps.iter().position(|step| matches!(step.command(), Some(CatalogCommand::Transfer(_))));
+    let locks_together = steps.len() > 1 && (tag == "ALTER TABLE" || tag.starts_with("DROP "));
+    let mut versioned: Vec<atoll_model::RelationId> = vec![];
     for (position, step) in steps.iter().enumerate() {
+        if locks_together && position == transfer.unwrap_or(0) {
+            let commands = steps[position..].iter().filter_map(DdlStep::command).cloned().collect();
+            cx.txn.lock_changed_tables(commands).await?;
+        }
         match step {
             DdlStep::Check { .. } if enforced.contains(&position) => {}
             DdlStep::Apply(command) | DdlStep::Cascade(command) | DdlStep::Replace(command) => {
@@ -107,6 +110,13 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                     warn_if_unpublished(cx, command);
                 }
                 data_steps::check_mergeable(cx, command)?;
+                if let CatalogCommand::Transfer(transfer) = command {
+                    let table = |name: &RelationName| before.relation(name).map(|(table, _)| table);
+                    // An attached table may have been copied first.
+                    let has_versions = table(&transfer.source).is_some_and(|own| own.row_version_position().is_some());
+                    let is_versioned = has_versions || !versioned.is_empty();
+                    versioned.extend(table(&transfer.target).filter(|_| is_versioned).map(|target| target.id));
+                }
                 Box::pin(computed::backfill(cx, &before, command, &progress)).await?;
                 cx.view.session.commands.keep_until_commit(progress);
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::After).await?;

@@ -52,3 +52,10 @@ pub(super) fn unexpected_object(object: &ObjectId) -> Error {
 pub(super) fn prerequisite_error(message: String) -> Error {
     Error::new(ErrorKind::NotInPrerequisiteState, message)
 }
+
+/// Returns a table's next column or index number and advances it, unless they are used up.
+pub(super) fn take_number(next: &mut u16, kind: &str) -> Result<u16> {
+    let exhausted = || Error::new(ErrorKind::ProgramLimit, format!("all {kind} numbers of this table have been used"));
+    let following = next.checked_add(1).ok_or_else(exhausted)?;
+    Ok(std::mem::replace(next, following))
+}

@@ -29,6 +29,8 @@ pub enum Tag {
     References(RelationId),
     /// The table's fragmentation is derived from this table.
     DerivedFrom(RelationId),
+    /// The table was [numbered like](crate::Table::numbered_like) this table.
+    NumberedLike(RelationId),
     /// This sequence generates a column of the table.
     UsesSequence(RelationId),
     /// The table, type or routine is declared with this type or row type.

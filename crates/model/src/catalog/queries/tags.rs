@@ -115,6 +115,7 @@ fn add_placement(catalog: &Catalog, table: &Table, tags: &mut BTreeSet<Tag>) {
     if table.repartitioning.in_progress.is_some() || table.target_layout().is_some() {
         tags.insert(Tag::Changing);
     }
+    tags.extend(table.numbered_like.map(Tag::NumberedLike));
     tags.extend(table.leaderless().map(|_| Tag::Leaderless));
     let database = catalog.schemas.database_of(table.name.schema());
     tags.extend(site_before_spreading(catalog, table).map(|site| Tag::Unspread(database, site)));
@@ -132,7 +133,7 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     newest(&[
         (13, !table.column_orders.is_empty() || !table.skipped.is_empty() || table.has_shards()),
         (13, table.columns.iter().any(|column| column.widened_from.is_some() || column.is_backfilled)),
-        (13, table.shadows.is_some()),
+        (13, table.shadows.is_some() || table.numbered_like.is_some()),
         (13, table.indexes.iter().any(|index| index.removals.is_some())),
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),
         (12, table.columns.iter().any(|column| column.missing.has_infinite_interval())),

@@ -11,8 +11,8 @@ use crate::ddl::table_parts::{column, fragment, index, placement};
 use crate::ddl::{Binder, BoundDdl, names, object, undefined_table, user_relation_name};
 use atoll_model::table_options::{Scope, TableOption, TableOptions};
 use atoll_model::{
-    BLOBS_TABLE, CatalogCommand, Conflict, Error, ErrorKind, Fragmentation, IndexId, KeyEncoding, LayoutRequest,
-    NewFragment, NewFragmentation, ObjectId, Replication, Result, SYSTEM_SCHEMA, Table, TableChange, choose_name,
+    BLOBS_TABLE, CatalogCommand, Conflict, Error, ErrorKind, Fragmentation, KeyEncoding, LayoutRequest, NewFragment,
+    NewFragmentation, ObjectId, Replication, Result, SYSTEM_SCHEMA, Table, TableChange, choose_name,
 };
 use atoll_query::references;
 use atoll_query::schema::Definitions;
@@ -80,7 +80,7 @@ pub(crate) fn convert_storage(binder: &Binder<'_>, change: &ChangeLayout) -> Res
 fn record_indexes(binder: &Binder<'_>, table: &Table, bound: &mut BoundDdl) {
     let target = Table { replication: Replication::Leaderless(Box::default()), ..table.clone() };
     let is_taken = |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name));
-    let mut next_id = table.next_index;
+    let mut catalog = binder.catalog.clone();
     for old in table.valid_indexes().filter(|own| !own.hidden.is_empty() || own.vector_index().is_some()) {
         let mut recorded = table.new_index(old);
         let is_bound =
@@ -89,10 +89,13 @@ fn record_indexes(binder: &Binder<'_>, table: &Table, bound: &mut BoundDdl) {
             continue;
         }
         recorded.name = Some(choose_name(&old.name, "", "ccnew", is_taken));
-        bound.cascade(CatalogCommand::CreateIndex { table: table.name.clone(), index: recorded });
-        bound.alter(table, TableChange::ReplaceIndex { old: old.id, new: IndexId(next_id) });
+        let create = CatalogCommand::CreateIndex { table: table.name.clone(), index: recorded };
+        let Ok(next) = catalog.apply(&create) else { continue };
+        catalog = next;
+        let Some(new) = catalog.table(&table.name).and_then(|own| own.indexes.last()) else { continue };
+        bound.cascade(create);
+        bound.alter(table, TableChange::ReplaceIndex { old: old.id, new: new.id });
         bound.notice("00000", format!("index \"{}\" is only recorded while its table is leaderless", old.name));
-        next_id = next_id.saturating_add(1);
     }
 }
 

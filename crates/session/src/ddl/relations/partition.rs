@@ -145,7 +145,7 @@ pub(super) fn attach(
         }
     }
     if let Some((steps, source)) = transfer {
-        steps.carry_indexes(&source, target, &indexes, bound);
+        steps.carry_indexes(catalog, &source, target, &indexes, bound);
     }
     Ok(())
 }
@@ -433,7 +433,7 @@ pub(super) fn detach(
     let (after, detached) = preview.table_after(bound, &name)?;
     carry_over::comments(catalog, after.catalog, table, detached, &name, bound);
     if is_transferred {
-        steps.carry_indexes(table, &target, &indexes, bound);
+        steps.carry_indexes(catalog, table, &target, &indexes, bound);
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::ddl::{Binder, BoundDdl, CopyRole, DdlStep, table_name};
 use atoll_model::{
     Catalog, CatalogCommand, Column, ColumnId, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, HiddenValue,
     Index, IndexId, NewFragmentation, NewIndex, NewTable, PartitionBounds, RelationName, Result, SqlType, Table,
-    TableChange, Transfer,
+    TableChange, Transfer, choose_name,
 };
 use atoll_query::schema;
 use atoll_sql::algebra;
@@ -316,10 +316,16 @@ pub(super) struct TransferSteps {
 impl TransferSteps {
     /// Lets the transfer bring the indexes along that later steps would build. `source` and `target` are the tables
     /// just before it. An index of an attached table that does not fit is built there again, with its guards.
-    pub(super) fn carry_indexes(&self, source: &Table, target: &Table, created: &[CreatedIndex], bound: &mut BoundDdl) {
+    pub(super) fn carry_indexes(
+        &self,
+        catalog: &Catalog,
+        source: &Table,
+        target: &Table,
+        created: &[CreatedIndex],
+        bound: &mut BoundDdl,
+    ) {
         let mut carried = vec![];
         let mut rebuilt = vec![];
-        let mut next_index = source.next_index.max(target.next_index);
         let is_attached = matches!(bound.steps[self.transfer].command(),
             Some(CatalogCommand::Transfer(transfer)) if transfer.source == source.name);
         for CreatedIndex { original, step, guards } in created {
@@ -334,18 +340,19 @@ impl TransferSteps {
                     && source.new_index(index).declared().has_same_entries(&new.declared())
                     && source.with_order(index).all(|own| !own.invalid && target.has_room_for(own))
             };
-            let id = match source.declared_indexes().find(|index| index.name == *original).filter(fits) {
-                Some(index) => index.id,
+            let name = match source.declared_indexes().find(|index| index.name == *original).filter(fits) {
+                Some(index) => index.name.clone(),
                 None if is_attached && guards.is_some_and(|count| count > 0) => {
-                    let index = NewIndex::declare(None, new.declared(), false);
+                    let is_taken = |name: &str| catalog.names().contains_key(&source.name.sibling(name));
+                    let name = choose_name(&source.name, "", &format!("guarded{step}"), is_taken);
+                    let index = NewIndex::declare(Some(name.clone()), new.declared(), false);
                     rebuilt.push(CatalogCommand::CreateIndex { table: source.name.clone(), index });
-                    next_index += 1;
-                    IndexId(next_index - 1)
+                    name
                 }
                 None => continue,
             };
-            carried.push(id);
-            let change = TableChange::DeclareIndex(id, Box::new(new));
+            carried.push(name.clone());
+            let change = TableChange::DeclareIndex(name, Box::new(new));
             bound.steps[*step] = DdlStep::Replace(CatalogCommand::AlterTable { table, change });
         }
         if let DdlStep::Replace(CatalogCommand::Transfer(Transfer { indexes, .. })) = &mut bound.steps[self.transfer] {

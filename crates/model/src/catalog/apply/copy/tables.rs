@@ -77,6 +77,7 @@ fn definition(ids: &CopiedIds, old: &Table, group: Option<SiteId>) -> Table {
         id: ids.relation(old.id),
         name: ids.name(&old.name),
         global_indexes: vec![],
+        numbered_like: old.numbered_like.map(|id| ids.relation(id)),
         fragments: old.fragments.iter().map(fragment).collect(),
         ..old.clone()
     };

@@ -4,9 +4,9 @@
 
 use super::create::add_check;
 use super::foreign_keys::is_derivation_key;
-use super::indexes::take_number;
-use super::{columns, create, foreign_keys, global_indexes, indexes, leaderless, rebuild, widening};
-use crate::catalog::apply::errors::duplicate_constraint_error;
+use super::relatives::Relatives;
+use super::{create, foreign_keys, global_indexes, indexes, leaderless, rebuild, widening};
+use crate::catalog::apply::errors::{duplicate_constraint_error, take_number};
 use crate::catalog::apply::{remove, rename, sequences};
 use crate::catalog::objects::names;
 use crate::catalog::objects::tables::table::ROW_VERSION_COLUMN;
@@ -93,7 +93,8 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             return global_indexes::set_state(catalog, *entries, *state);
         }
         TableChange::SetCollatedOrder { order, concurrently } => {
-            indexes::set_collated_order(&mut table, order, *concurrently)?
+            indexes::set_collated_order(&mut table, order, *concurrently)?;
+            Relatives::of(catalog, &table).renumber_new_index(&stored, &mut table)?;
         }
         TableChange::ReplaceIndex { old, new } => indexes::replace_index(&mut catalog.names, &mut table, *old, *new)?,
         TableChange::RenewIndex(index) => indexes::renew_index(&mut table, index)?,
@@ -105,7 +106,7 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         TableChange::SkipNumbersOf(other) => {
             super::numbering::skip_numbers_of(&mut table, &*catalog.table_named(other)?)
         }
-        TableChange::DeclareIndex(index, new) => super::numbering::declare_index(catalog, &mut table, *index, new)?,
+        TableChange::DeclareIndex(index, new) => super::numbering::declare_index(catalog, &mut table, index, new)?,
         TableChange::AddPartitionMember(member) => table.partition_members.push(member.clone()),
         TableChange::SetPartitionOid { fragment, oid } => {
             let position = table.fragments.position_of(fragment).ok_or_else(|| names::no_relation(fragment))?;
@@ -179,7 +180,7 @@ fn alter_add_column(catalog: &mut Catalog, table: &mut Table, column: &NewColumn
             format!("column \"{}\" of relation \"{}\" already exists", column.name, table.name),
         ));
     }
-    columns::add_column(catalog, table, column)
+    Relatives::of(catalog, table).add_column(catalog, table, column)
 }
 
 fn alter_drop_column(catalog: &mut Catalog, mut table: Table, name: &str, cascade: bool) -> Result<()> {

@@ -3,7 +3,10 @@
 //! Invariant: each hidden column other than the row ID belongs to exactly one index.
 
 use super::columns::check_indexable;
-use crate::catalog::apply::errors::{duplicate_constraint_error, missing_key_column_error, prerequisite_error};
+use super::relatives::Relatives;
+use crate::catalog::apply::errors::{
+    duplicate_constraint_error, missing_key_column_error, prerequisite_error, take_number,
+};
 use crate::catalog::objects::tables::vector_index::vector_class;
 use crate::catalog::objects::{limits, names};
 use crate::{
@@ -16,8 +19,10 @@ use std::sync::Arc;
 
 /// CREATE INDEX
 pub(crate) fn create_index(catalog: &mut Catalog, table: &RelationName, index: &NewIndex) -> Result<()> {
-    let mut table = (*catalog.table_named(table)?).clone();
+    let before = catalog.table_named(table)?;
+    let mut table = Table::clone(&before);
     add_index(&mut catalog.names, &mut table, index)?;
+    Relatives::of(catalog, &table).renumber_new_index(&before, &mut table)?;
     catalog.tables.insert(table.id, Arc::new(table));
     Ok(())
 }
@@ -67,6 +72,7 @@ pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId) 
     if !is_stored || (index.unique && table.fragments.iter().any(has_several_replicas)) {
         return advance_index(catalog, table, id);
     }
+    Relatives::of(catalog, table).skip_indexes(table);
     for index in table.indexes.iter_mut().filter(|own| own.id == id || own.is_order_of(Some(id))) {
         index.removals = Some(IndexId(take_number(&mut table.next_index, "index")?));
     }
@@ -106,6 +112,7 @@ pub(super) fn advance_index(catalog: &Catalog, table: &mut Table, id: IndexId) -
         table.columns.retain(|column| column.id != flag);
         index.invalid = false;
     } else if index.removals.take().is_none() && needs_pass_over_rows(catalog, table, &index) {
+        Relatives::of(catalog, table).skip_columns(table);
         add_hidden_column(table, &mut index, HiddenValue::Pending)?;
     } else {
         index.invalid = false;
@@ -362,12 +369,6 @@ fn btree_columns(
         columns.push(hide(content)?);
     }
     Ok(columns)
-}
-
-pub(super) fn take_number(next: &mut u16, kind: &str) -> Result<u16> {
-    let exhausted = || Error::new(ErrorKind::ProgramLimit, format!("all {kind} numbers of this table have been used"));
-    let following = next.checked_add(1).ok_or_else(exhausted)?;
-    Ok(std::mem::replace(next, following))
 }
 
 /// Registers the name of an index, which must not be used by any other relation.

@@ -12,14 +12,18 @@ use std::sync::Arc;
 pub(super) struct Model(Arc<Table>);
 
 impl Model {
-    /// Returns `None` unless the new table has the visible columns of its model, in the same order.
+    /// Returns `None` unless the new table has the visible columns of its model.
     pub(super) fn of(catalog: &Catalog, new: &NewTable) -> Option<Model> {
         let model = catalog.table(new.numbered_like.as_ref()?)?;
-        let own = new.columns.iter().filter(|column| !column.hidden);
-        let others = model.columns.iter().filter(|column| !column.hidden);
-        let has_same_columns = own
-            .map(|column| (&column.name, &column.ty, &column.declared, &column.collation))
-            .eq(others.map(|column| (&column.name, &column.ty, &column.declared, &column.collation)));
+        let own = || new.columns.iter().filter(|column| !column.hidden);
+        let others = || model.columns.iter().filter(|column| !column.hidden);
+        let has_equal = |other: &Column| {
+            own().any(|own| {
+                (&own.name, &own.ty, &own.declared, &own.collation)
+                    == (&other.name, &other.ty, &other.declared, &other.collation)
+            })
+        };
+        let has_same_columns = own().count() == others().count() && others().all(has_equal);
         let is_leaderless = model.leaderless().is_some() || matches!(new.replication, Replication::Leaderless(_));
         (has_same_columns && !is_leaderless && new.adopted.is_none()).then(|| Model(model.clone()))
     }
@@ -52,13 +56,15 @@ impl Model {
     /// Renumbers the hidden columns and the indexes that the new table shares with the model.
     pub(super) fn number_hidden_parts(&self, table: &mut Table) {
         let model = &*self.0;
-        if table.has_hidden_key() && model.has_hidden_key() {
-            if let Some(position) = table.key.first().and_then(|id| table.position(*id)) {
-                table.columns[position].id = model.key[0];
-            }
+        table.numbered_like = Some(model.numbered_like.unwrap_or(model.id));
+        if table.has_hidden_key()
+            && model.has_hidden_key()
+            && let Some(position) = table.position(table.key[0])
+        {
+            let row_id = table.columns.remove(position);
+            table.insert_column(Column { id: model.key[0], ..row_id });
             table.key.clone_from(&model.key);
         }
-        table.columns.sort_by_key(|column| column.id);
         if let Some(position) = model.row_version_position() {
             table.insert_column(model.columns[position].clone());
         }
@@ -74,13 +80,11 @@ impl Model {
         if table.key == model.key && !table.has_hidden_key() {
             copy_order(table, model, None);
         }
-        let last_column = table.columns.last().map_or(0, |column| column.id.0);
-        table.next_column = model.next_column.max(last_column + 1);
-        // A table without indexes starts at the first number, which suits those that it gets after a load.
-        table.next_index = table.indexes.last().map_or(1, |last| model.next_index.max(last.id.0 + 1));
+        table.next_column = table.columns.iter().map(|column| column.id.0 + 1).fold(model.next_column, u16::max);
+        table.next_index = table.indexes.iter().map(|index| index.id.0 + 1).fold(model.next_index, u16::max);
         let columns = (1..model.next_column).map(ColumnId);
         let columns = columns.filter(|id| model.position(*id).is_some() || model.has_never_used_column(*id));
-        let indexes = (1..table.next_index.min(model.next_index)).map(IndexId);
+        let indexes = (1..model.next_index).map(IndexId);
         let indexes = indexes.filter(|id| model.index(*id).is_some() || model.has_never_used_index(*id));
         table.skipped = SkippedNumbers {
             columns: columns.filter(|id| table.position(*id).is_none()).collect(),
@@ -111,14 +115,14 @@ pub(super) fn copy_index(catalog: &mut Catalog, table: &mut Table, from: &Relati
 
 /// See [`TableChange::SkipNumbersOf`](crate::TableChange::SkipNumbersOf).
 pub(super) fn skip_numbers_of(table: &mut Table, other: &Table) {
-    table.skipped.columns.extend((table.next_column..other.next_column).map(ColumnId));
-    table.skipped.indexes.extend((table.next_index..other.next_index).map(IndexId));
-    table.next_column = table.next_column.max(other.next_column);
-    table.next_index = table.next_index.max(other.next_index);
+    table.skip_columns_before(other.next_column);
+    table.skip_indexes_before(other.next_index);
 }
 
 /// See [`TableChange::DeclareIndex`](crate::TableChange::DeclareIndex).
-pub(super) fn declare_index(catalog: &mut Catalog, table: &mut Table, id: IndexId, new: &NewIndex) -> Result<()> {
+pub(super) fn declare_index(catalog: &mut Catalog, table: &mut Table, original: &str, new: &NewIndex) -> Result<()> {
+    let carried = table.indexes.iter().find(|index| index.name == carried_name(original));
+    let id = carried.ok_or_else(|| names::no_relation(original))?.id;
     // Only the name and the definition are kept, so the numbers that this takes remain free.
     let mut draft = table.clone();
     draft.indexes.retain(|index| index.id != id);
@@ -136,6 +140,11 @@ pub(super) fn declare_index(catalog: &mut Catalog, table: &mut Table, id: IndexI
         own.invalid = false;
     }
     Ok(())
+}
+
+/// Returns the name that an index has between its transfer and its declaration. No other index can have it.
+pub(super) fn carried_name(original: &str) -> String {
+    format!("{}{original}", crate::SYSTEM_SCHEMA)
 }
 
 pub(super) fn unusable_number(table: &Table, id: IndexId) -> Error {

@@ -3,8 +3,9 @@
 //! A shadow column keeps its ID, under which rows, backups and the change log have its values. It takes the position of
 //! the column that it replaces, and all references to that column.
 
-use super::indexes::{add_index, register_index_name, take_number};
+use super::indexes::{add_index, register_index_name};
 use super::{columns, foreign_keys, rebuild};
+use crate::catalog::apply::errors::take_number;
 use crate::catalog::objects::limits;
 use crate::{
     AuxiliaryDefinition, Catalog, Column, ColumnId, Error, HiddenValue, Index, IndexId, NewColumn, NewIndex,

@@ -6,7 +6,7 @@
 //! - The target [reads the stored rows](Table::indexes_missing_in) as the source did, and never takes a number that
 //!   they may still use.
 
-use super::numbering::unusable_number;
+use super::numbering::{carried_name, unusable_number};
 use crate::catalog::objects::{limits, names};
 use crate::{
     Allocation, Catalog, ColumnId, Error, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId,
@@ -74,8 +74,8 @@ pub(crate) fn transfer(catalog: &mut Catalog, transfer: &Transfer) -> Result<()>
         let message = format!("\"{}\" cannot take the fragments of \"{}\"", transfer.target, transfer.source);
         return Err(Error::internal(message));
     }
-    for id in &transfer.indexes {
-        carry_index(&source.table, &mut target.table, *id)?;
+    for name in &transfer.indexes {
+        carry_index(&source.table, &mut target.table, name)?;
     }
     merge_numbers(&source, &mut target.table);
     let own: Vec<Index> = source.table.indexes.iter().filter(|index| source.is_own(index)).cloned().collect();
@@ -95,14 +95,15 @@ pub(crate) fn transfer(catalog: &mut Catalog, transfer: &Transfer) -> Result<()>
     Ok(())
 }
 
-/// Adds an index of the source to the target. It has no name and is invalid until it is declared there.
-fn carry_index(source: &Table, target: &mut Table, id: IndexId) -> Result<()> {
-    let declared = source.index(id).ok_or_else(|| unusable_number(target, id))?;
+/// Adds an index of the source to the target. It has a temporary name and is invalid until it is declared there.
+fn carry_index(source: &Table, target: &mut Table, name: &str) -> Result<()> {
+    let declared =
+        source.declared_indexes().find(|index| index.name == name).ok_or_else(|| names::no_relation(name))?;
     for index in source.with_order(declared) {
         if !target.has_room_for(index) {
             return Err(unusable_number(target, index.id));
         }
-        let name = if index.collated.is_some() { String::new() } else { format!("atoll.carried_{id}") };
+        let name = if index.collated.is_some() { String::new() } else { carried_name(name) };
         target.take_numbers_of(Index { name, invalid: true, ..index.clone() }, source);
     }
     Ok(())

@@ -454,8 +454,8 @@ pub enum TableChange {
     },
     /// Makes the next columns and indexes take numbers that another table has not used either.
     SkipNumbersOf(RelationName),
-    /// Gives its name and declaration to an index that a [transfer](crate::Transfer) has carried, and makes it valid.
-    DeclareIndex(crate::IndexId, Box<NewIndex>),
+    /// Declares the index with this name that a [transfer](crate::Transfer) has carried, and makes it valid.
+    DeclareIndex(String, Box<NewIndex>),
     /// Replaces the properties.
     SetProperties(TableProperties),
     /// Gives an index or the primary key a collated order, in place of any that it has.

@@ -40,6 +40,7 @@ impl Column {
             default: self.default.clone(),
             expression: self.expression.clone(),
             generated: self.generated.clone(),
+            is_backfilled: self.is_backfilled,
             ..other.clone()
         }
     }
@@ -125,9 +126,11 @@ impl Table {
         }
         let row_version = self.row_version_position();
         let is_readable = |(position, column): (usize, &Column)| match source.position(column.id) {
-            // Older rows may get another `xmin`, as they would from a copy.
+            // No row may get an earlier `xmin`, because a client that asks for the later rows would miss it.
             found if row_version == Some(position) => {
-                found.map_or(column.id.0 >= source.next_column, |found| source.row_version_position() == Some(found))
+                let own = source.row_version_position().filter(|own| Some(*own) == found);
+                own.and_then(|own| source.columns[own].missing.compare(&column.missing))
+                    .is_some_and(|order| order.is_le())
             }
             Some(found) => column.reads_like(&source.columns[found]),
             None => absent_columns.contains(&column.id),
@@ -141,10 +144,9 @@ impl Table {
         for column in hidden.map(|position| &source.columns[position]) {
             self.insert_column(column.clone());
         }
-        self.skipped.indexes.extend((self.next_index..index.id.0).map(IndexId));
+        self.skip_indexes_before(index.id.0 + 1);
         self.skipped.indexes.remove(&index.id);
-        self.next_index = self.next_index.max(index.id.0 + 1);
-        let position = self.indexes.partition_point(|other| other.id < index.id);
+        let position = self.indexes.iter().position(|other| other.id > index.id).unwrap_or(self.indexes.len());
         self.indexes.insert(position, index);
     }
 
@@ -153,10 +155,21 @@ impl Table {
         while self.position_of(&column.name).is_some() {
             column.name.push('_');
         }
-        self.skipped.columns.extend((self.next_column..column.id.0).map(ColumnId));
+        self.skip_columns_before(column.id.0 + 1);
         self.skipped.columns.remove(&column.id);
-        self.next_column = self.next_column.max(column.id.0 + 1);
-        let position = self.columns.partition_point(|other| other.id < column.id);
+        let position = self.columns.iter().rposition(|other| other.id < column.id).map_or(0, |last| last + 1);
         self.columns.insert(position, column);
+    }
+
+    /// Raises the number of the next column to `next`, unless it is higher.
+    pub(crate) fn skip_columns_before(&mut self, next: u16) {
+        self.skipped.columns.extend((self.next_column..next).map(ColumnId));
+        self.next_column = self.next_column.max(next);
+    }
+
+    /// Raises the number of the next index to `next`, unless it is higher.
+    pub(crate) fn skip_indexes_before(&mut self, next: u16) {
+        self.skipped.indexes.extend((self.next_index..next).map(IndexId));
+        self.next_index = self.next_index.max(next);
     }
 }

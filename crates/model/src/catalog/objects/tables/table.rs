@@ -37,6 +37,9 @@ pub struct Table {
     /// The earlier IDs that are still free.
     #[serde(default, skip_serializing_if = "crate::SkippedNumbers::is_empty")]
     pub skipped: crate::SkippedNumbers,
+    /// The first of the tables from which LIKE or DETACH PARTITION has derived this one. It may no longer exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub numbered_like: Option<RelationId>,
     /// The columns that determine the storage order of rows: the primary key, or the hidden column [`ROW_ID_COLUMN`].
     pub key: Vec<ColumnId>,
     /// The name of the primary key constraint, or `None` if the table is keyed by the hidden column.
@@ -263,6 +266,7 @@ impl Table {
             columns,
             next_index: 1,
             skipped: crate::SkippedNumbers::default(),
+            numbered_like: None,
             key: vec![],
             primary_key: None,
             indexes: vec![],
