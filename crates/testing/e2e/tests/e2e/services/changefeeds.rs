@@ -79,8 +79,9 @@ fn events_follow_rows_and_definitions() {
         &mut client,
         "ALTER CHANGEFEED f PAUSE; TRUNCATE t; ALTER TYPE mood RENAME VALUE 'ok' TO 'fine';
          INSERT INTO t VALUES (3, 'fine'); ALTER TABLE t RENAME v TO w; ALTER TABLE t ALTER w TYPE int USING 7;
-         ALTER CHANGEFEED f FOR loose; DROP TABLE t; INSERT INTO loose VALUES (1); DROP TABLE one;
-         INSERT INTO loose VALUES (3)",
+         ALTER CHANGEFEED f FOR loose; DROP TABLE t; INSERT INTO loose VALUES (1);
+         CREATE TABLE spare (n int); ALTER CHANGEFEED f FOR spare;
+         BEGIN; DROP TABLE one; ALTER CHANGEFEED f FOR loose; COMMIT; INSERT INTO loose VALUES (3)",
     );
     assert_eq!(rows(&mut client, STATE_SQL), ["paused"]);
     run(&mut client, "ALTER CHANGEFEED f RESUME");
@@ -110,6 +111,22 @@ fn events_follow_rows_and_definitions() {
         assert_eq!(expect_sql_error(&mut client, statement).0, sqlstate, "{statement}");
     }
     run_all(&mut client, "DROP CHANGEFEED f; DROP CHANGEFEED IF EXISTS f; DROP TABLE loose; DROP REPOSITORY vault");
+}
+
+#[test]
+fn rows_that_leave_or_join_with_a_partition_are_published() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY) PARTITION BY LIST (k); CREATE TABLE p (LIKE t INCLUDING ALL);
+         INSERT INTO p VALUES (1); CREATE CHANGEFEED f FOR t INTO changes;
+         ALTER TABLE t ATTACH PARTITION p FOR VALUES IN (1, 2); ALTER TABLE t DETACH PARTITION p;
+         UPDATE p SET k = 2; ALTER TABLE t ATTACH PARTITION p FOR VALUES IN (1, 2); TRUNCATE p;
+         INSERT INTO t VALUES (1); DROP TABLE p",
+    );
+    let events = [1, 2, 1].map(|k| [format!("c|{{k:{k}}}|{{k:{k}}}"), format!("d|{{k:{k}}}|{{k:{k}}}")]);
+    take_events(&mut client, &events.iter().flatten().map(String::as_str).collect::<Vec<_>>());
 }
 
 fn read_first_partition(servers: &str, topic: &str) -> rdkafka::error::KafkaResult<BaseConsumer> {

@@ -11,6 +11,7 @@ mod large_constraints;
 mod list_append;
 mod lock_queues;
 mod online_ddl;
+mod partitions;
 mod rewrites;
 mod row_locks;
 mod row_versions;

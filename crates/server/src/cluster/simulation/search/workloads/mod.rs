@@ -14,6 +14,7 @@ mod layouts;
 mod leaderless;
 mod lists;
 mod membership;
+mod partitions;
 mod restores;
 mod rewrites;
 mod row_locks;
@@ -42,7 +43,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 20] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 21] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -57,6 +58,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 20] = [
     ("ddl", Role::Application, 150, ddl::draw),
     ("schema_changes", Role::Application, 150, schema_changes::draw),
     ("indexes", Role::Application, 500, indexes::draw),
+    ("partitions", Role::Application, 150, partitions::draw),
     ("leaderless", Role::Application, 100, leaderless::draw),
     ("layouts", Role::Operator, 400, layouts::draw),
     ("membership", Role::Operator, 150, membership::draw),

@@ -6,6 +6,7 @@ mod encryption;
 mod failures;
 mod locations;
 mod orphans;
+mod partitions;
 mod rounds;
 mod sites;
 
