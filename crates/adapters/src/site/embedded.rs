@@ -722,7 +722,9 @@ impl Branch for EmbeddedBranch {
         self.has_failed.store(false, Ordering::Relaxed);
     }
 
-    fn release(&self, _: u64) {}
+    fn release(&self, savepoint: u64) {
+        self.txn.release(savepoint);
+    }
 
     fn has_writes(&self) -> bool {
         self.txn.has_writes()

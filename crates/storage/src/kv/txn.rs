@@ -35,6 +35,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
+/// The number of savepoints that may serve several callers, and are therefore never freed.
+const SHARED_SAVEPOINTS: usize = 64;
+
 /// Isolation levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Isolation {
@@ -325,10 +328,23 @@ impl Txn {
     pub fn savepoint(&self) -> u64 {
         let mut state = self.state.lock();
         let savepoint = (state.writes.savepoint(), self.locks.savepoint());
-        if state.savepoints.last() != Some(&savepoint) {
+        if state.savepoints.len() > SHARED_SAVEPOINTS || state.savepoints.last() != Some(&savepoint) {
             state.savepoints.push(savepoint);
         }
         state.savepoints.len() as u64 - 1
+    }
+
+    /// Declares that the caller will not roll back to `savepoint` or a later one. Their numbers may be used again.
+    pub fn release(&self, savepoint: u64) {
+        let kept = (savepoint as usize).max(SHARED_SAVEPOINTS);
+        let mut state = self.state.lock();
+        if state.finished || state.is_sealed || kept >= state.savepoints.len() {
+            return;
+        }
+        state.savepoints.truncate(kept);
+        let (writes, locks) = state.savepoints[kept - 1];
+        state.writes.release_after(writes);
+        self.locks.release_after(locks);
     }
 
     /// Undoes all writes, locks and lock upgrades since `savepoint`, which remains valid. An unknown savepoint is

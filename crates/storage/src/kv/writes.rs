@@ -101,8 +101,10 @@ pub(crate) struct WriteSet {
     deltas: Deltas,
     /// The writes to the maps that a rollback must undo, oldest first.
     log: Vec<LoggedWrite>,
-    /// The size changes at each savepoint.
-    savepoints: Vec<Deltas>,
+    /// The number of each savepoint that is not released, in ascending order, with the size changes before it.
+    savepoints: Vec<(u32, Deltas)>,
+    /// The number of the next savepoint, which is the level of a write at this time.
+    level: u32,
     /// True if anything has changed since the last savepoint.
     is_written: bool,
     pub(crate) versioning: Versioning,
@@ -242,7 +244,7 @@ impl WriteSet {
         self.is_written = true;
         // The layers must remain those that the build has read.
         let is_new = state != KeyState::Unknown && !follows_build;
-        let level = self.level();
+        let level = self.level;
         let part = &mut self.parts[part_index];
         let is_load = part.new_keys >= limits.bulk_keys.max(self.min_bulk_keys) || is_full;
         // A fresh map has no deletes, so it cannot hide an absent key.

@@ -368,3 +368,32 @@ async fn snapshot_survives_one_commit_above_the_limit_of_the_undo_log() -> TestR
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn released_savepoints_are_freed_and_leave_the_others_intact() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    let txn = begin(&store, &space);
+    let mut expected = Map::new();
+    let mut outer = None;
+    for row in 0..ROWS {
+        if row == ROWS / 2 {
+            outer = Some((txn.savepoint(), expected.clone()));
+        }
+        let savepoint = txn.savepoint();
+        assert!(savepoint < 100, "savepoint {savepoint} for row {row}");
+        let payload = row.to_be_bytes().repeat(100);
+        txn.put(&space, &key(row % 200), &payload)?;
+        if row % 7 == 0 {
+            txn.rollback_to(savepoint);
+        } else {
+            expected.insert(key(row % 200), payload);
+        }
+        txn.release(savepoint);
+    }
+    assert_contents(&txn.view(&space), &expected)?;
+    let (savepoint, before) = outer.ok_or("the outer savepoint should exist")?;
+    txn.rollback_to(savepoint);
+    assert_contents(&txn.view(&space), &before)?;
+    Ok(())
+}

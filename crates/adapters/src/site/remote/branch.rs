@@ -8,7 +8,7 @@ use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::{LockedRowCache, MAX_CACHED_ROWS};
 use super::scan::Scan;
-use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
+use super::wire::{BranchStatus, Command, Definition, Outcome, RELEASE_VERSION, ReplicaRef, Request};
 use crate::site::build_time::BuildTime;
 use crate::site::clock::Clock;
 use atoll_macros::dyn_async;
@@ -38,6 +38,9 @@ static COMMIT_IDS: LazyLock<Clock> = LazyLock::new(Clock::default);
 
 /// The lock owner id before the node's first response, when the branch holds no locks.
 const NO_LOCK_OWNER: u64 = u64::MAX;
+
+/// The number of savepoints up to which a release is not worth a command.
+const KEPT_SAVEPOINTS: usize = 64;
 
 /// A branch on another node.
 pub(super) struct RemoteBranch {
@@ -360,7 +363,12 @@ impl Branch for RemoteBranch {
     }
 
     fn release(&self, savepoint: u64) {
-        self.state.lock().oldest_savepoint.take_if(|oldest| *oldest >= savepoint);
+        let mut state = self.state.lock();
+        state.oldest_savepoint.take_if(|oldest| *oldest >= savepoint);
+        if state.savepoints.len() > KEPT_SAVEPOINTS && self.node.peer.protocol_version() >= RELEASE_VERSION {
+            state.savepoints.truncate(savepoint as usize);
+            self.stream.send_command(&Command::Release(savepoint));
+        }
     }
 
     fn has_writes(&self) -> bool {

@@ -36,6 +36,9 @@ pub(super) const PURGE_TICKET_VERSION: u16 = 13;
 /// The first version with [`SiteRequest::ReadUnlessPrepared`].
 pub(super) const CHECKED_READ_VERSION: u16 = 13;
 
+/// The first version with [`Command::Release`].
+pub(super) const RELEASE_VERSION: u16 = 13;
+
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
 
@@ -116,6 +119,8 @@ pub(super) enum Command<'a> {
     SetLockTimeout(std::time::Duration),
     /// Asks for a [`Notification::Work`] before each response to the request that follows with this number.
     CountWork(u64),
+    /// Frees the given savepoint and all later ones. The next savepoint gets its number.
+    Release(u64),
 }
 
 /// A request on a stream. Each variant documents the `Ok` type of its response.

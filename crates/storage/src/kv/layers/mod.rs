@@ -3,9 +3,9 @@
 //!
 //! A full map is sealed as a layer. The new keys of a load bypass the map, and go to layers that are still open.
 //!
-//! The *level* of a write is the number of savepoints that existed at its time. A layer keeps a key's newest write of
-//! each level. A rollback drops the layers above a level, and hides the higher levels of the others, so it reads no
-//! file.
+//! The *level* of a write is the number of savepoints before it, including released ones. A layer keeps a key's newest
+//! write of each level. A rollback drops the layers above a level, and hides the higher levels of the others, so it
+//! reads no file.
 //!
 //! Invariants:
 //! - Of a key's writes, a later one is in a later layer, and has no lower level.

@@ -13,6 +13,11 @@ impl LockOwner {
         self.held.lock().savepoint()
     }
 
+    /// Frees the savepoints after `savepoint`. Their locks stay.
+    pub(crate) fn release_after(&self, savepoint: u32) {
+        self.held.lock().release_after(savepoint);
+    }
+
     /// Undoes the locks and upgrades since `savepoint`, which remains valid, and wakes their waiters.
     pub(crate) fn rollback_to(&self, savepoint: u32) {
         costly_invariant!(!self.sealed.load(Ordering::Relaxed), "a prepared transaction keeps all of its locks");

@@ -93,6 +93,11 @@ impl LockLog {
         self.savepoints.len() as u32 - 1
     }
 
+    /// Frees the savepoints after `savepoint`.
+    pub(super) fn release_after(&mut self, savepoint: u32) {
+        self.savepoints.truncate(savepoint as usize + 1);
+    }
+
     /// Returns the first level after a savepoint, if a set has received a lock since then.
     pub(super) fn implicit_locks_since(&self, savepoint: u32) -> Option<Level> {
         let level = self.savepoints.get(savepoint as usize)?.level;

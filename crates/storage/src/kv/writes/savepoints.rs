@@ -11,11 +11,6 @@ use fjall::Slice;
 use std::sync::Arc;
 
 impl WriteSet {
-    /// Returns the number of savepoints, which is the level of a write at this time.
-    pub(super) fn level(&self) -> u32 {
-        self.savepoints.len() as u32
-    }
-
     /// Creates a savepoint. Returns the previous one if nothing has been written since.
     pub(crate) fn savepoint(&mut self) -> u64 {
         if std::mem::take(&mut self.is_written) || self.savepoints.is_empty() {
@@ -24,16 +19,28 @@ impl WriteSet {
                 // Otherwise each savepoint would start another small layer.
                 part.new_keys = 0;
             }
-            self.savepoints.push(self.deltas.clone());
+            self.savepoints.push((self.level, self.deltas.clone()));
+            self.level = self.level.strict_add(1);
         }
-        self.savepoints.len() as u64 - 1
+        u64::from(self.level - 1)
+    }
+
+    /// Frees the savepoints after `savepoint`. Their writes keep their levels.
+    pub(crate) fn release_after(&mut self, savepoint: u64) {
+        let kept = self.savepoints.partition_point(|(level, _)| u64::from(*level) <= savepoint);
+        self.is_written |= kept < self.savepoints.len();
+        self.savepoints.truncate(kept);
     }
 
     /// Rolls back to a savepoint, which remains valid. An unknown savepoint is ignored.
     pub(crate) fn rollback_to(&mut self, savepoint: u64) {
-        let Some(level) = u32::try_from(savepoint).ok().filter(|level| *level < self.level()) else { return };
-        self.savepoints.truncate(level as usize + 1);
-        self.deltas = self.savepoints[level as usize].clone();
+        let Ok(index) = self.savepoints.binary_search_by_key(&savepoint, |(level, _)| u64::from(*level)) else {
+            return;
+        };
+        let (level, deltas) = self.savepoints[index].clone();
+        self.savepoints.truncate(index + 1);
+        self.level = level + 1;
+        self.deltas = deltas;
         self.is_written = false;
         self.discard_ingestion();
         // Other transactions may insert the keys whose locks are released.
@@ -61,7 +68,7 @@ impl WriteSet {
     /// Prepares the rollback of a write to a site's map, before it happens.
     #[inline]
     pub(super) fn log_write(&mut self, part_index: usize, key: &[u8]) {
-        let level = self.level();
+        let level = self.level;
         let part = &mut self.parts[part_index];
         if part.map.is_empty() {
             part.map_level = level;

@@ -207,6 +207,7 @@ impl StreamSession {
                 | Command::SetCommitTiming(_)
                 | Command::Savepoint
                 | Command::RollbackTo(_)
+                | Command::Release(_)
                 | Command::Write(..) => {
                     return Ok(());
                 }
@@ -237,6 +238,13 @@ impl StreamSession {
                 if let Some(savepoint) = usize::try_from(index).ok().and_then(|index| self.savepoints.get(index)) {
                     branch.rollback_to(*savepoint);
                 }
+            }
+            Command::Release(index) => {
+                let branch = self.branch().await?;
+                if let Some(savepoint) = self.savepoints.get(index as usize) {
+                    branch.release(*savepoint);
+                }
+                self.savepoints.truncate(index as usize);
             }
             Command::SetLockTimeout(timeout) => self.branch().await?.set_lock_timeout(timeout),
             Command::CountWork(number) => {

@@ -559,7 +559,11 @@ impl Branch for GroupBranch {
     }
 
     fn release(&self, savepoint: u64) {
-        self.record.lock().savepoints.truncate(savepoint as usize);
+        let mut record = self.record.lock();
+        if let Some(released) = record.savepoints.get(savepoint as usize) {
+            self.branch.release(released.member_savepoint);
+        }
+        record.savepoints.truncate(savepoint as usize);
     }
 
     fn has_writes(&self) -> bool {

@@ -151,3 +151,16 @@ fn transaction_that_a_follower_cannot_hold_fails_and_leaves_the_group_intact() -
     assert_eq!(rows(client, "SELECT body FROM t"), ["small"]);
     Ok(())
 }
+
+#[test]
+fn many_exception_blocks_roll_back_only_their_own_rows() {
+    let cluster = Cluster::start_spread(3);
+    let client = &mut connect(cluster.node(2));
+    run(client, "CREATE TABLE t (id int PRIMARY KEY)");
+    let insert = |first: u32| {
+        let body = "INSERT INTO t VALUES (id); PERFORM 1 / (id % 3); EXCEPTION WHEN division_by_zero THEN NULL;";
+        format!("DO $$ BEGIN FOR id IN {first}..{first} + 299 LOOP BEGIN {body} END; END LOOP; END $$")
+    };
+    run(client, &format!("BEGIN; {}; SAVEPOINT s; {}; ROLLBACK TO s; COMMIT", insert(0), insert(300)));
+    assert_eq!(rows(client, "SELECT count(*), max(id), min(id % 3) FROM t"), ["200,299,1"]);
+}
