@@ -26,18 +26,11 @@ pub struct Budget {
     reserved: AtomicUsize,
     /// The number of reservations that could not grow and have not been released yet.
     refused: AtomicUsize,
-    /// See [`Budget::record_progress`].
-    progress: AtomicUsize,
 }
 
 impl Budget {
     const fn new() -> Self {
-        Budget {
-            total: AtomicUsize::new(usize::MAX),
-            reserved: AtomicUsize::new(0),
-            refused: AtomicUsize::new(0),
-            progress: AtomicUsize::new(0),
-        }
+        Budget { total: AtomicUsize::new(usize::MAX), reserved: AtomicUsize::new(0), refused: AtomicUsize::new(0) }
     }
 
     /// Sets the memory of the whole process.
@@ -78,16 +71,6 @@ impl Budget {
     /// Undoes [`Budget::add`].
     pub fn subtract(&self, bytes: usize) {
         self.reserved.fetch_sub(bytes, Relaxed);
-    }
-
-    /// Records a step of large work that will release its memory, for which other work may therefore keep waiting.
-    pub fn record_progress(&self) {
-        self.progress.fetch_add(1, Relaxed);
-    }
-
-    /// Returns a number that changes with each [`Budget::record_progress`].
-    pub fn progress(&self) -> usize {
-        self.progress.load(Relaxed)
     }
 
     /// Counts `bytes` more for a reservation that will then have `size` bytes. Returns false if they do not fit.

@@ -186,7 +186,6 @@ impl Committer {
     /// is closing.
     fn next_group(&mut self, shared: &Shared) -> Option<Vec<Request>> {
         let mut queue = shared.queue.lock();
-        queue.has_oversized_round = false;
         loop {
             let poll_at = self.deferred.resume(&mut queue.waiting);
             if !queue.waiting.is_empty() {
@@ -222,7 +221,6 @@ impl Committer {
             if !group.is_empty() && (bytes > shared.options.group_bytes || group.len() == max_requests) {
                 break;
             }
-            queue.has_oversized_round = bytes > shared.options.group_bytes;
             group.extend(queue.waiting.pop_front());
         }
         Some(group)

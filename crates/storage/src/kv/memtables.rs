@@ -15,9 +15,6 @@ use atoll_model::memory::BUDGET;
 use fjall::{AbstractTree as _, Keyspace};
 use std::collections::BTreeMap;
 
-/// The number of full memtables that a tree can have without a commit that exceeds the size of a round.
-const MAX_ORDINARY_MEMTABLES: u64 = 4;
-
 /// See [`Store::trim_memory`](super::Store::trim_memory).
 pub(crate) fn trim(shared: &Shared) -> Result<u64> {
     trim_to(shared, BUDGET.total() as u64 / 16)
@@ -61,16 +58,10 @@ fn cache_bytes(shared: &Shared) -> u64 {
 /// Frees the memtables that no snapshot reads, and returns the size of the others.
 fn drop_unread(shared: &Shared, keyspaces: &[Keyspace]) -> Result<u64> {
     let mut total = 0;
-    let mut is_releasing = shared.queue.lock().has_oversized_round;
     for keyspace in keyspaces {
         let bytes = drop_unread_versions(keyspace, &shared.snapshots);
         let bytes = bytes.map_err(|error| lsm_error("freeing memtables in", &shared.dir, &error))?;
-        is_releasing |=
-            bytes > MAX_ORDINARY_MEMTABLES * shared.options.memtable_bytes && keyspace.sealed_memtable_count() > 0;
         total += bytes;
-    }
-    if is_releasing {
-        BUDGET.record_progress();
     }
     Ok(total)
 }

@@ -104,8 +104,6 @@ impl Request {
 pub(crate) struct Queue {
     pub(crate) waiting: VecDeque<Request>,
     pub(crate) closing: bool,
-    /// True while the committer handles a request that is too large to share its round.
-    pub(crate) has_oversized_round: bool,
     /// The number of requests so far, without periodic ones.
     pub(crate) submitted: u64,
 }

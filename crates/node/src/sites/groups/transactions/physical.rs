@@ -21,7 +21,6 @@ use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::log_reader;
 use crate::sites::groups::replication::member::{Member, encode_table};
 use crate::sites::groups::replication::member_handle::MemberHandle;
-use atoll_model::memory::BUDGET;
 use atoll_model::{Error, ErrorKind, FragmentId, Result, probes};
 use atoll_ports::cluster::Release;
 use atoll_ports::group::{Blob, LogCommand, LogHeader, PhysicalRequest, Pieces};
@@ -141,7 +140,6 @@ impl Leader {
                 let index = oldest.result().await?;
                 Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
                 probes::rare("groups: a transaction has logged a part");
-                BUDGET.record_progress();
             }
         }
         Ok(piece)
