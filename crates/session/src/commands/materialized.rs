@@ -202,12 +202,16 @@ async fn populate(
         .map(|(column, position)| Conversion::new(&column.ty, &table.columns[*position]))
         .collect::<Result<_>>()?;
     let has_spilled = rows.has_spilled();
+    let run = cx.run_context();
+    let progress = run.start_work(table.id);
+    progress.begin_phase("writing rows", rows.len() as u64);
     let mut source = Source { rows: rows.into_iter(), conversions, settings };
     let plan = BulkInsert::server_plan(&definitions, caller, table)?;
     let plan = row::authorize(&plan, Principal::Server)?;
-    let mut insert = BulkInsert::new(cx.run_context(), plan, positions).await?;
+    let mut insert = BulkInsert::new(run, plan, positions).await?;
     let mut batch = source.next_batch()?;
     while !batch.is_empty() {
+        progress.add_rows(batch.len() as u64);
         if !has_spilled {
             insert.write(batch).await?;
             batch = source.next_batch()?;

@@ -13,6 +13,7 @@ use crate::row::bound::plan::RowPlan;
 use atoll_model::memory::BUDGET;
 use atoll_model::{ColumnMask, Result, Row, Table, Value, probes};
 use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::progress::Progress;
 use atoll_ports::spool::{Allowance, Flags, Rows, SpillMap, SpillSpace, Spool};
 use atoll_ports::task::delay_point;
 use std::sync::Arc;
@@ -25,6 +26,14 @@ const INTERRUPT_ROWS: usize = 1024;
 
 /// Checks a change whose row has been read again, given the version that it had before.
 pub(crate) type VersionCheck = fn(&Change, Option<&Row>) -> Result<()>;
+
+/// What locking needs from a statement.
+pub(crate) trait LockContext: SpillSpace {
+    fn transaction(&self) -> &dyn Transaction;
+
+    /// Reports work on a table until the result is dropped.
+    fn report_work(&self, table: &Table) -> Progress;
+}
 
 /// The changes of one table.
 pub(crate) struct TableChanges {
@@ -188,64 +197,57 @@ impl TableChanges {
     }
 
     /// Locks the rows whose latest version is unknown, and reads it. Returns false if one of them has changed.
-    pub(crate) async fn lock(&mut self, txn: &dyn Transaction, space: &dyn SpillSpace) -> Result<bool> {
+    pub(crate) async fn lock(&mut self, cx: &dyn LockContext) -> Result<bool> {
         if self.spilled.is_none() {
             let allowance = &mut self.allowance;
-            let mut has_room = |bytes: usize| allowance.add(bytes, space);
-            if Locker::new(txn, &self.table, self.needed).lock(&mut self.changed, &mut has_room).await? {
+            let mut has_room = |bytes: usize| allowance.add(bytes, cx);
+            if Locker::new(cx.transaction(), &self.table, self.needed).lock(&mut self.changed, &mut has_room).await? {
                 return Ok(!self.changed.iter().any(|change| change.is_stale));
             }
-            self.spill(space)?;
+            self.spill(cx)?;
         }
         if self.lacks_old_rows() {
-            Box::pin(self.lock_spilled(txn, space, None)).await?;
+            Box::pin(self.lock_spilled(cx, None)).await?;
         }
         Ok(self.spilled.as_ref().is_none_or(|spilled| !spilled.changed.has_stale))
     }
 
     /// Reads the locked rows again, which other writes of the transaction may have changed.
-    pub(crate) async fn read_again(&mut self, txn: &dyn Transaction, space: &dyn SpillSpace) -> Result<()> {
+    pub(crate) async fn read_again(&mut self, cx: &dyn LockContext) -> Result<()> {
         if self.spilled.is_some() {
             let accept: VersionCheck = |_, _| Ok(());
-            return Box::pin(self.lock_spilled(txn, space, Some(accept))).await;
+            return Box::pin(self.lock_spilled(cx, Some(accept))).await;
         }
         for change in &mut self.changed {
             let locked_bytes = change.bytes().saturating_sub(change.assigned_bytes());
             self.allowance.subtract(locked_bytes);
             change.old = None;
         }
-        self.lock(txn, space).await.map(drop)
+        self.lock(cx).await.map(drop)
     }
 
     /// Like [`TableChanges::read_again`], but checks each row.
-    pub(crate) async fn check_versions(
-        &mut self,
-        txn: &dyn Transaction,
-        space: &dyn SpillSpace,
-        check: VersionCheck,
-    ) -> Result<()> {
+    pub(crate) async fn check_versions(&mut self, cx: &dyn LockContext, check: VersionCheck) -> Result<()> {
         if self.spilled.is_some() {
-            return Box::pin(self.lock_spilled(txn, space, Some(check))).await;
+            return Box::pin(self.lock_spilled(cx, Some(check))).await;
         }
-        lock_chunk(&mut Locker::new(txn, &self.table, self.needed), &mut self.changed, Some(check)).await
+        lock_chunk(&mut Locker::new(cx.transaction(), &self.table, self.needed), &mut self.changed, Some(check)).await
     }
 
-    async fn lock_spilled(
-        &mut self,
-        txn: &dyn Transaction,
-        space: &dyn SpillSpace,
-        check: Option<VersionCheck>,
-    ) -> Result<()> {
+    async fn lock_spilled(&mut self, cx: &dyn LockContext, check: Option<VersionCheck>) -> Result<()> {
         let Some(spilled) = &mut self.spilled else { return Ok(()) };
-        let mut reader = std::mem::replace(&mut spilled.changed, SpilledChanges::new(space)?).read(space)?;
-        let mut locker = Locker::new(txn, &self.table, self.needed);
-        let max_bytes = chunk_bytes(space);
+        let progress = cx.report_work(&self.table);
+        progress.begin_phase("locking rows", spilled.changed.len as u64);
+        let mut reader = std::mem::replace(&mut spilled.changed, SpilledChanges::new(cx)?).read(cx)?;
+        let mut locker = Locker::new(cx.transaction(), &self.table, self.needed);
+        let max_bytes = chunk_bytes(cx);
         while let Some(mut chunk) = reader.next_chunk(locker.rows_in(max_bytes), max_bytes)? {
             lock_chunk(&mut locker, &mut chunk, check).await?;
+            progress.add_rows(chunk.len() as u64);
             for change in chunk {
-                spilled.changed.push(&self.table, change, space)?;
+                spilled.changed.push(&self.table, change, cx)?;
             }
-            space.check_interrupt()?;
+            cx.check_interrupt()?;
             delay_point("statement: has locked a chunk of spilled changes").await;
         }
         Ok(())

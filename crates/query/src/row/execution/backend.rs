@@ -181,7 +181,7 @@ impl<'a> TransactionBackend<'a> {
     async fn write(&mut self) -> Result<()> {
         let mut is_unchanged = !self.has_outdated_result;
         for table in &mut self.changes {
-            is_unchanged &= table.lock(&*self.cx.txn, self.cx).await?;
+            is_unchanged &= table.lock(self.cx).await?;
         }
         if !is_unchanged {
             if let [changes] = self.changes.as_mut_slice() {

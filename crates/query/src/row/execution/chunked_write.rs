@@ -16,6 +16,7 @@ use crate::row::state::context::RunContext;
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Result, Row, Table, Tag, Value, probes};
 use atoll_ports::cluster::{FragmentRef, ParentChanges, PostponedChanges, RowRules};
+use atoll_ports::progress::Progress;
 use atoll_ports::scheduler;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_ports::spool::{self, Codec, Rows, Spool};
@@ -34,18 +35,27 @@ pub(super) async fn write(
     let table = &changes.table.clone();
     let chunk_rules = ChunkRules::new(cx, rules, true);
     let is_divisible = changes.is_divisible(plan);
-    let writer = ChunkWriter { plan, cx, table, rules: if is_divisible { rules } else { Some(&chunk_rules) } };
+    let progress = cx.start_work(table.id);
+    let writer = ChunkWriter {
+        plan,
+        cx,
+        table,
+        progress: &progress,
+        rules: if is_divisible { rules } else { Some(&chunk_rules) },
+    };
     let may_block = changes.assigns_unique_values();
     let may_reinsert = may_reinsert(&changes, plan);
     // The actions of a table with co-located rows run at once, and can reach the rows of later chunks.
     let may_be_outdated = !is_divisible && plan.catalog.tags().any(Tag::DerivedFrom(table.id));
     let mut buffered = changes;
+    let changed_rows = buffered.changed_rows();
     let (mut changed, inserted) = buffered.take().into_parts(cx)?;
+    progress.begin_phase("writing rows", (changed_rows + inserted.len()) as u64);
     let mut blocked = Spool::<Chunks>::default();
     while let Some(mut chunk) = changed.next_chunk(CHUNK_ROWS, chunk_bytes(cx))? {
         if may_be_outdated {
             buffered.changed = chunk;
-            buffered.check_versions(&*cx.txn, cx, |_, _| Ok(())).await?;
+            buffered.check_versions(cx, |_, _| Ok(())).await?;
             chunk = std::mem::take(&mut buffered.changed);
         }
         let chunk: Vec<RowChange> = chunk.into_iter().filter_map(|change| change.into_row_change(table)).collect();
@@ -61,6 +71,7 @@ pub(super) async fn write(
     if is_divisible || rules.is_some_and(|rules| rules.is_partial()) {
         return Ok(());
     }
+    progress.begin_phase("applying foreign keys", 0);
     let postponed = std::mem::take(&mut *chunk_rules.postponed.lock());
     cx.txn.complete_writes(postponed, &ChunkRules::new(cx, rules, false)).await
 }
@@ -79,12 +90,14 @@ struct ChunkWriter<'a> {
     plan: &'a RowPlan,
     cx: &'a RunContext,
     table: &'a Arc<Table>,
+    progress: &'a Progress,
     rules: Option<&'a dyn RowRules>,
 }
 
 impl ChunkWriter<'_> {
     async fn write(&self, chunk: Vec<RowChange>) -> Result<()> {
         self.cx.nesting.record(self.table, chunk.iter())?;
+        self.progress.add_rows(chunk.len() as u64);
         computed::write(self.plan, self.cx, self.table, chunk, self.rules).await?;
         self.pause().await
     }
@@ -114,6 +127,7 @@ impl ChunkWriter<'_> {
             nesting.trackers.rollback_to(&**txn, savepoint);
         } else {
             nesting.record(self.table, chunk.iter())?;
+            self.progress.add_rows(chunk.len() as u64);
         }
         txn.release(savepoint);
         self.pause().await?;
@@ -167,7 +181,9 @@ impl ChunkWriter<'_> {
             }
             self.write(others).await?;
             rules.ignores_parents.store(true, Ordering::Relaxed);
-            self.write(replaced).await?;
+            // The insertions count as the progress.
+            self.cx.nesting.record(self.table, replaced.iter())?;
+            computed::write(self.plan, self.cx, self.table, replaced, self.rules).await?;
             rules.ignores_parents.store(false, Ordering::Relaxed);
         }
         self.insert(new_rows, false).await

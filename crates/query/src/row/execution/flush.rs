@@ -40,7 +40,7 @@ pub(crate) async fn write(
             if is_kept {
                 table.needed = ColumnMask::ALL;
             }
-            table.read_again(&*cx.txn, cx).await?;
+            table.read_again(cx).await?;
         }
         if table.has_spilled() {
             Box::pin(table.write_spilled(plan, cx, rules)).await?;

@@ -95,7 +95,7 @@ impl LatestVersions {
             // The statement's conditions may read large values that its write does not need.
             if changes.has_unread_values() {
                 changes.needed = ColumnMask::ALL;
-                changes.read_again(&*cx.txn, cx).await?;
+                changes.read_again(cx).await?;
             }
             let oid = changes.table.id.0;
             let key_columns = changes.table.key.len();

@@ -103,7 +103,7 @@ impl Frame {
     pub async fn write(&self, plan: &RowPlan, mut pending: Vec<TableChanges>, is_partial: bool) -> Result<()> {
         if self.cx.nesting.writes() != self.writes_at_start {
             for changes in &mut pending {
-                changes.check_versions(&*self.cx.txn, &self.cx, check_unmodified).await?;
+                changes.check_versions(&self.cx, check_unmodified).await?;
             }
         }
         let rules = Cascades { frame: self, is_partial: is_partial || self.summary.postpones_foreign_keys };
@@ -188,7 +188,7 @@ impl WaitingStatement for Frame {
         let plan = self.summary.rules.table(first.table.id)?.insert_plan()?;
         for changes in &mut pending {
             // The rows are already locked, so this only reads their versions.
-            changes.lock(&*self.cx.txn, &self.cx).await?;
+            changes.lock(&self.cx).await?;
         }
         self.has_flushed.store(true, Ordering::Relaxed);
         self.write(&plan, pending, true).await.map_err(Error::after_effects)

@@ -44,7 +44,7 @@ impl LockedRows {
         let stored = plan.table(&modify.table)?;
         let mut read = std::mem::take(&mut self.read);
         read.compact(cx)?;
-        changes.lock(&*cx.txn, cx).await?;
+        changes.lock(cx).await?;
         let mut outdated = None;
         changes.for_each_change(cx, &mut |Change { id, old, .. }| {
             if outdated.is_some() {

@@ -6,6 +6,7 @@ use crate::broker::ExternalServices;
 use crate::interrupt::Interrupt;
 use crate::read::{DistributionMode, Engine, PartialAggregateCache};
 use crate::row::bound::plan::RowPlan;
+use crate::row::buffers::changes::LockContext;
 use crate::row::reads::observer::Observer;
 use crate::row::reads::row_source::{RowSource, ScanContext};
 use crate::row::route_kind::RouteSet;
@@ -81,6 +82,16 @@ impl SpillSpace for RunContext {
 
     fn check_interrupt(&self) -> Result<()> {
         self.interrupt.check()
+    }
+}
+
+impl LockContext for RunContext {
+    fn transaction(&self) -> &dyn Transaction {
+        &*self.txn
+    }
+
+    fn report_work(&self, table: &Table) -> Progress {
+        self.start_work(table.id)
     }
 }
 
