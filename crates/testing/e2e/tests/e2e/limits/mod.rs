@@ -6,3 +6,4 @@ pub(crate) mod memory_budget;
 mod memory_defaults;
 mod resource_limits;
 mod role_limits;
+mod spilled_statements;

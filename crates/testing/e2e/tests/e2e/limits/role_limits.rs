@@ -76,7 +76,7 @@ fn check_memory_and_spill(cluster: &Cluster) {
         await_query_result(client, "SHOW atoll.spill_limit", &["1MB"]);
         run(client, "SET atoll.local_reads = off");
         assert_eq!(expect_sql_error(client, SORT).0, "53400");
-        assert_eq!(expect_sql_error(client, "UPDATE t SET s = reverse(s)").0, "53200");
+        assert_eq!(expect_sql_error(client, "UPDATE t SET s = reverse(s)").0, "53400");
     }
     assert_eq!(rows(admin, SORT), ["320"]);
     run(admin, "ALTER ROLE analyst RESET atoll.spill_limit");

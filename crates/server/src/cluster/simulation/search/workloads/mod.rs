@@ -9,6 +9,7 @@ mod counters;
 mod ddl;
 mod foreign_keys;
 mod indexes;
+mod large_statements;
 mod large_values;
 mod layouts;
 mod leaderless;
@@ -43,7 +44,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 21] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 22] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -52,6 +53,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 21] = [
     ("coordination", Role::Application, 200, coordination::draw),
     ("savepoints", Role::Application, 80, savepoints::draw),
     ("row_locks", Role::Application, 80, row_locks::draw),
+    ("large_statements", Role::Application, 120, large_statements::draw),
     ("large_values", Role::Application, 60, large_values::draw),
     ("rewrites", Role::Application, 100, rewrites::draw),
     ("cascades", Role::Application, 80, cascades::draw),

@@ -1,0 +1,219 @@
+//! Compares statements whose changes, results and trigger events spill with PostgreSQL.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, PostgreSql};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
+use atoll_e2e::wire::Client;
+use std::thread;
+
+/// With this setting, each buffer has 1 MiB.
+const LITTLE_MEMORY: (&str, &str) = ("ATOLL_LIMITS_MEMORY", "16 MiB");
+
+/// The long key also makes the sets of keys spill.
+const SETUP: &str = "
+    CREATE TABLE t (id int, name text, u int UNIQUE, v int CHECK (v > -9), PRIMARY KEY (id, name));
+    CREATE VIEW source AS SELECT g AS id, repeat(md5(g::text), 30) AS name FROM generate_series(1, 2400) g;
+    INSERT INTO t SELECT id, name, id, id % 7 FROM source WHERE id <= 1600;
+    CREATE TABLE log (position serial, entry text)";
+
+const CONTENTS: &str = "
+    SELECT (SELECT md5(string_agg(md5(t::text), '' ORDER BY id, name)) FROM t),
+        (SELECT md5(string_agg(entry, ',' ORDER BY position)) FROM log)";
+
+fn start() -> Atoll {
+    let mut atoll = Atoll::start();
+    atoll.restart_with(vec![(LITTLE_MEMORY.0, LITTLE_MEMORY.1.to_owned())]).expect("the server should restart");
+    atoll
+}
+
+/// Returns the tag and the sorted rows, or the SQLSTATE.
+fn outcome(client: &mut Client, sql: &str) -> (String, Vec<Vec<Option<String>>>) {
+    match client.query(sql) {
+        Ok(mut reply) => {
+            reply.rows.sort();
+            (reply.tag, reply.rows)
+        }
+        Err(error) => (error.sqlstate().unwrap_or_else(|| panic!("{sql}: {error}")).to_owned(), Vec::new()),
+    }
+}
+
+/// Runs statements on both servers. Each must spill, and have the same result and the same effects.
+fn compare(setup: &str, statements: &[&str]) {
+    let postgres = PostgreSql::start();
+    let atoll = start();
+    let reference = &mut connect(&postgres);
+    let client = &mut connect(&atoll);
+    for sql in [SETUP, setup] {
+        run(reference, sql);
+        run(client, sql);
+    }
+    for sql in statements {
+        let spilled = atoll.metric("atoll_query_spilled_bytes_total");
+        let actual = outcome(client, sql);
+        assert!(atoll.metric("atoll_query_spilled_bytes_total") > spilled, "{sql}: {}", actual.0);
+        let expected = outcome(reference, sql);
+        assert_eq!((&actual.0, actual.1.len()), (&expected.0, expected.1.len()), "{sql}");
+        assert!(actual == expected, "{sql}");
+        assert_eq!(rows(client, CONTENTS), rows(reference, CONTENTS), "{sql}");
+    }
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), [""; 0]);
+}
+
+#[test]
+fn updates_and_deletes_agree_with_postgresql() {
+    compare(
+        "CREATE VIEW small AS SELECT * FROM t WHERE v < 100 WITH CHECK OPTION",
+        &[
+            "UPDATE t SET u = u - 1 RETURNING *",
+            "UPDATE t SET v = v + 1 FROM (VALUES (1), (2)) twice (n) WHERE n > 0 RETURNING name, v",
+            "UPDATE t SET v = CASE WHEN id = 1600 THEN -9 ELSE v END",
+            "UPDATE t SET u = CASE WHEN id = 1600 THEN -1 ELSE -id END",
+            "UPDATE small SET v = CASE WHEN id = 1600 THEN 100 ELSE 0 END",
+            "UPDATE t SET id = id + 5000 WHERE id < 6000",
+            "SELECT * FROM t FOR UPDATE",
+            "DELETE FROM t USING source WHERE t.id = source.id + 5100 RETURNING t.*",
+        ],
+    );
+}
+
+#[test]
+fn upserts_and_merges_agree_with_postgresql() {
+    compare(
+        "CREATE UNIQUE INDEX ON t (upper(name))",
+        &[
+            "INSERT INTO t SELECT * FROM (SELECT * FROM source UNION ALL SELECT 1, repeat(md5('1'), 30)) s
+             ON CONFLICT (id, name) DO UPDATE SET v = 1",
+            "INSERT INTO t SELECT * FROM (SELECT * FROM source UNION ALL SELECT 9, repeat(md5('1601'), 30)) s
+             ON CONFLICT (upper(name)) DO UPDATE SET v = 1",
+            "INSERT INTO t SELECT * FROM source WHERE id <= 2000 ON CONFLICT (id, name) DO UPDATE SET v = t.v + 1
+             RETURNING *",
+            "MERGE INTO t USING (SELECT id FROM source UNION ALL SELECT 2000) s ON t.id = s.id
+             WHEN MATCHED THEN UPDATE SET v = 0",
+            "MERGE INTO t USING source s ON t.id = s.id WHEN MATCHED AND t.id % 3 = 0 THEN DELETE
+             WHEN MATCHED THEN UPDATE SET v = 3 WHEN NOT MATCHED THEN INSERT VALUES (s.id, s.name, s.id, 4)",
+            "WITH gone AS (DELETE FROM t RETURNING *) INSERT INTO t SELECT id, name, -id, v FROM gone",
+        ],
+    );
+}
+
+#[test]
+fn triggers_agree_with_postgresql() {
+    compare(
+        "CREATE FUNCTION bump() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+           NEW.v = NEW.v + 1; RETURN CASE WHEN NEW.id % 9 > 0 THEN NEW END; END $$;
+         CREATE FUNCTION note_row() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+           IF NEW.id % 100 = 0 THEN INSERT INTO log (entry) VALUES (TG_NAME || md5(OLD::text || NEW::text)); END IF;
+           RETURN NULL; END $$;
+         CREATE FUNCTION note_all() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+           INSERT INTO log (entry) SELECT md5(string_agg(md5(o::text || n::text), '' ORDER BY id))
+           FROM o JOIN n USING (id); RETURN NULL; END $$;
+         CREATE TRIGGER a BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION bump();
+         CREATE TRIGGER b AFTER UPDATE ON t FOR EACH ROW EXECUTE FUNCTION note_row();
+         CREATE TRIGGER c AFTER UPDATE ON t REFERENCING OLD TABLE o NEW TABLE n EXECUTE FUNCTION note_all();
+         CREATE CONSTRAINT TRIGGER d AFTER UPDATE ON t INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION note_row();
+         CREATE CONSTRAINT TRIGGER e AFTER UPDATE ON t INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION note_row()",
+        &["BEGIN; UPDATE t SET v = v * 2; SAVEPOINT s; SET CONSTRAINTS d IMMEDIATE; UPDATE t SET v = 0 WHERE id < 300;
+           ROLLBACK TO s; SET CONSTRAINTS e IMMEDIATE; COMMIT"],
+    );
+}
+
+#[test]
+fn routines_and_new_tables_agree_with_postgresql() {
+    compare(
+        "CREATE MATERIALIZED VIEW kept AS SELECT * FROM t WITH NO DATA;
+         CREATE UNIQUE INDEX ON kept (id);
+         CREATE FUNCTION clear() RETURNS int LANGUAGE sql AS 'UPDATE t SET v = 0; SELECT 1'",
+        &[
+            "DO $$ DECLARE r record; total bigint = 0; BEGIN
+               FOR r IN UPDATE t SET v = v + 1 RETURNING * LOOP total = total + r.v * r.id + length(r.name); END LOOP;
+               INSERT INTO log (entry) VALUES (total); END $$",
+            "CREATE TABLE copied AS SELECT *, ARRAY[v, NULL], v * 0.5 AS half FROM t; TABLE copied",
+            "SELECT * INTO selected FROM t; TABLE selected",
+            "REFRESH MATERIALIZED VIEW kept; TABLE kept",
+            // The later scans must not see the update.
+            "SELECT t.*, (SELECT v FROM t own WHERE (own.id, own.name) = (t.id, t.name)) FROM t
+             WHERE CASE WHEN id = 1 THEN clear() ELSE 1 END = 1",
+            "REFRESH MATERIALIZED VIEW CONCURRENTLY kept; TABLE kept",
+        ],
+    );
+}
+
+#[test]
+fn foreign_keys_agree_with_postgresql() {
+    compare(
+        "CREATE TABLE child (u int REFERENCES t (u) ON UPDATE CASCADE ON DELETE SET NULL, first int);
+         CREATE INDEX ON child (u);
+         INSERT INTO child SELECT u, u FROM t WHERE id % 5 < 2;
+         ALTER TABLE t ADD next int REFERENCES t (u) ON UPDATE CASCADE;
+         CREATE INDEX ON t (next)",
+        &[
+            "UPDATE t SET u = u - 1; TABLE child",
+            "UPDATE t SET next = u + 1",
+            "UPDATE t SET next = nullif(u + 1, 1600)",
+            "DELETE FROM t WHERE id > 1",
+            "DELETE FROM t WHERE id < 1600; TABLE child",
+        ],
+    );
+}
+
+/// PostgreSQL rejects these updates, because it checks each row at once.
+#[test]
+fn unique_values_are_checked_against_the_final_rows() {
+    let cluster = Cluster::start_with(3, &|_| vec![(LITTLE_MEMORY.0, LITTLE_MEMORY.1.to_owned())]);
+    cluster.set_default_layout("spread");
+    let client = &mut connect(cluster.node(2));
+    run(client, SETUP);
+    run(client, "UPDATE t SET u = 1601 - u");
+    run(client, "UPDATE t SET id = id + 1, name = repeat(md5((id + 1)::text), 30)");
+    assert_eq!(expect_sql_error(client, "UPDATE t SET u = greatest(1601 - u, 2)").0, "23505");
+    assert_eq!(rows(client, "SELECT count(*) FROM t JOIN source USING (id, name) WHERE id + u = 1602"), ["1600"]);
+    assert_eq!(verify_findings(client, "VERIFY TABLE t"), [""; 0]);
+}
+
+#[test]
+fn rows_that_change_during_a_statement_are_checked_again() {
+    const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    let atoll = start();
+    let [mut large, mut small, mut observer] = [(); 3].map(|()| connect(&atoll));
+    run(&mut small, &format!("{SETUP}; UPDATE t SET v = 0"));
+    for (sql, tag, sum) in [
+        ("UPDATE t SET v = v + 1 WHERE v < 500", "UPDATE 1599", "2699"),
+        ("UPDATE t SET v = v + 1 FROM source WHERE t.id = source.id AND v < 1500", "UPDATE 1599", "5398"),
+    ] {
+        run(&mut small, "BEGIN; UPDATE t SET v = v + 100 WHERE id = 1500; UPDATE t SET v = v + 1000 WHERE id = 1501");
+        thread::scope(|scope| {
+            let update = scope.spawn(|| outcome(&mut large, sql).0);
+            await_query_result(&mut observer, WAITING, &["1"]);
+            run(&mut small, "COMMIT");
+            assert_eq!(update.join().expect("the update should not panic"), tag);
+        });
+        assert_eq!(rows(&mut observer, "SELECT sum(v) FROM t"), [sum]);
+    }
+}
+
+/// Each attempt of the update is the first to match a row, which is gone by the time that it can be locked.
+#[test]
+fn large_update_ends_although_rows_keep_coming_and_going() {
+    const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    let atoll = start();
+    let [mut large, mut first, mut second, mut observer] = [(); 4].map(|()| connect(&atoll));
+    run(&mut first, "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT generate_series(1, 10001), 0");
+    run(&mut first, "BEGIN; DELETE FROM t WHERE id = 10001");
+    thread::scope(|scope| {
+        let update = scope.spawn(|| outcome(&mut large, "UPDATE t SET v = v + 1").0);
+        for id in 10_002..10_005 {
+            await_query_result(&mut observer, WAITING, &["1"]);
+            run(&mut second, &format!("INSERT INTO t VALUES ({id}, 0)"));
+            run(&mut second, &format!("BEGIN; DELETE FROM t WHERE id = {id}"));
+            run(&mut first, "COMMIT");
+            std::mem::swap(&mut first, &mut second);
+            if id < 10_004 {
+                let pid = rows(&mut first, "SELECT pg_backend_pid()").concat();
+                let blocked =
+                    format!("SELECT count(*) FROM pg_stat_activity WHERE {pid} = ANY (pg_blocking_pids(pid))");
+                await_query_result(&mut observer, &blocked, &["1"]);
+            }
+        }
+        assert_eq!(update.join().expect("the update should not panic"), "UPDATE 10000");
+    });
+}
