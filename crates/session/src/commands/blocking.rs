@@ -37,6 +37,9 @@ pub(super) fn scanned_by(catalog: &Catalog, step: &DdlStep) -> Option<RelationNa
     };
     match step.command()? {
         CatalogCommand::AlterTable { table, change: atoll_model::TableChange::CopyIndex { .. } } => Some(table.clone()),
+        CatalogCommand::AlterTable { table, change: atoll_model::TableChange::SetType(new) } => {
+            catalog.table(table)?.widening_needs_scan(&new.name, &new.ty).then(|| table.clone())
+        }
         CatalogCommand::DropFragment { name } => is_in_changefeed(name).then(|| name.clone()),
         CatalogCommand::Truncate { tables, .. } => {
             tables.iter().find(|name| catalog.fragment(*name).is_some() && is_in_changefeed(name)).cloned()

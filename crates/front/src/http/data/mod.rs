@@ -13,7 +13,7 @@ pub(super) mod write;
 use super::caller::{Caller, Parameters, not_allowed};
 use super::error::HttpError;
 use super::session_context::SessionContext;
-use atoll_model::{Error, Table};
+use atoll_model::{Error, Index, Table};
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
@@ -91,7 +91,9 @@ pub(super) async fn call(caller: &Caller<'_>, target: Target<'_>, request: Reque
 
 fn table_with_primary_key<'a>(caller: &'a Caller<'_>, name: Option<&str>) -> Result<&'a Table, HttpError> {
     let table = caller.table(name)?;
-    if table.has_hidden_key() {
+    // The values of a deferrable key can repeat.
+    let identifies_rows = |index: &Index| index.declared().deferral.is_never() && !index.declared().without_overlaps;
+    if table.has_hidden_key() && !table.indexes.iter().any(|index| index.is_primary() && identifies_rows(index)) {
         let error = Error::unsupported(format!(
             "cannot access table \"{}\" through /data because it has no primary key",
             table.name

@@ -22,7 +22,11 @@ pub(super) struct Statement<'a> {
 impl<'a> Statement<'a> {
     /// Creates a statement that matches all rows of `table`.
     pub(super) fn for_table(catalog: &'a Catalog, table: &'a Table) -> Self {
-        let key = table.key_positions().into_iter().map(|position| &table.columns[position]).collect();
+        let key = table
+            .primary_key_columns()
+            .into_iter()
+            .filter_map(|id| Some(&table.columns[table.position(id)?]))
+            .collect();
         Statement { catalog, table, key, fixed: vec![], conditions: vec![], params: vec![] }
     }
 

@@ -43,7 +43,8 @@ fn reads_long_address(root: &Relation, catalog: &Catalog) -> bool {
     }
     let has_short_keys = |oid: u32| {
         catalog.tables().get(&RelationId(oid)).is_some_and(|table| match table.key_positions().as_slice() {
-            [only] => table.has_hidden_key() || matches!(table.columns[*only].ty, SqlType::Int2 | SqlType::Int4),
+            [_] if table.has_hidden_key() => !table.has_former_key(),
+            [only] => matches!(table.columns[*only].ty, SqlType::Int2 | SqlType::Int4),
             _ => false,
         })
     };

@@ -12,8 +12,8 @@ use crate::commands::{data_steps, index_progress, phase, reindex};
 use crate::ddl::{self, Binder, DdlStep};
 use crate::statement::StatementContext;
 use atoll_model::{
-    CatalogCommand, Error, ErrorKind, FragmentId, PreparedPart, RelationId, Result, ShadowStep, Shadows, Table,
-    TableChange, Value, probes,
+    CatalogCommand, Error, ErrorKind, FragmentId, NewColumn, PreparedPart, RelationId, Result, ShadowStep, Shadows,
+    SqlType, Table, TableChange, Value, probes,
 };
 use atoll_ports::progress::{IndexCommand, Progress, WorkKind};
 use atoll_ports::scheduler;
@@ -342,6 +342,12 @@ impl Publication {
         };
         let replacements = self.replaced_indexes.iter().filter_map(|name| hidden_index(name));
         let mut changes: Vec<TableChange> = replacements.map(TableChange::AdvanceIndex).collect();
+        // A hidden key is a `bigint`.
+        for key in table.column_names(&table.key) {
+            if self.columns.iter().any(|column| column.name == key) {
+                changes.push(TableChange::SetType(NewColumn::new(key, SqlType::Int8)));
+            }
+        }
         if !self.columns.is_empty() {
             let step = ShadowStep::Publish { columns: self.columns.clone(), indexes: self.replaced_indexes.clone() };
             changes.push(TableChange::Shadows(step));

@@ -118,6 +118,9 @@ impl Planner<'_> {
         self.planned.plan.shadows.columns.extend(layout.columns.iter().cloned());
 
         let mut publication = Publication { columns: layout.columns.clone(), ..Publication::default() };
+        if layout.columns.iter().any(|column| before.column_names(&before.key) == [column.name.as_str()]) {
+            publication.replaced_indexes.push(self.add_primary_key(after)?);
+        }
         for index in after.declared_indexes() {
             let is_new = before.indexes.iter().all(|old| old.name != index.name);
             if !is_new && !layout.columns.iter().any(|column| reads(after, index, &column.name)) {
@@ -170,15 +173,31 @@ impl Planner<'_> {
         Some(default.unwrap_or_else(|| ExprKind::Literal(Literal::Null).into()))
     }
 
-    /// Returns true if the storage key or the fragment of a row depends on a column, in this table or another.
+    /// Plans the index that takes the place of the primary key, and returns its name.
+    fn add_primary_key(&mut self, altered: &Table) -> Option<String> {
+        // Such an index compares the values otherwise than storage does.
+        let name = altered.primary_key.clone().filter(|name| altered.indexes.iter().all(|own| own.name != *name))?;
+        let columns = altered.column_names(&altered.key).into_iter().map(str::to_owned).collect();
+        let index = NewIndex { name: Some(name.clone()), unique: true, ..NewIndex::new(columns) };
+        self.planned.plan.shadows.indexes.push(index);
+        Some(name)
+    }
+
+    /// Returns true if replacing a column would change the storage keys or the fragments of rows, in any table.
     fn places_rows(&self, column: &Column) -> bool {
+        let mut children = self.catalog.tags().tables(Tag::DerivedFrom(self.table.id));
+        let is_partition = |name: &str| self.catalog.fragment(self.table.name.sibling(name)).is_some();
+        let has_partitions = self.table.fragments.iter().any(|fragment| is_partition(&fragment.name));
+        if self.table.key == [column.id] && self.table.can_hide_key() && !has_partitions {
+            return children.next().is_some();
+        }
         let follows_column = |child: &Table| match child.fragmentation {
             Fragmentation::Derived { parent_column, .. } => parent_column == column.id,
             _ => false,
         };
         self.table.key.contains(&column.id)
             || self.table.fragmentation.columns().contains(&column.id)
-            || self.catalog.tags().tables(Tag::DerivedFrom(self.table.id)).any(|child| follows_column(child))
+            || children.any(|child| follows_column(child))
     }
 
     /// Plans the index that a step has added to `altered`, if it reads a shadow column.

@@ -54,6 +54,12 @@ pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep]) -> Resul
             DdlStep::Apply(CatalogCommand::CreateIndex { table: name, index }) if *name == table.name => {
                 planner.index(index)
             }
+            DdlStep::Apply(CatalogCommand::AlterTable { table: name, change: TableChange::SetType(new) })
+                if *name == table.name && table.widening_needs_scan(&new.name, &new.ty) =>
+            {
+                let name = Some(choose_name(name, &new.name, "widening", |_| false));
+                Some(Work::Widening { index: NewIndex { name, ..NewIndex::new(vec![new.name.clone()]) } })
+            }
             DdlStep::Check { locked_tables, subject, .. } => {
                 let checked = locked_tables.first().and_then(|name| current.names().secured_relation(name));
                 match subject {

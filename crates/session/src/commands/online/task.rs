@@ -7,8 +7,8 @@ use crate::commands::{data_steps, index_progress, phase, reindex};
 use crate::ddl::DdlStep;
 use crate::statement::StatementContext;
 use atoll_model::{
-    CatalogCommand, ColumnId, Error, IndexId, NewIndex, PartitionMember, PreparedPart, RelationId, Result, Table,
-    TableChange, choose_name,
+    CatalogCommand, ColumnId, Error, IndexId, NewIndex, PartitionMember, PreparationStep, PreparedPart, RelationId,
+    Result, Table, TableChange, choose_name,
 };
 use atoll_ports::progress::{IndexCommand, Progress, WorkKind};
 use std::ops::Range;
@@ -35,6 +35,8 @@ pub(super) enum Work {
     },
     /// Validates a constraint that writers already enforce.
     Validation { name: String, expression: Option<String> },
+    /// Builds a temporary index, in which a widening finds the rows whose keys change.
+    Widening { index: NewIndex },
     /// Publishes shadow columns, or what depends on them. The first such task of a statement fills them all.
     Columns { fill: Option<Box<ColumnWork>>, publication: Publication },
 }
@@ -47,7 +49,7 @@ impl Task {
     /// Returns the expressions that the task evaluates.
     pub(super) fn expressions(&self) -> Vec<String> {
         match &self.work {
-            Work::Index { index, .. } => index_expressions(index),
+            Work::Index { index, .. } | Work::Widening { index } => index_expressions(index),
             Work::Columns { fill, .. } => fill.iter().flat_map(|fill| fill.expressions()).collect(),
             Work::Constraint { change, .. } => match &**change {
                 TableChange::AddCheck { expression, .. } => vec![expression.clone()],
@@ -77,6 +79,7 @@ impl Task {
                 let name = declare_constraint(cx, table, TableChange::clone(change)).await?;
                 (PreparedPart::Constraint(name.clone()), name, member)
             }
+            Work::Widening { index } => return Ok(vec![PreparedPart::Index(declare_index(cx, table, index).await?.0)]),
             Work::Columns { fill: Some(fill), .. } => return Box::pin(fill.declare(cx, table)).await,
             Work::Validation { .. } | Work::Columns { fill: None, .. } => return Ok(vec![]),
         };
@@ -95,7 +98,7 @@ impl Task {
             _ => {}
         }
         let definition = reindex::current_table(&cx.shared.cluster.catalog(), table)?;
-        if let (Work::Index { index, .. }, [PreparedPart::Index(id)]) = (&self.work, parts) {
+        if let (Work::Index { index, .. } | Work::Widening { index }, [PreparedPart::Index(id)]) = (&self.work, parts) {
             let progress = index_progress::start(cx, IndexCommand::Create, Some(&*definition));
             let filled = Target { table, index: *id }.fill(cx, &progress).await;
             return filled.map_err(|error| with_final_name(error, &definition, *id, index));
@@ -108,12 +111,18 @@ impl Task {
 
     /// Returns the steps that replace those of the task. The parts that they do not publish are discarded first.
     pub(super) fn switch(&self, table: &Table, parts: &[PreparedPart]) -> Vec<DdlStep> {
-        if let Work::Columns { publication, .. } = &self.work {
-            return publication.steps(table);
-        }
-        let (Work::Index { index, .. }, [PreparedPart::Index(id)]) = (&self.work, parts) else { return vec![] };
         let alter = |change| DdlStep::Apply(CatalogCommand::AlterTable { table: table.name.clone(), change });
-        publish_index(*id, index).into_iter().map(alter).collect()
+        match (&self.work, parts) {
+            (Work::Index { index, .. }, [PreparedPart::Index(id)]) => {
+                publish_index(*id, index).into_iter().map(alter).collect()
+            }
+            (Work::Widening { .. }, [PreparedPart::Index(id)]) => {
+                let removal = TableChange::Preparation(PreparationStep::Remove(PreparedPart::Index(*id)));
+                vec![alter(TableChange::AdvanceIndex(*id)), self.step.clone(), alter(removal)]
+            }
+            (Work::Columns { publication, .. }, _) => publication.steps(table),
+            _ => vec![],
+        }
     }
 }
 

@@ -10,8 +10,7 @@ use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{column, index, rebuild, sequence};
 use crate::ddl::{Binder, BoundDdl, CopyRole, object, table_name, undefined_table};
 use atoll_model::{
-    Catalog, Column, Error, ErrorKind, Fragmentation, NewColumn, ObjectId, Result, SiteEngine, SqlType, Table,
-    TableChange, Tag,
+    Catalog, Column, Error, ErrorKind, Fragmentation, NewColumn, ObjectId, Result, SiteEngine, Table, TableChange, Tag,
 };
 use atoll_query::schema::CatalogSchema;
 use atoll_query::user_types::ColumnType;
@@ -106,12 +105,16 @@ impl TypeChange {
         Error::new(ErrorKind::DatatypeMismatch, message)
     }
 
-    /// Checks that the rows that are stored with their parent rows in `table` stay with them.
-    fn check_keeps_parents(&self, catalog: &Catalog, table: &Table) -> Result<()> {
+    /// Returns true if each new value equals the old one.
+    fn keeps_values(&self) -> bool {
         let old = &self.old.ty;
         let new = &self.new.ty;
-        let are_integers = [old, new].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8));
-        let keeps_values = self.is_cast && (are_integers || old.widens_to(new));
+        let are_integers = old.integer_limits().is_some() && new.integer_limits().is_some();
+        self.is_cast && (are_integers || old.widens_to(new))
+    }
+
+    /// Checks that the rows that are stored with their parent rows in `table` stay with them.
+    fn check_keeps_parents(&self, catalog: &Catalog, table: &Table) -> Result<()> {
         let places_rows = table.placement_positions().iter().any(|position| table.columns[*position].id == self.old.id);
         let child = catalog.tags().tables(Tag::DerivedFrom(table.id)).find(|child| match child.fragmentation {
             Fragmentation::Derived { parent, parent_column, direct: false, .. } => {
@@ -119,7 +122,7 @@ impl TypeChange {
             }
             _ => false,
         });
-        let Some(child) = child.filter(|_| !keeps_values) else { return Ok(()) };
+        let Some(child) = child.filter(|_| !self.keeps_values()) else { return Ok(()) };
         let column = &self.old.name;
         let child = &child.name;
         Err(Error::unsupported(format!(
@@ -149,10 +152,20 @@ impl TypeChange {
         self.old.declared.is_none() && self.old.ty.is_narrower_integer_than(&self.new.ty)
     }
 
-    /// Returns true if a constraint on a column that [keeps its storage](Self::keeps_storage) must be validated again.
-    fn can_violate(&self, table: &Table, constraint: &str) -> bool {
-        let check = table.checks.iter().find(|check| check.name == constraint);
-        self.widens_integer() && check.is_some_and(|check| !widening::ignores_width(&check.expression, &self.old.name))
+    /// Returns true if a dependent of the column must be validated again.
+    fn can_violate(&self, binder: &Binder<'_>, table: &Table, dependent: &ObjectId) -> bool {
+        let ObjectId::Constraint(id, name) = dependent else { return false };
+        let keeps_storage = self.keeps_storage(binder, table);
+        match table.checks.iter().find(|check| *id == table.id && check.name == *name) {
+            Some(check) if keeps_storage => {
+                self.widens_integer() && !widening::ignores_width(&check.expression, &self.old.name)
+            }
+            Some(_) => true,
+            None => {
+                let is_plain = self.old.declared.is_none() && self.new.declared.is_none();
+                !(keeps_storage || (is_plain && self.old.collation == self.new.collation && self.keeps_values()))
+            }
+        }
     }
 }
 
@@ -174,11 +187,7 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
         }
         for dependent in dependents::of(binder, &ObjectId::Column(table.id, change.old.id)) {
             check_dependent(binder, change, &dependent)?;
-            let may_be_violated = match &dependent {
-                ObjectId::Constraint(id, name) => *id == table.id && change.can_violate(table, name),
-                _ => false,
-            };
-            if may_be_violated || !change.keeps_storage(binder, table) {
+            if change.can_violate(binder, table, &dependent) {
                 affected.insert(dependent);
             }
         }

@@ -13,6 +13,11 @@ pub(super) fn apply(names: &mut RelationNames, table: &mut Table, step: &Prepara
             table.discard_parts(kept);
             Ok(())
         }
+        PreparationStep::Remove(part) => {
+            let kept: Vec<PreparedPart> = table.hidden_parts().iter().filter(|own| *own != part).cloned().collect();
+            table.discard_parts(&kept);
+            Ok(())
+        }
         PreparationStep::PublishIndex { index, name, constraint } => {
             publish_index(names, table, *index, name, *constraint)
         }

@@ -38,6 +38,8 @@ pub enum PreparationStep {
         /// The parts that remain, because the transaction is about to publish them.
         kept: Vec<PreparedPart>,
     },
+    /// Removes one hidden part, which has served its purpose.
+    Remove(PreparedPart),
     /// Makes a hidden index visible. It must be valid.
     PublishIndex {
         /// The index.

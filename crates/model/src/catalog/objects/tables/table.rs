@@ -120,6 +120,9 @@ pub struct Column {
     /// True if the column was a [shadow column](crate::Shadows). Snapshots from before its publication lack its values.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backfilled: bool,
+    /// True for a hidden key that was the primary key until a shadow column replaced it. Older rows keep their values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_former_key: bool,
 }
 
 impl Column {
@@ -140,6 +143,7 @@ impl Column {
             hidden: false,
             widened_from: None,
             is_backfilled: false,
+            is_former_key: false,
         }
     }
 

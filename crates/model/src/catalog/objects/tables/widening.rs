@@ -4,7 +4,7 @@
 //! values that are not strictly between the *limits* of the narrow type. The only stored keys that a widening changes
 //! are therefore those that hold a limit.
 
-use crate::{Column, ColumnId, IndexId, SqlType, Table, Value};
+use crate::{Column, ColumnId, Index, IndexId, SqlType, Table, Value};
 
 impl SqlType {
     /// Returns the least and the greatest value of an integer type.
@@ -61,6 +61,17 @@ impl Table {
             return Some(None);
         }
         self.valid_indexes().find(|index| index.columns.first() == Some(&column)).map(|index| Some(index.id))
+    }
+
+    /// Returns true if giving a column the type `ty` must read all rows to find those whose keys change.
+    pub fn widening_needs_scan(&self, column: &str, ty: &SqlType) -> bool {
+        let Some(column) = self.position_of(column).map(|position| &self.columns[position]) else { return false };
+        // The switch of an online change makes its index valid first.
+        let is_prepared = |index: &Index| self.is_hidden_index(index.id) && index.columns.first() == Some(&column.id);
+        column.ty.is_narrower_integer_than(ty)
+            && self.widening_changes_keys(column)
+            && self.index_starting_with(column.id).is_none()
+            && !self.indexes.iter().any(is_prepared)
     }
 
     /// Gives the values of a row that was written before a widening the types of their columns.
