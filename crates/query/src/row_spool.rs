@@ -27,3 +27,27 @@ impl Codec for DatumRows {
         self.0.decode(&mut bytes)
     }
 }
+
+/// The values that a routine returns, one for each row.
+pub type ValueSpool = Spool<Datums>;
+
+/// The codec of a [`ValueSpool`].
+#[derive(Clone, Default)]
+pub struct Datums(ExactFormat);
+
+impl Codec for Datums {
+    type Item = Datum;
+
+    fn size(value: &Datum) -> usize {
+        value.memory_size()
+    }
+
+    fn encode(&mut self, value: &Datum, out: &mut Vec<u8>) -> Result<()> {
+        self.0.encode(std::slice::from_ref(value), out);
+        Ok(())
+    }
+
+    fn decode(&self, mut bytes: &[u8]) -> Result<Datum> {
+        Ok(self.0.decode(&mut bytes)?.pop().unwrap_or_default())
+    }
+}

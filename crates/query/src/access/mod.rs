@@ -24,6 +24,7 @@ pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
 
 use crate::interrupt::Interrupt;
+use crate::row_spool::ValueSpool;
 use atoll_model::{Catalog, Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
 use atoll_ports::cluster::{SnapshotIds, Transaction};
 use atoll_ports::connection::Addresses;
@@ -287,7 +288,7 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `InsufficientPrivilege`, and those of the function.
-    fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<Vec<Datum>>>;
+    fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<ValueSpool>>;
     /// Returns the body of an immutable SQL function that the role may call, if it is one expression that does not
     /// wait. The body is valid during the statement, unless that changes the settings or the catalog.
     fn inline_function(&self, call: &RoutineCall) -> Option<InlineFunction>;

@@ -38,7 +38,7 @@ mod triggers;
 
 pub use crate::access::{TransitionTable, TriggerCall};
 pub use crate::metrics::{record_relayed, record_shipped};
-pub use crate::row_spool::{DatumRows, RowSpool};
+pub use crate::row_spool::{DatumRows, Datums, RowSpool, ValueSpool};
 pub use authorized::{AuthorizedPlan, CurrentRole, Principal, authorize};
 pub use bound::literals::LiteralSettings;
 pub use bound::load_size::load_bytes;

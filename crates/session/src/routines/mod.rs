@@ -28,7 +28,7 @@ use atoll_ports::session::Execution;
 use atoll_query::access::{InlineFunction, TriggerCall};
 use atoll_query::authorization;
 use atoll_query::routines::{self, Code};
-use atoll_query::row::AuthorizedPlan;
+use atoll_query::row::{AuthorizedPlan, ValueSpool};
 use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
 use atoll_query::system::functions::routines as built_in;
 use atoll_sql::algebra::Routine;
@@ -51,14 +51,16 @@ impl RoutineRunner for Routines {
         view: SessionView,
         routine: &'a Routine,
         arguments: Vec<Datum>,
-    ) -> BoxFuture<'a, Result<Vec<Datum>>> {
+    ) -> BoxFuture<'a, Result<ValueSpool>> {
         let cx = StatementContext::new(view);
         if catalog::function(routine.oid).is_some_and(built_in::uses_large_objects) {
             return Box::pin(async move {
                 // The frame has the role that the statement has set so far.
                 let cx = Frame::new(&cx, None)?.cx;
                 let result = large_objects::call(&cx, &routine.name, &arguments).await;
-                result.map(|value| vec![value]).map_err(|error| error.after_effects().without_position())
+                result
+                    .map(|value| ValueSpool::of(vec![value]))
+                    .map_err(|error| error.after_effects().without_position())
             });
         }
         Box::pin(invoke(cx, routine, arguments, Caller::Statement))
@@ -85,7 +87,7 @@ impl RoutineRunner for Routines {
         Box::pin(async move {
             let routine = trigger_signature(&cx, call.function)?;
             let result = invoke(cx, &routine, Vec::new(), Caller::Trigger(&call)).await?;
-            trigger::returned_row(&call, result.first())
+            trigger::returned_row(&call, result.head().first())
         })
     }
 
@@ -168,7 +170,7 @@ fn invoke<'a>(
     routine: &'a Routine,
     arguments: Vec<Datum>,
     caller: Caller<'a>,
-) -> Recursion<'a, Result<Vec<Datum>>> {
+) -> Recursion<'a, Result<ValueSpool>> {
     Recursion::new(async move {
         let definition = definition(&cx, RelationId(routine.oid))?;
         let has_own_settings = definition.security_definer || !definition.settings.is_empty();
@@ -243,7 +245,7 @@ async fn run<'a>(
     compiled: &'a Compiled,
     arguments: Vec<Datum>,
     caller: Caller<'_>,
-) -> Result<Vec<Datum>> {
+) -> Result<ValueSpool> {
     let is_volatile = frame.is_volatile;
     let plans = compiled.plans.as_slice();
     let event = match caller {

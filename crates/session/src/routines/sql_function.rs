@@ -8,7 +8,7 @@ use super::statements::{self, Names, Output, Source};
 use crate::statement::routines::PlanSlot;
 use atoll_model::Result;
 use atoll_query::access::InlineFunction;
-use atoll_query::row::{RowSpool, load_rows};
+use atoll_query::row::ValueSpool;
 use atoll_query::{routines, row};
 use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::catalog::TypeId;
@@ -58,7 +58,7 @@ pub(super) async fn run(
     routine: &Routine,
     body: Body<'_>,
     arguments: Vec<Datum>,
-) -> Result<Vec<Datum>> {
+) -> Result<ValueSpool> {
     let values: Vec<Typed> =
         arguments.into_iter().zip(routine.arguments()).map(|(value, own)| Typed::new(value, own.ty.clone())).collect();
     let names = Names::Parameters(routine, body.is_stored);
@@ -89,25 +89,27 @@ pub(super) async fn run(
         last = statements::run(&mut frame, &source, max_rows).await.map_err(|error| error.within(place()))?;
     }
     if is_void {
-        return Ok(Vec::new());
+        return Ok(ValueSpool::default());
     }
     let has_fields = routines::returns_fields(routine, last.columns.as_deref())?;
     let columns = last.columns.unwrap_or_default();
-    let mut results = Vec::new();
-    // The results of a function stay in memory.
-    let rows = if routine.returns_set { RowSpool::of(load_rows(last.rows)?) } else { last.rows };
-    for row in rows.into_iter().take(if routine.returns_set { usize::MAX } else { 1 }) {
+    let mut results = ValueSpool::default();
+    for row in last.rows {
         let mut row = row?;
         let value =
             if has_fields { Typed::row(&columns, row)? } else { Typed::new(row.pop(), columns.fields[0].ty.clone()) };
-        if value.ty.is_partition_of(&routine.result) {
-            results.push(convert::by_plan(&mut frame, value, &routine.result).await?);
-            continue;
+        let value = if value.ty.is_partition_of(&routine.result) {
+            convert::by_plan(&mut frame, value, &routine.result).await?
+        } else {
+            if !has_fields && value.ty.id == TypeId::RECORD && value.ty.row.is_some() {
+                routines::returns_fields(routine, value.ty.row.as_deref())?;
+            }
+            convert::to(&mut frame, value, &routine.result).await?
+        };
+        if !routine.returns_set {
+            return Ok(ValueSpool::of(vec![value]));
         }
-        if !has_fields && value.ty.id == TypeId::RECORD && value.ty.row.is_some() {
-            routines::returns_fields(routine, value.ty.row.as_deref())?;
-        }
-        results.push(convert::to(&mut frame, value, &routine.result).await?);
+        results.push(value, &frame.run)?;
     }
     Ok(results)
 }

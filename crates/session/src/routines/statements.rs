@@ -327,7 +327,7 @@ pub(super) async fn call(frame: &mut Frame<'_>, plan: AuthorizedPlan<'_>, parame
     let result = invoke(frame.cx.clone(), &procedure.routine, arguments, caller).await?;
     frame.follow_transaction().await?;
     let columns = procedure.routine.result.row.clone();
-    let rows = match result.first() {
+    let rows = match result.head().first() {
         Some(Datum::Record(record)) => vec![record.values().to_vec()],
         _ if columns.is_some() => return Err(Error::with_sqlstate("XX000", "procedure returned null record")),
         _ => Vec::new(),

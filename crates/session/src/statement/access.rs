@@ -28,6 +28,7 @@ use atoll_query::access::{
 use atoll_query::authorization::{self, AuthorizationContext};
 use atoll_query::interrupt::Interrupt;
 use atoll_query::names::SearchPath;
+use atoll_query::row::ValueSpool;
 use atoll_query::system::auxiliaries;
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::functions::SearchObjects;
@@ -376,7 +377,7 @@ impl SessionAccess for SessionView {
         batch_plan::is_batched(&self.shared().definitions(&self.txn.catalog()), consumer)
     }
 
-    fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<Vec<Datum>>> {
+    fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<ValueSpool>> {
         self.routines.function(self.clone(), &call.routine, arguments)
     }
 

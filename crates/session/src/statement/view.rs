@@ -9,6 +9,7 @@ use atoll_model::{Result, Row};
 use atoll_ports::cluster::Transaction;
 use atoll_query::access::{InlineFunction, TriggerCall};
 use atoll_query::authorization::AuthorizationContext;
+use atoll_query::row::ValueSpool;
 use atoll_sql::algebra::Routine;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -22,7 +23,7 @@ pub(crate) trait RoutineRunner: Sync {
         view: SessionView,
         routine: &'a Routine,
         arguments: Vec<Datum>,
-    ) -> BoxFuture<'a, Result<Vec<Datum>>>;
+    ) -> BoxFuture<'a, Result<ValueSpool>>;
 
     fn inline(&self, view: SessionView, routine: &Routine) -> Option<InlineFunction>;
 

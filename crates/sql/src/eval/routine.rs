@@ -6,19 +6,29 @@ use super::expression::{evaluate, evaluate_all};
 use super::machine::Machine;
 use crate::algebra::{AggregateSteps, Expr, FunctionCall, RoutineCall};
 use crate::catalog::Volatility;
+use crate::functions::Rows;
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
 
-/// Calls a function, and returns one value for each row of its result.
-pub(super) async fn call<'a>(m: &mut Machine<'a>, call: &RoutineCall, written: &'a FunctionCall) -> Result<Vec<Datum>> {
+/// Calls a function that returns a set. Each row has one value.
+pub(super) async fn set<'a>(m: &mut Machine<'a>, call: &RoutineCall, written: &'a FunctionCall) -> Result<Rows> {
     let arguments = evaluate_all(m, &written.arguments).await?;
     if call.routine.strict && arguments.iter().any(Datum::is_null) {
-        return Ok(Vec::new());
+        return Ok(Box::new(std::iter::empty()));
     }
-    let Some(calls) = m.backend.calls() else {
-        return Err(Error::unsupported(format!("function {} is not supported here", call.routine)));
-    };
-    calls.call_routine(call, arguments, written.is_implicit).await
+    m.backend.calls().ok_or_else(|| unsupported(call))?.call_routine_set(call, arguments, written.is_implicit).await
+}
+
+async fn call<'a>(m: &mut Machine<'a>, call: &RoutineCall, written: &'a FunctionCall) -> Result<Datum> {
+    let arguments = evaluate_all(m, &written.arguments).await?;
+    if call.routine.strict && arguments.iter().any(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    m.backend.calls().ok_or_else(|| unsupported(call))?.call_routine(call, arguments, written.is_implicit).await
+}
+
+fn unsupported(call: &RoutineCall) -> Error {
+    Error::unsupported(format!("function {} is not supported here", call.routine))
 }
 
 /// Calls a function that returns one value. If that cannot change during the statement, the function runs only once.
@@ -33,7 +43,7 @@ pub(super) async fn scalar<'a>(
     if let Some(result) = m.results.get(&address) {
         return Ok(result.clone());
     }
-    let result = call(m, function, written).await?.pop().unwrap_or_default();
+    let result = call(m, function, written).await?;
     if function.routine.volatility != Volatility::Volatile && arguments.iter().all(Expr::is_constant) {
         m.results.insert(address, result.clone());
     }

@@ -71,8 +71,7 @@ async fn function_rows<'a>(m: &mut Machine<'a>, function: &'a TableFunction) -> 
     let ty = function.expr.ty.clone();
     let (rows, yields_fields): (Rows, bool) = match &function.expr.kind {
         ExprKind::Call(call) if let Some(defined) = call.routine.as_ref().filter(|_| call.function.returns_set) => {
-            let values = routine::call(m, defined, call).await?;
-            (Box::new(values.into_iter().map(|value| Ok(vec![value]))), false)
+            (routine::set(m, defined, call).await?, false)
         }
         ExprKind::Call(call) if call.function.returns_set && call.code.is_none() => {
             let arguments = evaluate_all(m, &call.arguments).await?;

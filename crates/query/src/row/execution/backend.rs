@@ -631,21 +631,30 @@ impl Triggers for TransactionBackend<'_> {
 
 #[dyn_async]
 impl Calls for TransactionBackend<'_> {
-    async fn call_routine(
-        &mut self,
-        call: &RoutineCall,
-        arguments: Vec<Datum>,
-        is_implicit: bool,
-    ) -> Result<Vec<Datum>> {
+    async fn call_routine(&mut self, call: &RoutineCall, arguments: Vec<Datum>, is_implicit: bool) -> Result<Datum> {
         if !is_implicit
             && let Some(inlined) = &mut self.inlined
             && let Some(result) = inlined.evaluate(self.cx, call, &arguments)
         {
-            return result.map(|value| vec![value]);
+            return result;
         }
         let frame = self.frame();
         let _suspension = frame.suspend_for(call, &mut self.changes);
-        self.cx.session_for(is_implicit).call_routine(call, arguments).await
+        let values = self.cx.session_for(is_implicit).call_routine(call, arguments).await?;
+        values.into_iter().next().unwrap_or(Ok(Datum::Null))
+    }
+
+    async fn call_routine_set(
+        &mut self,
+        call: &RoutineCall,
+        arguments: Vec<Datum>,
+        is_implicit: bool,
+    ) -> Result<functions::Rows> {
+        let frame = self.frame();
+        let _suspension = frame.suspend_for(call, &mut self.changes);
+        let values = self.cx.session_for(is_implicit).call_routine(call, arguments).await?;
+        let rows: functions::Rows = Box::new(values.into_iter().map(|value| value.map(|value| vec![value])));
+        Ok(rows)
     }
 
     fn reserve_identities(&mut self, sequence: u32, count: u32) {

@@ -8,6 +8,7 @@ use crate::routines::statements::{self, Names, Output, Source};
 use crate::statement::current_row::CurrentRow;
 use crate::statement::routines::PlanSlot;
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_query::row::ValueSpool;
 use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::bind::variable_field;
 use atoll_sql::catalog::TypeId;
@@ -49,8 +50,7 @@ pub(super) struct Interpreter<'a> {
     pub body: Body<'a>,
     pub variables: Vec<Typed>,
     /// The rows of a set-returning function so far, and their size.
-    pub results: Vec<Datum>,
-    pub result_bytes: usize,
+    pub results: ValueSpool,
     /// The number of rows that the last SQL statement processed.
     pub row_count: u64,
     /// The error that the innermost running handler has caught.
@@ -81,7 +81,7 @@ impl<'a> Interpreter<'a> {
         variables.push(Typed::new(false, TypeId::BOOL));
         variables.extend(event);
         variables.extend(body.types[variables.len()..].iter().map(|ty| Typed::new(Datum::Null, ty.clone())));
-        let results = Vec::new();
+        let results = ValueSpool::default();
         let place = Place::End;
         Interpreter {
             frame,
@@ -89,7 +89,6 @@ impl<'a> Interpreter<'a> {
             body,
             variables,
             results,
-            result_bytes: 0,
             row_count: 0,
             caught: None,
             loop_rows: Vec::new(),

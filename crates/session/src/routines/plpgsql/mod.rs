@@ -13,6 +13,7 @@ mod returns;
 use super::convert::Typed;
 use super::frame::Frame;
 use atoll_model::Result;
+use atoll_query::row::ValueSpool;
 use atoll_sql::algebra::Routine;
 use atoll_sql::types::Datum;
 pub(super) use interpreter::Body;
@@ -25,7 +26,7 @@ pub(super) async fn run<'a>(
     body: Body<'a>,
     arguments: Vec<Datum>,
     event: Vec<Typed>,
-) -> Result<Vec<Datum>> {
+) -> Result<ValueSpool> {
     let mut i = Interpreter::new(frame, routine, body, arguments, event);
     let result = match control::statements(&mut i, std::slice::from_ref(&body.program.body)).await {
         Ok(flow) => returns::finish(&mut i, flow).await,

@@ -6,16 +6,14 @@ use super::commands;
 use super::interpreter::{Flow, Interpreter};
 use crate::routines::convert::{self, Typed};
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_query::row::ValueSpool;
 use atoll_sql::algebra::RowIds;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{Command, Sql};
 use atoll_sql::types::{Datum, RowType};
 
-/// Maximum size of the result of a set-returning function.
-const MAX_RESULT_BYTES: usize = 1 << 30;
-
 /// Returns the result of a program that has ended.
-pub(super) async fn finish(i: &mut Interpreter<'_>, flow: Flow) -> Result<Vec<Datum>> {
+pub(super) async fn finish(i: &mut Interpreter<'_>, flow: Flow) -> Result<ValueSpool> {
     let routine = i.routine;
     let value = match flow {
         _ if routine.returns_set => return Ok(std::mem::take(&mut i.results)),
@@ -29,7 +27,7 @@ pub(super) async fn finish(i: &mut Interpreter<'_>, flow: Flow) -> Result<Vec<Da
             return Err(Error::with_sqlstate("2F005", format!("control reached end of {kind} without RETURN")));
         }
     };
-    Ok(vec![value])
+    Ok(ValueSpool::of(vec![value]))
 }
 
 /// Returns the current values of the output parameters.
@@ -61,13 +59,7 @@ async fn result(i: &mut Interpreter<'_>, value: Typed, mismatch: &'static str) -
 }
 
 fn push(i: &mut Interpreter<'_>, value: Datum) -> Result<()> {
-    i.result_bytes += value.memory_size();
-    if i.result_bytes > MAX_RESULT_BYTES {
-        let message = format!("the rows of the function exceed the limit of {} MiB", MAX_RESULT_BYTES >> 20);
-        return Err(Error::new(ErrorKind::OutOfMemory, message));
-    }
-    i.results.push(value);
-    Ok(())
+    i.results.push(value, &i.frame.run)
 }
 
 pub(super) async fn next(i: &mut Interpreter<'_>, value: Option<&Sql>) -> Result<()> {

@@ -11,14 +11,12 @@ use atoll_model::Result;
 #[dyn_async]
 #[allow(clippy::missing_errors_doc, reason = "the errors depend on the implementation")]
 pub trait Calls: Send {
-    /// Runs a user-defined function, and returns one value for each row of its result. See also
+    /// Runs a user-defined function that returns one value. See also
     /// [`FunctionCall::is_implicit`](crate::algebra::FunctionCall::is_implicit).
-    async fn call_routine(
-        &mut self,
-        call: &RoutineCall,
-        arguments: Vec<Datum>,
-        is_implicit: bool,
-    ) -> Result<Vec<Datum>>;
+    async fn call_routine(&mut self, call: &RoutineCall, arguments: Vec<Datum>, is_implicit: bool) -> Result<Datum>;
+
+    /// Like [`Calls::call_routine`], for a function that returns a set. Each row has one value.
+    async fn call_routine_set(&mut self, call: &RoutineCall, arguments: Vec<Datum>, is_implicit: bool) -> Result<Rows>;
 
     /// Announces further calls of [`Calls::next_identity`].
     fn reserve_identities(&mut self, sequence: u32, count: u32);

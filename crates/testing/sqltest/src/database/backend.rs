@@ -167,12 +167,16 @@ impl Writes for StatementBackend<'_> {
 
 #[dyn_async]
 impl Calls for StatementBackend<'_> {
-    async fn call_routine(
+    async fn call_routine(&mut self, call: &RoutineCall, _arguments: Vec<Datum>, _is_implicit: bool) -> Result<Datum> {
+        Err(Error::unsupported(format!("function {} is not supported here", call.routine)))
+    }
+
+    async fn call_routine_set(
         &mut self,
         call: &RoutineCall,
         _arguments: Vec<Datum>,
         _is_implicit: bool,
-    ) -> Result<Vec<Datum>> {
+    ) -> Result<Rows> {
         Err(Error::unsupported(format!("function {} is not supported here", call.routine)))
     }
 

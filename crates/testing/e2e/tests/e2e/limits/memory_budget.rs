@@ -198,13 +198,9 @@ fn all_memory_of_a_statement_counts() {
         "CREATE FUNCTION argument(s text, n int) RETURNS int LANGUAGE plpgsql
            AS $$ BEGIN IF n = 0 THEN RETURN octet_length(s); END IF; RETURN argument(s || 'x', n - 1); END $$;
          CREATE FUNCTION operand(n int) RETURNS text LANGUAGE sql
-           AS $$ SELECT CASE WHEN n > 0 THEN least(repeat('x', 2000000 + n), operand(n - 1)) END $$;
-         CREATE FUNCTION results() RETURNS SETOF text LANGUAGE plpgsql
-           AS $$ BEGIN FOR n IN 1..400 LOOP RETURN NEXT repeat('x', 2000000 + n); END LOOP; END $$",
+           AS $$ SELECT CASE WHEN n > 0 THEN least(repeat('x', 2000000 + n), operand(n - 1)) END $$",
     );
-    for sql in
-        ["SELECT argument(repeat('x', 10000000), 80)", "SELECT operand(400) IS NULL", "SELECT count(*) FROM results()"]
-    {
+    for sql in ["SELECT argument(repeat('x', 10000000), 80)", "SELECT operand(400) IS NULL"] {
         assert_eq!(expect_sql_error(&mut client, sql).0, "53200", "{sql}");
         assert_eq!(rows(&mut client, "SELECT argument('x', 5)"), ["6"]);
     }

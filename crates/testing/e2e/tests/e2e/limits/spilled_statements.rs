@@ -122,11 +122,15 @@ fn routines_and_new_tables_agree_with_postgresql() {
     compare(
         "CREATE MATERIALIZED VIEW kept AS SELECT * FROM t WITH NO DATA;
          CREATE UNIQUE INDEX ON kept (id);
+         CREATE FUNCTION bumped() RETURNS SETOF t LANGUAGE sql AS 'UPDATE t SET v = v + 1 RETURNING *';
+         CREATE FUNCTION twice() RETURNS SETOF t LANGUAGE plpgsql
+           AS $$ BEGIN RETURN QUERY SELECT * FROM bumped(); RETURN QUERY TABLE t; END $$;
          CREATE FUNCTION clear() RETURNS int LANGUAGE sql AS 'UPDATE t SET v = 0; SELECT 1'",
         &[
             "DO $$ DECLARE r record; total bigint = 0; BEGIN
                FOR r IN UPDATE t SET v = v + 1 RETURNING * LOOP total = total + r.v * r.id + length(r.name); END LOOP;
                INSERT INTO log (entry) VALUES (total); END $$",
+            "SELECT * FROM twice()",
             "CREATE TABLE copied AS SELECT *, ARRAY[v, NULL], v * 0.5 AS half FROM t; TABLE copied",
             "SELECT * INTO selected FROM t; TABLE selected",
             "REFRESH MATERIALIZED VIEW kept; TABLE kept",
