@@ -230,6 +230,6 @@ fn lock_row(session: &SessionInfo, LockInfo { target, is_exclusive, is_granted }
         t(mode),
         b(is_granted),
         b(false),
-        Value::Null,
+        time(session.lock_wait.filter(|_| !is_granted).map(|wait| wait.started_at)),
     ]
 }

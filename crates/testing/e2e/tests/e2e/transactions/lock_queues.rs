@@ -53,8 +53,8 @@ fn check_writers_pass_ddl(servers: [&dyn Server; 3]) {
     let holds = "UPDATE parent SET n = n + 1 WHERE id = 1";
     let write_all = |writer: &mut Client| {
         run(writer, "UPDATE parent SET n = n + 1 WHERE id = 2; UPDATE other SET n = n + 1 WHERE id = 2");
-        let awaited = "SELECT relation::regclass, mode FROM pg_locks WHERE NOT granted";
-        assert_eq!(rows(writer, awaited), ["parent,ExclusiveLock"]);
+        let awaited = "SELECT relation::regclass, mode, waitstart IS NULL FROM pg_locks WHERE NOT granted";
+        assert_eq!(rows(writer, awaited), ["parent,ExclusiveLock,f"]);
     };
     for ddl in [
         "ALTER TABLE parent ADD COLUMN added int",
