@@ -237,6 +237,7 @@ async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation)
             process_id: block.state.process_id,
             lock_timeout: block.options().lock_timeout,
             interrupt: block.state.interrupt.clone(),
+            mailbox: block.state.mailbox.clone(),
         },
     };
     if cluster::resolves_tables(&cx, operation) {

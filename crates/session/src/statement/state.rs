@@ -136,12 +136,9 @@ impl SessionState {
 
     /// Removes and returns the notices that the client has not received.
     pub(crate) fn take_notices(&self) -> Vec<Notice> {
-        let take = |later: &mut Vec<Notice>| {
-            let mut notices = self.mailbox.take_notices();
-            notices.append(later);
-            notices
-        };
-        self.notices.if_used(take).unwrap_or_default()
+        let mut notices = self.mailbox.take_notices();
+        self.notices.if_used(|later| notices.append(later));
+        notices
     }
 
     /// Lets the client have the notices so far, without waiting for the end of the statement.

@@ -1,12 +1,13 @@
 //! The context in which a cluster operation runs.
 
-use crate::commands::steps;
+use crate::commands::{blocking, steps};
 use crate::ddl::{Binder, BoundDdl, user_relation_name};
 use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::statement::{RoutineRunner, SessionState, SessionView, StatementContext};
 use atoll_model::{RelationName, Result, clock};
 use atoll_ports::cluster::Transaction;
+use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::Notice;
 use atoll_ports::site::BranchOptions;
 use atoll_query::access::Identity;
@@ -38,17 +39,36 @@ pub(crate) struct DdlOptions {
     pub(crate) process_id: i32,
     pub(crate) lock_timeout: Duration,
     pub(crate) interrupt: Interrupt,
+    pub(crate) mailbox: Arc<Mailbox>,
 }
 
 impl ClusterContext<'_> {
     /// Runs DDL in a transaction of its own, and returns its notices.
     pub(super) async fn run_ddl(&self, bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync) -> Result<Vec<Notice>> {
-        let DdlOptions { settings, routines, process_id, lock_timeout, interrupt } = self.ddl.clone();
+        let cx = self.begin(Arc::default());
+        cx.txn.begin_statement().await?;
+        let bound = steps::bind_with(&cx, "", &bind).await?;
+        Box::pin(steps::execute(&cx, bound)).await?;
+        cx.txn.commit().await?;
+        Ok(cx.view.session.take_notices())
+    }
+
+    /// Applies `atoll.blocking_ddl` to tables whose writers the operation is about to block.
+    pub(super) async fn check_blocking(&self, tables: &[RelationName]) -> Result<()> {
+        let cx = self.begin(self.ddl.mailbox.clone());
+        cx.txn.begin_statement().await?;
+        blocking::check(&cx, tables).await
+    }
+
+    /// Begins a transaction in a session of its own, which sends its urgent notices to `mailbox`.
+    fn begin(&self, mailbox: Arc<Mailbox>) -> StatementContext {
+        let DdlOptions { settings, routines, process_id, lock_timeout, interrupt, .. } = self.ddl.clone();
         let mut session = SessionState::new(self.shared, process_id, vec![]);
         session.interrupt = interrupt;
+        session.mailbox = mailbox;
         let session = Arc::new(session);
         let now = clock::now();
-        let cx = StatementContext::new(SessionView {
+        StatementContext::new(SessionView {
             txn: session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() }),
             session,
             settings,
@@ -60,12 +80,7 @@ impl ClusterContext<'_> {
             routine_depth: 0,
             savepoints: 0,
             cursors: vec![],
-        });
-        cx.txn.begin_statement().await?;
-        let bound = steps::bind_with(&cx, "", &bind).await?;
-        Box::pin(steps::execute(&cx, bound)).await?;
-        cx.txn.commit().await?;
-        Ok(cx.view.session.take_notices())
+        })
     }
 
     pub(super) fn relation_name(&self, name: &QualifiedName) -> Result<RelationName> {

@@ -6,7 +6,7 @@ use super::context::ClusterContext;
 use crate::ddl::relations::layout;
 use crate::ddl::{Binder, BoundDdl, CatalogPreview, DdlStep, tags};
 use crate::privileges;
-use atoll_model::{Catalog, CatalogCommand, LayoutRequest, LayoutStep, NewFragmentation, Result, Table};
+use atoll_model::{Catalog, CatalogCommand, LayoutRequest, LayoutStep, NewFragmentation, RelationName, Result, Table};
 use atoll_ports::session::{Execution, Notice};
 use atoll_sql::syntax::tree::{ChangeLayout, ObjectKind, QualifiedName};
 use std::sync::Arc;
@@ -34,6 +34,10 @@ pub(super) async fn change(
         catalog = cx.shared.cluster.catalog();
     }
     let (table, request, wait) = bind(&cx.binder(&cx.shared.definitions(&catalog)), change)?;
+    let blocked = blocked_tables(&catalog, &table, &request);
+    if !blocked.is_empty() {
+        Box::pin(cx.check_blocking(&blocked)).await?;
+    }
     if let Some(NewFragmentation::Derived { parent, .. }) = &request.fragmentation
         && let Some(parent) =
             catalog.table(parent).filter(|parent| parent.id != table.id && catalog.placement().can_spread(parent))
@@ -67,6 +71,21 @@ fn bind(binder: &Binder<'_>, change: &ChangeLayout) -> Result<(Arc<Table>, Layou
     Ok((table, request, wait))
 }
 
+/// Returns the tables whose writers would wait for the whole copy. The start of the change reports any error.
+fn blocked_tables(catalog: &Catalog, table: &Table, request: &LayoutRequest) -> Vec<RelationName> {
+    let Ok(begun) = preview_start(catalog, table, request.clone()) else { return vec![] };
+    let changed = begun.tables().updated_since(catalog.tables()).map(|(_, table)| table);
+    let blocked = changed.filter(|table| table.target_layout().is_some_and(|layout| layout.blocks_writers));
+    blocked.map(|table| table.name.clone()).collect()
+}
+
+/// Returns the catalog in which a change has begun.
+fn preview_start(catalog: &Catalog, table: &Table, request: LayoutRequest) -> Result<Catalog> {
+    let mut command = begin_command(table, request);
+    let groups = atoll_model::allocate_to_groups(catalog, &mut command)?;
+    groups.iter().chain([&command]).try_fold(catalog.clone(), |catalog, next| catalog.apply(next))
+}
+
 fn begin_command(table: &Table, request: LayoutRequest) -> CatalogCommand {
     CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Begin(Box::new(request)) }
 }
@@ -78,9 +97,7 @@ fn bind_conversion(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDd
         let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
         let converted = preview.after(&bound)?;
         let (table, request, _) = bind(&converted, change)?;
-        let mut command = begin_command(&table, request);
-        let groups = atoll_model::allocate_to_groups(converted.catalog, &mut command)?;
-        groups.iter().chain([&command]).try_fold(converted.catalog.clone(), |catalog, next| catalog.apply(next))?;
+        preview_start(converted.catalog, &table, request)?;
     }
     Ok(bound)
 }

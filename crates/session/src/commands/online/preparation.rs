@@ -1,11 +1,11 @@
 //! Runs the first two stages of an online schema change, for any kind of statement.
 
 use super::cleanup;
-use crate::commands::{locks, phase, reindex};
+use crate::commands::{blocking, locks, phase, reindex};
 use crate::statement::StatementContext;
 use atoll_model::{
-    Catalog, Error, ErrorKind, Footprint, Preparation, PreparationStep, PreparedPart, RelationId, Result, Table,
-    TableChange, Volatility, probes,
+    Catalog, Error, ErrorKind, Footprint, Preparation, PreparationStep, PreparedPart, RelationId, RelationName, Result,
+    Table, TableChange, Volatility, probes,
 };
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::task::delay_point;
@@ -108,6 +108,7 @@ pub(super) async fn run<S: Stages>(
     table: RelationId,
     stages: &S,
 ) -> Result<Option<Completed<S::Declared>>> {
+    check_locked_tables(cx, table).await?;
     cx.txn.lock_preparation(table, TableLock::Exclusive).await?;
     for _ in 0..MAX_ATTEMPTS {
         let (time, random) = uuids::next().as_u64_pair();
@@ -143,6 +144,32 @@ pub(super) async fn run<S: Stages>(
     }
     Err(Error::new(ErrorKind::SerializationFailure, "could not prepare the change due to concurrent schema changes")
         .hint("Retry the statement."))
+}
+
+/// Applies `atoll.blocking_ddl` to the tables that the transaction has already altered. They stay locked while the
+/// statement reads its own table.
+async fn check_locked_tables(cx: &StatementContext, table: RelationId) -> Result<()> {
+    let locked = altered_tables(cx);
+    let table = reindex::current_table(&cx.catalog(), table)?;
+    if locked.is_empty() || !blocking::is_large(cx, &table, 0..table.fragments.len()).await {
+        return Ok(());
+    }
+    blocking::check(cx, &locked).await
+}
+
+fn altered_tables(cx: &StatementContext) -> Vec<RelationName> {
+    let own = cx.txn.latest_catalog();
+    let committed = cx.shared.cluster.catalog();
+    let mut names = vec![];
+    for (id, table) in own.tables().updated_since(committed.tables()) {
+        let mut footprint = Footprint::default();
+        footprint.alter(&own, *id);
+        // Another transaction may have changed the table in between.
+        if !cx.txn.can_delegate(&footprint) {
+            names.push(table.name.clone());
+        }
+    }
+    names
 }
 
 async fn declare<S: Stages>(

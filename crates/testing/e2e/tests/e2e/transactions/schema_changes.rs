@@ -375,6 +375,7 @@ fn blocking_statement_warns_first_or_fails() {
     let error = expect_sql_error(&mut client, block);
     assert_eq!(error, ("55000".to_owned(), "statement would block writes to large table \"t\"".to_owned()));
     run(&mut client, "ROLLBACK");
+    assert_eq!(expect_sql_error(&mut client, "ALTER TABLE p ADD extra int; CREATE INDEX ON t (n)").0, "55000");
     run(&mut client, "BEGIN; CREATE TABLE own AS TABLE t; CREATE INDEX ON own (n); COMMIT");
 }
 
