@@ -308,6 +308,35 @@ impl NewFragment {
     }
 }
 
+/// The definition of a table's [`Shadows`](crate::Shadows). It refers to shadow columns by their final names.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NewShadows {
+    /// The columns. Only their names, types and collations count.
+    pub columns: Vec<NewColumn>,
+    /// The indexes, which must have names.
+    pub indexes: Vec<NewIndex>,
+    /// The foreign keys that the shadow values must satisfy.
+    pub foreign_keys: Vec<NewForeignKey>,
+    /// See [`crate::Shadows::inputs`].
+    pub inputs: Vec<String>,
+}
+
+/// A change of a table's [`Shadows`](crate::Shadows).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ShadowStep {
+    /// Adds shadow columns, with invalid indexes and NOT VALID foreign keys.
+    Declare(NewShadows),
+    /// Makes the index of the outdated rows valid. It needs no build, because there are none yet.
+    Track,
+    /// Makes shadow columns visible. No row may be outdated.
+    Publish {
+        /// The new columns, and the new types of the replaced ones.
+        columns: Vec<NewColumn>,
+        /// The visible indexes that are replaced too. Their hidden counterparts must be valid.
+        indexes: Vec<String>,
+    },
+}
+
 /// An ALTER TABLE action.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TableChange {
@@ -346,7 +375,7 @@ pub enum TableChange {
     /// Changes the hidden parts of an online schema change.
     Preparation(crate::PreparationStep),
     /// Changes the shadow columns of an online schema change.
-    Shadows(crate::ShadowStep),
+    Shadows(ShadowStep),
     /// Makes the named unique constraint the primary key. The table keeps its hidden key.
     PromoteToPrimaryKey(String),
     /// Ends the first phase like `AdvanceIndex`, but makes no row pending if sorted entries can fill the index.

@@ -9,6 +9,7 @@ mod exclusion;
 mod fragment;
 mod fragments;
 pub(crate) mod global_index;
+mod hidden_parts;
 mod index;
 mod index_definition;
 mod large_values;
@@ -40,10 +41,11 @@ pub use large_values::MAX_INLINE_BYTES;
 pub use layout::{LayoutRequest, LayoutStep, SpreadCause, SpreadPlan};
 pub use leaderless::{Conflict, LeaderlessChange, LeaderlessOptions, Merge, SIBLINGS_COLUMN, Topology};
 pub use partition_bounds::PartitionBounds;
-pub use preparation::{Preparation, PreparationStep, PreparedPart};
+pub use preparation::{Preparation, PreparationStep, PreparedPart, Shadows};
 pub use repartition::{RepartitionOp, RepartitionStep};
 pub use repartition_state::{Repartition, RepartitionState};
-pub use shadows::{NewShadows, ShadowStep, ShadowTracker, Shadows};
-pub use stored_form::SkippedNumbers;
-pub use table::{CHANGE_STREAM_TABLE, Column, ColumnOrder, Generated, Index, OUTBOX_NAME, ROW_ID_COLUMN, Table};
+pub use shadows::ShadowTracker;
+pub use table::{
+    CHANGE_STREAM_TABLE, Column, ColumnOrder, Generated, Index, OUTBOX_NAME, ROW_ID_COLUMN, SkippedNumbers, Table,
+};
 pub use vector_index::{VectorDistance, VectorFormat, VectorIndex, VectorParameter};

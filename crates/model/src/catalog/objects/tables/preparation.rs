@@ -2,10 +2,8 @@
 //!
 //! A hidden part is an ordinary invalid index or NOT VALID constraint, which writers maintain and enforce. Only this
 //! list makes it invisible, and the name of a hidden index is not reserved in its schema.
-//!
-//! Invariant: discarding the parts gives the table the definition that it had before.
 
-use crate::{IndexId, Table};
+use crate::{ColumnId, IndexId};
 use serde::{Deserialize, Serialize};
 
 /// The unfinished schema change of a table.
@@ -24,8 +22,24 @@ pub enum PreparedPart {
     Index(IndexId),
     /// A CHECK constraint or a foreign key.
     Constraint(String),
-    /// The table's [shadow columns](Table::shadows).
+    /// The table's [shadow columns](Shadows).
     Shadows,
+}
+
+/// The shadow columns of a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shadows {
+    /// The columns that have yet to be published, with their final names. Each replaces the visible column of that
+    /// name, if there is one.
+    pub columns: Vec<(ColumnId, String)>,
+    /// The hidden indexes that need shadow columns, with their final names.
+    pub indexes: Vec<(IndexId, String)>,
+    /// The visible columns on which the shadow values, their indexes and their constraints depend.
+    pub inputs: Vec<ColumnId>,
+    /// The hidden column that is true in outdated rows, and NULL in all others.
+    pub outdated: ColumnId,
+    /// The partial index of the outdated rows, on that column and the key.
+    pub outdated_index: IndexId,
 }
 
 /// A change of a table's [`Preparation`].
@@ -49,64 +63,4 @@ pub enum PreparationStep {
         /// True if it implements a constraint.
         constraint: bool,
     },
-}
-
-impl Table {
-    /// Returns the parts that a schema change is preparing.
-    pub fn hidden_parts(&self) -> &[PreparedPart] {
-        self.preparation.as_ref().map(|preparation| preparation.parts.as_slice()).unwrap_or_default()
-    }
-
-    /// Returns true if the table has hidden parts or an invalid index. Its layout cannot change meanwhile.
-    pub fn has_unfinished_parts(&self) -> bool {
-        self.preparation.is_some() || self.indexes.iter().any(|index| index.invalid)
-    }
-
-    /// Returns true if the table has the preparation with this ID.
-    pub fn has_preparation(&self, id: u64) -> bool {
-        self.preparation.as_ref().is_some_and(|preparation| preparation.id == id)
-    }
-
-    /// Returns true for an index that no statement can name yet.
-    pub fn is_hidden_index(&self, index: IndexId) -> bool {
-        self.hidden_parts().contains(&PreparedPart::Index(index))
-    }
-
-    /// Returns true for a CHECK constraint or a foreign key that no statement can name yet.
-    pub fn is_hidden_constraint(&self, name: &str) -> bool {
-        self.hidden_parts().iter().any(|part| matches!(part, PreparedPart::Constraint(own) if own == name))
-    }
-
-    /// Removes the hidden parts that are not `kept`. Those no longer belong to a partition.
-    pub(crate) fn discard_parts(&mut self, kept: &[PreparedPart]) {
-        for part in self.hidden_parts().to_vec() {
-            let name = match &part {
-                PreparedPart::Index(id) => self.index(*id).map(|index| index.name.clone()).unwrap_or_default(),
-                PreparedPart::Constraint(name) => name.clone(),
-                PreparedPart::Shadows => String::new(),
-            };
-            self.partition_members.retain(|member| member.name != name);
-            if kept.contains(&part) {
-                continue;
-            }
-            match &part {
-                PreparedPart::Index(id) if name.is_empty() => self.remove_orders(|index, _| index.id == *id),
-                PreparedPart::Index(_) => drop(self.take_index(&name)),
-                PreparedPart::Shadows => self.discard_shadows(),
-                PreparedPart::Constraint(_) => {
-                    self.checks.retain(|check| check.name != name);
-                    self.foreign_keys.retain(|key| key.name != name);
-                }
-            }
-            self.forget_part(&part);
-        }
-    }
-
-    /// Removes a part from the list of hidden ones. The preparation ends with its last part.
-    pub(crate) fn forget_part(&mut self, part: &PreparedPart) {
-        if let Some(preparation) = &mut self.preparation {
-            preparation.parts.retain(|other| other != part);
-        }
-        self.preparation.take_if(|preparation| preparation.parts.is_empty());
-    }
 }

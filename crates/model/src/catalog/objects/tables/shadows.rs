@@ -6,53 +6,7 @@
 //!
 //! Invariant: a row that the backfill has filled is outdated, or has the shadow values for its current inputs.
 
-use crate::{ColumnId, Fragmentation, HiddenValue, IndexId, NewColumn, NewForeignKey, NewIndex, Table, Value};
-use serde::{Deserialize, Serialize};
-
-/// The shadow columns of a table.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shadows {
-    /// The columns that have yet to be published, with their final names. Each replaces the visible column of that
-    /// name, if there is one.
-    pub columns: Vec<(ColumnId, String)>,
-    /// The hidden indexes that need shadow columns, with their final names.
-    pub indexes: Vec<(IndexId, String)>,
-    /// The visible columns on which the shadow values, their indexes and their constraints depend.
-    pub inputs: Vec<ColumnId>,
-    /// The hidden column that is true in outdated rows, and NULL in all others.
-    pub outdated: ColumnId,
-    /// The partial index of the outdated rows, on that column and the key.
-    pub outdated_index: IndexId,
-}
-
-/// The definition of a table's [`Shadows`]. It refers to shadow columns by their final names.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct NewShadows {
-    /// The columns. Only their names, types and collations count.
-    pub columns: Vec<NewColumn>,
-    /// The indexes, which must have names.
-    pub indexes: Vec<NewIndex>,
-    /// The foreign keys that the shadow values must satisfy.
-    pub foreign_keys: Vec<NewForeignKey>,
-    /// See [`Shadows::inputs`].
-    pub inputs: Vec<String>,
-}
-
-/// A change of a table's [`Shadows`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum ShadowStep {
-    /// Adds shadow columns, with invalid indexes and NOT VALID foreign keys.
-    Declare(NewShadows),
-    /// Makes the index of the outdated rows valid. It needs no build, because there are none yet.
-    Track,
-    /// Makes shadow columns visible. No row may be outdated.
-    Publish {
-        /// The new columns, and the new types of the replaced ones.
-        columns: Vec<NewColumn>,
-        /// The visible indexes that are replaced too. Their hidden counterparts must be valid.
-        indexes: Vec<String>,
-    },
-}
+use crate::{ColumnId, Fragmentation, HiddenValue, IndexId, Table, Value};
 
 /// Keeps the shadow values of a table's rows right during writes.
 pub struct ShadowTracker {
@@ -89,7 +43,7 @@ impl Table {
         })
     }
 
-    /// Returns true for an index whose hidden columns no writer computes, because they belong to the [`Shadows`].
+    /// Returns true for an index whose hidden columns no writer computes, because they belong to the [`Shadows`](crate::Shadows).
     pub fn is_shadow_index(&self, index: IndexId) -> bool {
         self.shadows.as_deref().is_some_and(|shadows| {
             shadows.outdated_index == index || shadows.indexes.iter().any(|(own, _)| *own == index)
@@ -115,7 +69,7 @@ impl Table {
         table
     }
 
-    /// Removes the columns of the [`Shadows`]. Their indexes are hidden parts of their own.
+    /// Removes the columns of the [`Shadows`](crate::Shadows). Their indexes are hidden parts of their own.
     pub(crate) fn discard_shadows(&mut self) {
         let Some(shadows) = self.shadows.take() else { return };
         self.columns

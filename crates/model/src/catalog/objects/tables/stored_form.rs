@@ -3,19 +3,8 @@
 //! A stored row refers to its columns by number, and so do the keys of index entries. Two tables therefore need the
 //! same numbers for what they share, and a number that only one of them has must have left nothing in the other's rows.
 
-use crate::{Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, Table};
-use serde::{Deserialize, Serialize};
+use crate::{Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, SkippedNumbers, Table};
 use std::collections::BTreeSet;
-
-/// The numbers that a table has skipped. Unlike the number of a dropped column or index, such a number has no stored
-/// values or entries, so the table may still take it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SkippedNumbers {
-    /// The numbers of columns.
-    pub columns: BTreeSet<ColumnId>,
-    /// The numbers of indexes.
-    pub indexes: BTreeSet<IndexId>,
-}
 
 impl SkippedNumbers {
     /// Returns true if there are none.

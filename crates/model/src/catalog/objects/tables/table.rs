@@ -7,6 +7,7 @@ use crate::{
     RelationId, RelationName, RepartitionState, Replication, SORT_KEY_VERSION, SqlType, StoredComparison, Value,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The name of the table in which a site stores logged changes. The catalog does not have it.
@@ -35,8 +36,8 @@ pub struct Table {
     /// The next index ID.
     pub next_index: u16,
     /// The earlier IDs that are still free.
-    #[serde(default, skip_serializing_if = "crate::SkippedNumbers::is_empty")]
-    pub skipped: crate::SkippedNumbers,
+    #[serde(default, skip_serializing_if = "SkippedNumbers::is_empty")]
+    pub skipped: SkippedNumbers,
     /// The first of the tables from which LIKE or DETACH PARTITION has derived this one. It may no longer exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numbered_like: Option<RelationId>,
@@ -80,6 +81,16 @@ pub struct Table {
     /// The columns that this change is filling.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shadows: Option<Box<crate::Shadows>>,
+}
+
+/// The numbers that a table has skipped. Unlike the number of a dropped column or index, such a number has no stored
+/// values or entries, so the table may still take it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkippedNumbers {
+    /// The numbers of columns.
+    pub columns: BTreeSet<ColumnId>,
+    /// The numbers of indexes.
+    pub indexes: BTreeSet<IndexId>,
 }
 
 /// A column.
@@ -269,7 +280,7 @@ impl Table {
             next_column: columns.iter().map(|column| column.id.0).max().unwrap_or(0).saturating_add(1),
             columns,
             next_index: 1,
-            skipped: crate::SkippedNumbers::default(),
+            skipped: SkippedNumbers::default(),
             numbered_like: None,
             key: vec![],
             primary_key: None,
