@@ -2,6 +2,7 @@
 
 mod anomalies;
 mod as_of;
+mod column_changes;
 mod concurrent_ddl;
 mod implicit_blocks;
 mod index_builds;

@@ -4,6 +4,7 @@ mod application;
 mod capture;
 mod cascades;
 mod changefeeds;
+mod column_changes;
 mod coordination;
 mod counters;
 mod ddl;
@@ -44,7 +45,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 22] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 23] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -59,6 +60,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 22] = [
     ("cascades", Role::Application, 80, cascades::draw),
     ("ddl", Role::Application, 150, ddl::draw),
     ("schema_changes", Role::Application, 150, schema_changes::draw),
+    ("column_changes", Role::Application, 120, column_changes::draw),
     ("indexes", Role::Application, 500, indexes::draw),
     ("partitions", Role::Application, 150, partitions::draw),
     ("leaderless", Role::Application, 100, leaderless::draw),
