@@ -352,6 +352,7 @@ impl WriteSet {
             directory: limits.spills.clone(),
             min_free_bytes: limits.min_free_bytes(self.is_essential),
             priority: self.load_priority.clone(),
+            savepoints: self.savepoints.iter().map(|(number, _)| *number).collect(),
         };
         for (index, part) in self.parts.iter_mut().enumerate() {
             self.spiller.collect(index, &mut part.layers, is_due, &options)?;

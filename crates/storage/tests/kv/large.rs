@@ -83,6 +83,11 @@ fn write_randomly(txn: &Txn, space: &Arc<Space>, model: &mut Map, count: u32, rn
 /// Writes with savepoints and rollbacks, and checks the transaction's own reads.
 fn run_transaction(txn: &Txn, space: &Arc<Space>, model: &mut Map, rng: &mut StdRng) -> Result<()> {
     let mut savepoints: Vec<(u64, Map)> = Vec::new();
+    // The store frees a released savepoint only if it has many earlier ones.
+    for _ in 0..70 {
+        write_randomly(txn, space, model, 1, rng)?;
+        txn.savepoint();
+    }
     for _ in 0..60 {
         let count = if rng.random_bool(0.3) { 400 } else { rng.random_range(0..10_u32) };
         let view = rng.random_bool(0.1).then(|| (txn.view(space), model.clone()));
@@ -96,6 +101,7 @@ fn run_transaction(txn: &Txn, space: &Arc<Space>, model: &mut Map, rng: &mut Std
                 model.clone_from(saved);
                 assert_contents(&txn.view(space), model)?;
             }
+            6 | 7 if savepoints.len() > 1 => txn.release(savepoints.pop().expect("there is a savepoint").0),
             _ => {}
         }
         if let Some((view, expected)) = view {
@@ -299,6 +305,8 @@ async fn damaged_file_of_a_prepared_transaction_is_reported() -> TestResult {
     for damaged in [flipped(0), flipped(6), flipped(intact.len() / 2), intact[..intact.len() - 1].to_vec()] {
         fs::write(&path, damaged)?;
         assert_eq!(open(dir.path()).err().map(|error| error.kind()), Some(ErrorKind::DataCorrupted));
+        // A child process that another test is starting may still hold the lock.
+        fs::remove_file(dir.path().join("LOCK"))?;
         assert_eq!(StoppedStore::verify(dir.path())?.damage().count(), 1);
     }
     fs::write(&path, &intact)?;

@@ -8,7 +8,7 @@
 //! reads no file.
 //!
 //! Invariants:
-//! - Of a key's writes, a later one is in a later layer, and has no lower level.
+//! - Of a key's writes, a later one is in a later layer, and no rollback undoes only the earlier one.
 //!   Test: `spilled_changes_match_the_model`.
 //! - An open layer has only new keys, and only the current level.
 //!   Test: `appended_keys_support_reads_deletes_savepoints_and_commit`.

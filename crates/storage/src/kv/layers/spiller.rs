@@ -6,9 +6,10 @@
 //! Invariant: the result of a job replaces consecutive layers that are no longer written, and inherits the rollbacks
 //! since the job began. Test: `spilled_changes_match_the_model`.
 
+use super::Layers;
 use super::layer::{Contents, Data, Layer};
 use super::merge::Merge;
-use super::{Layers, versions};
+use super::versions::{self, Version};
 use crate::delay::delay_point;
 use crate::kv::spill::{SpillDirectory, SpillWriter};
 use atoll_model::probes;
@@ -25,7 +26,7 @@ const MIN_MERGED_SPILLS: usize = 16;
 const MAX_MERGED_SPILLS: usize = 64;
 
 /// A merge holds all versions of a key in memory. A spill in which they exceed this size gets the last tier, which is
-/// not merged. That takes a key that is rewritten after each of very many savepoints.
+/// not merged. That takes a key that is rewritten after each of very many savepoints, which are all kept.
 const MAX_MERGED_RECORD_BYTES: usize = 2 << 20;
 const LAST_TIER: u8 = u8::MAX;
 
@@ -35,6 +36,17 @@ pub(crate) struct SpillOptions {
     pub(crate) directory: Arc<SpillDirectory>,
     pub(crate) min_free_bytes: u64,
     pub(crate) priority: Priority,
+    /// The ascending numbers of the savepoints that are not released.
+    pub(crate) savepoints: Arc<[u32]>,
+}
+
+impl SpillOptions {
+    /// Returns the lowest level that every possible rollback treats like `level`. The writes between two savepoints
+    /// then share a level, so only the newest of them is kept.
+    fn lowest_equivalent(&self, level: u32) -> u32 {
+        let earlier = &self.savepoints[..self.savepoints.partition_point(|savepoint| *savepoint < level)];
+        earlier.last().map_or(0, |savepoint| savepoint + 1)
+    }
 }
 
 /// Stops a job when it is dropped.
@@ -163,7 +175,8 @@ fn write_spill(
             bulk.step(&options.priority);
         }
         record.clear();
-        let version_count = versions::encode(merge.versions(), &mut record);
+        let merged = merge.versions().map(|own| Version { level: options.lowest_equivalent(own.level), ..own });
+        let version_count = versions::encode(merged, &mut record);
         is_mergeable &= version_count == 1 || record.len() <= MAX_MERGED_RECORD_BYTES;
         writer.push(merge.key(), &record)?;
     }

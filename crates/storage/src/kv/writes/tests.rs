@@ -58,3 +58,24 @@ fn changes_stay_in_memory_until_they_may_be_ingested() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn spill_keeps_no_versions_for_released_savepoints() -> Result<()> {
+    let dir = tempfile::tempdir().expect("should create a directory");
+    let store = open(dir.path())?;
+    store.allow_ingested_changes();
+    let space = store.space("main")?;
+    let limits = &store.shared.write_limits;
+    let mut writes = WriteSet::default();
+    writes.set(limits, &space, b"counter", Some(b"first"), KeyState::Unknown)?;
+    let outer = writes.savepoint();
+    for _ in 0..20_000 {
+        writes.savepoint();
+        writes.set(limits, &space, b"counter", Some(&[7; 200]), KeyState::Unknown)?;
+        writes.release_after(outer);
+    }
+    assert!((1..32 << 10).contains(&writes.spilled()), "{} bytes", writes.spilled());
+    writes.rollback_to(outer);
+    assert_eq!(writes.get(&space, b"counter")?.flatten().as_deref(), Some(&b"first"[..]));
+    Ok(())
+}
