@@ -835,3 +835,44 @@ async fn outdated_reader_misses_no_row() -> TestResult {
     assert_eq!(search(2, &[4]), Err(ErrorKind::SerializationFailure));
     Ok(())
 }
+
+#[tokio::test]
+async fn batch_of_locks_finds_what_single_locks_do() -> TestResult {
+    let (_dir, store, space) = store()?;
+    store.use_local_clock(true);
+    let columns = vec![column(0, "id", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)];
+    let t = codec(table(columns, &[0], vec![]));
+    let row = |id: i32, n: i32| -> Row { vec![Value::Int4(id), Value::Int4(n)] };
+    let keys: Vec<Vec<Value>> = (0..300).map(|id| vec![Value::Int4(id)]).collect();
+    let changes = |id: i32| {
+        [
+            Change::Update { old: row(id, 0), new: row(id, 1) },
+            Change::Delete(row(id + 1, 0)),
+            Change::Insert(row(id + 200, 1)),
+        ]
+    };
+    let load = store.begin(TxnOptions::default());
+    let rows: Vec<Change> = (0..200).map(|id| Change::Insert(row(id, 0))).collect();
+    t.apply(write_context(&load, &space), &rows).await?;
+    load.commit().await?;
+
+    for (first, reads_at_time) in [(30, false), (60, true)] {
+        let txn = store.begin(TxnOptions::default());
+        if reads_at_time {
+            txn.read_at(store.now().await?);
+        }
+        t.apply(write_context(&txn, &space), &changes(first)).await?;
+        let other = store.begin(TxnOptions::default());
+        t.apply(write_context(&other, &space), &changes(first + 10)).await?;
+        other.commit().await?;
+        let holder = store.begin(TxnOptions::default());
+        t.lock_rows(write_context(&holder, &space), &keys[150..151], LockMode::Exclusive, ColumnMask::ALL).await?;
+
+        let context = WriteContext { wait: LockWait::Never, ..write_context(&txn, &space) };
+        let batch = t.lock_batch(context, &keys, LockMode::Exclusive, ColumnMask::ALL).await?;
+        assert_eq!(batch, t.lock_rows(context, &keys, LockMode::Exclusive, ColumnMask::ALL).await?);
+        assert_eq!(batch.iter().filter(|result| result.changed).count(), 3);
+        assert_eq!(batch.iter().filter(|result| !result.locked).count(), 1);
+    }
+    Ok(())
+}

@@ -623,7 +623,7 @@ impl Branch for EmbeddedBranch {
         }
         let lock_wait = if wait == LockWait::Wait { self.lock_wait() } else { kv::LockWait::Never };
         let rows = codec
-            .lock_rows(
+            .lock_batch(
                 self.fragment_context(&space, replica, lock_wait),
                 keys,
                 to_store_lock_mode(lock_mode, self.txn.options().isolation),

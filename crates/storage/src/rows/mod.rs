@@ -6,6 +6,7 @@
 //! The additional data of leaderless tables is described in `leaderless`.
 
 mod batch;
+mod batch_locks;
 mod codec;
 mod collated;
 mod column;

@@ -4,9 +4,11 @@
 //! the store has applied it. Test: `conflicts_depend_on_times_and_not_on_arrival`.
 
 use super::{Isolation, State, Txn};
+use crate::kv::lookups::Lookups;
 use crate::kv::past_view::PastView;
 use crate::kv::shared::Shared;
 use crate::kv::snapshots::Published;
+use crate::kv::sorted::INDEX_PREFIX_LEN;
 use crate::kv::space::Space;
 use crate::kv::undo::{self, Past};
 use crate::kv::value::StoredValue;
@@ -105,6 +107,64 @@ impl Txn {
         if changed && self.options.isolation != Isolation::ReadCommitted {
             return Err(Error::concurrent_update().hint("The transaction might succeed if retried."));
         }
+        Ok((latest, changed))
+    }
+
+    /// Returns a reader for many keys that are already locked. The transaction must be `ReadCommitted`.
+    pub(crate) fn locked_reads(&self, space: &Arc<Space>, fragment: Option<u32>) -> Result<LockedReads> {
+        let view = self.newest_view(space);
+        let (read_time, snapshot) = {
+            let mut state = self.state.lock();
+            (state.read_time, state.snapshot(&self.shared))
+        };
+        let baseline = if let Some((at, fragment)) = read_time.zip(fragment) {
+            let past = Past::find(&self.shared.undo, &view.snapshot, space, fragment, at)?;
+            past.map_or(Baseline::Latest, Baseline::Past)
+        } else if snapshot.timestamp < view.timestamp() {
+            Baseline::Snapshot(Lookups::new(View { snapshot, ..view.committed() }, INDEX_PREFIX_LEN))
+        } else {
+            Baseline::Latest
+        };
+        Ok(LockedReads { latest: Lookups::new(view.clone(), INDEX_PREFIX_LEN), view, baseline })
+    }
+}
+
+/// The state with which a transaction compares the latest version of a key.
+enum Baseline {
+    /// Nothing has changed.
+    Latest,
+    Past(Past),
+    Snapshot(Lookups),
+}
+
+/// Reads locked keys like [`Txn::read_locked`] in `ReadCommitted`, but with scans if they are adjacent.
+pub(crate) struct LockedReads {
+    view: View,
+    latest: Lookups,
+    baseline: Baseline,
+}
+
+impl LockedReads {
+    /// Returns the view that has the latest values.
+    pub(crate) fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// Returns the latest value of a key, and true if another transaction has changed it.
+    pub(crate) fn read(&mut self, key: &[u8]) -> Result<(Option<StoredValue>, bool)> {
+        let latest = self.latest.get(key.to_vec())?;
+        let is_own = match (&latest, &self.view.own_writes) {
+            (Some(value), _) => value.timestamp().is_none(),
+            (None, Some(own_writes)) => own_writes.get(key)?.is_some(),
+            (None, None) => false,
+        };
+        let current = latest.as_ref().map(StoredValue::bytes);
+        let changed = match &mut self.baseline {
+            _ if is_own => false,
+            Baseline::Latest => false,
+            Baseline::Past(past) => past.has_changed(key, current)?,
+            Baseline::Snapshot(lookups) => lookups.get(key.to_vec())?.as_ref().map(StoredValue::bytes) != current,
+        };
         Ok((latest, changed))
     }
 }
