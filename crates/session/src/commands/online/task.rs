@@ -101,6 +101,7 @@ impl Task {
         if let (Work::Index { index, .. } | Work::Widening { index }, [PreparedPart::Index(id)]) = (&self.work, parts) {
             let progress = index_progress::start(cx, IndexCommand::Create, Some(&*definition));
             let filled = Target { table, index: *id }.fill(cx, &progress).await;
+            cx.view.session.commands.keep_until_commit(progress);
             return filled.map_err(|error| with_final_name(error, &definition, *id, index));
         }
         let progress = cx.view.session.commands.start_work(WorkKind::SchemaChange, table.0);
