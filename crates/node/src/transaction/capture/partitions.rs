@@ -109,6 +109,7 @@ impl Capture<'_> {
         }
         let columns: Vec<usize> = (0..table.columns.len()).collect();
         for position in table.positions_within(partition) {
+            storage.wait_for_commits_to(table, position).await?;
             let mut chunks = storage.stored_columns(table, position, None, &columns).await?;
             let mut has_rows = false;
             while let Some(rows) = chunks.try_next().await? {

@@ -97,6 +97,10 @@ impl StorageChange<'_> {
         table: &Arc<Table>,
         bounds: &PartitionBounds,
     ) -> Result<bool> {
+        // The steps that validate the other constraints rely on this too.
+        for position in 0..table.fragments.len() {
+            self.wait_for_commits_to(table, position).await?;
+        }
         if bounds.columns().next().is_none() {
             return Ok(false);
         }

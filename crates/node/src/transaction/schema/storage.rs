@@ -119,6 +119,15 @@ impl StorageChange<'_> {
         Ok(())
     }
 
+    /// Like [`StorageChange::wait_for_commits`], for a fragment whose rows are read before its definition changes.
+    pub(in crate::transaction) async fn wait_for_commits_to(&self, table: &Arc<Table>, position: usize) -> Result<()> {
+        let replica = route::first_replica(table, position)?;
+        if self.node.role.term.is_some() && self.node.catalog.latest().sites().is_group(replica.site) {
+            self.branches.branch_at(replica.site).await?.define(&replica, Some(&**table)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns true if the site is a replica group that logs a missing or outdated definition with a write.
     pub(super) async fn defines_on_first_write(&self, catalog: &Catalog, site: SiteId) -> Result<bool> {
         if !catalog.sites().is_group(site) {
@@ -319,11 +328,19 @@ async fn build_in_order(
     Ok(())
 }
 
-/// Returns the earlier fragments if a table has only gained or lost fragments. It omits the default partitions, whose
+/// Returns the earlier fragments if only the partitions of a table have changed. It omits the default partitions, whose
 /// rows may have to be checked, and a sole fragment, whose logged definition lists the fragments.
 fn unaffected_by_other_partitions(old: &Table, new: &Table) -> BTreeSet<FragmentId> {
     let has_several = old.fragments.len() > 1 && new.fragments.len() > 1;
-    if !has_several || !old.eq_ignoring_replicas(&Table { fragments: old.fragments.clone(), ..new.clone() }) {
+    let with_old_partitions = || Table {
+        fragments: old.fragments.clone(),
+        fragmentation: old.fragmentation.clone(),
+        partition_members: old.partition_members.clone(),
+        column_orders: old.column_orders.clone(),
+        ..new.clone()
+    };
+    let keeps_scheme = old.fragmentation.root() == new.fragmentation.root();
+    if !has_several || !keeps_scheme || !old.eq_ignoring_replicas(&with_old_partitions()) {
         return BTreeSet::new();
     }
     let mut unaffected: BTreeSet<FragmentId> = old.fragments.iter().map(|fragment| fragment.id).collect();
