@@ -10,10 +10,12 @@ use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, CatalogCommand, Column, Error, ErrorKind, RelationId, RelationName, Result, Table, TableChange,
 };
+use atoll_ports::site::Isolation;
 use atoll_query::access::Identity;
 use atoll_query::datums::visible_positions;
 use atoll_query::row::{self, BindOptions, BulkInsert, Principal, RowPlan, RunContext};
-use atoll_sql::syntax::tree::Dml;
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{Dml, Query};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -85,6 +87,24 @@ pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
     let target = plan.targets.first().ok_or_else(|| Error::internal("a step's statement has no target table"))?;
     let as_owner = cx.restricted_to(cx.catalog().security().owner_of(target.id));
     as_owner.execute(plan, vec![]).await.map(drop)
+}
+
+/// Returns true if the steps attach an empty table with several hash fragments, which would only become shards.
+/// Restoring a dump attaches every partition that way. The table is not locked yet, so the result may only affect the cost.
+pub(super) async fn attaches_empty_shards(cx: &StatementContext, steps: &[DdlStep]) -> Result<bool> {
+    let catalog = cx.catalog();
+    let source = steps.iter().find_map(|step| match step.command()? {
+        CatalogCommand::Transfer(transfer) => catalog.table(&transfer.source),
+        _ => None,
+    });
+    let Some(table) = source.filter(|own| own.fragments.len() > 1) else { return Ok(false) };
+    // At the other levels, this read would fix the snapshot before the statement has its locks.
+    if catalog.placement().has_declared_fragments(table) || cx.txn.options().isolation != Isolation::ReadCommitted {
+        return Ok(false);
+    }
+    let rows = build::select([build::integer(1)], build::table(ddl::table_name(&catalog, &table.name)), None);
+    let query = Dml::from(Query { limit: Some(build::integer(1)), ..rows });
+    Ok(!finds_row(cx, &query, None).await?)
 }
 
 /// Locks a table against writes, and returns true if one of its rows is outside the bounds of a partition.

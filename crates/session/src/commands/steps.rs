@@ -27,10 +27,13 @@ pub(super) async fn bind_with(
         if had_id {
             cx.txn.public_id().await?;
         }
-        let bound = match bind_once(cx, text, bind) {
+        let mut bound = match bind_once(cx, text, bind) {
             _ if !had_id && cx.txn.has_public_id() => continue,
             result => result?,
         };
+        if Box::pin(data_steps::attaches_empty_shards(cx, &bound.steps)).await? {
+            bound = with_exact_binder(cx, text, |binder| bind(&Binder { attaches_empty_table: true, ..*binder }))?;
+        }
         if bound.steps.is_empty() || cx.txn.options().read_only {
             return Ok(bound);
         }

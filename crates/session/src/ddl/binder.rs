@@ -32,6 +32,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) exact_types: bool,
     /// True if all nodes are known to run this release, so that the statement may use its formats.
     pub(crate) is_upgraded: bool,
+    /// True if the table of ATTACH PARTITION has no rows, so that its partition needs only one fragment.
+    pub(crate) attaches_empty_table: bool,
     /// True if a new primary key becomes an index, instead of the key by which the rows are stored.
     pub(crate) keeps_storage_key: bool,
 }
@@ -53,6 +55,7 @@ impl<'a> Binder<'a> {
             interrupt,
             exact_types: false,
             is_upgraded: false,
+            attaches_empty_table: false,
             keeps_storage_key: false,
         }
     }

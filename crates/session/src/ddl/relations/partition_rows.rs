@@ -20,6 +20,9 @@ use atoll_sql::bind::RowUsage;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::LikeOption;
 
+/// The number of fragments above which a table takes no more shards, so that most of its limit remains for partitions.
+const MAX_FRAGMENTS_WITH_SHARDS: usize = 2048;
+
 /// Returns true if a table allows its fragments to come and go as they are.
 fn allows_transfers(binder: &Binder<'_>, table: &Table) -> bool {
     let catalog = binder.catalog;
@@ -109,9 +112,11 @@ impl Attachment<'_> {
         // A shard key outside the primary key would keep its columns from being dropped.
         let can_be_sharded = matches!(&child.fragmentation, Fragmentation::Hash(key)
             if key.iter().all(|column| child.key.contains(column)) && !table.repartitioning.auto);
+        let gains_from_shards =
+            !binder.attaches_empty_table && table.fragments.len() + child.fragments.len() <= MAX_FRAGMENTS_WITH_SHARDS;
         allows_transfers(binder, child)
             && can_change_owner(catalog, &child.fragments)
-            && (is_one_piece || can_be_sharded)
+            && (is_one_piece || (can_be_sharded && gains_from_shards))
             && self.is_placed_like_a_partition()
     }
 
