@@ -7,6 +7,7 @@ mod alter_constraint;
 mod alter_options;
 mod carry_over;
 mod column_type;
+mod copied_members;
 pub(super) mod create;
 pub(super) mod import;
 pub(crate) mod layout;

@@ -4,7 +4,7 @@
 //! all their tables. Each change causes a warning.
 
 use super::column_type::{self, TypeChange};
-use super::partition::{copy_members, has_partition};
+use super::copied_members::{copy_members, has_partition};
 use crate::ddl::names::column_names;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;

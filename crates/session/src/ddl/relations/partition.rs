@@ -4,7 +4,8 @@
 //! Invariant: the rows, indexes, constraints and triggers of the partition survive, and no event trigger sees them
 //! dropped or created. It must have no other dependents.
 
-use super::partition_rows::{self, Attachment, CreatedIndex, TransferSteps};
+use super::copied_members::{Rows, add_members, copy_trigger, declaration, skip_validation};
+use super::partition_rows::{self, Attachment, TransferSteps};
 use super::{alter_constraint, carry_over, partition_member, replica_identity};
 use crate::ddl::admin::cascade;
 use crate::ddl::clauses::validation;
@@ -14,15 +15,14 @@ use crate::ddl::table_parts::table_constraint::TableConstraint;
 use crate::ddl::table_parts::{column, fragment, like, partition_key, rebuild, typed};
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name, undefined_table};
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewForeignKey, NewFragment,
-    NewFragmentation, NewIndex, NewTable, ObjectCommand, ObjectId, RelationId, RelationName, Result, RuleChange, Table,
-    TableChange, Transfer, Trigger, TriggerPartition,
+    Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewFragment, NewFragmentation,
+    NewTable, ObjectCommand, ObjectId, RelationName, Result, Table, TableChange, Transfer,
 };
 use atoll_query::system::Relations as _;
+use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{
     Expr, ExprKind, LikeOption, ObjectKind, ObjectName, Partition, QualifiedName, Query, Select,
 };
-use atoll_sql::syntax::{build, parse_expression};
 
 /// Attaches a table to the fragment `parent`, or else to `table`.
 pub(super) fn attach(
@@ -150,12 +150,6 @@ pub(super) fn attach(
     Ok(())
 }
 
-/// Removes the validations among the steps from `first` on, for a constraint that the rows are known to satisfy.
-fn skip_validation(first: usize, bound: &mut BoundDdl) {
-    let added = bound.steps.split_off(first);
-    bound.steps.extend(added.into_iter().filter(|step| !matches!(step, DdlStep::Check { .. })));
-}
-
 /// Returns the PARTITION BY clause of a fragment, or else of the table.
 fn declared_key(table: &Table, fragment: Option<usize>) -> Option<NewFragmentation> {
     let key = table.declared_key(fragment);
@@ -204,11 +198,6 @@ fn is_inherited(catalog: &Catalog, table: &Table, parent: Option<usize>, child: 
     };
     let own = definition(child);
     (own.0.is_some() || own.1.is_some()) && table.applies_to(name, parent) && own == definition(table)
-}
-
-/// Returns true if `table` has a constraint of that name which applies to all its fragments.
-fn is_shared(table: &Table, name: &str) -> bool {
-    table.has_constraint(name) && table.partition_member(name).is_none()
 }
 
 /// Checks that the selected indexes and constraints of `child` bring no code that would run as another owner.
@@ -441,127 +430,4 @@ pub(super) fn detach(
 fn still_referenced(partition: &str, child: &Table, key: &ForeignKey) -> Error {
     let message = format!("removing partition \"{partition}\" violates foreign key constraint \"{}\"", key.name);
     Error::new(ErrorKind::ForeignKeyViolation, message).table(&child.name).constraint(&key.name)
-}
-
-/// Adds a trigger of `source` to the table `target`, or to only its `fragment`.
-fn copy_trigger(
-    trigger: &Trigger,
-    source: &Table,
-    target: &Table,
-    fragment: Option<&str>,
-    bound: &mut BoundDdl,
-) -> Result<()> {
-    let name = trigger.declared_name();
-    let columns = column_names(source, &trigger.columns);
-    let copy = Trigger {
-        id: RelationId(0),
-        name: name.clone(),
-        columns: columns.iter().map(|own| column::find(target, own).map(|own| own.id)).collect::<Result<_>>()?,
-        referenced_table: trigger.referenced_table.filter(|id| *id != source.id),
-        partition: fragment.map(|own| TriggerPartition { fragment: own.to_owned(), name: name.clone() }),
-        ..trigger.clone()
-    };
-    bound.cascade(CatalogCommand::Rule(target.name.clone(), RuleChange::PutTrigger(Box::new(copy))));
-    Ok(())
-}
-
-/// Returns true if `table` has a declared fragment of this name.
-pub(super) fn has_partition(catalog: &Catalog, table: &RelationName, name: &str) -> bool {
-    catalog.fragment(table.sibling(name)).is_some_and(|(owner, _)| owner.name == *table)
-}
-
-/// Adds the selected indexes and constraints of `source` to the table `target`, or to only its `fragment`.
-/// Those of a subpartition stay with it.
-pub(super) fn copy_members(
-    binder: &Binder<'_>,
-    source: &Table,
-    is_selected: impl Fn(&str) -> bool,
-    target: &RelationName,
-    fragment: Option<&str>,
-    bound: &mut BoundDdl,
-) -> Result<()> {
-    add_members(binder, source, is_selected, target, fragment, Rows::Other, bound).map(drop)
-}
-
-/// The rows to which copied constraints apply.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Rows {
-    /// Those of the source, which satisfy them already.
-    Kept,
-    Other,
-}
-
-/// Like [`copy_members`], and returns the indexes that the steps create.
-fn add_members(
-    binder: &Binder<'_>,
-    source: &Table,
-    is_selected: impl Fn(&str) -> bool,
-    target: &RelationName,
-    fragment: Option<&str>,
-    rows: Rows,
-    bound: &mut BoundDdl,
-) -> Result<Vec<CreatedIndex>> {
-    let mut preview = CatalogPreview::new(binder, bound);
-    let earlier_notices = bound.notices.len();
-    let mut created = vec![];
-    let mut add = |name: &str, constraint: TableConstraint<'_>| -> Result<()> {
-        let (binder, table) = preview.table_after(bound, target)?;
-        let is_valid = validation::is_valid(source, name);
-        let own = source.partition_member(name).map(|member| member.fragment.as_str());
-        let fragment = own.filter(|own| has_partition(binder.catalog, target, own)).or(fragment);
-        let is_index = matches!(constraint, TableConstraint::Unique(_));
-        let first = bound.steps.len();
-        validation::with_stored_path(&binder, |binder| {
-            let validator = is_valid.then(|| binder.catalog.security().owner_of(table.id));
-            alter_constraint::add_resolved(binder, table, fragment, constraint, validator, bound)
-        })?;
-        // A reference within the source may have led to a row that is now in the other table.
-        let is_own_reference = source.foreign_keys.iter().any(|key| key.name == name && key.parent == source.id);
-        if rows == Rows::Kept && !is_own_reference {
-            skip_validation(first, bound);
-        }
-        if is_index {
-            created.extend(CreatedIndex::among(&bound.steps, first, name));
-        }
-        Ok(())
-    };
-    // A member gets a generated name if a constraint of the whole target has its own.
-    let kept = |name: &str| {
-        let is_taken = binder.catalog.table(target).is_some_and(|table| is_shared(table, name));
-        (!is_taken).then(|| name.to_owned())
-    };
-    for name in source.index_names().filter(|name| is_selected(name)) {
-        let free = kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
-        let index = NewIndex::declare(free, partition_member::definition_of(source, name), source.has_constraint(name));
-        add(name, TableConstraint::Unique(index))?;
-    }
-    for check in source.checks.iter().filter(|check| is_selected(&check.name)) {
-        let condition = partition_member::without_guards(source, &check.name, &check.expression).unwrap_or_default();
-        add(&check.name, TableConstraint::Check { name: kept(&check.name), expr: &parse_expression(&condition)? })?;
-    }
-    for key in source.foreign_keys.iter().filter(|key| is_selected(&key.name)) {
-        let new = NewForeignKey { name: kept(&key.name), ..declaration(binder.catalog, source, key)? };
-        add(&key.name, TableConstraint::ForeignKey(new))?;
-    }
-    // The user has not declared these members anew, and has seen their notices before.
-    bound.notices.truncate(earlier_notices);
-    Ok(created)
-}
-
-fn declaration(catalog: &Catalog, table: &Table, key: &ForeignKey) -> Result<NewForeignKey> {
-    let ForeignKey { name, columns, parent, parent_columns, on_delete, on_update, options, deferral } = key.clone();
-    let parent =
-        catalog.tables().get(&parent).ok_or_else(|| Error::unsupported("a foreign key cannot reference a fragment"))?;
-    let columns = column_names(table, &columns);
-    let parent_columns = column_names(parent, &parent_columns);
-    Ok(NewForeignKey {
-        name: Some(name),
-        columns,
-        parent: parent.name.clone(),
-        parent_columns,
-        on_delete,
-        on_update,
-        options,
-        deferral,
-    })
 }
