@@ -259,9 +259,9 @@ impl LockOwner {
     ///
     /// # Errors
     /// `LockTimeout` or `Deadlock`, after which earlier locks are still held. `CoordinatorChanged`, after which they
-    /// are not. `SerializationFailure` once sealed. `DiskFull`, `Io` or `OutOfMemory` if locks cannot spill.
+    /// are not. `SerializationFailure` once sealed. `DiskFull` or `Io` if locks cannot spill.
     pub(crate) async fn lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
-        if self.needs_spill()? {
+        if self.needs_spill() {
             Box::pin(self.start_spill()).await?;
         }
         if self.is_large.load(Ordering::Relaxed) {

@@ -183,7 +183,7 @@ impl LockOwner {
     /// As [`LockOwner::lock`].
     pub(crate) async fn lock_run(&self, space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
         costly_invariant!(keys.is_sorted_by(|a, b| a < b), "the keys of a run are sorted and distinct");
-        if self.needs_spill()? {
+        if self.needs_spill() {
             Box::pin(self.start_spill()).await?;
         }
         for key in self.lock_free_keys(space, keys)? {

@@ -25,6 +25,9 @@ use std::{io, mem, thread};
 /// The size of an owner's buffers from which it spills.
 const MAX_BUFFER_BYTES: usize = 4 << 20;
 
+/// The size from which it spills if its role is short of memory.
+const MIN_BUFFER_BYTES: usize = 256 << 10;
+
 /// The memory in which the runs of all owners may cache their filters and indexes.
 const CACHE_BYTES: usize = 16 << 20;
 
@@ -81,17 +84,15 @@ impl LockOwner {
     }
 
     /// Reserves the memory of the sets. Returns true if their buffers are full.
-    ///
-    /// # Errors
-    /// `OutOfMemory` above the limit of the role.
     #[inline]
-    pub(super) fn needs_spill(&self) -> Result<bool> {
+    pub(super) fn needs_spill(&self) -> bool {
         let buffered = self.buffered.load(Ordering::Relaxed);
         if buffered == 0 {
-            return Ok(false);
+            return false;
         }
-        self.spiller().memory.lock().try_resize_in_quota(buffered + self.indexed.load(Ordering::Relaxed))?;
-        Ok(buffered > self.table.limits.buffer_bytes)
+        let bytes = buffered + self.indexed.load(Ordering::Relaxed);
+        let is_refused = self.spiller().memory.lock().try_resize_in_quota(bytes).is_err();
+        buffered > self.table.limits.buffer_bytes || (is_refused && buffered > MIN_BUFFER_BYTES)
     }
 
     /// Waits for the previous spill, and starts the next.
