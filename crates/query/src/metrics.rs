@@ -28,7 +28,7 @@ pub(crate) fn record_spill(bytes: usize) {
     const NAME: &str = "atoll_query_spilled_bytes_total";
     static COUNTER: OnceLock<Counter> = OnceLock::new();
     let counter = COUNTER.get_or_init(|| {
-        describe_counter!(NAME, "Bytes that joins, sorts, aggregates and windows have written to spill files");
+        describe_counter!(NAME, "Bytes that statements have written to spill files");
         counter!(NAME)
     });
     counter.increment(bytes as u64);

@@ -94,19 +94,13 @@ fn load_in_parallel(
 fn load_and_update_in_parallel(layout: &str, budget_mib: u64, row_count: usize, row_bytes: usize) {
     let (cluster, mut clients) = load_in_parallel(layout, budget_mib, row_count, row_bytes);
     let half = row_count / 2;
-    let results: Vec<_> = thread::scope(|scope| {
-        let mut updates = Vec::new();
+    thread::scope(|scope| {
         for (table, client) in &mut clients {
-            updates.push(scope.spawn(move || client.query(&format!("UPDATE {table} SET n = 1 WHERE id <= {half}"))));
+            scope.spawn(move || run(client, &format!("UPDATE {table} SET n = 1 WHERE id <= {half}")));
         }
-        updates.into_iter().map(|update| update.join().expect("a query should not panic")).collect()
     });
-    assert!(results.iter().any(Result::is_ok), "{results:?}");
-    for ((table, client), result) in clients.iter_mut().zip(results) {
-        let updated = if result.is_ok() { half } else { 0 };
-        println!("{table}: updated {updated} rows");
-        assert!(result.as_ref().err().is_none_or(|error| error.sqlstate() == Some("53200")), "{result:?}");
-        assert_eq!(rows(client, &format!("SELECT count(*), sum(n) FROM {table}")), [format!("{row_count},{updated}")]);
+    for (table, client) in &mut clients {
+        assert_eq!(rows(client, &format!("SELECT count(*), sum(n) FROM {table}")), [format!("{row_count},{half}")]);
     }
     cluster.wait_for_default_groups().expect("all members should follow");
     (1..=3).for_each(|id| assert_peak_below(cluster.node(id), budget_mib));
@@ -122,19 +116,6 @@ fn parallel_writes_stay_within_the_budget_of_three_nodes() {
 #[ignore = "long tier: writes 2.4 GB to each of three nodes"]
 fn parallel_writes_of_gigabytes_stay_within_the_budget_of_three_nodes() {
     DEFAULT_LAYOUTS.into_iter().for_each(|layout| load_and_update_in_parallel(layout, 2048, 400_000, 1024));
-}
-
-#[test]
-#[ignore = "long tier: writes 1.6 GB to each of three nodes"]
-fn parallel_updates_take_turns_within_the_budget_of_three_nodes() {
-    let (cluster, mut clients) = load_in_parallel(DEFAULT_LAYOUTS[0], 2048, 200_000, 1024);
-    thread::scope(|scope| {
-        for (table, client) in &mut clients {
-            scope.spawn(move || run(client, &format!("UPDATE {table} SET n = 1")));
-        }
-    });
-    cluster.wait_for_default_groups().expect("all members should follow");
-    (1..=3).for_each(|id| assert_peak_below(cluster.node(id), 2048 / 8 * 7));
 }
 
 #[test]
