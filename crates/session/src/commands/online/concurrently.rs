@@ -48,10 +48,6 @@ async fn create_index(cx: &StatementContext, statement: &Statement, text: &str) 
     let declare = |cx: StatementContext| async move {
         progress.update(|state| state.phase = IndexPhase::WaitingToBuild);
         let mut bound = steps::bind_with(&cx, text, bind).await?;
-        if let Some(table) = locks::altered_table(&cx, statement).filter(|_| !bound.steps.is_empty()) {
-            cx.txn.wait_for_writers(table.id).await?;
-        }
-        progress.update(|state| state.phase = IndexPhase::Building);
         let mut indexed = None;
         for step in &mut bound.steps {
             if let DdlStep::Apply(CatalogCommand::CreateIndex { table, index }) = step {
@@ -67,6 +63,7 @@ async fn create_index(cx: &StatementContext, statement: &Statement, text: &str) 
         }))
     };
     let Some((target, name)) = phase::exclusive(cx, declare).await? else { return Ok(()) };
+    progress.update(|state| state.phase = IndexPhase::Building);
     let build = async {
         target.fill(cx, progress).await?;
         target.advance(cx, true).await

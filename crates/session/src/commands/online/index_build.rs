@@ -75,7 +75,6 @@ impl Target {
     /// Ends the phase in which the index `is_ready` or not, unless that phase is over.
     pub(super) async fn advance(self, cx: &StatementContext, is_ready: bool) -> Result<()> {
         let advance = |cx: StatementContext| async move {
-            cx.txn.wait_for_writers(self.table).await?;
             crate::commands::locks::lock_relations(&cx, &[self.table]).await?;
             let (table, index) = self.resolve(&cx.catalog())?;
             if !index.invalid || index.is_ready() != is_ready {
