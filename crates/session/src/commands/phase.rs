@@ -19,16 +19,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of deadlocks after which the work fails. A cycle through the locks of the client's transaction recurs.
 const MAX_DEADLOCKS: u32 = 4;
 
-/// Runs work that shares its tables with writers.
-pub(super) fn shared<'a, T: Send + 'a, F: Future<Output = Result<T>> + Send + 'a>(
-    cx: &'a StatementContext,
-    work: impl Fn(StatementContext) -> F + Send + Sync + 'a,
-) -> BoxFuture<'a, Result<T>> {
-    retry(cx, work).boxed()
-}
-
-/// Runs work that locks a table exclusively.
-pub(super) fn exclusive<'a, T: Send + 'a, F: Future<Output = Result<T>> + Send + 'a>(
+/// Runs work in a side transaction, and commits it.
+pub(super) fn run<'a, T: Send + 'a, F: Future<Output = Result<T>> + Send + 'a>(
     cx: &'a StatementContext,
     work: impl Fn(StatementContext) -> F + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<T>> {

@@ -35,7 +35,7 @@ impl OperationEvents {
         let Some(tag) = tags::of_operation(operation).filter(|_| has_triggers()) else { return Ok(None) };
         let session = new_context();
         let start = move |cx: StatementContext| async move { Command::start_as(&cx, tag.to_owned()).await };
-        let mut command = phase::shared(&session, start).await?;
+        let mut command = phase::run(&session, start).await?;
         let before = cx.shared.cluster.catalog();
         let table = changed_table(cx, &before, operation);
         if let Some(table) = table {
@@ -53,7 +53,7 @@ impl OperationEvents {
         }
         let command = &self.command;
         let end = move |cx: StatementContext| async move { command.end(&cx).await };
-        phase::shared(&self.session, end).await
+        phase::run(&self.session, end).await
     }
 }
 

@@ -28,7 +28,7 @@ impl Fill<'_> {
             start_build(&cx, &table, &index)?.has_pending_rows().await
         };
         // A pass misses a row that moves to a key or a fragment that it has already read.
-        while phase::shared(self.cx, has_pending_rows).await? {
+        while phase::run(self.cx, has_pending_rows).await? {
             self.update_rows().await?;
             self.progress.update(|state| state.phase = IndexPhase::Validating);
             self.progress.set_phase("validating index");
@@ -59,7 +59,7 @@ impl Fill<'_> {
                 let Some(position) = table.fragment_position(fragment) else { return Ok((None, 0, vec![])) };
                 start_build(&cx, &table, &index)?.update_chunk(position, Option::clone(start), max_rows).await
             };
-            let (last, count, skipped) = phase::shared(self.cx, update_chunk).await?;
+            let (last, count, skipped) = phase::run(self.cx, update_chunk).await?;
             max_rows = match started_at.elapsed() {
                 elapsed if elapsed > CHUNK_DURATION => (max_rows / 2).max(FIRST_CHUNK_ROWS / 4),
                 elapsed if elapsed < CHUNK_DURATION / 2 => MAX_CHUNK_ROWS.min(2 * max_rows),
@@ -73,7 +73,7 @@ impl Fill<'_> {
                     let Some(position) = table.fragment_position(fragment) else { return Ok(vec![]) };
                     start_build(&cx, &table, &index)?.update_rows(position, vec![key.clone()], LockWait::Wait).await
                 };
-                phase::shared(self.cx, update_row).await?;
+                phase::run(self.cx, update_row).await?;
             }
             self.progress.add_rows(count);
             if last.is_none() {

@@ -93,14 +93,14 @@ impl Fill<'_> {
             cx.txn.check_unique_index(&table, index.id).await
         };
         delay_point("index build: between the last merge and the check of all fragments").await;
-        phase::shared(self.cx, check).await
+        phase::run(self.cx, check).await
     }
 
     async fn fill_trees(self, trees: Vec<Tree>) -> Result<()> {
         for tree in trees {
             let mut attempts = 1;
             // A merge can be repeated, so an unknown outcome does no harm.
-            while let Err(error) = phase::shared(self.cx, |sorter| self.fill_tree(sorter, tree)).await {
+            while let Err(error) = phase::run(self.cx, |sorter| self.fill_tree(sorter, tree)).await {
                 let is_interrupted = error.outcome() != Outcome::Determinate
                     || matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::CoordinatorChanged);
                 if !is_interrupted || attempts == MAX_ATTEMPTS {
@@ -177,7 +177,7 @@ impl Fill<'_> {
                 delay_point("index build: between the merge of a chunk and its commit").await;
                 Ok(Some((merged, skipped)))
             };
-            let Some((merged, skipped)) = phase::shared(self.cx, merge).await? else { return Ok(false) };
+            let Some((merged, skipped)) = phase::run(self.cx, merge).await? else { return Ok(false) };
             self.progress.add_rows(merged / 2);
             batches = skipped;
             waits = true;

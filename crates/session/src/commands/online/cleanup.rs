@@ -30,7 +30,7 @@ pub(crate) async fn discard_leftovers(cx: &StatementContext, skipped: usize) {
         let mut footprint = Footprint::default();
         footprint.alter(&catalog, table);
         let result = if cx.txn.can_delegate(&footprint) {
-            phase::exclusive(cx, |cx: StatementContext| async move { discard(&cx, table, id).await }).await
+            phase::run(cx, |cx: StatementContext| async move { discard(&cx, table, id).await }).await
         } else {
             probes::rare("schema change: a savepoint has undone the switch");
             discard(cx, table, id).await
@@ -52,7 +52,7 @@ pub(crate) async fn discard_if_abandoned(cx: &StatementContext, table: RelationI
         cx.txn.lock_preparation(table, TableLock::Write).await?;
         cx.txn.set_lock_timeout(WRITERS_WAIT);
         delay_point("schema change: before abandoned parts are discarded").await;
-        phase::exclusive(cx, |cx: StatementContext| async move { discard(&cx, table, id).await }).await
+        phase::run(cx, |cx: StatementContext| async move { discard(&cx, table, id).await }).await
     };
     match attempt.await {
         Err(error) if error.kind().is_conflict() => Ok(()),

@@ -171,7 +171,7 @@ impl ColumnWork {
             let fill_chunk = |cx: StatementContext| async move {
                 self.fill_chunk(&cx, id, fragment, rows, Option::clone(start), LockWait::SkipLocked).await
             };
-            let chunk = phase::shared(cx, fill_chunk).await?;
+            let chunk = phase::run(cx, fill_chunk).await?;
             *self.drawn.lock() = chunk.drawn;
             count += chunk.rows;
             progress.add_rows(chunk.rows);
@@ -209,7 +209,7 @@ impl ColumnWork {
             }
             Ok(drawn)
         };
-        let drawn = phase::shared(cx, fill_row).await?;
+        let drawn = phase::run(cx, fill_row).await?;
         *self.drawn.lock() = drawn;
         Ok(())
     }

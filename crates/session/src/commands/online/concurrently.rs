@@ -30,11 +30,11 @@ pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str
     let mut command = None;
     if event_triggers::exist(cx) {
         let start = |cx: StatementContext| async move { Command::start(&cx, statement).await };
-        command = Some(phase::shared(cx, start).await?);
+        command = Some(phase::run(cx, start).await?);
     }
     Box::pin(create_index(cx, statement, text)).await.map_err(|error| with_table_schema(cx, statement, error))?;
     if let Some(command) = &command {
-        phase::shared(cx, |cx: StatementContext| async move { command.end(&cx).await }).await?;
+        phase::run(cx, |cx: StatementContext| async move { command.end(&cx).await }).await?;
     }
     Ok(done("CREATE INDEX"))
 }
@@ -62,7 +62,7 @@ async fn create_index(cx: &StatementContext, statement: &Statement, text: &str) 
             Some((Target { table: table.id, index: index.id }, index.name.clone()))
         }))
     };
-    let Some((target, name)) = phase::exclusive(cx, declare).await? else { return Ok(()) };
+    let Some((target, name)) = phase::run(cx, declare).await? else { return Ok(()) };
     progress.update(|state| state.phase = IndexPhase::Building);
     let build = async {
         target.fill(cx, progress).await?;

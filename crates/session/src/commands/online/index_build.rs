@@ -60,7 +60,7 @@ impl Target {
                 let (table, index) = self.resolve(&cx.catalog())?;
                 if index.is_ready() { Ok(()) } else { cx.txn.build_external_index(&table, index.id).await }
             };
-            phase::shared(cx, build).await?;
+            phase::run(cx, build).await?;
             enter(IndexPhase::WaitingToBuild);
             self.advance(cx, false).await?;
             enter(IndexPhase::Building);
@@ -85,7 +85,7 @@ impl Target {
                 if may_sort { TableChange::MaintainIndex(index.id) } else { TableChange::AdvanceIndex(index.id) };
             cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
         };
-        phase::exclusive(cx, advance).await
+        phase::run(cx, advance).await
     }
 }
 

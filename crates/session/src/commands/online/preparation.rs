@@ -115,7 +115,7 @@ pub(super) async fn run<S: Stages>(
         let id = time ^ random;
         cx.view.session.preparations.lock().push((table, id));
         let side = |cx: StatementContext| async move { declare(&cx, table, id, stages).await };
-        let completed = match phase::exclusive(cx, side).await {
+        let completed = match phase::run(cx, side).await {
             // The statement's own transaction reports the error again if it is real.
             Err(error) if cx.txn.has_writes() && !error.kind().is_conflict() && !error.kind().is_outage() => {
                 return Ok(None);
@@ -133,7 +133,7 @@ pub(super) async fn run<S: Stages>(
             Ok(cleanup::exists(&cx.catalog(), table, id))
         };
         let is_intact = match &result {
-            Ok(()) => phase::exclusive(cx, confirm).await?,
+            Ok(()) => phase::run(cx, confirm).await?,
             Err(_) => cleanup::exists(&cx.shared.cluster.catalog(), table, id),
         };
         if is_intact {

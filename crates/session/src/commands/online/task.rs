@@ -107,7 +107,7 @@ impl Task {
         let progress = cx.view.session.commands.start_work(WorkKind::SchemaChange, table.0);
         progress.begin_phase("validating rows", index_progress::estimated_rows(cx, &definition));
         let step = &self.step;
-        phase::shared(cx, |cx: StatementContext| async move { data_steps::check_enforced(&cx, step).await }).await
+        phase::run(cx, |cx: StatementContext| async move { data_steps::check_enforced(&cx, step).await }).await
     }
 
     /// Returns the steps that replace those of the task. The parts that they do not publish are discarded first.
