@@ -29,7 +29,7 @@ impl Restarts {
         if self.large > MAX_LARGE_RESTARTS { Err(too_many_restarts()) } else { Ok(()) }
     }
 
-    /// Returns true if further attempts of a large statement must ignore the rows that come and go meanwhile.
+    /// Returns true if further attempts of a large statement must ignore the rows that begin to match meanwhile.
     pub(crate) fn must_converge(&self) -> bool {
         self.large >= FREE_LARGE_RESTARTS
     }

@@ -9,7 +9,7 @@ use super::flush;
 use super::identities::Identities;
 use super::lock_filter::LockFilter;
 use super::overrun::Watch;
-use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows};
+use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows, keeps_keys};
 use super::virtual_tables::{self, SystemTables};
 use crate::row::bound::plan::{RowPlan, WriteTiming};
 use crate::row::buffers::change::{Change, normalize};
@@ -370,7 +370,8 @@ impl Backend for TransactionBackend<'_> {
         match locked.row {
             Some(_) if !locked.changed && !outlives_snapshot => Ok(Locked::Unchanged),
             Some(row) if request.accepts_change => table.to_datums(row).map(Locked::Changed),
-            None if self.is_cursor || wait == LockWait::SkipLocked || self.must_converge => Ok(Locked::Skipped),
+            None if self.is_cursor || wait == LockWait::SkipLocked => Ok(Locked::Skipped),
+            None if self.must_converge && keeps_keys(&table.table) => Ok(Locked::Skipped),
             // A large query first locks its other rows, or else each concurrent deletion would cost an attempt.
             _ if may_restart_later && !self.plan.writes() => {
                 self.has_outdated_result = true;

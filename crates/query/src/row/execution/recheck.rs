@@ -9,15 +9,16 @@
 //! Invariant: either applies only if all matched rows still exist. A missing row may have got another key, under which
 //! the statement must find it, so it starts again without any limit.
 //!
-//! On a busy table, each attempt of a large statement can lose a row that it is the first to match. Such a statement
-//! must *converge* after a few attempts: it takes the missing rows as deleted, and is limited to the others.
+//! On a busy table, each attempt of a large statement can meet a change of a row that it is the first to match. After a
+//! few attempts, such a statement must *converge*: it is limited to its matched rows, whatever decides a match. Rows
+//! may then also be missing, but only if their table [keeps its keys](keeps_keys).
 
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::statistics_stamp::TableState;
 use crate::row::buffers::changes::TableChanges;
 use crate::row::state::context::RunContext;
 use crate::row_id;
-use atoll_model::{ColumnMask, Result, Row};
+use atoll_model::{ColumnMask, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, TransactionActivity, TransactionSettings};
 use atoll_ports::site::Isolation;
 use atoll_ports::spool::{Flags, Rows, SpillMap};
@@ -47,8 +48,8 @@ impl MatchedRows {
     ) -> Result<Option<Box<MatchedRows>>> {
         let is_one_change =
             matches!(plan.algebra.command, Command::Update | Command::Delete) && !plan.writing.is_in_with;
-        let is_exact = matches_by_own_values(plan) && !changes.lacks_old_rows();
-        if !(is_exact || (must_converge && is_one_change)) {
+        let may_have_moved = changes.lacks_old_rows() && !(must_converge && keeps_keys(&changes.table));
+        if may_have_moved || !(matches_by_own_values(plan) || (must_converge && is_one_change)) {
             return Ok(None);
         }
         let key_columns = changes.table.key.len();
@@ -135,6 +136,12 @@ impl LatestVersions {
         let Some(latest) = self.tables.get(&table.oid).filter(|latest| latest.is_used) else { return Ok(None) };
         latest.rows.get(&(0, key_of(id, latest.key_columns)?))
     }
+}
+
+/// Returns true if no update can give a row another key or fragment, so that a missing row has been deleted.
+pub(super) fn keeps_keys(table: &Table) -> bool {
+    let key = table.key_positions();
+    table.has_hidden_key() && table.placement_positions().iter().all(|position| key.contains(position))
 }
 
 /// Returns true if a statement may make another attempt on its snapshot. A routine could have renewed that, and an

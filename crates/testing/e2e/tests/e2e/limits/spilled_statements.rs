@@ -195,29 +195,30 @@ fn rows_that_change_during_a_statement_are_checked_again() {
     }
 }
 
-/// Each attempt of the update is the first to match a row, which is gone by the time that it can be locked.
+/// Each attempt of the update is the first to match a row, which is gone by the time that it can be locked. Only in a
+/// table without a key is it certain that the row has not got another one.
 #[test]
 fn large_update_ends_although_rows_keep_coming_and_going() {
-    const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
     let atoll = start();
-    let [mut large, mut first, mut second, mut observer] = [(); 4].map(|()| connect(&atoll));
-    run(&mut first, "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT generate_series(1, 10001), 0");
-    run(&mut first, "BEGIN; DELETE FROM t WHERE id = 10001");
-    thread::scope(|scope| {
-        let update = scope.spawn(|| outcome(&mut large, "UPDATE t SET v = v + 1").0);
-        for id in 10_002..10_005 {
-            await_query_result(&mut observer, WAITING, &["1"]);
-            run(&mut second, &format!("INSERT INTO t VALUES ({id}, 0)"));
-            run(&mut second, &format!("BEGIN; DELETE FROM t WHERE id = {id}"));
-            run(&mut first, "COMMIT");
-            std::mem::swap(&mut first, &mut second);
-            if id < 10_004 {
+    for (key, attempts, expected) in [("", 3, "UPDATE 10000"), ("PRIMARY KEY", 11, "40001")] {
+        let [mut large, mut first, mut second, mut observer] = [(); 4].map(|()| connect(&atoll));
+        run(&mut first, &format!("DROP TABLE IF EXISTS t; CREATE TABLE t (id int {key}, v int)"));
+        run(&mut first, "INSERT INTO t SELECT generate_series(1, 10001), 0");
+        run(&mut first, "BEGIN; DELETE FROM t WHERE id = 10001");
+        thread::scope(|scope| {
+            let update = scope.spawn(|| outcome(&mut large, "UPDATE t SET v = v + 1").0);
+            for id in 10_002..10_002 + attempts {
                 let pid = rows(&mut first, "SELECT pg_backend_pid()").concat();
                 let blocked =
                     format!("SELECT count(*) FROM pg_stat_activity WHERE {pid} = ANY (pg_blocking_pids(pid))");
                 await_query_result(&mut observer, &blocked, &["1"]);
+                run(&mut second, &format!("INSERT INTO t VALUES ({id}, 0)"));
+                run(&mut second, &format!("BEGIN; DELETE FROM t WHERE id = {id}"));
+                run(&mut first, "COMMIT");
+                std::mem::swap(&mut first, &mut second);
             }
-        }
-        assert_eq!(update.join().expect("the update should not panic"), "UPDATE 10000");
-    });
+            assert_eq!(update.join().expect("the update should not panic"), expected);
+        });
+        run(&mut first, "ROLLBACK");
+    }
 }
