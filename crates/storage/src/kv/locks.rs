@@ -28,6 +28,7 @@
 mod grants;
 mod ids;
 mod implicit;
+mod limits;
 mod merge;
 mod mode;
 mod queue;
@@ -38,19 +39,18 @@ mod set;
 mod spilling;
 mod transfer;
 
+pub(crate) use limits::LockLimits;
 pub use mode::LockMode;
-pub(crate) use spilling::LockLimits;
 pub(crate) use transfer::HeldLock;
 
 use super::hashing::PrehashedMap;
 use atoll_model::{Error, ErrorKind, Result, invariant, probes};
 use ids::{Holder, LockKey};
-use implicit::{ImplicitLocks, SetDecision};
+use limits::{LOCK_BYTES, Spiller};
 use parking_lot::{Mutex, RwLock};
 use queue::{Queue, Waiter};
 use savepoints::{LockLog, LogEntry};
-use set::RunReads;
-use spilling::Spiller;
+use set::{ImplicitLocks, RunReads, SetDecision};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -58,9 +58,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 const SHARDS: usize = 64;
-
-/// The memory cost of an explicit lock in bytes.
-const LOCK_BYTES: usize = 160;
 
 /// The number of released locks from which the shards free their unused capacity.
 const MANY_LOCKS: usize = 4096;

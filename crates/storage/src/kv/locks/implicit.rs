@@ -10,48 +10,13 @@ use super::grants::Grants;
 use super::ids::LockKey;
 use super::queue::Queue;
 use super::run::Run;
-use super::set::{LockSet, RunReads, fits_in_set};
+use super::set::{ImplicitLocks, LockSet, RunReads, SetDecision, fits_in_set};
 use super::{LockMode, LockOwner, LockTable, LockWait, Shard};
 use atoll_model::{Result, costly_invariant, probes};
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// The sets of all owners, by lock space.
-#[derive(Default)]
-pub(super) struct ImplicitLocks(HashMap<u64, Vec<Arc<LockSet>>>);
-
-impl ImplicitLocks {
-    #[inline]
-    pub(super) fn sets(&self, space: u64) -> &[Arc<LockSet>] {
-        self.0.get(&space).map_or(&[], Vec::as_slice)
-    }
-
-    pub(super) fn all_sets(&self) -> impl Iterator<Item = &Arc<LockSet>> {
-        self.0.values().flatten()
-    }
-
-    /// Removes sets, and returns them.
-    pub(super) fn remove(&mut self, matches: impl Fn(&LockSet) -> bool) -> Vec<Arc<LockSet>> {
-        let mut removed = Vec::new();
-        self.0.retain(|_, sets| {
-            removed.extend(sets.extract_if(.., |set| matches(set)));
-            !sets.is_empty()
-        });
-        removed
-    }
-}
-
-/// What the sets decide about a request.
-pub(super) enum SetDecision {
-    Granted,
-    WouldBlock,
-    /// The request must be repeated after reading runs.
-    NeedsReads,
-    /// The key's queue has all locks that matter to the request.
-    UseQueue,
-}
 
 impl LockTable {
     pub(super) fn remove_sets(&self, matches: impl Fn(&LockSet) -> bool) {
@@ -103,13 +68,12 @@ impl LockOwner {
     }
 
     fn open_set_in(&self, implicit: &mut ImplicitLocks, space: u64) -> Arc<LockSet> {
-        let sets = implicit.0.entry(space).or_default();
-        if let Some(set) = sets.iter().find(|set| set.owner == self.holder) {
+        if let Some(set) = implicit.sets(space).iter().find(|set| set.owner == self.holder) {
             return set.clone();
         }
         self.has_sets.store(true, Ordering::Relaxed);
         let set = Arc::new(LockSet { owner: self.holder, space, held: self.held.clone(), layers: Mutex::default() });
-        sets.push(set.clone());
+        implicit.insert(set.clone());
         set
     }
 

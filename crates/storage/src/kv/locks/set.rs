@@ -14,6 +14,7 @@ use crate::kv::keys::MAX_KEY;
 use crate::kv::sorted::{NewEntry, SortedMap};
 use fjall::Slice;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
@@ -201,4 +202,43 @@ impl LockSet {
         let layers = self.layers.lock();
         layers.maps().map(SortedMap::len).chain(layers.runs.iter().map(|(run, _)| run.spill().entry_count())).sum()
     }
+}
+
+/// The sets of all owners, by lock space.
+#[derive(Default)]
+pub(super) struct ImplicitLocks(HashMap<u64, Vec<Arc<LockSet>>>);
+
+impl ImplicitLocks {
+    #[inline]
+    pub(super) fn sets(&self, space: u64) -> &[Arc<LockSet>] {
+        self.0.get(&space).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn all_sets(&self) -> impl Iterator<Item = &Arc<LockSet>> {
+        self.0.values().flatten()
+    }
+
+    pub(super) fn insert(&mut self, set: Arc<LockSet>) {
+        self.0.entry(set.space).or_default().push(set);
+    }
+
+    /// Removes sets, and returns them.
+    pub(super) fn remove(&mut self, matches: impl Fn(&LockSet) -> bool) -> Vec<Arc<LockSet>> {
+        let mut removed = Vec::new();
+        self.0.retain(|_, sets| {
+            removed.extend(sets.extract_if(.., |set| matches(set)));
+            !sets.is_empty()
+        });
+        removed
+    }
+}
+
+/// What the sets decide about a request.
+pub(super) enum SetDecision {
+    Granted,
+    WouldBlock,
+    /// The request must be repeated after reading runs.
+    NeedsReads,
+    /// The key's queue has all locks that matter to the request.
+    UseQueue,
 }

@@ -6,73 +6,23 @@
 //!   Test: `concurrent_large_transactions_exclude_each_other`.
 //! * A spill that fails loses no lock. Test: `lock_spill_on_a_full_disk_fails_the_request_and_keeps_the_locks`.
 
+use super::LockOwner;
+use super::limits::{LockLimits, Spiller};
 use super::merge::Merge;
 use super::run::Run;
 use super::set::LockSet;
-use super::{LOCK_BYTES, LockOwner};
-use crate::error::io_error;
-use crate::kv::options::StoreOptions;
-use crate::kv::spill::{SpillDirectory, SpillWriter};
-use atoll_model::memory::Reservation;
-use atoll_model::{Error, Result, invariant, probes};
+use crate::kv::spill::SpillWriter;
+use atoll_model::{Result, invariant, probes};
 use atoll_scheduler::{BulkThread, Priority};
-use parking_lot::Mutex;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::{io, mem, thread};
 
-/// The size of an owner's buffers from which it spills.
-const MAX_BUFFER_BYTES: usize = 4 << 20;
-
-/// The size from which it spills if its role is short of memory.
+/// The size of its buffers from which an owner spills if its role is short of memory.
 const MIN_BUFFER_BYTES: usize = 256 << 10;
-
-/// The memory in which the runs of all owners may cache their filters and indexes.
-const CACHE_BYTES: usize = 16 << 20;
-
-/// The number of explicit locks from which an owner puts further ones into sets.
-const MAX_EXPLICIT_LOCKS: usize = 4096;
 
 /// The number of runs of one tier that are merged into a run of the next.
 const RUNS_PER_MERGE: usize = 4;
-
-/// The limits on the locks of one owner, and the directory to which they spill.
-pub(crate) struct LockLimits {
-    directory: Arc<SpillDirectory>,
-    buffer_bytes: usize,
-    pub(super) explicit_locks: usize,
-    disk_reserve: u64,
-}
-
-impl LockLimits {
-    pub(crate) fn new(dir: PathBuf, options: &StoreOptions) -> LockLimits {
-        let buffer_bytes = MAX_BUFFER_BYTES.min(options.transaction_bytes / 8);
-        let explicit_locks = MAX_EXPLICIT_LOCKS.min(buffer_bytes / LOCK_BYTES);
-        LockLimits {
-            directory: SpillDirectory::new(dir, probes::threshold("locks: cache of runs", 1, CACHE_BYTES)),
-            buffer_bytes: probes::threshold("locks: bytes in the buffers of an owner", 64, buffer_bytes),
-            explicit_locks: probes::threshold("locks: explicit locks of an owner", 1, explicit_locks),
-            disk_reserve: options.disk_reserve,
-        }
-    }
-
-    pub(crate) fn read_error(&self, error: &io::Error) -> Error {
-        io_error("reading a temporary file of row locks in", self.directory.path(), error)
-    }
-
-    fn write_error(&self, error: &io::Error) -> Error {
-        io_error("writing a temporary file of row locks in", self.directory.path(), error)
-    }
-}
-
-/// The state of an owner that has implicit locks.
-#[derive(Default)]
-pub(super) struct Spiller {
-    memory: Mutex<Reservation>,
-    /// Held during a spill. It has the error of the last one, until a request reports that.
-    turn: Arc<tokio::sync::Mutex<Option<io::Error>>>,
-}
 
 impl LockOwner {
     pub(crate) fn limits(&self) -> Arc<LockLimits> {
