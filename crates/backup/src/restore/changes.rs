@@ -4,7 +4,7 @@
 //! Invariant: memory is bounded. If the images do not fit, the backup's rows and the changes are partitioned by a hash
 //! of the key, recursively, as in a Grace hash join. Partitioning preserves the order of each key's changes.
 
-use super::lineage::{History, Origin, Part};
+use super::history::{History, Origin, Part};
 use super::spool::{Spool, SpoolFile};
 use atoll_model::{ColumnId, Error, ErrorKind, RelationId, Result, Row, Table, Value, hash_values, probes};
 use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows, Removal};

@@ -2,41 +2,17 @@
 //! changes of other tables.
 //!
 //! A row keeps its key and the numbers of its columns when it changes its table. The history of each key can therefore
-//! be replayed by itself, with the [removals](Removal) between its images.
+//! be replayed by itself, with the [removals](History::removals) between its images.
 //!
 //! Invariant: the parts are replayed in the order of their epochs. No removal that concerns a table lies within one of
 //! that table's parts.
 
 use super::changes::{Image, Key, Reduction, row_bytes, take_unread_values};
+use super::history::{History, Origin, Part};
 use super::spool::Spool;
 use atoll_model::{Column, ColumnId, RelationId, Result, Row, SqlType, Table, Value};
-use atoll_ports::change_log::Removal;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-
-/// Images of one table's rows.
-pub(super) struct Part {
-    pub(super) origin: Origin,
-    /// The changes, or `None` for the rows of the backup.
-    pub(super) log: Option<Spool>,
-}
-
-/// The place of an image in the history.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Origin {
-    pub(super) table: RelationId,
-    /// The number of removals before the image, if those of other tables count as later.
-    pub(super) epoch: usize,
-}
-
-/// The removals of a log, and the parts into which they divide the histories of their tables.
-#[derive(Default)]
-pub(super) struct History {
-    pub(super) parts: Vec<Part>,
-    /// The removals in their order, each with the table that loses the rows.
-    pub(super) removals: Vec<(RelationId, Removal)>,
-}
 
 /// The history of one table's rows.
 pub(super) struct Lineage {

@@ -5,6 +5,7 @@
 //! like the temporary tables of any session that has ended.
 
 mod changes;
+mod history;
 mod lineage;
 mod load;
 mod object_ids;

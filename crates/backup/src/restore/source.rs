@@ -3,7 +3,8 @@
 //! Invariant: the catalog, the sequences and the rows of all logged tables belong to the same commit.
 
 use super::changes::{LogSpool, TableChanges};
-use super::lineage::{History, Lineage};
+use super::history::History;
+use super::lineage::Lineage;
 use super::spool::{Spool, SpoolFile};
 use crate::inventory::Inventory;
 use crate::log::{LogArchive, LogEnd, LogEvent, MAX_STEP_MICROS};

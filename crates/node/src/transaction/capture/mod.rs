@@ -11,6 +11,7 @@ mod partitions;
 mod schema;
 
 pub(super) use audience::Audience;
+pub(super) use partitions::StoredRows;
 
 use super::branches::{BranchList, Branches};
 use super::pending_catalog::CatalogOverlay;
@@ -425,7 +426,7 @@ impl Capture<'_> {
             CatalogCommand::Truncate { .. } | CatalogCommand::Refresh { .. } => next.tables().values().collect(),
             _ => next.tables().updated_since(previous.tables()).map(|(_, table)| table).collect(),
         };
-        let removed = partitions::removed_rows(previous, next, command);
+        let removed = schema::removed_rows(previous, next, command);
         for table in tables {
             if removed.iter().any(|rows| rows.table.id == table.id || rows.target.is_some_and(|own| own.id == table.id))
             {

@@ -5,58 +5,31 @@
 //!
 //! Invariant: the record precedes these rows, so that they change nothing in a restore.
 
+use super::schema::{RemovedRows, removed_rows};
 use super::{Audience, Capture};
 use crate::metadata::stream_entry::StreamEntry;
+use crate::rows::Chunks;
 use crate::transaction::capture::entries::Entry;
 use crate::transaction::placement::PlacedChange;
-use crate::transaction::schema::storage::StorageChange;
-use atoll_model::{Catalog, CatalogCommand, RelationName, Result, Row, Table, TableChange};
+use atoll_model::{Catalog, CatalogCommand, Result, Row, Table};
 use atoll_ports::change_log::{GapCause, LoggedAction, Removal};
 use atoll_ports::cluster::Release;
 use atoll_ports::site::RowChange;
 use futures::TryStreamExt as _;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// The rows of a partition or of a whole table, which leave their table.
-pub(super) struct RemovedRows<'c> {
-    pub(super) table: &'c Arc<Table>,
-    partition: Option<usize>,
-    /// The table that gets them, as it is afterwards.
-    pub(super) target: Option<&'c Arc<Table>>,
-}
-
-/// Returns the rows that a command removes, apart from those of the tables that it truncates or drops.
-pub(super) fn removed_rows<'c>(
-    previous: &'c Catalog,
-    next: &'c Catalog,
-    command: &CatalogCommand,
-) -> Vec<RemovedRows<'c>> {
-    let partition = |name: &RelationName| {
-        let (table, position) = previous.fragment(name)?;
-        Some(RemovedRows { table, partition: Some(position), target: None })
-    };
-    match command {
-        CatalogCommand::Truncate { tables, .. } => tables.iter().filter_map(partition).collect(),
-        CatalogCommand::DropFragment { name } | CatalogCommand::DropTable { name, .. } => {
-            Vec::from_iter(partition(name))
-        }
-        CatalogCommand::AlterTable { table, change: TableChange::DetachFragment(name) } => {
-            Vec::from_iter(partition(&table.sibling(name)))
-        }
-        CatalogCommand::Transfer(transfer) => {
-            let target = next.relation(&transfer.target).map(|(table, _)| table);
-            let source = previous.relation(&transfer.source);
-            Vec::from_iter(source.map(|(table, partition)| RemovedRows { table, partition, target }))
-        }
-        _ => vec![],
-    }
+/// Reads the tables that a command has locked exclusively.
+pub(in crate::transaction) trait StoredRows: Sync {
+    /// Scans all columns of the fragment at a position.
+    fn whole_rows<'r>(&'r self, table: &'r Arc<Table>, position: usize) -> BoxFuture<'r, Result<Chunks>>;
 }
 
 impl Capture<'_> {
     /// Records the [`removed_rows`] of a command. The sites must still have the definitions of `previous`.
     pub(in crate::transaction) async fn record_removals(
         &self,
-        storage: &StorageChange<'_>,
+        storage: &dyn StoredRows,
         previous: &Catalog,
         next: &Catalog,
         command: &CatalogCommand,
@@ -80,7 +53,7 @@ impl Capture<'_> {
 
     async fn record_removal(
         &self,
-        storage: &StorageChange<'_>,
+        storage: &dyn StoredRows,
         catalog: &Catalog,
         removed: &RemovedRows<'_>,
         command: &CatalogCommand,
@@ -107,10 +80,8 @@ impl Capture<'_> {
         if !(logs_deletes || inserted.is_some()) || !self.audience(table).has_archive {
             return Ok(());
         }
-        let columns: Vec<usize> = (0..table.columns.len()).collect();
         for position in table.positions_within(partition) {
-            storage.wait_for_commits_to(table, position).await?;
-            let mut chunks = storage.stored_columns(table, position, None, &columns).await?;
+            let mut chunks = storage.whole_rows(table, position).await?;
             let mut has_rows = false;
             while let Some(rows) = chunks.try_next().await? {
                 has_rows |= !rows.is_empty();

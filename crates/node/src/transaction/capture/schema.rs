@@ -3,9 +3,44 @@
 //! Invariant: a command that adds or removes stored rows is a gap, unless the log is known to describe its effect.
 
 use crate::metadata::stream_entry::StreamEntry;
-use atoll_model::{Catalog, CatalogCommand, Column, Fragment, ObjectCommand, Table};
+use atoll_model::{Catalog, CatalogCommand, Column, Fragment, ObjectCommand, RelationName, Table, TableChange};
 use atoll_ports::change_log::{GapCause, LoggedAction};
 use std::sync::Arc;
+
+/// The rows of a partition or of a whole table, which leave their table.
+pub(super) struct RemovedRows<'c> {
+    pub(super) table: &'c Arc<Table>,
+    pub(super) partition: Option<usize>,
+    /// The table that gets them, as it is afterwards.
+    pub(super) target: Option<&'c Arc<Table>>,
+}
+
+/// Returns the rows that a command removes, apart from those of the tables that it truncates or drops.
+pub(super) fn removed_rows<'c>(
+    previous: &'c Catalog,
+    next: &'c Catalog,
+    command: &CatalogCommand,
+) -> Vec<RemovedRows<'c>> {
+    let partition = |name: &RelationName| {
+        let (table, position) = previous.fragment(name)?;
+        Some(RemovedRows { table, partition: Some(position), target: None })
+    };
+    match command {
+        CatalogCommand::Truncate { tables, .. } => tables.iter().filter_map(partition).collect(),
+        CatalogCommand::DropFragment { name } | CatalogCommand::DropTable { name, .. } => {
+            Vec::from_iter(partition(name))
+        }
+        CatalogCommand::AlterTable { table, change: TableChange::DetachFragment(name) } => {
+            Vec::from_iter(partition(&table.sibling(name)))
+        }
+        CatalogCommand::Transfer(transfer) => {
+            let target = next.relation(&transfer.target).map(|(table, _)| table);
+            let source = previous.relation(&transfer.source);
+            Vec::from_iter(source.map(|(table, partition)| RemovedRows { table, partition, target }))
+        }
+        _ => vec![],
+    }
+}
 
 /// Returns the effect of `command` on `table`, which is one of the tables of `next`.
 pub(super) fn effect(

@@ -12,6 +12,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::groups::{ColumnsVersion, Roster};
 use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
+use crate::transaction::capture::StoredRows;
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
     Catalog, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Index, IndexId, Result, RowPlacement,
@@ -22,6 +23,7 @@ use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{Branch, BranchOptions, IndexStep, LockMode, ParticipantId, Replica, RowChange};
 use futures::TryStreamExt as _;
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -120,7 +122,7 @@ impl StorageChange<'_> {
     }
 
     /// Like [`StorageChange::wait_for_commits`], for a fragment whose rows are read before its definition changes.
-    pub(in crate::transaction) async fn wait_for_commits_to(&self, table: &Arc<Table>, position: usize) -> Result<()> {
+    pub(super) async fn wait_for_commits_to(&self, table: &Arc<Table>, position: usize) -> Result<()> {
         let replica = route::first_replica(table, position)?;
         if self.node.role.term.is_some() && self.node.catalog.latest().sites().is_group(replica.site) {
             self.branches.branch_at(replica.site).await?.define(&replica, Some(&**table)).await?;
@@ -303,6 +305,16 @@ impl StorageChange<'_> {
         Box::pin(check_sees_all_rows(&self.branches, table)).await?;
         branch.begin_statement();
         scan_columns(&*branch, &replica, index, positions)
+    }
+}
+
+impl StoredRows for StorageChange<'_> {
+    fn whole_rows<'r>(&'r self, table: &'r Arc<Table>, position: usize) -> BoxFuture<'r, Result<Chunks>> {
+        Box::pin(async move {
+            self.wait_for_commits_to(table, position).await?;
+            let columns: Vec<usize> = (0..table.columns.len()).collect();
+            self.stored_columns(table, position, None, &columns).await
+        })
     }
 }
 

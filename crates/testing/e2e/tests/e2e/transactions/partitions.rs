@@ -92,11 +92,11 @@ fn transferred_rows_survive_the_purge_and_a_crash() -> TestResult {
     let mut atoll = Atoll::start();
     let client = &mut connect(&atoll);
     run(client, EVENTS);
-    run(client, "ALTER CLUSTER SET snapshot_retention = '0s'");
+    run(client, "ALTER CLUSTER SET snapshot_retention = '1s'");
     run(client, &format!("BEGIN; CREATE TABLE old (LIKE events INCLUDING ALL); {LOAD}; {ATTACH}; COMMIT"));
     run(client, &format!("BEGIN; {DETACH}; {ATTACH}; COMMIT"));
     // The purge and the sweep of dropped indexes run meanwhile.
-    run(client, "SELECT pg_sleep(1)");
+    run(client, "SELECT pg_sleep(3)");
     run(client, &format!("BEGIN; {DETACH}; DROP TABLE old"));
     atoll.kill();
     atoll.restart()?;
