@@ -45,8 +45,13 @@ pub(super) struct PlannedColumns {
 
 /// Returns `None` if a statement rewrites `table` in a way that cannot be prepared. `catalogs` has the catalog before
 /// each step, and the one after the last.
-pub(super) fn plan(table: &Table, steps: &[DdlStep], catalogs: &[Catalog]) -> Option<PlannedColumns> {
-    let mut planner = Planner { catalog: &catalogs[0], table, planned: PlannedColumns::default() };
+pub(super) fn plan(
+    table: &Table,
+    steps: &[DdlStep],
+    catalogs: &[Catalog],
+    may_hide_key: bool,
+) -> Option<PlannedColumns> {
+    let mut planner = Planner { catalog: &catalogs[0], table, may_hide_key, planned: PlannedColumns::default() };
     for (position, step) in steps.iter().enumerate() {
         let Some(before) = catalogs[position].tables().get(&table.id) else { continue };
         let (count, publication) = match step {
@@ -95,6 +100,8 @@ struct Planner<'a> {
     catalog: &'a Catalog,
     /// The table before the statement.
     table: &'a Table,
+    /// True if a shadow column may replace the primary key.
+    may_hide_key: bool,
     planned: PlannedColumns,
 }
 
@@ -188,7 +195,7 @@ impl Planner<'_> {
         let mut children = self.catalog.tags().tables(Tag::DerivedFrom(self.table.id));
         let is_partition = |name: &str| self.catalog.fragment(self.table.name.sibling(name)).is_some();
         let has_partitions = self.table.fragments.iter().any(|fragment| is_partition(&fragment.name));
-        if self.table.key == [column.id] && self.table.can_hide_key() && !has_partitions {
+        if self.may_hide_key && self.table.key == [column.id] && self.table.can_hide_key() && !has_partitions {
             return children.next().is_some();
         }
         let follows_column = |child: &Table| match child.fragmentation {

@@ -25,7 +25,7 @@ pub(super) struct Plan {
 ///
 /// # Errors
 /// Those of the statement's commands.
-pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep]) -> Result<Plan> {
+pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep], may_hide_key: bool) -> Result<Plan> {
     let mut catalogs = vec![catalog.clone()];
     for (position, step) in steps.iter().enumerate() {
         let before = &catalogs[position];
@@ -33,7 +33,8 @@ pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep]) -> Resul
         catalogs.push(after);
     }
     let result = catalogs[steps.len()].clone();
-    let Some(PlannedColumns { plan: columns, replaced }) = column_plan::plan(table, steps, &catalogs) else {
+    let Some(PlannedColumns { plan: columns, replaced }) = column_plan::plan(table, steps, &catalogs, may_hide_key)
+    else {
         return Ok(Plan { tasks: vec![], result });
     };
     let shadows: Vec<String> = columns.shadows.columns.iter().map(|column| column.name.clone()).collect();

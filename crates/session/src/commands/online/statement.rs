@@ -29,7 +29,7 @@ pub(in crate::commands) async fn prepare(
     if moves_partitions(statement) || !blocking::is_shared(cx, &table) || table.leaderless().is_some() {
         return Ok(None);
     }
-    let change = Change { statement, text, table: table.id };
+    let change = Change { statement, text, table: table.id, keeps_storage_key: blocking::is_forbidden(cx) };
     change.check_privileges(cx)?;
     if !change.should_prepare(cx, &table).await {
         return Ok(None);
@@ -57,6 +57,9 @@ struct Change<'a> {
     statement: &'a Statement,
     text: &'a str,
     table: RelationId,
+    /// True if a new or converted primary key may become an index. That blocks no writer, but the rows are then neither
+    /// stored nor sharded by the key.
+    keeps_storage_key: bool,
 }
 
 impl Change<'_> {
@@ -65,7 +68,7 @@ impl Change<'_> {
     }
 
     fn bind(&self, binder: &Binder<'_>) -> Result<BoundDdl> {
-        let binder = Binder { keeps_storage_key: true, ..*binder };
+        let binder = Binder { keeps_storage_key: self.keeps_storage_key, ..*binder };
         ddl::bind(self.statement, &binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
     }
 
@@ -80,7 +83,7 @@ impl Change<'_> {
         privileges::check_steps(&bound.steps, binder.catalog, binder.identity)?;
         // The steps report the errors of their commands when they run.
         let table = binder.catalog.tables().get(&self.table);
-        let planned = table.and_then(|table| plan(binder.catalog, table, &bound.steps).ok());
+        let planned = table.and_then(|table| plan(binder.catalog, table, &bound.steps, self.keeps_storage_key).ok());
         Ok((bound, planned))
     }
 
@@ -133,7 +136,7 @@ impl Change<'_> {
         let bound = steps::bind_with(cx, self.text, &|binder| self.bind(binder)).await?;
         let catalog = cx.catalog();
         let tasks = match catalog.tables().get(&self.table) {
-            Some(table) => plan(&catalog, table, &bound.steps)?.tasks,
+            Some(table) => plan(&catalog, table, &bound.steps, self.keeps_storage_key)?.tasks,
             None => vec![],
         };
         let mut declared = vec![];

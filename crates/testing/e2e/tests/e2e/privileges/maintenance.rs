@@ -36,7 +36,7 @@ fn check_runs_as_owner(server: &dyn Server) {
     run(&mut admin, "SET application_name = 'kept'");
     overload_function(&mut ann, "count(int)", "bigint");
     for statement in [
-        "ALTER TABLE indexed ALTER id TYPE bigint",
+        "ALTER TABLE indexed ALTER id TYPE bigint USING id + 1",
         "ALTER TABLE indexed ADD PRIMARY KEY (id)",
         "ALTER TABLE indexed DROP CONSTRAINT indexed_pkey",
         "ALTER TABLE indexed ADD r float8 DEFAULT random()",

@@ -98,6 +98,9 @@ impl ColumnChanges {
     async fn alter(&self, cx: &mut Context) -> Verdict {
         cx.client.query("SET atoll.online_ddl_threshold = 0; SET lock_timeout = '4s'").await?;
         let converts_key = self.converts_key && cx.rng.chance(100);
+        // Only then is a key converted without a rewrite.
+        let blocking = if converts_key { "error" } else { "warn" };
+        cx.client.query(&format!("SET atoll.blocking_ddl = '{blocking}'")).await?;
         let change = if converts_key { "ALTER id TYPE numeric" } else { one_of(&mut cx.rng, &CHANGES) };
         let statement = format!("ALTER TABLE {TABLE} {change}");
         let statements = match cx.rng.below(10) {
@@ -152,7 +155,7 @@ async fn inspect(cx: &mut Context) -> Verdict {
     Ok(())
 }
 
-/// A table with a stale replica cannot be altered.
+/// A table with a stale replica cannot be altered, and a statement may refuse to block writers.
 fn excuse(error: Error) -> Failure {
     if error.kind() == ErrorKind::NotInPrerequisiteState { Failure::Pending(error.to_string()) } else { error.into() }
 }
