@@ -34,7 +34,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 /// - 12 adds passwords that are stored as MD5 hashes, the collated orders of indexes, global indexes,
 ///   `spread_threshold = auto`, publications, replica identities, auxiliary objects, template databases, and stored
 ///   values of more settings.
-/// - 13 adds the column orders of partitions, the limits of roles, `split_threshold` and `copy_rate_limit`.
+/// - 13 adds the column orders of partitions, the limits of roles, `split_threshold` and `copy_rate_limit`, widened
+///   columns, the hidden parts of online schema changes, skipped numbers and the shards of partitions.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 13;
