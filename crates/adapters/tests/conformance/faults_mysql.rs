@@ -316,6 +316,35 @@ async fn cleans_up_after_rolled_back_ddl() -> TestResult {
     Ok(())
 }
 
+/// The server hides a table from a transaction's queries of `information_schema` while DDL holds its lock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sees_columns_during_concurrent_ddl() -> TestResult {
+    let server = Maria::start().await?;
+    let site = mysql(1, &server.url("app"), &[])?;
+    let written = create_accounts(&site, 1).await?;
+    let altered = create_accounts(&site, 1).await?;
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    branch.apply(&written, vec![insert(7, "7@x", 100)]).await?;
+    let is_altering = AtomicBool::new(true);
+    let alter = async {
+        let relation = format!("f{}", altered.fragment);
+        for _ in 0..25 {
+            server.run("app", &format!("CREATE INDEX extra ON {relation} (c3)")).await?;
+            server.run("app", &format!("DROP INDEX extra ON {relation}")).await?;
+        }
+        is_altering.store(false, Ordering::Relaxed);
+        TestResult::Ok(())
+    };
+    let inspect = async {
+        while is_altering.load(Ordering::Relaxed) {
+            assert_eq!(branch.drift(&altered).await?.len(), 0);
+        }
+        TestResult::Ok(())
+    };
+    tokio::try_join!(alter, inspect)?;
+    Ok(())
+}
+
 /// A transaction cannot alter a table that it has used, because the DDL would wait for the transaction's own metadata
 /// lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

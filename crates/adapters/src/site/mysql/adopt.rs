@@ -43,7 +43,7 @@ pub(super) async fn columns(conn: &SiteConnection, layout: &Layout) -> Result<Ha
         };
         (column_string(row, 0), column)
     };
-    Ok(conn.query_text(&sql).await?.iter().map(parse_row).collect())
+    Ok(conn.query_schema(&sql).await?.iter().map(parse_row).collect())
 }
 
 /// Checks that the site's table matches its definition.
@@ -143,7 +143,7 @@ async fn index_drift(inner: &BranchInner, conn: &SiteConnection, layout: &Layout
         literal(&layout.schema),
         literal(&layout.name)
     );
-    let rows = inner.record_failure(conn.query_text(&sql).await)?;
+    let rows = inner.record_failure(conn.query_schema(&sql).await)?;
     let mut site_indexes: BTreeMap<String, (bool, Vec<String>)> = BTreeMap::new();
     for row in &rows {
         // A prefix index does not count as an index on the column.
@@ -169,7 +169,7 @@ pub(super) async fn inspect(inner: &Arc<BranchInner>, layout: &Layout) -> Result
         literal(&layout.schema),
         literal(&layout.name)
     );
-    let rows = inner.record_failure(conn.query_text(&sql).await)?;
+    let rows = inner.record_failure(conn.query_schema(&sql).await)?;
     let is_innodb_table =
         rows.first().is_none_or(|row| column_string(row, 0) == "BASE TABLE" && column_string(row, 1) == "InnoDB");
     let is_reserved = layout.schema == inner.site.options.schema && is_reserved_name(&layout.name);

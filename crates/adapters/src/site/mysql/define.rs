@@ -431,7 +431,7 @@ async fn index_names(conn: &SiteConnection, layout: &Layout, condition: &str) ->
         literal(&layout.schema),
         literal(&layout.name)
     );
-    Ok(conn.query_text(&sql).await?.iter().map(|row| column_string(row, 0)).collect())
+    Ok(conn.query_schema(&sql).await?.iter().map(|row| column_string(row, 0)).collect())
 }
 
 /// Returns true if the site's columns are exactly those that Atoll would create.

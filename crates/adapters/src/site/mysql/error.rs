@@ -16,6 +16,7 @@ pub(super) mod number {
     pub(in crate::site::mysql) const INTERRUPTED: u16 = 1317;
     pub(in crate::site::mysql) const XA_UNKNOWN: u16 = 1397;
     pub(in crate::site::mysql) const TOO_MANY_STATEMENTS: u16 = 1461;
+    pub(in crate::site::mysql) const TABLE_SKIPPED: u16 = 1684;
 }
 
 impl SiteName {

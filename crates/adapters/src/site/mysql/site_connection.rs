@@ -12,7 +12,7 @@
 
 use super::connection::{Flavor, Lease, PacketLimit, Pool, ServerRun};
 use super::error::number;
-use super::values::Params;
+use super::values::{Params, column_u64};
 use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result};
@@ -26,12 +26,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// The timeout for killing an abandoned statement.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout of a rollback, after which the connection is closed instead.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long and how often `information_schema` is read again while DDL hides a table from it.
+const SCHEMA_TIMEOUT: Duration = Duration::from_secs(30);
+const SCHEMA_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The kind of transaction on a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -275,6 +280,30 @@ impl SiteConnection {
     /// Like [`SiteConnection::query`], but uses the text protocol, for statements that cannot be prepared.
     pub(super) async fn query_text(&self, sql: &str) -> Result<Vec<Row>> {
         self.with_connection(async |conn| conn.query(sql).await).await
+    }
+
+    /// Queries `information_schema` about a table. Within a transaction, the server does not wait for DDL on that table,
+    /// but omits its rows with a warning.
+    pub(super) async fn query_schema(&self, sql: &str) -> Result<Vec<Row>> {
+        let deadline = Instant::now() + SCHEMA_TIMEOUT;
+        loop {
+            let (rows, warnings) = self
+                .with_connection(async |conn| {
+                    let rows: Vec<Row> = conn.query(sql).await?;
+                    let has_warnings = conn.get_warnings() > 0;
+                    let warnings: Vec<Row> = if has_warnings { conn.query("SHOW WARNINGS").await? } else { vec![] };
+                    Ok((rows, warnings))
+                })
+                .await?;
+            if !warnings.iter().any(|warning| column_u64(warning, 1) == u64::from(number::TABLE_SKIPPED)) {
+                return Ok(rows);
+            }
+            if Instant::now() >= deadline {
+                let message = format!("a table at site \"{}\" is being altered by another session", self.site.0);
+                return Err(Error::new(ErrorKind::LockTimeout, message));
+            }
+            tokio::time::sleep(SCHEMA_RETRY_INTERVAL).await;
+        }
     }
 
     /// Rejects an oversized statement, which would make the server close the connection.
