@@ -433,7 +433,7 @@ fn concurrent_ddl_causes_no_findings() -> TestResult {
         }
         Ok::<_, Error>(None)
     });
-    for n in 0..5 {
+    for n in 0..20 {
         let name = format!("more{n}");
         let change = TableChange::AddColumn(table("c", &format!("id int key, {name} text")).columns.remove(1));
         let node = rig.node();

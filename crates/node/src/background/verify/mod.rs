@@ -81,6 +81,10 @@ async fn verify_table(node: Arc<NodeContext>, name: RelationName, is_named: bool
     loop {
         attempt += 1;
         let txn = Txn::begin(&node, options);
+        // Otherwise, a series of DDL statements could outdate the definition of every attempt.
+        if let Some(id) = txn.catalog().table(&name).map(|table| table.id) {
+            txn.lock_and_refresh(id).await?;
+        }
         let Some(table) = txn.catalog().table(&name).cloned() else {
             return if is_named { Err(undefined(&name)) } else { Ok(vec![]) };
         };

@@ -63,6 +63,13 @@ impl TableLocks for Txn {
 }
 
 impl Txn {
+    /// Locks a table for writing, and switches to the catalog that has its definition under that lock. The transaction
+    /// must not have read anything.
+    pub(crate) async fn lock_and_refresh(&self, table: RelationId) -> Result<()> {
+        self.locker().acquire_table_lock(table, TableLock::Write).await?;
+        self.catalog_state.lock().refresh(&self.node.catalog.current.load_full())
+    }
+
     /// Returns true if a write to a table may store an `xmin`, there or through a foreign key.
     fn may_write_versions(&self, table: &Table) -> bool {
         let catalog = self.node.catalog.current.load();
