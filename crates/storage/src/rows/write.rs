@@ -10,6 +10,9 @@
 //!
 //! Invariant: in a serializable transaction, a check of a key passes only if it would also pass in the snapshot
 //! ([`check_unchanged`]).
+//!
+//! Invariant: a transaction with one snapshot never adds a key that a row of that snapshot still has. Its write would
+//! hide the old row in one index, but not in the others.
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
 use super::context::WriteContext;
@@ -407,10 +410,11 @@ fn delete_in_order(context: WriteContext<'_>, keys: &mut Vec<Vec<u8>>) -> Result
 /// key order.
 fn find_existing_key(context: WriteContext<'_>, new_keys: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Option<usize>> {
     let mut remaining = sorted;
-    // A serializable transaction uses point reads, so that each key is recorded in its read set.
+    // Above `ReadCommitted`, each key is also compared with the snapshot, and may be recorded in a read set.
+    let has_one_snapshot = context.txn.options().isolation != Isolation::ReadCommitted;
     if let [first, .., last] = sorted
         && sorted.len() >= min_bulk_keys()
-        && context.txn.options().isolation != Isolation::Serializable
+        && !has_one_snapshot
     {
         // New keys are often greater than all existing keys, as in a load in key order. Few entries then fall between
         // the first and last new key, and scanning them is cheaper than one point read per key. If the scan finds many
@@ -442,7 +446,10 @@ fn find_existing_key(context: WriteContext<'_>, new_keys: &[(&[u8], &Row)], sort
         if context.txn.latest(context.space, new_keys[*i].0)?.is_some() {
             return Ok(Some(*i));
         }
-        check_unchanged(context, new_keys[*i].0)?;
+        if has_one_snapshot {
+            // At these levels, a change is an error.
+            context.txn.changed(context.space, new_keys[*i].0)?;
+        }
     }
     Ok(None)
 }

@@ -101,22 +101,10 @@ pub(super) fn misses_former_conflict(case: &Case<'_>) -> bool {
         && has_committed_since_snapshot(case, removes_key)
 }
 
-pub(super) fn replaces_deleted_row(case: &Case<'_>) -> bool {
-    let event = case.event;
-    let takes_key = |own: &Event| {
-        let Some(table) = own.statement.target() else { return false };
-        let frees_key = |other: &Event| {
-            other.footprint.locked.contains(&table)
-                && (other.statement.may_delete() || other.statement.assigns("id"))
-                && other.finished_at <= own.finished_at
-                && case.history.has_committed(other.transaction)
-        };
-        own.time < event.time
-            && adds_key(own)
-            && event.footprint.used.contains(&table)
-            && case.history.others_since(event.transaction, event.transaction).any(frees_key)
-    };
-    event.isolation != Isolation::ReadCommitted && case.history.transaction(event.transaction).any(takes_key)
+pub(super) fn takes_freed_key(case: &Case<'_>) -> bool {
+    adds_key(case.event)
+        && case.event.subject_error() == Some("40001")
+        && has_committed_since_snapshot(case, removes_key)
 }
 
 /// While the statement waited, committed changes have freed a primary key and given it to another row.

@@ -243,7 +243,7 @@ static DIFFERENCES: &[Difference] = &[
         "if a conflicting row of the snapshot has changed",
         constraints::misses_former_conflict,
     ),
-    diverging(RARE_DIFFERENCES, "The new row then hides the old one", constraints::replaces_deleted_row),
+    diverging(MANUAL, "Taking it fails with 40001", constraints::takes_freed_key),
     diverging(MANUAL, "takes that row for the new version", constraints::meets_reused_key),
     diverging(RARE_DIFFERENCES, "whose keys have deferred checks pending", constraints::precedes_deferred_check),
     // Foreign keys.

@@ -121,6 +121,34 @@ fn standalone_stale_writes() {
     assert_stale_writes_fail(&Atoll::start(), "", &[WRITES_BY_KEY, UPSERTS].concat());
 }
 
+/// The new row would hide the snapshot's row in the key's index, but not in the other indexes.
+fn assert_freed_keys_are_refused(server: &dyn Server) {
+    let a = &mut connect(server);
+    let b = &mut connect(server);
+    run(a, "CREATE TABLE t (id int PRIMARY KEY, code int UNIQUE); INSERT INTO t VALUES (2, 2)");
+    for sql in [
+        "INSERT INTO t VALUES (1, 7)",
+        "INSERT INTO t VALUES (7, 1)",
+        "INSERT INTO t VALUES (1, 7) ON CONFLICT DO NOTHING",
+        "INSERT INTO t SELECT n, n + 5000 FROM generate_series(-1000, 1) n",
+        "UPDATE t SET id = 1 WHERE id = 2",
+    ] {
+        run(b, "INSERT INTO t VALUES (1, 1)");
+        run(a, "BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t");
+        run(b, "DELETE FROM t WHERE id = 1");
+        // An insert can be postponed until the next read.
+        assert_eq!(expect_sql_error(a, &format!("{sql}; TABLE t")).0, "40001", "{sql}");
+        run(a, &format!("ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t; {sql}; TABLE t; ROLLBACK"));
+    }
+    run(a, "BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM t; INSERT INTO t VALUES (2, 2); COMMIT");
+}
+
+#[test]
+fn freed_keys_are_refused() {
+    assert_freed_keys_are_refused(&Atoll::start());
+    assert_freed_keys_are_refused(&Cluster::start(3));
+}
+
 #[test]
 fn standalone_interrupted_commits() {
     let server = Atoll::start();
