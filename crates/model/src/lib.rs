@@ -17,6 +17,7 @@ pub mod effort;
 mod error;
 mod exact;
 mod fragmentation;
+pub mod identity;
 mod ids;
 mod invariants;
 pub mod jsonb;

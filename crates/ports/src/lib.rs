@@ -2,7 +2,7 @@
 //!
 //! Invariant: layers depend on each other only through these traits, each of which documents its contract.
 //!
-//! - `front` uses [`session`].
+//! - `front` uses [`session`], and checks logins at other systems through [`identity`].
 //! - `query` uses [`cluster`].
 //! - A node's transactions use [`site`], and [`query`] describes the queries that are pushed down to sites.
 //! - Nodes communicate through [`transport`], and [`exchange`] lets one query run on several of them.
@@ -26,6 +26,7 @@ pub mod dataset;
 pub mod digest;
 pub mod exchange;
 pub mod group;
+pub mod identity;
 pub mod interrupt;
 pub mod join;
 pub mod leaderless;
