@@ -4,6 +4,7 @@
 //! Invariant: adapters only translate. They make no decisions that a port's contract leaves open.
 
 mod http;
+pub mod identity;
 mod kafka;
 pub mod logs;
 pub mod objects;

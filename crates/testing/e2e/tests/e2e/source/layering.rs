@@ -112,6 +112,8 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("metrics-exporter-prometheus", &["atoll-front"]),
     ("rdkafka", &["atoll-adapters", "atoll-bench"]),
     ("redis", &["atoll-adapters"]),
+    ("ldap3", &["atoll-adapters"]),
+    ("jsonwebtoken", &["atoll-adapters"]),
     ("mysql_async", &["atoll-adapters"]),
     ("tokio-postgres", &["atoll-adapters", "atoll-client", "atoll-cli", "atoll-bench"]),
     // openraft uses clap for its configuration.
