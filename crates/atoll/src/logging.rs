@@ -23,7 +23,7 @@ pub use fatal::FatalLog;
 /// Installs the subscriber. Fails if the filter is invalid.
 pub fn init(server: &ServeConfig) -> Result<(FatalLog, Option<send::Sender>), ConfigError> {
     let config = &server.log;
-    let instance = server.node_id.map_or_else(|| server.sql_addr.to_string(), |node| format!("node {node}"));
+    let instance = server.instance_name();
     let collector = config.send.as_deref().map(|url| Collector::open(url, instance)).transpose();
     let (queue, sender) =
         collector.map_err(|reason| ConfigError::Invalid(format!("log.send: {reason}")))?.map(send::start).unzip();

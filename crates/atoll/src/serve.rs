@@ -37,6 +37,7 @@ pub async fn run(args: ServeArgs) -> ExitCode {
         }
     };
     let next = serve(&config, &fatal).await;
+    atoll_server::audit::finish(&config).await;
     if let Some(sender) = sender {
         sender.finish().await;
     }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use atoll_front::CorsOrigin;
 use clap::Args;
 
-use atoll_server::config::{ConfigError, Election, LogFormat, ServeConfig};
+use atoll_server::config::{AuditFailure, ConfigError, Election, LogFormat, ServeConfig};
 use atoll_server::units::{Addresses, ByteSize, HostPort, Span};
 
 /// The server settings as command-line flags.
@@ -103,6 +103,24 @@ pub struct ServeArgs {
     /// Also send the log to otlp+http://HOST:PORT or elasticsearch+http://HOST:PORT/INDEX
     #[arg(long, env = "ATOLL_LOG_SEND", value_name = "URL", hide_env_values = true)]
     log_send: Option<String>,
+    /// Write the audit log to this file
+    #[arg(long, env = "ATOLL_AUDIT_FILE", value_name = "FILE")]
+    audit_file: Option<PathBuf>,
+    /// Rotate the audit file at this size; 0 never rotates it [default: 100MiB]
+    #[arg(long, env = "ATOLL_AUDIT_FILE_SIZE", value_name = "SIZE")]
+    audit_file_size: Option<ByteSize>,
+    /// Keep this many rotated audit files [default: 10]
+    #[arg(long, env = "ATOLL_AUDIT_FILES", value_name = "N")]
+    audit_files: Option<u32>,
+    /// Send the audit log to a collector, with a URL as for --log-send
+    #[arg(long, env = "ATOLL_AUDIT_SEND", value_name = "URL", hide_env_values = true)]
+    audit_send: Option<String>,
+    /// Record these classes for all sessions, such as "ddl, role, write"
+    #[arg(long, env = "ATOLL_AUDIT_LOG", value_name = "CLASSES")]
+    audit_log: Option<String>,
+    /// What to do while the audit log cannot be written [default: count]
+    #[arg(long, env = "ATOLL_AUDIT_ON_FAILURE", value_name = "ACTION")]
+    audit_on_failure: Option<AuditFailure>,
     /// The server's certificate chain, a PEM file
     #[arg(long, env = "ATOLL_TLS_CERT", value_name = "FILE")]
     tls_cert: Option<PathBuf>,
@@ -208,6 +226,12 @@ clients"
         set(&mut c.log.level, self.log_level);
         set(&mut c.log.format, self.log_format);
         set(&mut c.log.send, self.log_send.map(Some));
+        set(&mut c.audit.file, self.audit_file.map(Some));
+        set(&mut c.audit.file_size, self.audit_file_size);
+        set(&mut c.audit.files, self.audit_files);
+        set(&mut c.audit.send, self.audit_send.map(Some));
+        set(&mut c.audit.log, self.audit_log.map(Some));
+        set(&mut c.audit.on_failure, self.audit_on_failure);
         set(&mut c.tls.cert, self.tls_cert.map(Some));
         set(&mut c.tls.key, self.tls_key.map(Some));
         set(&mut c.tls.required, self.tls_required);

@@ -10,6 +10,7 @@
 //! - Every layer runs its background jobs under the [`supervisor`].
 
 pub mod advisory;
+pub mod audit;
 pub mod backup;
 mod branch_options;
 pub mod broker;

@@ -5,6 +5,7 @@
 //! calls form an implicit transaction, which `sync` commits if none failed and rolls back otherwise. After an error in
 //! an explicit transaction, every statement except ROLLBACK, ROLLBACK TO and COMMIT fails with 25P02.
 
+use crate::audit::Login;
 use crate::calls::{CallAnswer, CallStatement, SequenceDraws};
 use crate::cluster::{ReplicaAccess, Transaction};
 pub use crate::codec::{ParameterType, TypeCodec};
@@ -19,9 +20,10 @@ use crate::scheduler::Owner;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Catalog, RelationId, Result, Site, SiteId, SqlType, Value, Zone};
+use atoll_model::{Blob, Catalog, Error, RelationId, Result, Site, SiteId, SqlType, Value, Zone};
 use std::any::Any;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -71,6 +73,16 @@ pub trait Database: Send + Sync {
 
     /// Records a client that was refused while the database was unavailable, for `atoll.history`.
     fn record_refusal(&self);
+
+    /// Records an attempt to log in, if the audit settings ask for it. `error` is what the client is told.
+    ///
+    /// # Errors
+    /// `Io` if a successful login cannot be recorded. The listener must then refuse it.
+    fn record_login(&self, login: &Login<'_>, error: Option<&Error>) -> Result<()>;
+
+    /// Records an HTTP request that is denied before it has a session, if the audit settings ask for it. `request` has
+    /// its method and its route.
+    fn record_denied_request(&self, user: &str, address: SocketAddr, request: &str, error: &Error);
 
     /// Returns the metrics of the changefeeds that run on this node.
     fn changefeed_metrics(&self) -> Vec<crate::changefeed::FeedMetrics>;
@@ -127,6 +139,8 @@ pub struct Startup {
     pub client: Option<ClientConnection>,
     /// True for a replication connection, which also accepts [replication commands](Session::replicate).
     pub is_replication: bool,
+    /// True if the session serves one HTTP request.
+    pub is_http: bool,
 }
 
 /// The credentials that authenticate a user.

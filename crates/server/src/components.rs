@@ -99,6 +99,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
         server_settings: server_settings(config),
         plan_cache_size: config.cache.plans,
         statistics: config.statistics,
+        audit: crate::audit::log(config),
         backup_key_file: config.backup_key_file.clone(),
         resources: resources::latest,
         result_cache_bytes: config.cache.answers.0,

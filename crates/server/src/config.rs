@@ -59,6 +59,8 @@ pub struct ServeConfig {
     pub shutdown_grace: Span,
     /// Logging settings.
     pub log: LogConfig,
+    /// The audit log.
+    pub audit: AuditConfig,
     /// The server's certificate. Without one, connections are not encrypted.
     pub tls: TlsConfig,
     /// Resource limits.
@@ -121,6 +123,47 @@ pub struct LogConfig {
     pub format: LogFormat,
     /// The URL of a collector that also receives the log.
     pub send: Option<String>,
+}
+
+/// The audit log. Without a file or a collector, its records go to the server's log.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AuditConfig {
+    /// The file that receives the records.
+    pub file: Option<PathBuf>,
+    /// The size at which the file is rotated. Zero leaves that to another program.
+    pub file_size: ByteSize,
+    /// The number of rotated files that are kept.
+    pub files: u32,
+    /// The URL of a collector that receives the records.
+    pub send: Option<String>,
+    /// The classes that are recorded for all sessions. See [`AuditConfig::classes`].
+    pub log: Option<String>,
+    /// What happens while records cannot be written.
+    pub on_failure: AuditFailure,
+}
+
+impl AuditConfig {
+    /// Returns true if records have a file or a collector of their own.
+    pub fn has_destination(&self) -> bool {
+        self.file.is_some() || self.send.is_some()
+    }
+
+    /// Returns the classes that are recorded for all sessions. A destination alone selects the infrequent ones.
+    pub fn classes(&self) -> &str {
+        let default = if self.has_destination() { "login, logout, role, ddl, denied, backup, replication" } else { "" };
+        self.log.as_deref().unwrap_or(default)
+    }
+}
+
+/// What a server does while it cannot write its audit log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum AuditFailure {
+    /// Continue, and count the lost records in a metric.
+    Count,
+    /// Refuse the logins and statements that need a record.
+    Refuse,
 }
 
 /// The format of log lines.
@@ -202,6 +245,7 @@ impl Default for ServeConfig {
             scrub_interval: Span::seconds(7 * 24 * 3600),
             shutdown_grace: Span::seconds(10),
             log: LogConfig::default(),
+            audit: AuditConfig::default(),
             tls: TlsConfig::default(),
             limits: LimitsConfig::default(),
             cache: CacheConfig::default(),
@@ -228,6 +272,19 @@ impl Default for ClusterConfig {
 impl Default for LogConfig {
     fn default() -> Self {
         Self { level: "info".into(), format: LogFormat::Text, send: None }
+    }
+}
+
+impl Default for AuditConfig {
+    fn default() -> Self {
+        Self {
+            file: None,
+            file_size: ByteSize::mib(100),
+            files: 10,
+            send: None,
+            log: None,
+            on_failure: AuditFailure::Count,
+        }
     }
 }
 
@@ -319,6 +376,12 @@ impl ServeConfig {
         if self.spare && !self.join.is_empty() {
             return invalid("join and spare cannot be used together");
         }
+        if let Err(error) = atoll_session::check_audit_classes("audit.log", self.audit.classes()) {
+            return invalid(&format!("{}. {}", error.message(), error.hint_text().unwrap_or_default()));
+        }
+        if self.audit.files == 0 {
+            return invalid("audit.files must be at least 1");
+        }
         if self.limits.connections == Some(0) {
             return invalid("limits.connections must be at least 1");
         }
@@ -335,6 +398,11 @@ impl ServeConfig {
             return invalid("sql_addr and http_addr must differ");
         }
         Ok(())
+    }
+
+    /// Returns the name under which the server reports to log collectors.
+    pub fn instance_name(&self) -> String {
+        self.node_id.map_or_else(|| self.sql_addr.to_string(), |node| format!("node {node}"))
     }
 
     /// Returns the directory for spill files.
@@ -360,6 +428,9 @@ mod tests {
         let tls = TlsConfig { cert: Some("c".into()), key: Some("k".into()), required: true };
         let mut all = ServeConfig { tls, ..ServeConfig::default() }.with_memory_sizes();
         all.limits.spill_dir = Some("s".into());
+        all.audit.file = Some("f".into());
+        all.audit.send = Some("u".into());
+        all.audit.log = Some("ddl".into());
         all.node_id = Some(1);
         all.zone = Some("z".into());
         all.password_file = Some("p".into());

@@ -7,6 +7,7 @@
 //! Invariant: only this crate combines the concrete types of `adapters`, `node`, `peers`, `query` and `front`.
 
 mod allocator;
+pub mod audit;
 mod cgroups;
 pub mod check;
 mod clock;

@@ -234,6 +234,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     // Files that the server creates must be private to its user.
     nix::sys::stat::umask(Mode::S_IRWXG | Mode::S_IRWXO);
     atoll_front::init_metrics();
+    crate::audit::start(config).await?;
     process::watch();
     atoll_ports::cpu::set_source(crate::cpu::counters);
     let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);

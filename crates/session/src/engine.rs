@@ -4,10 +4,11 @@
 
 use crate::jobs;
 use crate::session::{CallHost, SqlSession};
-use crate::settings::Settings;
+use crate::settings::{AuditClass, AuditLevel, Settings, is_audit_setting};
 use crate::shared::{EngineOptions, EngineShared};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogVersion, DatabaseId, Error, ErrorKind, RelationId, Result, Role, SiteId, clock};
+use atoll_ports::audit::{Login, Protocol};
 use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
@@ -15,6 +16,7 @@ use atoll_ports::services::Services;
 use atoll_ports::session::{ConsumerMetrics, Credentials, Database, Notice, ObjectStoreRef, Session, Startup};
 use atoll_query::cache::Cache;
 use atoll_query::read::Workspace;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -72,11 +74,35 @@ impl SqlEngine {
         }
         Ok(())
     }
-}
 
-#[dyn_async]
-impl Database for SqlEngine {
-    async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
+    /// Records the audit settings of a startup message, and the login if only they ask for that.
+    fn record_startup_settings(&self, startup: &Startup, session: &SqlSession, settings: &Settings) -> Result<()> {
+        let mut changes = startup.settings.iter().filter(|(name, _)| is_audit_setting(name)).peekable();
+        if changes.peek().is_some()
+            && settings.audit().covers(AuditClass::Login, AuditLevel::Client)
+            && let Some(login) = login_of(startup)
+        {
+            let log = self.shared.audit();
+            if !log.classes_for(&self.shared.cluster.catalog(), login.user, login.database).contains(AuditClass::Login)
+            {
+                log.write_login(&login, None);
+            }
+        }
+        changes.try_for_each(|(name, value)| session.record_startup_setting(name, value))
+    }
+
+    /// Records that an authenticated client has not got a session.
+    fn record_failed_start(&self, startup: &Startup, error: &Error) {
+        let Some(login) = login_of(startup) else { return };
+        if startup.settings.iter().any(|(name, _)| is_audit_setting(name)) {
+            self.shared.audit().write_login(&login, Some(error));
+        } else {
+            // Only a successful login can be refused.
+            _ = self.record_login(&login, Some(error));
+        }
+    }
+
+    fn open_session(&self, startup: &Startup) -> Result<Box<dyn Session>> {
         let catalog = self.shared.cluster.catalog();
         let Some(role) = catalog.roles().get(&startup.user).filter(|r| r.login) else {
             return Err(Error::new(
@@ -89,9 +115,11 @@ impl Database for SqlEngine {
         }
         let database = crate::privileges::check_connect(&catalog, &startup.user, &startup.database)?;
         let open = |settings: Arc<Settings>, notices: Vec<Notice>| -> Result<Box<dyn Session>> {
-            let session = SqlSession::new(&self.shared, startup.process_id, settings, notices);
+            let session = SqlSession::new(&self.shared, startup.process_id, settings.clone(), notices);
             self.check_connection_limits(&catalog, role, database)?;
-            Ok(Box::new(session.with_client(startup.client.clone())))
+            let session = session.with_client(startup.client.clone(), protocol_of(startup));
+            self.record_startup_settings(startup, &session, &settings)?;
+            Ok(Box::new(session))
         };
         let key = (catalog.version(), database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
         if let Some(settings) = self.initial_settings.get(&key) {
@@ -105,6 +133,7 @@ impl Database for SqlEngine {
         // An endpoint runs as its owner, so its caller must not choose how its names are resolved.
         if startup.role.is_some() {
             settings.use_stored_path();
+            settings.apply_audit_defaults(&catalog)?;
         } else {
             settings.apply_defaults(&catalog)?;
         }
@@ -131,6 +160,45 @@ impl Database for SqlEngine {
         }
         notices.retain(|notice| settings.sends(notice.severity));
         open(settings, notices)
+    }
+}
+
+fn protocol_of(startup: &Startup) -> Protocol {
+    if startup.is_http {
+        Protocol::Http
+    } else if startup.is_replication {
+        Protocol::Replication
+    } else {
+        Protocol::Sql
+    }
+}
+
+/// Returns `None` if the server itself opens the session.
+fn login_of(startup: &Startup) -> Option<Login<'_>> {
+    Some(Login {
+        user: &startup.user,
+        database: &startup.database,
+        address: startup.client.as_ref()?.addresses.client,
+        protocol: protocol_of(startup),
+        method: "",
+        identity: None,
+        rule: None,
+        reason: None,
+    })
+}
+
+#[dyn_async]
+impl Database for SqlEngine {
+    async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
+        self.open_session(&startup).inspect_err(|error| self.record_failed_start(&startup, error))
+    }
+
+    fn record_login(&self, login: &Login<'_>, error: Option<&Error>) -> Result<()> {
+        self.shared.audit().record_login(&self.shared.cluster.catalog(), login, error)
+    }
+
+    fn record_denied_request(&self, user: &str, address: SocketAddr, request: &str, error: &Error) {
+        self.shared.audit().record_denied_request(&self.shared.cluster.catalog(), user, address, request, error);
     }
 
     fn catalog(&self) -> Arc<Catalog> {

@@ -28,4 +28,6 @@ mod stats;
 
 pub use atoll_query::read::{Workspace, WorkspaceOptions};
 pub use engine::SqlEngine;
+pub use settings::check_audit_classes;
 pub use shared::EngineOptions;
+pub use shared::audit_log::{AuditLog, AuditSink};

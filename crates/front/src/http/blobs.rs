@@ -67,7 +67,8 @@ pub(super) async fn add(
     request: Request,
 ) -> Result<Response, HttpError> {
     let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
-    check_privileges(&database.catalog(), &user, Privileges::INSERT)?;
+    check_privileges(&database.catalog(), &user, Privileges::INSERT)
+        .inspect_err(|error| database.record_denied_request(&user, client.address, "POST /blobs", error))?;
     if !cors::is_allowed(&request) {
         check_origin(request.headers())?;
     }
@@ -145,7 +146,8 @@ pub(super) async fn get(
     request: Request,
 ) -> Result<Response, HttpError> {
     let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
-    check_privileges(&database.catalog(), &user, Privileges::SELECT)?;
+    check_privileges(&database.catalog(), &user, Privileges::SELECT)
+        .inspect_err(|error| database.record_denied_request(&user, client.address, "GET /blobs/{id}", error))?;
     let blob = find(&queries, &*database, user, &id).await?.ok_or_else(no_such_blob)?;
     // Blobs are immutable, so clients can cache them indefinitely.
     respond(&*database, request.method(), request.headers(), &blob, "private, max-age=31536000, immutable").await

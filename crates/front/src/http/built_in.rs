@@ -46,11 +46,14 @@ pub(super) async fn call(
         let user = queries.authenticator.user(database, client, request.headers(), request.uri()).await?;
         let caller = Caller { queries, database, catalog: database.catalog(), user };
         // The handlers' errors describe tables before a session has checked this.
-        caller.catalog.security().check_privileges(
-            &caller.user,
-            Securable::Database(DatabaseId::DEFAULT),
-            Privileges::CONNECT,
-        )?;
+        caller
+            .catalog
+            .security()
+            .check_privileges(&caller.user, Securable::Database(DatabaseId::DEFAULT), Privileges::CONNECT)
+            .inspect_err(|error| {
+                let request = format!("{} {route}", request.method());
+                database.record_denied_request(&caller.user, client.address, &request, error);
+            })?;
         match built_in_route {
             BuiltInRoute::Data(target) => data::call(&caller, target, request).await,
             BuiltInRoute::Action(action) => actions::call(&caller, action, request).await,

@@ -85,7 +85,9 @@ async fn run_endpoint(
     let user = endpoints.queries.authenticator.user(database, client, request.headers(), &uri).await?;
     if !may_execute(catalog, &user, endpoint) {
         let name = endpoint.definition.name();
-        return Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for endpoint {name}"))
+        let error = Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for endpoint {name}"));
+        database.record_denied_request(&user, client.address, &name, &error);
+        return Err(error
             .hint(format!(
                 "GRANT EXECUTE ON ENDPOINT {} '{}' TO …",
                 endpoint.definition.method, endpoint.definition.path

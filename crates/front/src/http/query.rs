@@ -145,6 +145,7 @@ impl QueryRunner {
             process_id: self.process_ids.next(),
             client: None,
             is_replication: false,
+            is_http: true,
         }
     }
 

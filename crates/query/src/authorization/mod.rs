@@ -17,9 +17,7 @@ mod stale;
 
 pub(crate) use context::PrivilegeCheckCache;
 pub use context::{AuthorizationContext, SuperuserCache};
-pub(crate) use relations::check_accesses;
-#[cfg(test)]
-pub(crate) use relations::required_privileges;
+pub(crate) use relations::{check_accesses, required_privileges, secured_relation};
 pub use relations::{
     check_execute, check_lock, check_relation, check_sequence_access, insufficient_privilege, permission_denied,
     relation_kind,

@@ -78,7 +78,10 @@ fn has_on_columns(
 }
 
 /// Returns the relation whose privileges apply to `table`, and the name to report.
-fn secured_relation(table: &algebra::Table, definitions: &Definitions) -> Result<Option<(RelationId, RelationName)>> {
+pub(crate) fn secured_relation(
+    table: &algebra::Table,
+    definitions: &Definitions,
+) -> Result<Option<(RelationId, RelationName)>> {
     let name = definitions.name_of(table).unwrap_or_else(|| RelationName::public(&table.name));
     let with_name = |relation| (relation, name.clone());
     if table.view.is_some() {

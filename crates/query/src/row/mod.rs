@@ -44,6 +44,7 @@ pub use bound::literals::LiteralSettings;
 pub use bound::load_size::load_bytes;
 pub use bound::plan::{BindOptions, RowPlan};
 pub use bound::rules::insert_statement;
+pub use bound::used_objects::UsedObject;
 pub use bound::violations::{redact_violation, with_table_schema};
 pub use buffers::usage::load_rows;
 pub use constant::{evaluate_constant, evaluate_for_column};

@@ -93,7 +93,8 @@ impl Binder<'_> {
         if if_not_exists && self.catalog.names().contains_key(&resolved) { Ok(resolved) } else { self.new_name(name) }
     }
 
-    fn creation_name(&self, name: &QualifiedName) -> Result<RelationName> {
+    /// Resolves the name of a new object, without a check of privileges.
+    pub(crate) fn creation_name(&self, name: &QualifiedName) -> Result<RelationName> {
         let no_schema = || Error::new(ErrorKind::InvalidSchema, "no schema has been selected to create in");
         let schema = match self.qualifier(name)? {
             Some(schema) => self.schema_named(schema)?,

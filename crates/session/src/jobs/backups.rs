@@ -40,6 +40,7 @@ async fn take_due_backups(engine: &Arc<EngineShared>) -> Result<()> {
             error = unscheduled(engine, repository) => Err(error),
             result = back_up(engine, repository, BackupFlags::default(), &job.progress, &mut notices) => result,
         };
+        engine.audit().record_scheduled_backup(&engine.cluster.catalog(), &repository.name, result.as_ref().err());
         if let Err(error) = job.finish(result).await {
             tracing::warn!(repository = repository.name, %error, "scheduled backup failed");
         }

@@ -4,8 +4,9 @@
 
 use super::read_only::ReadOnlyGuard;
 use super::valid_plans::ValidPlans;
-use crate::settings::Settings;
 use crate::settings::modes::READ_ONLY;
+use crate::settings::{Settings, is_audit_setting};
+use crate::statement::audit;
 use crate::statement::{PendingSettings, SessionView, StatementContext};
 use atoll_model::{Error, ErrorKind, Result, Routine, effort};
 use atoll_ports::scheduler;
@@ -144,7 +145,9 @@ impl<'a> Frame<'a> {
         }
         let options = self.cx.txn.options();
         for (name, value) in &routine.settings {
-            if settings.mode(&options, name).is_none() {
+            if is_audit_setting(name) {
+                audit::record_setting(&self.cx.view, name, Some(value), settings.set(name, Some(value)))?;
+            } else if settings.mode(&options, name).is_none() {
                 settings.set(name, Some(value))?;
             } else if settings.check_mode_change(&options, name, Some(value))? {
                 settings.set_local(name, Some(value))?;

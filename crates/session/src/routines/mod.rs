@@ -21,8 +21,9 @@ pub(crate) use frame::TransactionControl;
 pub(crate) use results::{client_columns, client_rows};
 
 use crate::ddl;
+use crate::settings::{AuditClass, AuditLevel};
 use crate::statement::routines::{Compiled, PlanSlot, RoutineKey};
-use crate::statement::{RoutineRunner, SessionView, StatementContext};
+use crate::statement::{RoutineRunner, SessionView, StatementContext, audit};
 use atoll_model::{Error, ErrorKind, RelationId, Result, RoutineBody, RoutineKind, TypeRef, Volatility};
 use atoll_ports::session::Execution;
 use atoll_query::access::{InlineFunction, TriggerCall};
@@ -183,6 +184,11 @@ fn invoke<'a>(
         let is_triggered = matches!(caller, Caller::Trigger(_) | Caller::EventTrigger(_));
         if !is_triggered && built_in::definition(routine.oid).is_none() {
             check_execute(&cx, &definition)?;
+        }
+        if cx.settings().audit().covers(AuditClass::Function, AuditLevel::Routine)
+            && built_in::definition(routine.oid).is_none()
+        {
+            audit::record_call(&cx.view, &definition)?;
         }
         let mut frame = Frame::new(&cx, control)?;
         frame.is_volatile = definition.volatility == Volatility::Volatile;

@@ -8,7 +8,8 @@ use super::read_only::ReadOnlyGuard;
 use super::{Caller, invoke, run_block};
 use crate::commands::utility;
 use crate::ddl;
-use crate::settings::{Settings, modes};
+use crate::settings::{AuditLevel, Settings, modes};
+use crate::statement::audit::{AuditedStatement, StatementSource};
 use crate::statement::execute;
 use crate::statement::routines::{CachedPlan, PlanSlot};
 use atoll_model::{Error, ErrorKind, Result, Value, effort};
@@ -98,6 +99,14 @@ impl Output {
 pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Option<usize>) -> Result<Output> {
     frame.apply_pending_settings();
     frame.note_wait();
+    let written = StatementSource::new(source.statement, source.text, AuditLevel::Routine);
+    let audited = AuditedStatement::begin_nested(&frame.cx.view, written)?;
+    let result = run_audited(frame, source, max_rows).await;
+    AuditedStatement::finish_nested(audited, &frame.cx.view, written, result, |output| Some(output.count))
+}
+
+/// The part of [`run`] that the statement's audit record covers.
+async fn run_audited(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Option<usize>) -> Result<Output> {
     if !matches!(source.statement, Statement::Dml(_)) {
         if let Some(execute) = execute::find(source.statement) {
             return run_prepared(frame, source, execute, max_rows).await;
@@ -144,8 +153,13 @@ pub(super) async fn try_postpone(
     if !is_insert || !frame.is_volatile || !frame.may_postpone_inserts || frame.cx.settings().has_become_read_only() {
         return Ok(false);
     }
-    let cached = cached_plan(frame, source)?;
-    let (plan, parameters) = prepare(frame, source, &cached.plan)?;
+    // An audit record needs the outcome of the write.
+    if frame.cx.settings().audit().watches_tables(AuditLevel::Routine) {
+        return Ok(false);
+    }
+    // `run` reports these errors, and records a denial.
+    let Ok(cached) = cached_plan(frame, source) else { return Ok(false) };
+    let Ok((plan, parameters)) = prepare(frame, source, &cached.plan) else { return Ok(false) };
     row::postpone_insert(plan, &frame.run, &parameters, context).await
 }
 

@@ -3,7 +3,9 @@
 //! Invariant: a statement is bound once for each catalog and role, and its privileges are checked whenever it runs.
 
 use super::changes_rows;
+use crate::settings::AuditLevel;
 use crate::statement::StatementContext;
+use crate::statement::audit::{AuditedStatement, StatementSource};
 use crate::stats::{CallPlan, StatementRun, StatsSlot};
 use atoll_model::{Catalog, ConsumerDefinition, EVENT_ID, Error, Result, Row, Table};
 use atoll_query::broker::visible_columns;
@@ -53,6 +55,17 @@ impl ConsumerStatement {
 
     /// Runs the statement for `events`, which are rows of `topic`. The caller has begun the statement.
     pub(crate) async fn run(&self, cx: &StatementContext, topic: &Arc<Table>, events: Arc<[Row]>) -> Result<()> {
+        if !cx.settings().audit().is_on() {
+            return self.execute(cx, topic, events).await;
+        }
+        let statement = Statement::Dml(self.tree.clone());
+        let source = StatementSource::new(&statement, &self.text, AuditLevel::Routine);
+        let audited = AuditedStatement::begin_nested(&cx.view, source)?;
+        let result = self.execute(cx, topic, events).await;
+        AuditedStatement::finish_nested(audited, &cx.view, source, result, |_| None)
+    }
+
+    async fn execute(&self, cx: &StatementContext, topic: &Arc<Table>, events: Arc<[Row]>) -> Result<()> {
         let bound = self.bind(cx, topic)?;
         let plan = cx.authorize(&bound.plan)?;
         let started_at = Instant::now();

@@ -9,7 +9,7 @@ use crate::routines::Routines;
 use crate::services::idempotency::Transactions;
 use crate::settings::Settings;
 use crate::shared::{ActivityHandle, EngineShared};
-use crate::statement::{SessionState, SessionView, StatementContext};
+use crate::statement::{SessionState, SessionView, StatementContext, audit};
 use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::counters::{self, Event, Subject};
@@ -365,6 +365,7 @@ impl TransactionBlock {
             self.current.rollback();
             Ok(false)
         };
+        self.record_end(committed.as_ref().copied());
         self.options = None;
         *self.shipped_changes.get_mut() = 0;
         if let Some(addresses) = self.state.short_addresses.get() {
@@ -385,6 +386,13 @@ impl TransactionBlock {
             uninterruptible(self.discard_preparations()).await;
         }
         committed
+    }
+
+    /// Tells the audit log whether the transaction has committed the changes that it has recorded.
+    pub(super) fn record_end(&self, committed: Result<bool, &Error>) {
+        if self.state.audit.has_changes() {
+            audit::record_transaction_end(&self.state, &self.settings, committed);
+        }
     }
 
     /// Removes the hidden parts of the schema changes that have failed or have been rolled back.
@@ -514,6 +522,9 @@ impl TransactionBlock {
     /// Rolls back to a savepoint, and returns its index.
     pub(super) async fn rollback_to(&mut self, name: &str) -> Result<usize> {
         let (index, settings) = self.current.rollback_to(name, &self.state.nesting.trackers)?;
+        if self.state.audit.has_changes() {
+            audit::record_savepoint_rollback(&self.state, &self.settings, name);
+        }
         self.state.pending_settings.lock().clear();
         self.settings_mut().restore(&settings);
         self.state.advisory.rollback_to_savepoint(index).await;
@@ -527,6 +538,8 @@ impl TransactionBlock {
 impl Drop for TransactionBlock {
     fn drop(&mut self) {
         self.count_rollback();
+        self.record_end(Ok(false));
+        audit::record_logout(&self.state, &self.settings);
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: a bound statement can be shared by sessions, so it holds no session state.
 
 use crate::shared::forecast::Forecast;
+use crate::statement::audit;
 use crate::stats::StatsSlot;
 use atoll_model::{Catalog, Error, Result, SiteId, SqlType, Value};
 use atoll_ports::session::Prepared;
@@ -57,6 +58,8 @@ pub(super) struct Bound {
     pub(super) plan: Option<Arc<RowPlan>>,
     /// The identity that the statement was bound for.
     pub(super) identity: Identity,
+    /// True if the statement changes an audit setting, which is recorded even if auditing is off.
+    pub(super) changes_auditing: bool,
     pub(super) stats: StatsSlot,
     pub(super) cache_policy: OnceLock<Option<CachePolicy>>,
     /// Where a query or a change without routines can run.
@@ -76,6 +79,7 @@ pub(super) struct Instance {
 impl Bound {
     pub(super) fn new(syntax: Arc<Syntax>, plan: Option<Arc<RowPlan>>, identity: Identity) -> Bound {
         Bound {
+            changes_auditing: audit::changes_auditing(&syntax.statement),
             syntax,
             plan,
             identity,

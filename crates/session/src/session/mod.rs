@@ -5,6 +5,7 @@
 //!
 //! Invariant: any error inside a transaction block marks the block as failed.
 
+mod auditing;
 mod block;
 mod bound;
 mod caching;
@@ -35,10 +36,12 @@ pub(crate) use parse::generated;
 use crate::services::{blobs, idempotency};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
-use crate::statement::{SessionState, StatementContext, interrupted};
+use crate::statement::audit_state::AuditedClient;
+use crate::statement::{SessionState, StatementContext, audit, interrupted};
 use crate::stats::{CallPlan, ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone, clock};
+use atoll_model::{Blob, Error, ErrorKind, Privileges, RelationId, Result, Site, Value, Zone, clock};
+use atoll_ports::audit::Protocol;
 use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::Event;
@@ -52,7 +55,8 @@ use atoll_ports::session::{
 use atoll_ports::site::ReadConsistency;
 use atoll_query::authorization::SuperuserCache;
 use atoll_query::row::RowPlan;
-use atoll_sql::syntax::redact_error;
+use atoll_sql::syntax::{quote_literal, redact_error};
+use auditing::ClientAudit;
 use block::{Replay, TransactionBlock};
 use bound::{Bound, Portal, Syntax};
 use cursor::Cursors;
@@ -101,11 +105,20 @@ impl SqlSession {
     }
 
     /// Records the client's connection, and counts its session.
-    pub(crate) fn with_client(self, client: Option<ClientConnection>) -> Self {
+    pub(crate) fn with_client(self, client: Option<ClientConnection>, protocol: Protocol) -> Self {
+        if let Some(client) = &client {
+            let address = client.addresses.client;
+            self.state.audit.client.get_or_init(|| AuditedClient { address, protocol, connected_at: Instant::now() });
+        }
         *self.state.addresses.lock() = client.as_ref().map(|client| client.addresses);
         self.block.activity.set_client(client);
         self.block.count(Event::Session);
         self
+    }
+
+    /// Records an audit setting that the client has sent when it connected.
+    pub(crate) fn record_startup_setting(&self, name: &str, value: &str) -> Result<()> {
+        auditing::record_indirect_change(&self.block, "SET", &format!("SET {name} = {}", quote_literal(value)))
     }
 
     /// Opens an internal session with the privileges of `role`. `relation` and `name` identify it in
@@ -129,6 +142,7 @@ impl SqlSession {
             settings.set_database(catalog.objects().location_of(object).0);
         }
         settings.use_stored_path();
+        settings.apply_audit_defaults(&catalog)?;
         configure(&mut settings)?;
         settings.save_as_defaults();
         // Internal sessions have negative process IDs, so they cannot collide with the positive IDs of client sessions.
@@ -268,7 +282,9 @@ impl SqlSession {
 impl Session for SqlSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
         let statements = parse::parse(sql, &self.state, self.block.settings()).inspect_err(|_| self.reject());
-        let statements = statements.map_err(|error| redact_error(error, sql))?;
+        let statements = statements
+            .map_err(|error| redact_error(error, sql))
+            .inspect_err(|error| audit::record_syntax_error(&self.state, self.block.settings(), sql, error))?;
         self.block.is_implicit |= statements.len() > 1;
         Ok(statements)
     }
@@ -328,8 +344,9 @@ impl Session for SqlSession {
             result = Preparer::new(&self.block, &self.cursors).prepare(statement.clone(), param_types);
         }
         if self.block.has_stale_catalog() {
-            result = Box::pin(self.prepare_in_snapshot(result, statement, param_types)).await;
+            result = Box::pin(self.prepare_in_snapshot(result, statement.clone(), param_types)).await;
         }
+        let result = result.inspect_err(|error| auditing::record_unbound(&self.block, &statement, error));
         let prepared = result.inspect_err(|_| self.reject())?;
         if self.block.current.txn().is_none()
             && let Some(now) = Portal::new(&prepared, &[])?.bound.literals().and_then(|literals| literals.now)
@@ -350,6 +367,7 @@ impl Session for SqlSession {
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let portal = Portal::new(prepared, &params)?;
+        let audited = ClientAudit::begin(&mut self.block, portal, prepared, &params).inspect_err(|_| self.reject())?;
         let started_at = Instant::now();
         let SqlSession { state, owner, block, cursors, superuser_cache, .. } = &mut *self;
         let timeout = block.settings().statement_timeout();
@@ -383,7 +401,8 @@ impl Session for SqlSession {
             Box::pin(control::end_transaction(&mut self.block, &mut self.cursors, false)).await?;
         }
         let result = result.map_err(|error| redact_error(error, &prepared.sql));
-        let mut execution = self.finish(portal, started_at, result).inspect_err(|error| {
+        let result = self.finish(portal, started_at, result);
+        let mut execution = ClientAudit::finish(audited, &self.block, result).inspect_err(|error| {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.count_deadlock(error);
             self.fail();
@@ -433,6 +452,7 @@ impl Session for SqlSession {
         } else if let Some(replay) = self.block.replay.take().filter(|_| !failed && !self.block.current.is_failed()) {
             let SqlSession { block, cursors, superuser_cache, .. } = &mut *self;
             let committed = Box::pin(replay.commit(Runner { block, cursors, superuser_cache, rebound: None })).await;
+            block.record_end(committed.as_ref().map(|()| true));
             control::end_transaction(block, cursors, committed.is_ok()).await.and(committed)
         } else {
             let ending = pin!(control::end_transaction(&mut self.block, &mut self.cursors, !failed));
@@ -461,11 +481,15 @@ impl Session for SqlSession {
     }
 
     async fn add_blob(&mut self, blob: &Blob, site: Option<&Site>, lost: Option<&Blob>) -> Result<Option<Blob>> {
-        blobs::write(&self.block.transaction()?, blob, site, lost).await
+        let txn = self.block.transaction()?;
+        let written = blobs::write(&txn, blob, site, lost);
+        audit::record_blob_access(&self.state, self.block.settings(), Privileges::INSERT, &blob.id, written).await
     }
 
     async fn find_blob(&mut self, id: &str) -> Result<Option<Blob>> {
-        blobs::read(&self.block.transaction()?, id).await
+        let txn = self.block.transaction()?;
+        audit::record_blob_access(&self.state, self.block.settings(), Privileges::SELECT, id, blobs::read(&txn, id))
+            .await
     }
 
     fn fail(&mut self) {

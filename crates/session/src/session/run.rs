@@ -13,7 +13,7 @@ use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::routing::Client;
-use super::{call, control, shipping, utility};
+use super::{auditing, call, control, shipping, utility};
 use crate::admission;
 use crate::commands::online::concurrently;
 use crate::commands::{large_load, row_versions};
@@ -100,6 +100,9 @@ impl Runner<'_> {
         let text_types = vec![SqlType::Text; values.len()];
         // A statement without parameters may be an instance of a template, which has values of its own.
         let own = Portal::new(&target, &values)?;
+        if own.bound.changes_auditing && !self.block.settings().audit().is_on() {
+            auditing::record_indirect_change(self.block, "EXECUTE", &target.sql)?;
+        }
         let types = if values.is_empty() { own.types } else { text_types.as_slice() };
         let portal = Portal { values: own.values, types, ..Portal::new(&statement, &[])? };
         if portal.bound.plan.is_none()
@@ -302,7 +305,10 @@ impl Runner<'_> {
         let context = &self.block.authorization(catalog).with_isolation(self.block.options().isolation);
         self.block.check_roles(context.current())?;
         let role = &self.block.identity().current_user;
-        row::authorize(plan, Principal::Client { role, context, superuser_cache: self.superuser_cache })
+        let authorized =
+            row::authorize(plan, Principal::Client { role, context, superuser_cache: self.superuser_cache });
+        auditing::note_plan(self.block, plan, authorized.is_ok())?;
+        authorized
     }
 
     fn context(&self, txn: &Arc<dyn Transaction>) -> StatementContext {

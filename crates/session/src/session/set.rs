@@ -2,6 +2,7 @@
 //!
 //! Invariant: when a session's role is set, the session user is a member of it.
 
+use super::auditing;
 use super::block::TransactionBlock;
 use crate::settings::modes::{self, NominalModes};
 use crate::settings::{self, Settings};
@@ -37,7 +38,12 @@ pub(super) fn reset(block: &mut TransactionBlock, name: Option<&str>) -> Result<
     block.save_settings();
     match name {
         Some(name) => set_value(block, name, None, false)?,
-        None => block.settings_mut().reset(),
+        None => {
+            if block.settings().would_reset_auditing() {
+                auditing::record_indirect_change(block, "RESET", "RESET ALL")?;
+            }
+            block.settings_mut().reset();
+        }
     }
     Ok(())
 }

@@ -112,7 +112,8 @@ fn with_routines(
     portal: Portal<'_>,
     is_first: bool,
 ) -> Option<Destination> {
-    if has_cursors(&block.state) || !can_carry(block, txn, portal) {
+    // Only the session's node writes the audit records of routines.
+    if has_cursors(&block.state) || block.settings().audit().watches_routines() || !can_carry(block, txn, portal) {
         return None;
     }
     let forecast = forecast_routines(block, txn, portal.bound)?;

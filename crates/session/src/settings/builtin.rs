@@ -1,5 +1,6 @@
 //! The names and defaults of the built-in settings, and which of them are reported or read-only.
 
+use super::audit;
 use super::clock::{LAST_WRITE, SESSION_CLOCK};
 use atoll_model::RoleLimit;
 
@@ -40,6 +41,7 @@ pub(crate) const ONLINE_DDL_THRESHOLD: &str = "atoll.online_ddl_threshold";
 /// The names and defaults of the settings that every session stores. `unlisted` handles PostgreSQL's other settings.
 pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("application_name", ""),
+    (audit::SERVER_CLASSES, ""),
     (BLOCKING_DDL, "warn"),
     ("atoll.cache_ttl", "tables"),
     ("atoll.check_ctid_ranges", "on"),
@@ -132,7 +134,10 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("lc_numeric", "C"),
     ("lc_time", "C"),
     ("lock_timeout", "30s"),
+    ("log_connections", "off"),
+    ("log_disconnections", "off"),
     ("log_min_duration_statement", "-1"),
+    ("log_statement", "none"),
     ("maintenance_work_mem", "64MB"),
     ("max_connections", "200"),
     ("max_function_args", "100"),
@@ -154,6 +159,17 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("pg_trgm.similarity_threshold", "0.3"),
     ("pg_trgm.strict_word_similarity_threshold", "0.5"),
     ("pg_trgm.word_similarity_threshold", "0.6"),
+    (audit::CLASSES, "none"),
+    ("pgaudit.log_catalog", "on"),
+    ("pgaudit.log_client", "off"),
+    ("pgaudit.log_level", "log"),
+    ("pgaudit.log_parameter", "off"),
+    ("pgaudit.log_parameter_max_size", "0"),
+    ("pgaudit.log_relation", "off"),
+    ("pgaudit.log_rows", "off"),
+    ("pgaudit.log_statement", "on"),
+    ("pgaudit.log_statement_once", "off"),
+    (audit::ROLE, ""),
     ("plan_cache_mode", "auto"),
     ("quote_all_identifiers", "off"),
     ("random_page_cost", "4"),
@@ -187,6 +203,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
 
 /// Read-only settings that describe the server or the session.
 pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
+    audit::SERVER_CLASSES,
     LAST_WRITE,
     "block_size",
     "in_hot_standby",
@@ -208,9 +225,11 @@ pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
     "wal_level",
 ];
 
-/// The settings that only a superuser can change.
-pub(super) const SUPERUSER_SETTINGS: [&str; 3] =
-    ["log_min_duration_statement", "session_replication_role", "track_functions"];
+/// Returns true for a built-in setting that only a superuser can change.
+pub(super) fn needs_superuser(name: &str) -> bool {
+    matches!(name, "log_min_duration_statement" | "session_replication_role" | "track_functions")
+        || audit::is_audit_setting(name)
+}
 
 /// The settings that identify the session's roles, which RESET ALL leaves unchanged.
 pub(super) const ROLE_SETTINGS: [&str; 3] = ["role", "is_superuser", "session_authorization"];

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a setting with a numeric type shows a plain number in its unit, because monitoring tools parse it.
 
-use super::builtin::{READ_ONLY_SETTINGS, SUPERUSER_SETTINGS};
+use super::builtin::{READ_ONLY_SETTINGS, needs_superuser};
 use super::values::{choices, integer_range};
-use super::{BUILTIN, Settings, units, unlisted};
+use super::{BUILTIN, Settings, audit, units, unlisted};
 use atoll_model::RoleLimit;
 use atoll_query::access::SettingDescription;
 use atoll_sql::catalog::{SettingDefinition, setting_named};
@@ -81,8 +81,9 @@ pub(crate) fn description(name: &str) -> &'static str {
 fn context(name: &str, definition: Option<&SettingDefinition>) -> &'static str {
     match definition {
         Some(own) if READ_ONLY_SETTINGS.contains(&name) || !BUILTIN.values.contains_key(name) => own.context,
+        Some(own) if audit::is_fixed_at_start(name) => own.context,
         _ if READ_ONLY_SETTINGS.contains(&name) => "internal",
-        _ if SUPERUSER_SETTINGS.contains(&name) || RoleLimit::named(name).is_some() => "superuser",
+        _ if needs_superuser(name) || RoleLimit::named(name).is_some() => "superuser",
         _ => "user",
     }
 }
@@ -92,6 +93,9 @@ fn support(name: &str, definition: Option<&SettingDefinition>, is_read_only: boo
     if let Some((setting, reason)) = definition.and_then(|own| Some((own, unlisted::reason_to_fix(own)?))) {
         return format!("Rejects values other than '{}'. {reason}", unlisted::default(setting));
     }
+    if let Some((value, reason)) = audit::fixed_value(name) {
+        return format!("Rejects values other than '{value}'. {reason}");
+    }
     let text = match name {
         "standard_conforming_strings" => "Rejects values other than 'on'. A backslash is an ordinary character.",
         "lc_numeric" | "lc_time" => "Rejects values other than 'C'. Numbers and dates have no local formats.",
@@ -100,7 +104,7 @@ fn support(name: &str, definition: Option<&SettingDefinition>, is_read_only: boo
         _ if is_read_only => "Read-only, because it configures PostgreSQL's server. The value has no meaning.",
         "hnsw.ef_search" | "ivfflat.probes" => "Implemented.",
         _ if name.starts_with("hnsw.") || name.starts_with("ivfflat.") => "Accepted without effect.",
-        _ if name.contains('.') || IMPLEMENTED.contains(&name) => "Implemented.",
+        _ if name.contains('.') || audit::is_audit_setting(name) || IMPLEMENTED.contains(&name) => "Implemented.",
         _ => "Accepted without effect.",
     };
     text.to_owned()

@@ -3,6 +3,7 @@
 //! Invariant: a setting that affects results is either honored or rejected. PostgreSQL's other settings are stored and
 //! shown. As in PostgreSQL, names with a dot are user-defined settings.
 
+mod audit;
 mod builtin;
 mod clock;
 mod describe;
@@ -16,6 +17,8 @@ mod units;
 mod unlisted;
 mod values;
 
+pub use audit::check_audit_classes;
+pub(crate) use audit::{AuditClass, AuditClasses, AuditLevel, AuditPolicy, is_audit_setting, is_fixed_at_start};
 pub(crate) use builtin::{BLOCKING_DDL, ONLINE_DDL_THRESHOLD};
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
@@ -34,7 +37,7 @@ use atoll_query::read::DistributionMode;
 use atoll_query::row::RouteSet;
 use atoll_sql::catalog::{self, SettingDefinition};
 use builtin::{
-    BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, SUPERUSER_SETTINGS,
+    BUILTIN_SETTINGS, DISABLED_ROUTES, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, needs_superuser,
 };
 use clock::ClockChange;
 use parsed::ParsedSettings;
@@ -62,6 +65,7 @@ pub(crate) struct Settings {
     /// The values that SET LOCAL has overridden, which are restored when the transaction ends.
     saved_by_local: BTreeMap<String, Option<Arc<str>>>,
     parsed: ParsedSettings,
+    audit: AuditPolicy,
     pub(crate) clock: ClockChange,
     identity: Identity,
     /// True if the current role is an object's owner, whose code must not switch to the roles of the session.
@@ -89,6 +93,7 @@ impl Settings {
         Settings {
             defaults: values.clone(),
             parsed: ParsedSettings::of(&values),
+            audit: AuditPolicy::of(&values),
             identity: Identity::of(&values["session_authorization"]),
             values,
             custom: BTreeMap::new(),
@@ -108,6 +113,7 @@ impl Settings {
         }
         // The `atoll.` prefix is reserved, so that a misspelled name is reported.
         match name.split_once('.') {
+            Some(_) if audit::has_prefix(name) => Err(unrecognized(name)),
             Some((prefix, rest)) if !prefix.is_empty() && !rest.is_empty() && !prefix.eq_ignore_ascii_case("atoll") => {
                 Ok(SettingName::Custom(name.to_lowercase()))
             }
@@ -166,12 +172,21 @@ impl Settings {
     /// # Errors
     /// `UndefinedObject`, or `InvalidParameterValue` for a value that Atoll does not support.
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        if is_fixed_at_start(name) && self.is_superuser() {
+            let message = format!("parameter \"{name}\" cannot be set after connection start");
+            return Err(Error::new(ErrorKind::CantChangeParameter, message).hint("Use ALTER ROLE ... SET."));
+        }
+        self.set_initial(name, value)
+    }
+
+    /// Like [`Settings::set`], for the value with which a session starts.
+    pub(crate) fn set_initial(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
             SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
             SettingName::Builtin(name) if RoleLimit::named(name).is_some() => {
                 return Err(role_limits::not_settable(name, self.is_superuser()));
             }
-            SettingName::Builtin(name) if SUPERUSER_SETTINGS.contains(&name) && !self.is_superuser() => {
+            SettingName::Builtin(name) if needs_superuser(name) && !self.is_superuser() => {
                 return Err(unlisted::permission_denied(name));
             }
             SettingName::Unlisted(setting) => self.set_unlisted(setting, value, false)?,
@@ -199,7 +214,7 @@ impl Settings {
     pub(crate) fn set_at_startup(&mut self, name: &str, value: &str) -> Result<()> {
         match Self::canonical(name)? {
             SettingName::Unlisted(setting) => self.set_unlisted(setting, Some(value), true),
-            _ => self.set(name, Some(value)),
+            _ => self.set_initial(name, Some(value)),
         }
     }
 
@@ -288,6 +303,9 @@ impl Settings {
             self.identity.row_security = self.values["row_security"] == "on";
             self.identity.is_replica = self.values["session_replication_role"] == "replica";
             self.identity.quotes_all_identifiers = self.values["quote_all_identifiers"] == "on";
+            if is_audit_setting(name) || name == audit::SERVER_CLASSES {
+                self.audit = AuditPolicy::of(&self.values);
+            }
             self.changed.push(name);
             self.parsed = ParsedSettings::of(&self.values);
         }
@@ -317,8 +335,12 @@ impl Settings {
 
     /// Executes RESET ALL. As in PostgreSQL, the role and the transaction's modes are not reset.
     pub(crate) fn reset(&mut self) {
-        let is_kept =
-            |name: &str| ROLE_SETTINGS.contains(&name) || [builtin::ISOLATION, builtin::DEFERRABLE].contains(&name);
+        let keeps_auditing = !self.is_superuser();
+        let is_kept = |name: &str| {
+            ROLE_SETTINGS.contains(&name)
+                || [builtin::ISOLATION, builtin::DEFERRABLE].contains(&name)
+                || (keeps_auditing && is_audit_setting(name))
+        };
         for (name, value) in self.defaults.clone() {
             if !is_kept(name) {
                 self.put(name, value);
@@ -327,6 +349,36 @@ impl Settings {
         self.custom.clone_from(&self.custom_defaults);
         self.clock.reset();
         self.saved_by_local.retain(|name, _| is_kept(name));
+    }
+
+    /// Returns true if RESET ALL would change an audit setting.
+    pub(crate) fn would_reset_auditing(&self) -> bool {
+        let differs =
+            |((name, value), default): ((&&str, &String), &String)| value != default && is_audit_setting(name);
+        self.is_superuser() && self.values.iter().zip(self.defaults.values()).any(differs)
+    }
+
+    /// Returns what the audit log records.
+    #[inline]
+    pub(crate) fn audit(&self) -> &AuditPolicy {
+        &self.audit
+    }
+
+    /// Returns the value of `pgaudit.role`.
+    pub(crate) fn audit_role(&self) -> &str {
+        &self.values[audit::ROLE]
+    }
+
+    /// Sets the classes that the server's configuration records for all sessions.
+    pub(crate) fn set_server_audit_classes(&mut self, classes: &str) {
+        if !classes.is_empty() {
+            self.set_value_and_default(audit::SERVER_CLASSES, classes);
+            self.audit = AuditPolicy::of(&self.values);
+        }
+    }
+
+    pub(crate) fn application_name(&self) -> &str {
+        &self.values["application_name"]
     }
 
     pub(crate) fn request_id(&self) -> Option<&str> {
@@ -452,16 +504,35 @@ impl Settings {
 
     /// Applies the initial settings of the session's user and database. The more specific ones take precedence.
     pub(crate) fn apply_defaults(&mut self, catalog: &Catalog) -> Result<()> {
+        self.apply_selected_defaults(catalog, |_| true)
+    }
+
+    /// Like [`Settings::apply_defaults`], for a session that takes only the audit settings from its user.
+    pub(crate) fn apply_audit_defaults(&mut self, catalog: &Catalog) -> Result<()> {
+        self.apply_selected_defaults(catalog, is_audit_setting)
+    }
+
+    fn apply_selected_defaults(&mut self, catalog: &Catalog, is_selected: fn(&str) -> bool) -> Result<()> {
         let mut defaults: Vec<_> = catalog.session_defaults().iter().collect();
         defaults.retain(|default| {
             default.database.is_none_or(|database| database == self.identity.database)
                 && default.role.as_deref().is_none_or(|role| role == &*self.identity.session_user)
                 && RoleLimit::named(&default.name).is_none()
+                && is_selected(&default.name)
         });
         defaults.sort_by_key(|default| (default.role.is_some(), default.database.is_some()));
         // The role that stored a value was allowed to set it.
         let is_superuser = self.values.insert("is_superuser", "on".into());
-        let result = defaults.into_iter().try_for_each(|default| self.set(&default.name, Some(&default.value)));
+        let result = defaults.into_iter().try_for_each(|default| {
+            match self.set_initial(&default.name, Some(&default.value)) {
+                // Earlier releases have stored any name and value with this prefix.
+                Err(error) if audit::has_prefix(&default.name) => {
+                    tracing::warn!(%error, "ignoring a stored setting of a role or database");
+                    Ok(())
+                }
+                result => result,
+            }
+        });
         self.values.extend(is_superuser.map(|value| ("is_superuser", value)));
         result
     }

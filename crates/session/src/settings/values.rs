@@ -2,6 +2,7 @@
 //!
 //! Invariant: a validated value is in the form that SHOW returns.
 
+use super::audit;
 use super::builtin::{BLOCKING_DDL, BUILTIN_SETTINGS, DISABLED_ROUTES, ONLINE_DDL_THRESHOLD, READ_ONLY_SETTINGS};
 use super::units::{normalize, switch};
 use atoll_model::quote::split_identifiers;
@@ -77,6 +78,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
         "bytea_output" => &["escape", "hex"],
         "xmloption" => &["content", "document"],
         "session_replication_role" => &["origin", "replica", "local"],
+        "log_statement" => &["none", "ddl", "mod", "all"],
         "track_functions" => &["none", "pl", "all"],
         "hnsw.iterative_scan" => &["off", "relaxed_order", "strict_order"],
         "ivfflat.iterative_scan" => &["off", "relaxed_order"],
@@ -100,6 +102,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
 pub(super) fn integer_range(name: &str) -> Option<(i64, i64)> {
     match name {
         ONLINE_DDL_THRESHOLD => Some((0, i32::MAX.into())),
+        "pgaudit.log_parameter_max_size" => Some((0, (1 << 30) - 1)),
         "hnsw.ef_search" => Some((1, 1000)),
         "hnsw.max_scan_tuples" => Some((1, i32::MAX.into())),
         "ivfflat.probes" | "ivfflat.max_probes" => Some((1, 32_768)),
@@ -121,6 +124,10 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             "sqlascii" => Ok("SQL_ASCII".into()),
             _ => Err(invalid().hint("Only the UTF8 client encoding is supported.")),
         },
+        audit::CLASSES => audit::check_audit_classes(name, value).map(|()| value.to_owned()),
+        _ if let Some(fixed) = audit::fixed_value(name) => audit::check_fixed(name, value, fixed),
+        // PostgreSQL 18 spells it this way.
+        "log_connections" if lower == "all" => Ok("on".into()),
         "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
         "DateStyle" => DateStyle::parse_setting(value, date_style).map(|style| style.to_string()),
         "search_path" if split_identifiers(value).is_none() => Err(invalid().detail("List syntax is invalid.")),

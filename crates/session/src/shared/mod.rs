@@ -3,6 +3,7 @@
 //! Invariant: a cache entry that is keyed by a catalog's address keeps that catalog alive, so the address stays unique.
 
 mod activity;
+pub(crate) mod audit_log;
 mod blob_file;
 mod blockers;
 pub(crate) mod forecast;
@@ -32,6 +33,7 @@ use atoll_query::broker::ExternalServices;
 use atoll_query::cache::Cache;
 use atoll_query::read::{Engine, PartialAggregateCache, Workspace};
 use atoll_query::schema::Definitions;
+use audit_log::AuditLog;
 use blockers::Blockers;
 use results::ResultCache;
 use std::path::PathBuf;
@@ -60,6 +62,8 @@ pub struct EngineOptions {
     pub result_cache_bytes: u64,
     /// True if statement statistics are collected.
     pub statistics: bool,
+    /// The audit log.
+    pub audit: AuditLog,
     /// The file with the keys for encrypted repositories. It is read at each use.
     pub backup_key_file: Option<PathBuf>,
     /// Returns the latest sample of the server's resource usage.
@@ -168,6 +172,10 @@ secret_key '...').",
         self.options.backup_key_file.is_some()
     }
 
+    pub(crate) fn audit(&self) -> &AuditLog {
+        &self.options.audit
+    }
+
     /// Returns the binder's view of a catalog.
     pub(crate) fn definitions(&self, catalog: &Arc<Catalog>) -> Arc<Definitions> {
         self.definitions.get_or_insert_with(&Arc::as_ptr(catalog).addr(), || Definitions::new(catalog.clone()))
@@ -183,6 +191,7 @@ secret_key '...').",
     pub(crate) fn default_settings(&self, user: &str, superuser: bool) -> Settings {
         let mut settings = Settings::new(self.options.lock_timeout, self.options.synchronous_commit);
         settings.set_max_connections(self.options.max_connections);
+        settings.set_server_audit_classes(&self.options.audit.classes);
         settings.set_session_user(user, superuser);
         settings
     }

@@ -5,7 +5,7 @@
 use super::large_objects::LargeObjectStore;
 use super::locate::locate;
 use super::view::SessionView;
-use super::{StatementContext, current_row};
+use super::{StatementContext, audit, current_row};
 use crate::ddl::{self, Binder};
 use crate::settings::modes::READ_ONLY;
 use crate::{batch_plan, privileges, settings};
@@ -124,7 +124,10 @@ impl SessionAccess for SessionView {
             self.session.pending_settings.lock().push(READ_ONLY, Some("on".into()), true, &self.settings);
             return Ok("on".into());
         }
-        validated.set(name, value)?;
+        match validated.set(name, value) {
+            result if settings::is_audit_setting(name) => audit::record_setting(self, name, value, result)?,
+            result => result?,
+        }
         if let Some(warning) = value.and_then(|value| settings::warning(name, value)) {
             self.session.notice(&self.settings, Notice::new("WARNING", "01000", warning));
         }

@@ -5,6 +5,8 @@
 mod access;
 mod advisory;
 mod assumed_roles;
+pub(crate) mod audit;
+pub(crate) mod audit_state;
 mod cancel;
 pub(crate) mod channels;
 pub(crate) mod current_row;
@@ -33,7 +35,7 @@ pub(crate) use state::SessionState;
 pub(crate) use view::{RoutineRunner, SessionView};
 
 use crate::ddl::Binder;
-use crate::settings::Settings;
+use crate::settings::{AuditLevel, Settings};
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId, Result};
 use atoll_ports::cluster::Transaction;
@@ -158,10 +160,15 @@ impl StatementContext {
     /// Checks that the current role may run a plan.
     ///
     /// # Errors
-    /// `InsufficientPrivilege`.
+    /// `InsufficientPrivilege`, or `Io` if the audit log cannot record it.
     #[inline]
     pub(crate) fn authorize<'p>(&self, plan: &'p Arc<RowPlan>) -> Result<AuthorizedPlan<'p>> {
-        row::authorize(plan, Principal::Role(self))
+        let authorized = row::authorize(plan, Principal::Role(self));
+        if !plan.accesses().is_empty() && self.settings().audit().is_on() {
+            let level = if self.view.routine_depth == 0 { AuditLevel::Client } else { AuditLevel::Routine };
+            audit::note_plan(&self.view.session, self.settings(), level, plan, authorized.is_ok())?;
+        }
+        authorized
     }
 
     /// Runs a plan on this node, by [`row::run`].

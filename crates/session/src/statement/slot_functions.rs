@@ -2,9 +2,11 @@
 //!
 //! Invariant: as in PostgreSQL, their effects on a slot are not part of the transaction.
 
+use super::audit::{Event, watches_slots};
 use super::slots::{self, NewSlot};
 use super::view::SessionView;
 use crate::privileges;
+use crate::settings::AuditClass;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::replication::OutputMessages;
@@ -13,11 +15,25 @@ use atoll_ports::slots::{LogicalMessage, Lsn, Slot, SlotEvent};
 use atoll_ports::spool::SpillSpace;
 use atoll_query::access::{SlotAccess, SlotRead};
 use atoll_query::decoding::{Decoder, PluginKind};
+use atoll_query::row::UsedObject;
 use std::sync::Arc;
 
 impl SessionView {
     fn check_replication(&self) -> Result<()> {
         privileges::check_replication(self.authorization_context().current(), self.role(), "use replication slots")
+    }
+
+    /// Runs an operation on a slot, and records it in the audit log.
+    async fn audited<T>(&self, command: &str, slot: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
+        if !watches_slots(&self.settings) {
+            return work.await;
+        }
+        self.check_audit_log()?;
+        let result = work.await;
+        let object = Some(UsedObject::named("replication slot", slot.to_owned()));
+        Event { class: AuditClass::Replication, command, object, text: None }
+            .record_nested(self, result.as_ref().err());
+        result
     }
 
     async fn hold_slot(&self, name: &str) -> Result<Arc<dyn Slot>> {
@@ -102,23 +118,24 @@ impl SlotAccess for SessionView {
         self.check_replication()?;
         slots::check_has_not_written(&*self.txn)?;
         let database = self.settings.identity().database;
-        self.session.slots.create(NewSlot { name, database, plugin, is_temporary }, None).await
+        let created = self.session.slots.create(NewSlot { name, database, plugin, is_temporary }, None);
+        self.audited("CREATE_REPLICATION_SLOT", name, created).await
     }
 
     async fn drop_slot(&self, name: &str) -> Result<()> {
         self.check_replication()?;
-        self.session.slots.remove(name).await
+        self.audited("DROP_REPLICATION_SLOT", name, self.session.slots.remove(name)).await
     }
 
     async fn advance_slot(&self, name: &str, target: Lsn) -> Result<Lsn> {
         let slot = self.hold_slot(name).await?;
-        let result = self.advance(&*slot, target).await;
+        let result = self.audited("ADVANCE_REPLICATION_SLOT", name, self.advance(&*slot, target)).await;
         slots::release(&*slot).await.and(result)
     }
 
     async fn read_slot(&self, name: &str, read: SlotRead, space: &dyn SpillSpace) -> Result<OutputMessages> {
         let slot = self.hold_slot(name).await?;
-        let result = self.decode(&*slot, &read, space).await;
+        let result = self.audited("READ_CHANGES", name, self.decode(&*slot, &read, space)).await;
         // An error here would lose the consumed changes, and the slot is then released in the background.
         _ = slots::release(&*slot).await;
         result

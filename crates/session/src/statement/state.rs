@@ -5,6 +5,7 @@
 
 use super::advisory::AdvisoryLocks;
 use super::assumed_roles::AssumedRoles;
+use super::audit_state::SessionAudit;
 use super::cursors::{Cursor, OpenCursors};
 use super::ddl_events::RunningDdl;
 use super::named::NamedStatements;
@@ -51,6 +52,7 @@ pub(crate) struct SessionState {
     pub(super) transaction_id: AtomicU64,
     /// Present for a wire protocol client.
     pub(crate) addresses: Mutex<Option<Addresses>>,
+    pub(crate) audit: SessionAudit,
     pub(crate) canceller: Arc<Canceller>,
     /// Stops the computations of whichever statement is running.
     pub(crate) interrupt: Interrupt,
@@ -99,6 +101,7 @@ impl SessionState {
             slot: Mutex::default(),
             transaction_id: AtomicU64::new(0),
             addresses: Mutex::default(),
+            audit: SessionAudit::default(),
             interrupt: Interrupt::new(canceller.clone()),
             canceller,
             mailbox: Arc::default(),

@@ -43,6 +43,7 @@ impl TestServer {
         let options = EngineOptions {
             resources: Default::default,
             statistics: true,
+            audit: Default::default(),
             backup_key_file: None,
             lock_timeout: Duration::from_secs(10),
             synchronous_commit: true,

@@ -24,9 +24,10 @@ pub struct Extension {
 }
 
 /// The extensions whose features every database has. CREATE EXTENSION does nothing for them.
-static ALWAYS_INSTALLED: [Extension; 2] = [
+static ALWAYS_INSTALLED: [Extension; 3] = [
     Extension { name: "plpgsql", version: "1.0", description: "PL/pgSQL procedural language" },
     Extension { name: "pg_stat_statements", version: "1.10", description: "statistics of executed statements" },
+    Extension { name: "pgaudit", version: "1.7", description: "provides auditing functionality" },
 ];
 
 /// Returns the extensions that CREATE EXTENSION accepts.

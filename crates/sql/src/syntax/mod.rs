@@ -34,8 +34,8 @@ pub use limits::{MAX_DEPTH, MAX_NAME_BYTES, truncate_identifier};
 pub use normalize::normalize;
 pub use notice::Notice;
 pub use pattern::Pattern;
-pub use redact::{RedactedText, redact, redact_error};
-pub use secrets::may_contain_password;
+pub use redact::{RedactedText, leading_keywords, redact, redact_error, without_values};
+pub use secrets::{is_confidential, may_contain_password};
 pub use template::{Constant, Template};
 pub use trigger_fields::{reads_row_version, trigger_fields};
 

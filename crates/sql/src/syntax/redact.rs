@@ -42,6 +42,19 @@ pub fn redact(text: &str) -> Cow<'_, str> {
     if has_secret(text) { Cow::Owned(hide_values(text, true)) } else { Cow::Borrowed(text) }
 }
 
+/// Like [`redact`], for a text that the caller knows or suspects to have a secret.
+pub fn without_values(text: &str) -> String {
+    hide_values(text, true)
+}
+
+/// Returns the first two words of any text in upper case, as far as they are keywords.
+pub fn leading_keywords(text: &str) -> String {
+    let start = &text[..text.floor_char_boundary(MAX_EXAMINED_BYTES)];
+    let Ok(tokens) = lexer::tokenize(start) else { return String::new() };
+    let keywords = tokens.list.iter().take(2).take_while(|token| matches!(token.kind, T::Keyword(_)));
+    keywords.map(|token| start[token.range()].to_ascii_uppercase()).collect::<Vec<_>>().join(" ")
+}
+
 /// Removes the passwords of URLs and connection strings from an error, if its statement has credentials.
 pub fn redact_error(error: Error, statement: &str) -> Error {
     if has_secret(statement) { error.map_texts(hide_passwords) } else { error }
@@ -134,6 +147,7 @@ mod tests {
             ("BACKUP TO 'https://h/b?token=x'", "BACKUP TO '…'"),
             ("ALTER SUBSCRIPTION s CONNECTION 'host=h'", "ALTER SUBSCRIPTION s CONNECTION '…'"),
             ("SELECT f('postgres://a:x@h'), 1", "SELECT f('…'), 1"),
+            ("ALTER CLUSTER SET host_rules = $$ldap ldapbindpasswd=x$$", "ALTER CLUSTER SET host_rules = '…'"),
             ("SELECT f('host=h password=x')", "SELECT f('…')"),
             (
                 "DO $a$ DECLARE p text := $$x$$; BEGIN EXECUTE format('ALTER ROLE a PASSWORD %L', p); END $a$",

@@ -14,6 +14,19 @@ pub fn may_contain_password(text: &str) -> bool {
     text.to_ascii_lowercase().contains("password") || has_secret(text)
 }
 
+/// Like [`may_contain_password`], but also true for the keys of encryption functions and the URLs of changefeeds. It is
+/// cheap enough for every statement.
+pub fn is_confidential(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let is_called = |name| after_each(&text, name).any(|rest| rest.trim_start().starts_with(['(', '_', '"']));
+    // Every rule of `has_secret` needs one of these words, or `password`.
+    let may_have_secret =
+        || ["://", "secret", "option", "connection", "ldapbind"].iter().any(|word| text.contains(word));
+    text.contains("passw")
+        || ["crypt", "hmac"].into_iter().any(|name| text.contains(name) && is_called(name))
+        || (may_have_secret() && (has_secret(&text) || has_word(&text, "changefeed")))
+}
+
 /// Returns true if any value in a text may be a credential.
 pub(super) fn has_secret(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
@@ -21,7 +34,7 @@ pub(super) fn has_secret(text: &str) -> bool {
     let has_role_password = text.contains("password") && has_any(&["create", "alter"]);
     (has_role_password && has_any(&["role", "user", "group"]))
         || after_each(&text, "password").any(starts_with_value)
-        || text.contains("secret_key")
+        || ["secret_key", "client_secret", "ldapbind"].iter().any(|word| text.contains(word))
         || (has_any(&["subscription"]) && text.contains("connection"))
         || (has_any(&OWNERS_OF_OPTIONS) && (text.contains("option") || text.contains("://")))
         || !passwords(&text).is_empty()

@@ -123,6 +123,12 @@ impl Database for FakeDatabase {
 
     fn record_refusal(&self) {}
 
+    fn record_login(&self, _: &atoll_ports::audit::Login<'_>, _: Option<&Error>) -> Result<()> {
+        Ok(())
+    }
+
+    fn record_denied_request(&self, _: &str, _: std::net::SocketAddr, _: &str, _: &Error) {}
+
     fn changefeed_metrics(&self) -> Vec<FeedMetrics> {
         vec![]
     }

@@ -19,6 +19,10 @@ impl Catalog {
         let minimum = newest(&[
             (13, self.session_defaults.iter().any(|default| RoleLimit::named(&default.name).is_some())),
             (13, self.cluster_settings.need_format_13()),
+            (
+                13,
+                self.session_defaults.iter().any(|own| matches!(&*own.name, "log_connections" | "log_disconnections")),
+            ),
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),

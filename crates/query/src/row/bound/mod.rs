@@ -16,4 +16,5 @@ pub(super) mod rules;
 pub(super) mod statistics_stamp;
 pub(super) mod summary;
 pub(super) mod trigger_columns;
+pub(super) mod used_objects;
 pub(super) mod violations;

@@ -10,6 +10,7 @@ use super::point_plan::{self, Point};
 use super::program::Programs;
 use super::rules::RuleCache;
 use super::summary::Summary;
+use super::used_objects::{self, UsedObject};
 use crate::access::{FilterColumns, Identity, TransitionTable};
 use crate::authorization::PrivilegeCheckCache;
 use crate::row::rewrites::address_inputs;
@@ -127,6 +128,7 @@ pub struct RowPlan {
     /// The functions whose queries the plan contains in place of their calls. It has accesses if there are any.
     pub inlined_functions: Vec<RelationId>,
     pub(crate) privilege_check: PrivilegeCheckCache,
+    used_objects: OnceLock<Vec<UsedObject>>,
 
     // What its client sends and receives.
     /// The types in which clients send the parameters.
@@ -294,6 +296,7 @@ impl RowPlan {
             is_replicated,
             is_written_by_server: options.is_internal || is_replicated || options.built_ins_only,
             privilege_check: PrivilegeCheckCache::default(),
+            used_objects: OnceLock::new(),
             has_effects: false,
             consumes_changes: false,
             writing: Writing {
@@ -418,6 +421,11 @@ impl RowPlan {
         objects.extend(self.algebra.procedure.iter().map(|call| RelationId(call.routine.oid)));
         objects.extend(&self.summary.routines);
         objects
+    }
+
+    /// Returns the tables and views that the statement uses, also through views and foreign keys.
+    pub fn used_objects(&self) -> &[UsedObject] {
+        self.used_objects.get_or_init(|| used_objects::of(self.accesses(), &self.definitions))
     }
 
     /// Returns true if the statement calls a routine that may write.

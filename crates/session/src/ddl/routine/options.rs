@@ -74,7 +74,8 @@ fn change_setting(binder: &Binder<'_>, routine: &mut Routine, change: &SettingCh
         SettingChange::Set(setting) => setting_value(setting, binder.session)?,
         SettingChange::Reset(Some(name)) => (name.as_str(), None),
         SettingChange::Reset(None) => {
-            routine.settings.clear();
+            let is_superuser = binder.catalog.roles().is_superuser(&binder.identity.current_user);
+            routine.settings.retain(|(name, _)| !is_superuser && settings::is_audit_setting(name));
             return Ok(());
         }
     };

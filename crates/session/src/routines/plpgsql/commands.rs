@@ -30,6 +30,10 @@ async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Res
     for parameter in parameters {
         values.push(i.evaluate(parameter).await?);
     }
+    if i.frame.cx.settings().audit().is_on() {
+        // The text may not parse, and the client's statement may have passed its secret as an argument.
+        i.frame.cx.view.session.audit.note_text(&text);
+    }
     let mut last = Output::default();
     for Parsed { statement, .. } in &syntax::parse(&text)? {
         let slot = &PlanSlot::default();

@@ -8,6 +8,9 @@ mod sender;
 use super::block::TransactionBlock;
 use super::transaction;
 use crate::privileges;
+use crate::settings::{AuditClass, AuditLevel};
+use crate::shared::audit_log::is_denial;
+use crate::statement::audit::{Event, watches_slots};
 use crate::statement::interrupted;
 use crate::statement::slots::{self, NewSlot};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, clock};
@@ -19,6 +22,7 @@ use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::slots::Lsn;
 use atoll_query::decoding::{Decoder, PluginKind};
 use atoll_query::interrupt::Interrupt;
+use atoll_query::row::UsedObject;
 use command::{Command, SnapshotAction};
 use sender::SlotSender;
 use std::pin::pin;
@@ -38,6 +42,37 @@ pub(super) async fn run(
         previous.rollback();
     }
     let Some(command) = command::parse(text)? else { return Ok(None) };
+    let (tag, slot) = match &command {
+        Command::IdentifySystem => ("IDENTIFY_SYSTEM", None),
+        Command::Create { name, .. } => ("CREATE_REPLICATION_SLOT", Some(name)),
+        Command::Alter { name } => ("ALTER_REPLICATION_SLOT", Some(name)),
+        Command::Drop { name, .. } => ("DROP_REPLICATION_SLOT", Some(name)),
+        Command::Read { name } => ("READ_REPLICATION_SLOT", Some(name)),
+        Command::Start { name, .. } => ("START_REPLICATION", Some(name)),
+    };
+    let object = slot.map(|name| UsedObject::named("replication slot", name.clone()));
+    let is_audited = watches_slots(block.settings());
+    if is_audited {
+        block.shared().audit().check()?;
+    }
+    let result = authorize_and_execute(block, exporter, command, text).await;
+    let error = result.as_ref().err();
+    if is_audited
+        || (error.is_some_and(is_denial) && block.settings().audit().covers(AuditClass::Denied, AuditLevel::Client))
+    {
+        block.state.audit.next_statement();
+        let event = Event { class: AuditClass::Replication, command: tag, object, text: Some(text) };
+        event.record(&block.state, block.settings(), error);
+    }
+    result.map(Some)
+}
+
+async fn authorize_and_execute(
+    block: &mut TransactionBlock,
+    exporter: &mut Option<Arc<dyn Transaction>>,
+    command: Command,
+    text: &str,
+) -> Result<ReplicationReply> {
     if block.current.is_failed() {
         return Err(transaction::failed());
     }
@@ -48,7 +83,7 @@ pub(super) async fn run(
     block.activity.set_active(&Arc::from(text), block.settings(), block.transaction_start(), clock::now());
     let canceller = block.state.canceller.clone();
     let interrupt = interrupted(&canceller, Duration::ZERO);
-    interruptible(pin!(execute(block, exporter, command)), interrupt).await.map(Some)
+    interruptible(pin!(execute(block, exporter, command)), interrupt).await
 }
 
 async fn execute(
