@@ -236,6 +236,9 @@ impl FeedReader {
             LoggedAction::Truncate => unit.push(&table, (None, None), false),
             LoggedAction::Rewrite => unit.push(&table, (None, None), true),
             LoggedAction::Remove(_) => {}
+            LoggedAction::Rekey(_) => {
+                return self.add_gap(&table, "a transaction changed it, and then added it to the changefeed");
+            }
             LoggedAction::Gap(cause) => return self.add_gap(&table, &cause.to_string()),
         }
         Step::WithinTransaction

@@ -97,6 +97,9 @@ pub enum LoggedAction {
     Gap(GapCause),
     /// The rows of a partition, or all rows, were removed or became those of another table.
     Remove(Box<Removal>),
+    /// The rows were replaced by their [projections](atoll_model::Table::rekey_projection). The text is the JSON of the
+    /// table before that. Release 0.5.0 cannot read this record.
+    Rekey(String),
 }
 
 /// Rows that leave a table together. Release 0.5.0 cannot read this record.

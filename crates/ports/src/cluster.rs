@@ -14,10 +14,11 @@ pub use rules::{DeferredTrigger, DueTriggers, RowRules, TriggerEventCodec};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
-    CatalogAccess, CommitControl, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef, FragmentVersion,
-    LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking, RowLocks, RowReads, RowWrites,
-    Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl, StatementShipping, TableLock, TableLocks,
-    Transaction, TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup, WriteMode,
+    CatalogAccess, CommitControl, CopiedRows, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef,
+    FragmentVersion, LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking, RowLocks,
+    RowReads, RowWrites, Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl, StatementShipping,
+    TableLock, TableLocks, Transaction, TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup,
+    WriteMode,
 };
 
 use crate::branch_options::Isolation;

@@ -4,7 +4,7 @@
 //! Invariant: memory is bounded. If the images do not fit, the backup's rows and the changes are partitioned by a hash
 //! of the key, recursively, as in a Grace hash join. Partitioning preserves the order of each key's changes.
 
-use super::history::{History, Origin, Part};
+use super::history::{History, Origin, Part, Rekeyed};
 use super::spool::{Spool, SpoolFile};
 use atoll_model::{ColumnId, Error, ErrorKind, RelationId, Result, Row, Table, Value, hash_values, probes};
 use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows, Removal};
@@ -74,6 +74,7 @@ impl LogSpool {
                 self.changes(table).is_emptied = true;
             }
             LoggedAction::Gap(cause) => self.changes(table).gap = Some(cause.to_string()),
+            LoggedAction::Rekey(definition) => self.rekey(table, &definition)?,
             LoggedAction::Remove(removal) => {
                 let target = removal.target;
                 self.history.removals.push((table, *removal));
@@ -92,6 +93,24 @@ impl LogSpool {
         Ok(())
     }
 
+    /// Replaces the history of a table with one part, which has its result.
+    fn rekey(&mut self, id: RelationId, definition: &str) -> Result<()> {
+        let table = Table::from_json(definition).map_err(|error| {
+            Error::new(ErrorKind::DataCorrupted, format!("invalid definition of a table in the change log: {error}"))
+        })?;
+        self.end_part(id);
+        let end = self.history.removals.len();
+        // As after a truncation, the earlier parts can return with a partition.
+        self.history.removals.push((id, Removal::default()));
+        let origin = Origin { table: id, epoch: end + 1 };
+        let number = self.history.parts.len();
+        let changes = self.changes(id);
+        changes.epoch = origin.epoch;
+        let parts = std::mem::replace(&mut changes.parts, BTreeSet::from([number]));
+        self.history.parts.push(Part { origin, log: None, rekeyed: Some(Box::new(Rekeyed { table, parts, end })) });
+        Ok(())
+    }
+
     /// Moves what a table has so far to the history.
     fn end_part(&mut self, table: RelationId) {
         let first = self.history.parts.len();
@@ -100,10 +119,10 @@ impl LogSpool {
         let changes = self.changes(table);
         let mut parts = vec![];
         if !std::mem::replace(&mut changes.is_emptied, true) {
-            parts.push(Part { origin: Origin { table, epoch: 0 }, log: None });
+            parts.push(Part { origin: Origin { table, epoch: 0 }, log: None, rekeyed: None });
         }
         let origin = Origin { table, epoch: std::mem::replace(&mut changes.epoch, next_epoch) };
-        parts.push(Part { origin, log: Some(std::mem::replace(&mut changes.rows, empty)) });
+        parts.push(Part { origin, log: Some(std::mem::replace(&mut changes.rows, empty)), rekeyed: None });
         changes.parts.extend(first..first + parts.len());
         self.history.parts.extend(parts);
     }

@@ -21,6 +21,8 @@ pub(super) struct Lineage {
     /// The table to restore, followed by the columns of partition keys that it no longer has.
     pub(super) wide: Arc<Table>,
     width: usize,
+    /// The number of removals that count.
+    end: usize,
 }
 
 /// A row in one table. A key can be in several tables at once.
@@ -30,7 +32,7 @@ struct Place {
 }
 
 impl Lineage {
-    pub(super) fn new(history: Arc<History>, parts: &BTreeSet<usize>, table: &Table) -> Self {
+    pub(super) fn new(history: Arc<History>, parts: &BTreeSet<usize>, table: &Table, end: usize) -> Self {
         let mut parts = Vec::from_iter(parts.iter().copied());
         parts.sort_by_key(|part| history.parts[*part].origin.epoch);
         let sources: BTreeSet<RelationId> = parts.iter().map(|part| history.parts[*part].origin.table).collect();
@@ -43,7 +45,7 @@ impl Lineage {
                 }
             }
         }
-        Lineage { history, parts, wide: Arc::new(wide), width: table.columns.len() }
+        Lineage { history, parts, wide: Arc::new(wide), width: table.columns.len(), end }
     }
 
     /// Returns the parts in the order in which they must be added.
@@ -112,7 +114,7 @@ impl Reduction for Lineage {
         }
         let mut rows = vec![];
         for mut places in keys.into_values() {
-            self.advance(&mut places, self.history.removals.len());
+            self.advance(&mut places, self.end);
             for Place { mut row, .. } in places.into_iter().filter(|place| place.origin.table == self.wide.id) {
                 row.truncate(self.width);
                 rows.push(row);

@@ -4,18 +4,21 @@
 //! write them as bulk loads.
 
 use super::changes::{LastImages, Partitions, Reduction, row_bytes, visit_log};
+use super::history::Origin;
 use super::lineage::Lineage;
 use super::object_ids::NameConversion;
-use super::source::{Changes, TableInput};
+use super::source::{Changes, PartInput, Replay, TableInput};
 use super::spool::Spool;
 use super::target::RestoreTarget;
 use crate::job::task_error;
 use crate::{Chunk, blobs, blocking};
 use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value, probes};
+use atoll_ports::change_log::LoggedRows;
 use atoll_ports::cluster::{TableLock, Transaction, WriteMode};
 use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::site::RowChange;
 use atoll_ports::task::{TaskScope, TaskSet};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -58,8 +61,8 @@ impl TableLoader {
         let log = match changes {
             Changes::None => None,
             Changes::Rows(log) => Some(log),
-            Changes::Partitions { lineage, inputs, scratch } => {
-                return tasks.load_all(replay(lineage, inputs, scratch).await?).await;
+            Changes::Partitions { replay, scratch } => {
+                return tasks.load_all(partition(replay, scratch).await?).await;
             }
         };
         let mut images = LastImages::default();
@@ -168,26 +171,38 @@ impl TableLoader {
     }
 }
 
-/// Partitions all images that can concern a table which has lost or gained partitions.
-async fn replay(
-    lineage: Arc<Lineage>,
-    inputs: BTreeMap<usize, TableInput>,
-    scratch: Spool,
-) -> Result<Partitions<Lineage>> {
+/// Partitions all images that can concern a table which has lost or gained partitions, or got a new key.
+fn partition(replay: Replay, scratch: Spool) -> BoxFuture<'static, Result<Partitions<Lineage>>> {
+    Box::pin(partition_images(replay, scratch))
+}
+
+async fn partition_images(replay: Replay, scratch: Spool) -> Result<Partitions<Lineage>> {
     probes::rare("restore: a table has lost or gained partitions");
+    let Replay { lineage, mut inputs } = replay;
     let mut parts = Partitions::new(lineage.clone(), &scratch.new_file()?, 0);
     let numbers: Vec<usize> = lineage.parts().map(|(number, _)| number).collect();
     for number in numbers {
         let origin = lineage.part(number).origin;
-        if let Some(input) = inputs.get(&number) {
-            for chunk in &input.chunks {
-                let rows = input.rows(chunk).await?;
-                parts = blocking(move || {
-                    rows.into_iter().try_for_each(|row| parts.add(&(origin, (row, true))))?;
-                    Ok(parts)
-                })
-                .await?;
+        match inputs.remove(&number) {
+            Some(PartInput::Backup(input)) => {
+                for chunk in &input.chunks {
+                    parts = add_rows(parts, origin, input.rows(chunk).await?).await?;
+                }
             }
+            Some(PartInput::Rekeyed(earlier)) => {
+                probes::rare("restore: a table has got a new key while writes continued");
+                let table = earlier.lineage.wide.clone();
+                let file = scratch.new_file()?;
+                let mut old = partition(earlier, Spool::new(&file)).await?;
+                while let (Some(rows), rest) = blocking(move || Ok((old.next_rows(IMAGE_BYTES)?, old))).await? {
+                    old = rest;
+                    let table = table.clone();
+                    let later = lineage.wide.clone();
+                    let projected = blocking(move || project(&table, rows, &later)).await?;
+                    parts = add_rows(parts, origin, projected).await?;
+                }
+            }
+            None => {}
         }
         let lineage = lineage.clone();
         parts = blocking(move || {
@@ -199,6 +214,31 @@ async fn replay(
         .await?;
     }
     Ok(parts)
+}
+
+async fn add_rows(mut parts: Partitions<Lineage>, origin: Origin, rows: Vec<Row>) -> Result<Partitions<Lineage>> {
+    blocking(move || {
+        rows.into_iter().try_for_each(|row| parts.add(&(origin, (row, true))))?;
+        Ok(parts)
+    })
+    .await
+}
+
+/// Returns the rows that the rekey of `table` has made of `rows`, with the columns of a later definition.
+fn project(table: &Table, rows: Vec<Row>, later: &Table) -> Result<Vec<Row>> {
+    let incomplete = || {
+        let message = format!("the change log lacks a part of the rewrite of table \"{}\"", table.name);
+        Error::new(ErrorKind::DataCorrupted, message)
+    };
+    let projection = table.rekey_projection()?.ok_or_else(incomplete)?;
+    let mut changes = Vec::with_capacity(rows.len());
+    for row in rows {
+        changes.push(RowChange::Insert(projection.project(&row)?.ok_or_else(incomplete)?));
+    }
+    let columns = projection.target.columns.iter().map(|column| column.id).collect();
+    let changes = LoggedRows { columns, is_copy: true, changes }.into_changes(later);
+    let inserted = |change: RowChange| if let RowChange::Insert(row) = change { Some(row) } else { None };
+    Ok(changes.into_iter().filter_map(inserted).collect())
 }
 
 /// The tasks that load a table. Dropping this value aborts them.

@@ -11,7 +11,7 @@ use crate::log::{LogArchive, LogEnd, LogEvent, MAX_STEP_MICROS};
 use crate::{BackupSummary, Chunk, Manifest, Progress, RepositoryStore, blocking};
 use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, RelationId, Result, Row, Table, Value, clock};
 use atoll_ports::cluster::Cluster;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -176,11 +176,22 @@ impl RestoreSource {
         if changes.parts.is_empty() {
             return (input, Changes::Rows(changes.rows));
         }
-        let lineage = Lineage::new(self.history.clone(), &changes.parts, &table);
-        let stored = lineage.parts().filter(|(_, part)| part.log.is_none());
-        let inputs =
-            stored.map(|(number, part)| (number, self.input(part.origin.table, lineage.wide.clone()))).collect();
-        (input, Changes::Partitions { lineage: Arc::new(lineage), inputs, scratch: changes.rows })
+        let replay = self.replay(&changes.parts, &table, self.history.removals.len());
+        (input, Changes::Partitions { replay, scratch: changes.rows })
+    }
+
+    /// Returns what is needed to compute the rows that a table has after `end` removals.
+    fn replay(&self, parts: &BTreeSet<usize>, table: &Table, end: usize) -> Replay {
+        let lineage = Lineage::new(self.history.clone(), parts, table, end);
+        let mut inputs = BTreeMap::new();
+        for (number, part) in lineage.parts().filter(|(_, part)| part.log.is_none()) {
+            let input = match &part.rekeyed {
+                Some(earlier) => PartInput::Rekeyed(self.replay(&earlier.parts, &earlier.table, earlier.end)),
+                None => PartInput::Backup(Box::new(self.input(part.origin.table, lineage.wide.clone()))),
+            };
+            inputs.insert(number, input);
+        }
+        Replay { lineage: Arc::new(lineage), inputs }
     }
 
     /// Returns the rows that the backup has for the table `id`, with the columns of `table`.
@@ -202,14 +213,26 @@ pub(super) enum Changes {
     None,
     /// Only its own rows have changed.
     Rows(Spool),
-    /// It has lost or gained partitions.
+    /// It has lost or gained partitions, or got a new key.
     Partitions {
-        lineage: Arc<Lineage>,
-        /// The rows of the backup, by the number of their part.
-        inputs: BTreeMap<usize, TableInput>,
+        replay: Replay,
         /// An empty spool, beside whose file others can be created.
         scratch: Spool,
     },
+}
+
+/// The history of a table, with the rows that the log does not have.
+pub(super) struct Replay {
+    pub(super) lineage: Arc<Lineage>,
+    /// The rows by the number of their part.
+    pub(super) inputs: BTreeMap<usize, PartInput>,
+}
+
+/// The origin of the rows of a part.
+pub(super) enum PartInput {
+    Backup(Box<TableInput>),
+    /// The projections of the rows that another history ends with.
+    Rekeyed(Replay),
 }
 
 /// The rows of one table in a backup.

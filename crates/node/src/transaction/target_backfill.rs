@@ -5,17 +5,24 @@
 use super::branches::Branches;
 use super::placement::Placement;
 use super::snapshots::Snapshots;
-use super::write::repartition::{self, TargetWriter, TargetWrites, replicas_of, target_for_row};
+use super::write::repartition::{self, TargetRouter, TargetWriter, TargetWrites, replicas_of, target_for_row};
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
 use crate::sites::route;
 use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Table, Value, invariant, probes};
+use atoll_ports::cluster::CopiedRows;
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
+use futures::TryStreamExt as _;
+use std::borrow::Cow;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// Number of rows read at a time while the table is locked.
 const SCAN_BATCH_ROWS: usize = 8192;
+
+/// Maximum number of rows that one transaction of a rekey copies. Their writers wait for its commit.
+const REKEY_CHUNK_ROWS: usize = 4096;
 
 /// Fills and verifies target fragments.
 pub(crate) struct TargetFiller<'a> {
@@ -27,6 +34,32 @@ pub(crate) struct TargetFiller<'a> {
 }
 
 impl TargetFiller<'_> {
+    /// See [`SchemaChanges::copy_to_targets`](atoll_ports::cluster::SchemaChanges::copy_to_targets).
+    pub(crate) async fn copy_range(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+        mut range: KeyRange,
+        wait: LockWait,
+    ) -> Result<CopiedRows> {
+        let (source, branch) = self.branches.open_backfill_source(table, position).await?;
+        branch.begin_statement();
+        let avoid_damage = |error: Error| self.branches.avoid_damage(source.site, error);
+        let limit = probes::threshold("rekey: rows of a chunk", 2, REKEY_CHUNK_ROWS);
+        let run = rows::read_run_in(&*branch, &source, &range, limit).await.map_err(avoid_damage)?;
+        let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
+        let Some(last) = keys.last().cloned() else { return Ok(CopiedRows::default()) };
+        if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
+            // Writers copy the rows that they append from now on. The copy might never catch up with them.
+            let greatest = rows::last_key(&*branch, &source).await.map_err(avoid_damage)?;
+            range.upper = greatest.map_or(Bound::Unbounded, Bound::Included);
+        }
+        range.lower = Bound::Excluded(last);
+        let count = keys.len() as u64;
+        let skipped = self.copy_to_targets(table, position, keys, wait).await?;
+        Ok(CopiedRows { count, skipped, rest: (!run.reaches_end).then_some(range) })
+    }
+
     /// Locks rows of a source fragment and copies them to their target fragments. Returns the keys that were skipped
     /// because other transactions have locked them.
     pub(crate) async fn copy_to_targets(
@@ -37,17 +70,21 @@ impl TargetFiller<'_> {
         wait: LockWait,
     ) -> Result<Vec<Key>> {
         let source = route::first_replica(table, fragment_index)?;
-        // A change that no one has asked for must not wait for the writers of rows that only refer to this one.
-        let mode = if table.yields_to_clients() { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
+        // These changes must not wait for the writers of rows that only refer to this one.
+        let is_unobtrusive = table.yields_to_clients() || table.rekey().is_some();
+        let mode = if is_unobtrusive { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let locked = self.branches.branch_at(source.site).await?.lock(&source, &keys, mode, wait).await?;
         invariant!(locked.len() == keys.len(), "a lock request has a result for each key");
+        let router = TargetRouter::new(table)?;
         let mut skipped = vec![];
         let mut changes = TargetWrites::default();
         for (locked, key) in locked.into_iter().zip(keys) {
             match (locked.locked, locked.row) {
                 (false, _) => skipped.push(key),
                 (true, Some(row)) => {
-                    changes.add(fragment_index, target_for_row(table, fragment_index, &row)?, RowChange::Insert(row));
+                    if let Some((target, row)) = router.route(fragment_index, Cow::Owned(row))? {
+                        changes.add(fragment_index, target, RowChange::Insert(row));
+                    }
                 }
                 // The transaction that deleted the row has also deleted it from the targets.
                 (true, None) => probes::rare("repartition: a row is deleted before it is copied"),
@@ -135,7 +172,7 @@ impl TargetFiller<'_> {
     }
 
     /// Checks, in consistent snapshots, that the replicas of each target agree and that the targets' digests add up to
-    /// those of the sources. Takes no locks.
+    /// those of the sources. The rows of a rekey differ from their sources, and are only counted. Takes no locks.
     pub(crate) async fn verify_targets(&self, table: &Arc<Table>) -> Result<()> {
         let sources = table
             .source_positions()
@@ -162,7 +199,11 @@ impl TargetFiller<'_> {
             }
             target_digest = target_digest.plus(first.unwrap_or_default());
         }
-        if replicas_agree && source_digest == target_digest {
+        let has_same_rows = match table.rekey() {
+            Some(_) => source_digest.rows == target_digest.rows + self.count_outdated_rows(table, &sources).await?,
+            None => source_digest == target_digest,
+        };
+        if replicas_agree && has_same_rows {
             return Ok(());
         }
         probes::rare("unexpected: repartition: the targets differ from the sources");
@@ -174,6 +215,22 @@ impl TargetFiller<'_> {
             ))
             .hint("The fragments were modified outside Atoll. The old fragments remain in service.")
             .table(&table.name))
+    }
+
+    /// Counts the rows whose shadow columns have yet to be filled.
+    async fn count_outdated_rows(&self, table: &Table, sources: &[Replica]) -> Result<u64> {
+        let Some(shadows) = table.shadows.as_deref() else { return Ok(0) };
+        let key = table.key_positions();
+        let mut count = 0;
+        for source in sources {
+            let branch = self.snapshots.branch_for_read(source.site).await?;
+            let outdated = KeyRange::prefix(vec![Value::Bool(true)]);
+            let mut chunks = rows::scan_range(&*branch, source, Some(shadows.outdated_index), outdated, &key)?;
+            while let Some(chunk) = chunks.try_next().await? {
+                count += chunk.len() as u64;
+            }
+        }
+        Ok(count)
     }
 
     async fn digest_of(&self, replica: &Replica) -> Result<Digest> {

@@ -78,7 +78,7 @@ pub(super) async fn check(cx: &StatementContext, scanned: &[RelationName]) -> Re
         }
         let detail = "Writers wait while the statement reads the existing rows, and then until its transaction ends.";
         let hint = "Most changes avoid this if they are the first use of the table in their transaction.";
-        if is_forbidden(cx) {
+        if cx.settings().get(BLOCKING_DDL).is_ok_and(|value| value == "error") {
             let message = format!("statement would block writes to large table \"{name}\"");
             let hint = format!("{hint} To run the statement anyway, set {BLOCKING_DDL} to \"warn\".");
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail(detail).hint(hint));
@@ -88,11 +88,6 @@ pub(super) async fn check(cx: &StatementContext, scanned: &[RelationName]) -> Re
         cx.view.session.flush_notices();
     }
     Ok(())
-}
-
-/// Returns true if the session has asked that no statement block the writers of a large table.
-pub(super) fn is_forbidden(cx: &StatementContext) -> bool {
-    cx.settings().get(BLOCKING_DDL).is_ok_and(|value| value == "error")
 }
 
 /// Returns true if other sessions can write to a table.

@@ -42,9 +42,10 @@ pub(super) async fn lock_steps(cx: &StatementContext, steps: &[DdlStep]) -> Resu
 /// Returns true if the steps end the preparation of a table.
 fn is_switched_by(steps: &[DdlStep], table: &Table) -> bool {
     steps.iter().filter_map(DdlStep::command).any(|command| match command {
-        CatalogCommand::AlterTable { table: name, change: TableChange::Preparation(_) | TableChange::Shadows(_) } => {
-            *name == table.name
-        }
+        CatalogCommand::AlterTable {
+            table: name,
+            change: TableChange::Preparation(_) | TableChange::Shadows(_) | TableChange::Rekey(_),
+        } => *name == table.name,
         _ => false,
     })
 }

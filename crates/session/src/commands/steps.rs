@@ -75,7 +75,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     notices.into_iter().for_each(|notice| cx.notice(notice));
     Box::pin(event_triggers::before_rewrites(cx, &steps)).await?;
     let enforced = data_steps::enforced_checks(&initial_catalog, &cx.shared.cluster.catalog(), &steps);
-    let blocking_steps = steps.iter().enumerate().filter(|(position, _)| !enforced.contains(position));
+    let on_empty_table = steps.iter().position(DdlStep::ends_rekey).unwrap_or(0);
+    let blocking_steps =
+        steps.iter().enumerate().skip(on_empty_table).filter(|(position, _)| !enforced.contains(position));
     let scanned: Vec<_> = blocking_steps.filter_map(|(_, step)| blocking::scanned_by(&initial_catalog, step)).collect();
     Box::pin(blocking::check(cx, &scanned)).await?;
     for position in &enforced {
@@ -119,6 +121,12 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                     let has_versions = table(&transfer.source).is_some_and(|own| own.row_version_position().is_some());
                     let is_versioned = has_versions || !versioned.is_empty();
                     versioned.extend(table(&transfer.target).filter(|_| is_versioned).map(|target| target.id));
+                }
+                if step.ends_rekey()
+                    && let CatalogCommand::AlterTable { table, .. } = command
+                {
+                    let old = initial_catalog.table(table).filter(|own| own.row_version_position().is_some());
+                    versioned.extend(old.map(|own| own.id));
                 }
                 Box::pin(computed::backfill(cx, &before, command, &progress)).await?;
                 cx.view.session.commands.keep_until_commit(progress);
@@ -165,6 +173,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
 /// Returns true for a step of a statement that can give an existing relation a new OID.
 fn renews_oids(step: &DdlStep) -> bool {
     matches!(step, DdlStep::Copy { .. } | DdlStep::Restart { .. } | DdlStep::Replace(CatalogCommand::DropIndex { .. }))
+        || step.ends_rekey()
         || matches!(
             step.command(),
             Some(CatalogCommand::Truncate { restart_identity: true, .. } | CatalogCommand::Transfer(_))

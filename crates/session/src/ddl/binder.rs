@@ -34,8 +34,6 @@ pub(crate) struct Binder<'a> {
     pub(crate) is_upgraded: bool,
     /// True if the table of ATTACH PARTITION has no rows, so that its partition needs only one fragment.
     pub(crate) attaches_empty_table: bool,
-    /// True if a new primary key becomes an index, instead of the key by which the rows are stored.
-    pub(crate) keeps_storage_key: bool,
 }
 
 impl<'a> Binder<'a> {
@@ -56,7 +54,6 @@ impl<'a> Binder<'a> {
             exact_types: false,
             is_upgraded: false,
             attaches_empty_table: false,
-            keeps_storage_key: false,
         }
     }
 

@@ -3,7 +3,7 @@
 //! Invariant: the steps run in order within one transaction, and each sees the catalog that the previous ones produced.
 
 use super::Binder;
-use atoll_model::{CatalogCommand, Error, ObjectCommand, RelationName, Result, Table, TableChange};
+use atoll_model::{CatalogCommand, Error, ObjectCommand, RekeyStep, RelationName, Result, Table, TableChange};
 use atoll_ports::session::Notice;
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::Dml;
@@ -101,6 +101,11 @@ impl DdlStep {
             return &[];
         };
         if let atoll_model::ShadowStep::Publish { columns, .. } = step { columns } else { &[] }
+    }
+
+    /// Returns true if the step gives a table the rows of its rekey. The table is empty during the steps before it.
+    pub(crate) fn ends_rekey(&self) -> bool {
+        matches!(self.command(), Some(CatalogCommand::AlterTable { change: TableChange::Rekey(RekeyStep::Finish), .. }))
     }
 
     /// Returns true if all objects continue to exist for the user, even those whose [`atoll_model::ObjectId`] changes.

@@ -233,8 +233,8 @@ impl TableCodec {
             }
         }
         delete_in_order(context, &mut removed)?;
-        // Hidden row IDs are never reused, so they need no uniqueness check. A former key could have any value.
-        if !self.table.has_hidden_key() || self.table.has_former_key() {
+        // Hidden row IDs are never reused, so they need no uniqueness check.
+        if !self.table.has_hidden_key() {
             let new_keys: Vec<_> =
                 pending_rows.iter().filter(|i| i.new_key).map(|i| (i.key.as_slice(), i.row)).collect();
             self.lock_and_check_unique(context, None, &new_keys).await?;

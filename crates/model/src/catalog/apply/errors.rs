@@ -25,6 +25,10 @@ pub(super) fn check_idle(catalog: &Catalog, table: &Table) -> Result<()> {
             Err(prerequisite_error(format!("the layout of table \"{}\" is being changed", busy.name))
                 .hint("Check the progress in atoll.layout_changes and wait, or use CANCEL LAYOUT CHANGE."))
         }
+        Some(busy) if busy.rekey().is_some() => {
+            Err(prerequisite_error(format!("table \"{}\" is being rewritten", busy.name))
+                .hint("Check the progress in atoll.progress and wait for the statement to finish."))
+        }
         Some(busy) if busy.is_moving_by_repartition() => {
             Err(prerequisite_error(format!("a fragment of table \"{}\" is being moved", busy.name))
                 .hint("Check the progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."))

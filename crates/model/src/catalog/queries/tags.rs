@@ -133,7 +133,7 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     newest(&[
         (13, !table.column_orders.is_empty() || !table.skipped.is_empty() || table.has_shards()),
         (13, table.columns.iter().any(|column| column.widened_from.is_some() || column.is_backfilled)),
-        (13, table.shadows.is_some() || table.has_former_key() || table.numbered_like.is_some()),
+        (13, table.shadows.is_some() || table.numbered_like.is_some()),
         (13, table.indexes.iter().any(|index| index.removals.is_some())),
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),
         (12, table.columns.iter().any(|column| column.missing.has_infinite_interval())),

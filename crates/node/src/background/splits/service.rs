@@ -48,7 +48,9 @@ impl SplitManager {
             self.in_progress.lock().clear();
         }
         for (head, id) in catalog.tags().tables(Tag::Changing).filter_map(|table| Some((table, table.change_id()?))) {
-            if catalog.placement().changing_tables(head.id).first().is_some_and(|first| first.id == head.id)
+            // A rekey belongs to its statement.
+            if head.rekey().is_none()
+                && catalog.placement().changing_tables(head.id).first().is_some_and(|first| first.id == head.id)
                 && let Entry::Vacant(entry) = self.in_progress.lock().entry(id)
             {
                 entry.insert(backfill::initial_move_info(catalog, head));

@@ -23,8 +23,8 @@ use crate::shared::change_log::CommitTicket;
 use crate::shared::change_log::records::{self, SchemaEffects};
 use crate::shared::context::NodeContext;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table, costly_invariant,
-    probes,
+    Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RekeyStep, RelationId, Result, SiteId, Table,
+    TableChange, costly_invariant, probes,
 };
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
 use atoll_ports::group::Blob;
@@ -175,6 +175,10 @@ impl SiteStream {
     }
 }
 
+fn encode_table(table: &Table) -> Result<String> {
+    table.to_json().map_err(|error| Error::internal(format!("could not encode a table: {error}")))
+}
+
 /// Records row changes and the effects of DDL.
 pub(super) struct Capture<'a> {
     pub(super) node: &'a Arc<NodeContext>,
@@ -310,7 +314,7 @@ impl Capture<'_> {
             return Ok(None);
         }
         let database = self.newest_catalog().schemas().database_of(table.name.schema());
-        let json = table.to_json().map_err(|error| Error::internal(format!("could not encode a table: {error}")))?;
+        let json = encode_table(table)?;
         Ok(Some(Entry { fragment: first.fragment, bytes: StreamEntry::Definition(database, &json).encode()? }))
     }
 
@@ -416,8 +420,16 @@ impl Capture<'_> {
             && let Some((table, staging)) = next.table(table).zip(next.table(staging))
         {
             state.staging.push((staging.id, table.id));
-            if next.logging().is_logged(table) {
+            if next.logging().is_logged(table) && !table.has_sealed_rekey() {
                 state.add_schema_change(table.id, LoggedAction::Rewrite);
+            }
+            return Ok(());
+        }
+        // One record describes what happens to the rows from the seal of a rekey to its end.
+        if let CatalogCommand::AlterTable { table, change: TableChange::Rekey(step) } = command {
+            let sealed = previous.table(table).filter(|_| matches!(step, RekeyStep::Seal));
+            if let Some(table) = sealed.filter(|table| previous.logging().is_logged(table)) {
+                state.add_schema_change(table.id, LoggedAction::Rekey(encode_table(table)?));
             }
             return Ok(());
         }

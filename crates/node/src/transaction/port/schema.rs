@@ -1,13 +1,16 @@
 //! Implements [`SchemaChanges`]: transactional DDL.
 
+use crate::shared::serving::maintenance_options;
 use crate::transaction::schema::{self, index_uniqueness, spread};
 use crate::transaction::{Txn, id_order, outcomes};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, ColumnMask, Footprint, IndexId, RelationId, Result, Table, TableChange};
 use atoll_ports::cluster::{
-    CatalogAccess as _, FragmentRef, ReadPlacement as _, SchemaChanges, TableLock, TableLocks as _,
+    CatalogAccess as _, CopiedRows, FragmentRef, ReadPlacement as _, SchemaChanges, TableLock, TableLocks as _,
 };
-use atoll_ports::site::{IndexStep, IndexStepResult, Replica, ScanRequest};
+use atoll_ports::site::{
+    BranchOptions, IndexStep, IndexStepResult, Isolation, KeyRange, LockWait, Replica, ScanRequest,
+};
 use std::sync::Arc;
 
 #[dyn_async]
@@ -104,6 +107,24 @@ impl SchemaChanges for Txn {
             scans.push(batches);
         }
         index_uniqueness::check(table, definition, scans).await
+    }
+
+    async fn copy_to_targets(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+        range: KeyRange,
+        wait: LockWait,
+    ) -> Result<CopiedRows> {
+        self.lock_table(table, TableLock::Write).await?;
+        self.target_fill().copy_range(table, position, range, wait).await
+    }
+
+    async fn verify_targets(&self, table: RelationId) -> Result<()> {
+        let isolation = Isolation::RepeatableRead;
+        let txn = Txn::begin(&self.node, BranchOptions { isolation, read_only: true, ..maintenance_options() });
+        let Some(table) = txn.catalog().tables().get(&table).cloned() else { return Ok(()) };
+        txn.target_fill().verify_targets(&table).await
     }
 
     async fn has_row_outside(&self, table: &Arc<Table>, bounds: &atoll_model::PartitionBounds) -> Result<bool> {

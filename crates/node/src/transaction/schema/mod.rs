@@ -29,7 +29,7 @@ use crate::snapshots::layouts;
 use adopt::Adoption;
 use atoll_model::{
     Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, NewFragmentation,
-    ObjectCommand, ObjectId, PublicationCommand, RelationId, RepartitionStep, Result, Table, TableChange,
+    ObjectCommand, ObjectId, PublicationCommand, RekeyStep, RelationId, RepartitionStep, Result, Table, TableChange,
 };
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::BranchOptions;
@@ -209,7 +209,9 @@ impl SchemaChange<'_> {
         let next = Arc::new(next);
         match command {
             // The target fragments of a repartition get their storage when it starts. No other storage changes.
-            CatalogCommand::Repartition { .. } | CatalogCommand::Layout { step: LayoutStep::Begin(_), .. } => {
+            CatalogCommand::Repartition { .. }
+            | CatalogCommand::Layout { step: LayoutStep::Begin(_), .. }
+            | CatalogCommand::AlterTable { change: TableChange::Rekey(RekeyStep::Begin { .. }), .. } => {
                 self.storage.define_targets(&ddl.current, &next).await?
             }
             _ => self.storage.define_replicas(&ddl.current, &next).await?,
@@ -276,6 +278,7 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
             change: TableChange::ReplaceIndex { .. }
                 | TableChange::RenewIndex(_)
                 | TableChange::Shadows(_)
+                | TableChange::Rekey(_)
                 | TableChange::Preparation(_),
             ..
         } | CatalogCommand::Transfer(_)
@@ -295,6 +298,7 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
             | CatalogCommand::AcceptLoss { .. }
             | CatalogCommand::Layout { step: LayoutStep::Finish, .. }
             | CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })
+            | CatalogCommand::AlterTable { change: TableChange::Rekey(RekeyStep::Seal), .. }
             | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }
     ) || widening::may_widen(command)
     {

@@ -366,7 +366,8 @@ fn unaffected_by_other_partitions(old: &Table, new: &Table) -> BTreeSet<Fragment
     unaffected
 }
 
-/// Returns the definition under which a table's fragments were stored. After a rebuild, this is the staging table.
+/// Returns the definition under which a table's fragments were stored. After a rebuild, this is the staging table,
+/// and after a rekey the definition of its targets.
 fn earlier_definition<'c>(
     previous: &'c Catalog,
     next: &Catalog,
@@ -375,6 +376,10 @@ fn earlier_definition<'c>(
 ) -> Option<&'c Arc<Table>> {
     let own = previous.tables().get(&id)?;
     let foreign = table.fragments.first().filter(|first| own.fragment_position(first.id).is_none());
+    let target = own.rekey().map(|rekey| &rekey.target);
+    if let Some(target) = target.filter(|own| foreign.is_some_and(|first| own.fragment_position(first.id).is_some())) {
+        return Some(target);
+    }
     let owner = foreign.and_then(|first| previous.placement().fragment_by_id(first.id)).map(|(owner, _)| owner);
     // The source of a transfer still exists, and its target has all the indexes that it needs.
     Some(owner.filter(|owner| !next.tables().contains_key(&owner.id)).unwrap_or(own))

@@ -1,4 +1,4 @@
-//! Writes to the target fragments of a split, merge or layout change.
+//! Writes to the target fragments of a split, a merge, a layout change or a rekey.
 //!
 //! Invariants: a transaction writes a row to a target fragment only while it holds that row's lock at the source
 //! fragment's first replica. Targets start empty and miss no write. A target's rows are therefore never out of date,
@@ -10,10 +10,13 @@ use crate::shared::context::NodeContext;
 use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::placement::PlacedChange;
-use atoll_model::{Error, ErrorKind, Fragment, ParticipantId, Result, SiteId, Table, Value, probes};
+use atoll_model::{
+    Error, ErrorKind, Fragment, ParticipantId, RekeyProjection, Result, Row, RowPlacement, SiteId, Table, Value, probes,
+};
 use atoll_ports::site::{Replica, RowChange};
 use atoll_ports::task::delay_point;
 use atoll_ports::work::join_all;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -42,22 +45,51 @@ pub(super) fn target_writes(table: &Table, placed: &[PlacedChange]) -> Result<Op
         return Ok(None);
     }
     let mut writes = TargetWrites::default();
+    let router = TargetRouter::new(table)?;
     let is_source = |position: &usize| table.repartition_of(*position).is_some();
     for PlacedChange { change, from, to } in placed {
         // An old row that no target accepts has not been copied.
         if let RowChange::Update { old, .. } | RowChange::Delete(old) = change
             && let Some(source) = from.filter(is_source)
-            && let Ok(target) = target_for_row(table, source, old)
+            && let Ok(Some((target, row))) = router.route(source, Cow::Borrowed(old.as_slice()))
         {
-            writes.add(source, target, RowChange::Delete(old.clone()));
+            writes.add(source, target, RowChange::Delete(row));
         }
         if let RowChange::Update { new, .. } | RowChange::Insert(new) = change
             && let Some(source) = to.filter(is_source)
+            && let Some((target, row)) = router.route(source, Cow::Borrowed(new.as_slice()))?
         {
-            writes.add(source, target_for_row(table, source, new)?, RowChange::Insert(new.clone()));
+            writes.add(source, target, RowChange::Insert(row));
         }
     }
     Ok((!writes.changes.is_empty()).then_some(writes))
+}
+
+/// Finds the targets of a table's rows.
+pub(crate) struct TargetRouter<'a> {
+    table: &'a Table,
+    projection: Option<RekeyProjection<'a>>,
+}
+
+impl<'a> TargetRouter<'a> {
+    pub(crate) fn new(table: &'a Table) -> Result<Self> {
+        Ok(TargetRouter { table, projection: table.rekey_projection()? })
+    }
+
+    /// Returns the position of the target for a row of the fragment at `source`, and the row as it is stored there.
+    /// Returns `None` if the row belongs in no target yet.
+    pub(crate) fn route(&self, source: usize, row: Cow<'_, [Value]>) -> Result<Option<(usize, Row)>> {
+        let Some(projection) = &self.projection else {
+            let target = target_for_row(self.table, source, &row)?;
+            return Ok(Some((target, row.into_owned())));
+        };
+        let Some(projected) = projection.project(&row)? else { return Ok(None) };
+        match projection.target.place(&projected) {
+            RowPlacement::Fragment(target) => Ok(Some((target, projected))),
+            RowPlacement::WithParent => Ok(Some((source, projected))),
+            RowPlacement::Nowhere => Err(misplaced_row_error(self.table)),
+        }
+    }
 }
 
 /// Returns the position of the target for a row of the fragment at `source`.
@@ -83,7 +115,12 @@ pub(crate) fn misplaced_row_error(table: &Table) -> Error {
 }
 
 pub(crate) fn replicas_of<'a>(table: &'a Arc<Table>, target: &'a Fragment) -> impl Iterator<Item = Replica> + 'a {
-    target.replicas.iter().map(|site| Replica::new(*site, target.id, table.clone()))
+    target.replicas.iter().map(|site| Replica::new(*site, target.id, target_definition(table).clone()))
+}
+
+/// Returns the definition under which the targets of a table store their rows.
+pub(crate) fn target_definition(table: &Arc<Table>) -> &Arc<Table> {
+    table.rekey().map_or(table, |rekey| &rekey.target)
 }
 
 /// Repeats the writes to source fragments in their target fragments.
@@ -111,7 +148,7 @@ impl TargetWriter<'_> {
         }
         let mut batches: BTreeMap<ParticipantId, Vec<ImageBatch>> = BTreeMap::new();
         for (target, changes) in written {
-            let images: Arc<[AfterImage]> = rows::after_images(table, changes).into();
+            let images: Arc<[AfterImage]> = rows::after_images(target_definition(table), changes).into();
             for replica in replicas_of(table, target) {
                 // Branches are opened one at a time, because that may wait for admission.
                 self.branches.branch_at(replica.site).await?;

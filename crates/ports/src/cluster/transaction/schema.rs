@@ -2,10 +2,21 @@
 
 use crate::cluster::TableLock;
 use crate::replica::Replica;
-use crate::site::{IndexStep, IndexStepResult};
+use crate::site::{IndexStep, IndexStepResult, KeyRange, LockWait};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, RelationId, Result, Table};
+use atoll_model::{Catalog, CatalogCommand, Footprint, IndexId, RelationId, Result, Table, Value};
 use std::sync::Arc;
+
+/// The outcome of [`SchemaChanges::copy_to_targets`].
+#[derive(Default)]
+pub struct CopiedRows {
+    /// The number of rows that were read.
+    pub count: u64,
+    /// The keys of the rows that other transactions have locked.
+    pub skipped: Vec<Vec<Value>>,
+    /// The part of the range that remains.
+    pub rest: Option<KeyRange>,
+}
 
 /// Changes the catalog within a transaction.
 #[dyn_async]
@@ -83,6 +94,25 @@ pub trait SchemaChanges: Send + Sync {
     /// # Errors
     /// `UniqueViolation`, and those of a scan.
     async fn check_unique_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()>;
+
+    /// Locks the table for writing, and copies the first rows in a range of the fragment at `position` to the targets of
+    /// its [rekey](atoll_model::Rekey).
+    ///
+    /// # Errors
+    /// As `lock_table`, and `NotNullViolation`.
+    async fn copy_to_targets(
+        &self,
+        table: &Arc<Table>,
+        position: usize,
+        range: KeyRange,
+        wait: LockWait,
+    ) -> Result<CopiedRows>;
+
+    /// Checks that the targets of a table have all its rows, in a new snapshot.
+    ///
+    /// # Errors
+    /// `DataCorrupted` if they do not, and those of a scan.
+    async fn verify_targets(&self, table: RelationId) -> Result<()>;
 
     /// Returns true if a row is outside the bounds of a partition. The transaction must have locked the table
     /// exclusively, and [see all its rows](Self::check_sees_all_rows).

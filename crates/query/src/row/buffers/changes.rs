@@ -365,7 +365,7 @@ pub(crate) fn assign_hidden_keys(table: &Table, rows: &mut [Row], cluster: &dyn 
         row[hidden] = key_in_written_group(table, cluster, txn);
         return;
     }
-    let first = cluster.sequences().row_ids(rows.len() as u32) + table.hidden_key_offset();
+    let first = cluster.sequences().row_ids(rows.len() as u32);
     rows.iter_mut().zip(first..).for_each(|(row, id)| row[hidden] = Value::Int8(id));
 }
 
@@ -375,7 +375,7 @@ fn key_in_written_group(table: &Table, cluster: &dyn Cluster, txn: &dyn Transact
     let groups = txn.written_default_groups();
     let sequences = cluster.sequences();
     let is_written = |position: usize| table.fragments[position].replicas.iter().all(|site| groups.contains(site));
-    let draw = || Value::Int8(sequences.row_ids(1) + table.hidden_key_offset());
+    let draw = || Value::Int8(sequences.row_ids(1));
     let mut key = draw();
     for _ in 1..MAX_KEY_DRAWS {
         if groups.is_empty() || table.place_key(&[&key]).is_none_or(is_written) {

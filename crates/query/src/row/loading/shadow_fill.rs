@@ -58,6 +58,8 @@ pub enum ShadowSource {
     Stored(Expr),
     /// The values of a sequence that does not exist yet.
     Sequence(NewSequence),
+    /// New hidden keys, for a table that loses its primary key.
+    RowId,
 }
 
 /// A CHECK constraint.
@@ -172,7 +174,7 @@ impl<'a> ShadowFill<'a> {
             let (schema, syntax) = match &rule.source {
                 ShadowSource::Written(syntax) => (CatalogSchema::new(definitions, identity), syntax),
                 ShadowSource::Stored(syntax) => (CatalogSchema::stored(definitions, identity.database), syntax),
-                ShadowSource::Sequence(_) => {
+                ShadowSource::Sequence(_) | ShadowSource::RowId => {
                     values.push(None);
                     continue;
                 }
@@ -289,6 +291,11 @@ impl<'a> ShadowFill<'a> {
                     self.current.evaluate(cx, expr, old).await?
                 }
                 (None, ShadowSource::Sequence(sequence)) => draw(sequence, ty, &mut drawn[number], old.len())?,
+                (None, ShadowSource::RowId) => {
+                    // The cast cannot overflow, because a batch is small.
+                    let first = self.caller.cluster.sequences().row_ids(old.len() as u32);
+                    (first..).take(old.len()).map(Datum::Int8).collect()
+                }
                 (None, _) => return Err(missing()),
             };
             for (row, value) in new.iter_mut().zip(&values) {

@@ -43,7 +43,7 @@ fn reads_long_address(root: &Relation, catalog: &Catalog) -> bool {
     }
     let has_short_keys = |oid: u32| {
         catalog.tables().get(&RelationId(oid)).is_some_and(|table| match table.key_positions().as_slice() {
-            [_] if table.has_hidden_key() => !table.has_former_key(),
+            [_] if table.has_hidden_key() => true,
             [only] => matches!(table.columns[*only].ty, SqlType::Int2 | SqlType::Int4),
             _ => false,
         })

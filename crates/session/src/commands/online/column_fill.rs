@@ -12,8 +12,8 @@ use crate::commands::{data_steps, index_progress, phase, reindex};
 use crate::ddl::{self, Binder, DdlStep};
 use crate::statement::StatementContext;
 use atoll_model::{
-    CatalogCommand, Error, ErrorKind, FragmentId, NewColumn, PreparedPart, RelationId, Result, ShadowStep, Shadows,
-    SqlType, Table, TableChange, Value, probes,
+    CatalogCommand, Error, ErrorKind, FragmentId, PreparedPart, RelationId, Result, ShadowStep, Shadows, Table,
+    TableChange, Value, probes,
 };
 use atoll_ports::progress::{IndexCommand, Progress, WorkKind};
 use atoll_ports::scheduler;
@@ -134,9 +134,18 @@ impl ColumnWork {
                 Target { table: table.id, index: *index }.fill(cx, &progress).await?;
             }
         }
+        drop(progress);
+        self.catch_up(cx, table.id).await
+    }
+
+    /// Fills the outdated rows until few remain, in side transactions.
+    pub(super) async fn catch_up(&self, cx: &StatementContext, id: RelationId) -> Result<()> {
+        let table = reindex::current_table(&cx.view.session.committed_catalog(), id)?;
+        let progress = cx.view.session.commands.start_work(WorkKind::SchemaChange, id.0);
         for _ in 0..MAX_CATCH_UP_PASSES {
             progress.begin_phase("catching up with writers", 0);
-            if self.pass(cx, table.id, Rows::Outdated, &progress).await? <= FEW_ROWS {
+            let count = self.pass(cx, id, Rows::Outdated, &progress).await;
+            if count.map_err(|error| self.with_final_names(error, &table))? <= FEW_ROWS {
                 break;
             }
         }
@@ -260,7 +269,7 @@ impl ColumnWork {
     /// Locks the table against writers and fills the last outdated rows, in the statement's own transaction. Then
     /// makes the `steps` of the switch continue each new sequence where the backfill has ended.
     pub(super) async fn finish(&self, cx: &StatementContext, id: RelationId, steps: &mut Vec<DdlStep>) -> Result<()> {
-        if steps.iter().all(|step| step.published_columns().is_empty()) {
+        if steps.iter().all(|step| step.published_columns().is_empty() && !step.ends_rekey()) {
             return Ok(());
         }
         let name = reindex::current_table(&cx.catalog(), id)?.name.clone();
@@ -284,7 +293,9 @@ impl ColumnWork {
         }
         let drawn = self.drawn.lock().clone();
         for (column, last) in self.plan.shadows.columns.iter().zip(drawn) {
-            let publishes = |step: &DdlStep| step.published_columns().iter().any(|own| own.name == column.name);
+            let publishes = |step: &DdlStep| {
+                step.ends_rekey() || step.published_columns().iter().any(|own| own.name == column.name)
+            };
             if let Some((position, last)) = steps.iter().position(publishes).zip(last) {
                 steps.insert(position + 1, DdlStep::Drawn { table: name.clone(), column: column.name.clone(), last });
             }
@@ -342,12 +353,6 @@ impl Publication {
         };
         let replacements = self.replaced_indexes.iter().filter_map(|name| hidden_index(name));
         let mut changes: Vec<TableChange> = replacements.map(TableChange::AdvanceIndex).collect();
-        // A hidden key is a `bigint`.
-        for key in table.column_names(&table.key) {
-            if self.columns.iter().any(|column| column.name == key) {
-                changes.push(TableChange::SetType(NewColumn::new(key, SqlType::Int8)));
-            }
-        }
         if !self.columns.is_empty() {
             let step = ShadowStep::Publish { columns: self.columns.clone(), indexes: self.replaced_indexes.clone() };
             changes.push(TableChange::Shadows(step));

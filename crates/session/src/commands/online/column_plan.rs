@@ -1,14 +1,18 @@
 //! Plans the rewrites of a statement as [shadow columns](atoll_model::Shadows): those that add computed columns, and
 //! those that convert values. The plan includes the statement's indexes and constraints on these columns.
 //!
+//! If the rows keep their keys and fragments, the switch publishes these columns. Otherwise they only supply the values
+//! for a [rekey](super::rekey_plan).
+//!
 //! Invariant: each expression reads only columns that the earlier steps have left unchanged. An index or a constraint
 //! may also read the shadow columns that precede it.
 
 use super::preparation::mentions;
+use super::rekey_plan::{self, RekeyPlan, reads, visible_column};
 use crate::ddl::{self, CopyRole, DdlStep, Validated};
 use atoll_model::{
-    Catalog, CatalogCommand, Column, ForeignKey, Fragmentation, Index, NewColumn, NewForeignKey, NewIndex, NewLayout,
-    NewShadows, ObjectCommand, ShadowStep, Table, TableChange, Tag, choose_name,
+    Catalog, CatalogCommand, Column, ColumnId, ForeignKey, Fragmentation, Index, NewColumn, NewForeignKey, NewIndex,
+    NewLayout, NewShadows, ObjectCommand, ROW_ID_COLUMN, ShadowStep, SqlType, Table, TableChange, Tag, choose_name,
 };
 use atoll_query::row::{ShadowCheck, ShadowRules, ShadowSource, ShadowValue};
 use atoll_query::user_types::ColumnType;
@@ -41,17 +45,19 @@ pub(super) struct Publication {
 pub(super) struct PlannedColumns {
     pub(super) plan: ColumnPlan,
     pub(super) replaced: Vec<(Range<usize>, Publication)>,
+    pub(super) rekey: Option<RekeyPlan>,
 }
 
 /// Returns `None` if a statement rewrites `table` in a way that cannot be prepared. `catalogs` has the catalog before
 /// each step, and the one after the last.
-pub(super) fn plan(
-    table: &Table,
-    steps: &[DdlStep],
-    catalogs: &[Catalog],
-    may_hide_key: bool,
-) -> Option<PlannedColumns> {
-    let mut planner = Planner { catalog: &catalogs[0], table, may_hide_key, planned: PlannedColumns::default() };
+pub(super) fn plan(table: &Table, steps: &[DdlStep], catalogs: &[Catalog]) -> Option<PlannedColumns> {
+    plan_as(table, steps, catalogs, false).or_else(|| plan_as(table, steps, catalogs, true))
+}
+
+fn plan_as(table: &Table, steps: &[DdlStep], catalogs: &[Catalog], is_rekey: bool) -> Option<PlannedColumns> {
+    let planned = PlannedColumns::default();
+    let mut planner = Planner { catalog: &catalogs[0], table, is_rekey, converted: vec![], planned };
+    let result = catalogs.last()?.tables().get(&table.id)?;
     for (position, step) in steps.iter().enumerate() {
         let Some(before) = catalogs[position].tables().get(&table.id) else { continue };
         let (count, publication) = match step {
@@ -64,20 +70,37 @@ pub(super) fn plan(
                 let after = catalogs.get(position + REWRITE_STEPS)?;
                 let rewrite =
                     Rewrite { before, after: after.tables().get(&table.id)?, layout, copy: statement, role: *role };
-                (REWRITE_STEPS, Some(planner.rewrite(&rewrite)?))
+                planner.add_values(&rewrite)?;
+                if is_rekey {
+                    // The other steps of the rewrite find the table empty.
+                    planner.planned.replaced.push((position + 1..position + 2, Publication::default()));
+                    continue;
+                }
+                (REWRITE_STEPS, Some(planner.publication(&rewrite)?))
             }
-            DdlStep::Apply(CatalogCommand::CreateIndex { table: name, .. }) if *name == table.name => {
+            DdlStep::Apply(CatalogCommand::CreateIndex { table: name, .. }) if *name == table.name && !is_rekey => {
                 (1, planner.index(catalogs[position + 1].tables().get(&table.id)?))
             }
             DdlStep::Check { locked_tables, subject, .. } => {
                 let relation = locked_tables.first()?;
                 let is_own = catalogs[position].names().secured_relation(relation) == Some(table.id);
-                let is_covered = is_own && planner.validation(before, relation.as_str(), subject).is_some();
+                let is_checked_by_copy = match subject {
+                    Validated::NotNull(name) if is_rekey && *relation == table.name => {
+                        visible_column(result, name).is_some_and(|column| column.not_null)
+                    }
+                    Validated::Rows | Validated::OneRow if is_rekey => return None,
+                    _ => false,
+                };
+                let is_covered =
+                    is_checked_by_copy || (is_own && planner.validation(before, relation.as_str(), subject).is_some());
                 (1, is_covered.then(Publication::default))
             }
             _ => continue,
         };
         planner.planned.replaced.extend(publication.map(|publication| (position..position + count, publication)));
+    }
+    if is_rekey {
+        planner.planned.rekey = Some(planner.rekey(result, catalogs)?);
     }
     let planned = planner.planned;
     if !planned.plan.shadows.columns.is_empty() {
@@ -100,34 +123,39 @@ struct Planner<'a> {
     catalog: &'a Catalog,
     /// The table before the statement.
     table: &'a Table,
-    /// True if a shadow column may replace the primary key.
-    may_hide_key: bool,
+    /// True if the rows are copied to new fragments.
+    is_rekey: bool,
+    /// The ID that each shadow column has after its rewrite.
+    converted: Vec<ColumnId>,
     planned: PlannedColumns,
 }
 
 impl Planner<'_> {
-    fn rewrite(&mut self, rewrite: &Rewrite<'_>) -> Option<Publication> {
-        let Rewrite { before, after, layout, .. } = *rewrite;
-        let primary_key = |table: &Table| table.primary_key.as_ref().map(|_| table.key.clone());
+    /// Plans the shadow columns of a rewrite.
+    fn add_values(&mut self, rewrite: &Rewrite<'_>) -> Option<()> {
         // A changefeed reports a rewrite as new rows, which its consumers need.
-        if layout.columns.is_empty()
-            || layout.resets_shard_key
-            || primary_key(before) != primary_key(after)
-            || self.catalog.changefeeds().values().any(|feed| feed.tables.contains(&self.table.id))
-        {
+        if self.catalog.changefeeds().values().any(|feed| feed.tables.contains(&self.table.id)) {
             return None;
         }
+        let columns = &rewrite.layout.columns;
         let mut values = vec![];
-        for column in &layout.columns {
+        for column in columns {
             values.push(self.value(rewrite, column)?);
+            self.converted.push(visible_column(rewrite.after, &column.name)?.id);
         }
         self.planned.plan.rules.values.extend(values);
-        self.planned.plan.shadows.columns.extend(layout.columns.iter().cloned());
+        self.planned.plan.shadows.columns.extend(columns.iter().cloned());
+        Some(())
+    }
 
-        let mut publication = Publication { columns: layout.columns.clone(), ..Publication::default() };
-        if layout.columns.iter().any(|column| before.column_names(&before.key) == [column.name.as_str()]) {
-            publication.replaced_indexes.push(self.add_primary_key(after)?);
+    /// Plans the indexes of a rewrite. Returns `None` if it changes the keys or the fragments of rows.
+    fn publication(&mut self, rewrite: &Rewrite<'_>) -> Option<Publication> {
+        let Rewrite { before, after, layout, .. } = *rewrite;
+        let primary_key = |table: &Table| table.primary_key.as_ref().map(|_| table.key.clone());
+        if layout.columns.is_empty() || layout.resets_shard_key || primary_key(before) != primary_key(after) {
+            return None;
         }
+        let mut publication = Publication { columns: layout.columns.clone(), ..Publication::default() };
         for index in after.declared_indexes() {
             let is_new = before.indexes.iter().all(|old| old.name != index.name);
             if !is_new && !layout.columns.iter().any(|column| reads(after, index, &column.name)) {
@@ -150,7 +178,9 @@ impl Planner<'_> {
         let Rewrite { before, after, copy, role, .. } = *rewrite;
         let stored = visible_column(after, &column.name)?;
         let is_replaceable = match visible_column(before, &column.name) {
-            Some(old) => self.is_unchanged(before, &old.name) && !self.places_rows(old),
+            Some(old) => self.is_unchanged(before, &old.name) && (self.is_rekey || !self.places_rows(old)),
+            // The statement may have dropped a column of that name.
+            None if self.is_rekey => !self.is_shadow(&column.name),
             None => self.table.position_of(&column.name).is_none(),
         };
         // Other DDL updates object IDs only in visible columns.
@@ -180,24 +210,29 @@ impl Planner<'_> {
         Some(default.unwrap_or_else(|| ExprKind::Literal(Literal::Null).into()))
     }
 
-    /// Plans the index that takes the place of the primary key, and returns its name.
-    fn add_primary_key(&mut self, altered: &Table) -> Option<String> {
-        // Such an index compares the values otherwise than storage does.
-        let name = altered.primary_key.clone().filter(|name| altered.indexes.iter().all(|own| own.name != *name))?;
-        let columns = altered.column_names(&altered.key).into_iter().map(str::to_owned).collect();
-        let index = NewIndex { name: Some(name.clone()), unique: true, ..NewIndex::new(columns) };
-        self.planned.plan.shadows.indexes.push(index);
-        Some(name)
+    /// Plans the copy to `result`, which is the table after the statement, and the indexes that it needs.
+    fn rekey(&mut self, result: &Table, catalogs: &[Catalog]) -> Option<RekeyPlan> {
+        let ColumnPlan { shadows, rules, .. } = &mut self.planned.plan;
+        for ((column, id), rule) in shadows.columns.iter().zip(&self.converted).zip(&mut rules.values) {
+            rule.not_null |= visible_column(result, &column.name).filter(|own| own.id == *id)?.not_null;
+        }
+        if result.has_hidden_key() && !self.table.has_hidden_key() {
+            shadows.columns.push(NewColumn::new(ROW_ID_COLUMN, SqlType::Int8));
+            rules.values.push(ShadowValue { source: ShadowSource::RowId, runs_as_caller: false, not_null: true });
+        }
+        let names = shadows.columns.iter().map(|column| column.name.clone()).collect();
+        let plan = RekeyPlan::new(self.table, result, catalogs, names)?;
+        for index in rekey_plan::required_indexes(self.table, result, &self.converted) {
+            if plan.reads_shadow(result, &index) {
+                self.add_index(result, &index)?;
+            }
+        }
+        plan.with_indexes(self.table, result, &self.converted)
     }
 
     /// Returns true if replacing a column would change the storage keys or the fragments of rows, in any table.
     fn places_rows(&self, column: &Column) -> bool {
         let mut children = self.catalog.tags().tables(Tag::DerivedFrom(self.table.id));
-        let is_partition = |name: &str| self.catalog.fragment(self.table.name.sibling(name)).is_some();
-        let has_partitions = self.table.fragments.iter().any(|fragment| is_partition(&fragment.name));
-        if self.may_hide_key && self.table.key == [column.id] && self.table.can_hide_key() && !has_partitions {
-            return children.next().is_some();
-        }
         let follows_column = |child: &Table| match child.fragmentation {
             Fragmentation::Derived { parent_column, .. } => parent_column == column.id,
             _ => false,
@@ -315,17 +350,7 @@ impl Planner<'_> {
     }
 }
 
-fn visible_column<'t>(table: &'t Table, name: &str) -> Option<&'t Column> {
-    table.columns.iter().find(|column| !column.hidden && column.name == name)
-}
-
 /// Returns false if an expression certainly does not read a column. The table's name can stand for the whole row.
 fn mentions_column(table: &Table, expression: &str, column: &str) -> bool {
     mentions(expression, column) || mentions(expression, table.name.as_str())
-}
-
-/// Returns false if an index certainly does not depend on a column.
-fn reads(table: &Table, index: &Index, column: &str) -> bool {
-    let id = visible_column(table, column).map(|column| column.id);
-    index.declared().columns().any(|own| Some(*own) == id) || index.expressions().any(|text| mentions(text, column))
 }

@@ -2,7 +2,8 @@
 //!
 //! 1. A side transaction *declares* the [hidden parts](atoll_model::Preparation) of the change. From then on, writers
 //!    maintain and enforce them.
-//! 2. Further side transactions do the *work*: they fill indexes and validate rows.
+//! 2. Further side transactions do the *work*: they fill indexes and columns, validate rows, and copy the rows whose keys
+//!    change.
 //! 3. The statement's own transaction *switches*. It binds the statement again, and replaces the steps that would read
 //!    rows with commands that publish the parts.
 //!
@@ -22,6 +23,8 @@ mod index_build;
 mod plan;
 mod preparation;
 mod reindexing;
+mod rekey;
+mod rekey_plan;
 mod statement;
 mod task;
 

@@ -6,6 +6,7 @@
 use super::column_fill::ColumnWork;
 use super::column_plan::{self, PlannedColumns};
 use super::preparation::mentions;
+use super::rekey_plan::RekeyPlan;
 use super::task::{Task, Work};
 use crate::ddl::{DdlStep, Validated};
 use atoll_model::{
@@ -19,13 +20,15 @@ pub(super) struct Plan {
     pub(super) tasks: Vec<Task>,
     /// The catalog after the statement.
     pub(super) result: Catalog,
+    /// Set if the rows get other keys or fragments.
+    pub(super) rekey: Option<RekeyPlan>,
 }
 
 /// Plans the steps of a statement that alters `table`. Neither that nor its catalog may have hidden parts.
 ///
 /// # Errors
 /// Those of the statement's commands.
-pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep], may_hide_key: bool) -> Result<Plan> {
+pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep]) -> Result<Plan> {
     let mut catalogs = vec![catalog.clone()];
     for (position, step) in steps.iter().enumerate() {
         let before = &catalogs[position];
@@ -33,12 +36,11 @@ pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep], may_hide
         catalogs.push(after);
     }
     let result = catalogs[steps.len()].clone();
-    let Some(PlannedColumns { plan: columns, replaced }) = column_plan::plan(table, steps, &catalogs, may_hide_key)
-    else {
-        return Ok(Plan { tasks: vec![], result });
+    let Some(PlannedColumns { plan: columns, replaced, rekey }) = column_plan::plan(table, steps, &catalogs) else {
+        return Ok(Plan { tasks: vec![], result, rekey: None });
     };
     let shadows: Vec<String> = columns.shadows.columns.iter().map(|column| column.name.clone()).collect();
-    let mut fill = Some(Box::new(ColumnWork::new(columns)));
+    let mut fill = (!shadows.is_empty()).then(|| Box::new(ColumnWork::new(columns)));
     let mut tasks = vec![];
     for (range, publication) in replaced {
         let step = steps[range.start].clone();
@@ -52,6 +54,8 @@ pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep], may_hide
         let Some(altered) = current.tables().get(&table.id) else { continue };
         let planner = Planner { catalog, table, altered, steps, position, shadows: &shadows };
         let work = match step {
+            // In a rekey, these steps find the table empty.
+            DdlStep::Apply(_) if rekey.is_some() => None,
             DdlStep::Apply(CatalogCommand::CreateIndex { table: name, index }) if *name == table.name => {
                 planner.index(index)
             }
@@ -72,13 +76,18 @@ pub(super) fn plan(catalog: &Catalog, table: &Table, steps: &[DdlStep], may_hide
             }
             DdlStep::Apply(_) | DdlStep::Cascade(_) | DdlStep::Replace(_) | DdlStep::Restart { .. } => None,
             // The statement changes rows under the table's lock anyway.
-            _ => return Ok(Plan { tasks: vec![], result }),
+            _ => return Ok(Plan { tasks: vec![], result, rekey: None }),
         };
         let task = work.map(|work| Task { work, steps: position..position + 1, step: step.clone() });
         tasks.extend(task);
     }
     tasks.sort_by_key(|task| task.steps.start);
-    Ok(Plan { tasks, result })
+    if let Some((rekey, step)) = rekey.as_ref().zip(steps.first()) {
+        let indexes = rekey.indexes.iter().map(|index| Work::CopySource { index: index.clone() });
+        let end = steps.len();
+        tasks.extend(indexes.chain([Work::Targets]).map(|work| Task { work, steps: end..end, step: step.clone() }));
+    }
+    Ok(Plan { tasks, result, rekey })
 }
 
 /// Examines one step.

@@ -1,14 +1,16 @@
 //! Prepares ALTER TABLE and CREATE INDEX, and binds their switch.
 
+use super::column_fill::ColumnWork;
 use super::plan::{Plan, plan};
 use super::preparation::{self, Completed, Stages};
+use super::rekey;
 use super::task::{self, Task, Work};
 use crate::commands::{blocking, locks, steps};
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{
-    CatalogCommand, Error, PreparationStep, PreparedPart, RelationId, Result, Table, TableChange, probes,
+    CatalogCommand, Error, PreparationStep, PreparedPart, RekeyStep, RelationId, Result, Table, TableChange, probes,
 };
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::{Statement, TableAction};
@@ -29,7 +31,7 @@ pub(in crate::commands) async fn prepare(
     if moves_partitions(statement) || !blocking::is_shared(cx, &table) || table.leaderless().is_some() {
         return Ok(None);
     }
-    let change = Change { statement, text, table: table.id, keeps_storage_key: blocking::is_forbidden(cx) };
+    let change = Change { statement, text, table: table.id };
     change.check_privileges(cx)?;
     if !change.should_prepare(cx, &table).await {
         return Ok(None);
@@ -38,12 +40,23 @@ pub(in crate::commands) async fn prepare(
     locks::lock_relations(cx, &[table.id]).await?;
     change.check_privileges(cx)?;
     let mut bound = steps::bind_with(cx, text, &|binder| change.bind_switch(binder, &completed)).await?;
-    for (task, _) in &completed.declared {
-        if let Work::Columns { fill: Some(fill), .. } = &task.work {
-            Box::pin(fill.finish(cx, table.id, &mut bound.steps)).await?;
-        }
+    if let Some(fill) = column_work(&completed.declared) {
+        Box::pin(fill.finish(cx, table.id, &mut bound.steps)).await?;
     }
     Ok(Some(bound))
+}
+
+/// Returns the shadow columns of a statement.
+fn column_work(declared: &Declared) -> Option<&ColumnWork> {
+    declared.iter().find_map(|(task, _)| match &task.work {
+        Work::Columns { fill, .. } => fill.as_deref(),
+        _ => None,
+    })
+}
+
+/// Returns true if the declared tasks serve those of a new plan.
+fn serves(declared: &Declared, tasks: &[Task]) -> bool {
+    tasks.len() == declared.len() && tasks.iter().zip(declared).all(|(task, (done, _))| task.is_served_by(done))
 }
 
 fn moves_partitions(statement: &Statement) -> bool {
@@ -57,9 +70,6 @@ struct Change<'a> {
     statement: &'a Statement,
     text: &'a str,
     table: RelationId,
-    /// True if a new or converted primary key may become an index. That blocks no writer, but the rows are then neither
-    /// stored nor sharded by the key.
-    keeps_storage_key: bool,
 }
 
 impl Change<'_> {
@@ -68,8 +78,7 @@ impl Change<'_> {
     }
 
     fn bind(&self, binder: &Binder<'_>) -> Result<BoundDdl> {
-        let binder = Binder { keeps_storage_key: self.keeps_storage_key, ..*binder };
-        ddl::bind(self.statement, &binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
+        ddl::bind(self.statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"))
     }
 
     /// Binds, authorizes and plans the statement, as if the table had no hidden parts.
@@ -83,13 +92,13 @@ impl Change<'_> {
         privileges::check_steps(&bound.steps, binder.catalog, binder.identity)?;
         // The steps report the errors of their commands when they run.
         let table = binder.catalog.tables().get(&self.table);
-        let planned = table.and_then(|table| plan(binder.catalog, table, &bound.steps, self.keeps_storage_key).ok());
+        let planned = table.and_then(|table| plan(binder.catalog, table, &bound.steps).ok());
         Ok((bound, planned))
     }
 
     async fn should_prepare(&self, cx: &StatementContext, table: &Arc<Table>) -> bool {
         let planned = steps::with_exact_binder(cx, self.text, |binder| self.plan(binder));
-        let Ok((bound, Some(Plan { tasks, result }))) = planned else { return false };
+        let Ok((bound, Some(Plan { tasks, result, .. }))) = planned else { return false };
         let mut expressions = tasks.iter().flat_map(Task::expressions).collect::<Vec<_>>().into_iter();
         if tasks.is_empty()
             || expressions.any(|expression| preparation::depends_on_own_changes(cx, &expression))
@@ -108,16 +117,20 @@ impl Change<'_> {
     fn bind_switch(&self, binder: &Binder<'_>, completed: &Completed<Declared>) -> Result<BoundDdl> {
         let (mut bound, planned) = self.plan(binder)?;
         let Some(table) = binder.catalog.tables().get(&self.table) else { return Ok(bound) };
-        let tasks = planned.map(|planned| planned.tasks).unwrap_or_default();
-        let pairs = tasks.iter().zip(&completed.declared);
+        let planned = planned.filter(|own| {
+            completed.holds_in(binder.catalog)
+                && serves(&completed.declared, &own.tasks)
+                && own.rekey.as_ref().is_none_or(|rekey| rekey.is_served_by(binder.catalog, table, &own.result))
+        });
         let mut kept = vec![];
-        if completed.holds_in(binder.catalog)
-            && tasks.len() == completed.declared.len()
-            && pairs.clone().all(|(task, (done, _))| task.is_served_by(done))
-        {
-            for (task, (_, parts)) in pairs.rev() {
+        if let Some(planned) = planned {
+            for (task, (_, parts)) in planned.tasks.iter().zip(&completed.declared).rev() {
                 bound.steps.splice(task.steps.clone(), task.switch(table, parts));
                 kept.extend(parts.iter().filter(|part| task::is_published(part)).cloned());
+            }
+            if planned.rekey.is_some() {
+                bound.steps = rekey::switch(table, bound.steps);
+                return Ok(bound);
             }
         } else {
             probes::rare("schema change: the work is outdated at the switch");
@@ -130,13 +143,33 @@ impl Change<'_> {
         Ok(bound)
     }
 
+    /// Plans the statement in the catalog of a side transaction, and returns the step that creates its targets. The
+    /// constants are those of the statement's own transaction, so `now()` has the value that the switch will see.
+    fn first_rekey_step(
+        &self,
+        cx: &StatementContext,
+        side: &StatementContext,
+        declared: &Declared,
+    ) -> Result<Option<RekeyStep>> {
+        let definitions = side.definitions();
+        steps::with_exact_binder(cx, self.text, |binder| {
+            let binder = Binder { catalog: definitions.catalog(), definitions: &definitions, ..*binder };
+            match self.plan(&binder)?.1 {
+                Some(Plan { tasks, result, rekey: Some(rekey) }) if serves(declared, &tasks) => {
+                    rekey.first_step(&binder, self.table, result)
+                }
+                _ => Ok(None),
+            }
+        })
+    }
+
     async fn declare_tasks(&self, cx: &StatementContext) -> Result<(Declared, Vec<PreparedPart>)> {
         self.check_privileges(cx)?;
         // The locks of the whole statement keep the objects that the parts use from being dropped.
         let bound = steps::bind_with(cx, self.text, &|binder| self.bind(binder)).await?;
         let catalog = cx.catalog();
         let tasks = match catalog.tables().get(&self.table) {
-            Some(table) => plan(&catalog, table, &bound.steps, self.keeps_storage_key)?.tasks,
+            Some(table) => plan(&catalog, table, &bound.steps)?.tasks,
             None => vec![],
         };
         let mut declared = vec![];
@@ -161,6 +194,10 @@ impl Stages for Change<'_> {
         Box::pin(async move {
             for (task, parts) in declared {
                 task.work(cx, self.table, parts).await?;
+            }
+            if declared.iter().any(|(task, _)| task.work == Work::Targets) {
+                let first_step = |side: &StatementContext| self.first_rekey_step(cx, side, declared);
+                Box::pin(rekey::copy(cx, self.table, &first_step, column_work(declared))).await?;
             }
             Ok(())
         })

@@ -39,6 +39,10 @@ pub(super) enum Work {
     Widening { index: NewIndex },
     /// Publishes shadow columns, or what depends on them. The first such task of a statement fills them all.
     Columns { fill: Option<Box<ColumnWork>>, publication: Publication },
+    /// Builds a temporary index that enforces a key of a rekey's targets, or computes their hidden columns.
+    CopySource { index: NewIndex },
+    /// Stands for the targets of a rekey, which the statement fills after all tasks.
+    Targets,
 }
 
 impl Task {
@@ -49,7 +53,10 @@ impl Task {
     /// Returns the expressions that the task evaluates.
     pub(super) fn expressions(&self) -> Vec<String> {
         match &self.work {
-            Work::Index { index, .. } | Work::Widening { index } => index_expressions(index),
+            Work::Index { index, .. } | Work::Widening { index } | Work::CopySource { index } => {
+                index_expressions(index)
+            }
+            Work::Targets => vec![],
             Work::Columns { fill, .. } => fill.iter().flat_map(|fill| fill.expressions()).collect(),
             Work::Constraint { change, .. } => match &**change {
                 TableChange::AddCheck { expression, .. } => vec![expression.clone()],
@@ -79,7 +86,10 @@ impl Task {
                 let name = declare_constraint(cx, table, TableChange::clone(change)).await?;
                 (PreparedPart::Constraint(name.clone()), name, member)
             }
-            Work::Widening { index } => return Ok(vec![PreparedPart::Index(declare_index(cx, table, index).await?.0)]),
+            Work::Widening { index } | Work::CopySource { index } => {
+                return Ok(vec![PreparedPart::Index(declare_index(cx, table, index).await?.0)]);
+            }
+            Work::Targets => return Ok(vec![PreparedPart::Targets]),
             Work::Columns { fill: Some(fill), .. } => return Box::pin(fill.declare(cx, table)).await,
             Work::Validation { .. } | Work::Columns { fill: None, .. } => return Ok(vec![]),
         };
@@ -94,11 +104,15 @@ impl Task {
     pub(super) async fn work(&self, cx: &StatementContext, table: RelationId, parts: &[PreparedPart]) -> Result<()> {
         match &self.work {
             Work::Columns { fill: Some(fill), .. } => return Box::pin(fill.work(cx, table)).await,
-            Work::Columns { fill: None, .. } => return Ok(()),
+            Work::Columns { fill: None, .. } | Work::Targets => return Ok(()),
             _ => {}
         }
         let definition = reindex::current_table(&cx.shared.cluster.catalog(), table)?;
-        if let (Work::Index { index, .. } | Work::Widening { index }, [PreparedPart::Index(id)]) = (&self.work, parts) {
+        if let (
+            Work::Index { index, .. } | Work::Widening { index } | Work::CopySource { index },
+            [PreparedPart::Index(id)],
+        ) = (&self.work, parts)
+        {
             let progress = index_progress::start(cx, IndexCommand::Create, Some(&*definition));
             let filled = Target { table, index: *id }.fill(cx, &progress).await;
             cx.view.session.commands.keep_until_commit(progress);

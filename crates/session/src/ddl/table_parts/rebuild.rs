@@ -3,13 +3,13 @@
 //! Invariant: one transaction creates a staging table, fills it under the table's exclusive lock, and swaps its
 //! fragments in. The copy fires no triggers, and the caller validates the CHECK constraints and foreign keys.
 
-use super::{column, constraint, index};
-use crate::ddl::clauses::{types, validation};
+use super::{column, constraint};
+use crate::ddl::clauses::types;
 use crate::ddl::names::column_names;
 use crate::ddl::{Binder, BoundDdl, CopyRole, DdlStep, table_name};
 use atoll_model::{
-    CatalogCommand, Column, ColumnId, NewColumn, NewIndex, NewLayout, NewTable, ObjectCommand, RelationName, Result,
-    Table, TableChange, choose_name,
+    CatalogCommand, Column, ColumnId, NewColumn, NewLayout, NewTable, ObjectCommand, RelationName, Result, Table,
+    choose_name,
 };
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Dml, Expr, Insert, Overriding, QueryBody};
@@ -86,28 +86,6 @@ pub(crate) fn copied_value<'s>(statement: &'s Dml, column: &str) -> Option<&'s E
     select.targets.get(position).map(|target| &target.expr)
 }
 
-/// Adds a primary key as a unique index, which needs no rewrite.
-fn add_key_as_index(
-    binder: &Binder<'_>,
-    table: &Table,
-    name: Option<String>,
-    columns: Vec<String>,
-    bound: &mut BoundDdl,
-) -> Result<()> {
-    if !table.primary_key_columns().is_empty() {
-        return Err(constraint::multiple_primary_keys(&table.name));
-    }
-    let is_taken = |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name));
-    let name = name.unwrap_or_else(|| choose_name(&table.name, "", "pkey", is_taken));
-    let key = NewIndex { name: Some(name.clone()), unique: true, constraint: true, ..NewIndex::new(columns.clone()) };
-    index::add(binder, table, key, bound)?;
-    for own in column::visible(table).filter(|own| !own.not_null && columns.contains(&own.name)) {
-        bound.steps.push(validation::not_null(binder.catalog, &table.name, &own.name));
-    }
-    bound.alter(table, TableChange::PromoteToPrimaryKey(name));
-    Ok(())
-}
-
 /// Adds a primary key, or drops it if `key` is `None`.
 pub(crate) fn set_primary_key(
     binder: &Binder<'_>,
@@ -122,9 +100,6 @@ pub(crate) fn set_primary_key(
         }
         columns.iter().try_for_each(|name| column::find(table, name).map(drop))?;
         constraint::set_primary_key(&mut new, name, columns)?;
-        if let Some((name, columns)) = new.primary_key.take_if(|_| binder.keeps_storage_key) {
-            return add_key_as_index(binder, table, name, columns, bound);
-        }
         types::narrow_key(binder.catalog, &mut new);
     }
     let narrowed = new.columns.into_iter().zip(column::visible(table)).filter(|(new, old)| new.ty != old.ty);

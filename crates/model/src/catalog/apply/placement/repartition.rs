@@ -99,7 +99,7 @@ fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &Repartition
         let sources = plan.sources.iter().map(|position| table.fragments[*position].id).collect();
         let mut table = Arc::unwrap_or_clone(table);
         table.repartitioning.in_progress =
-            Some(Repartition { sources, targets: targets.into(), by_load, by_size, layout: None });
+            Some(Repartition { sources, targets: targets.into(), by_load, by_size, layout: None, rekey: None });
         catalog.tables.insert(table.id, Arc::new(table));
     }
     Ok(())
@@ -150,6 +150,9 @@ fn switch_to_targets(catalog: &mut Catalog, id: RelationId) -> Result<()> {
 /// every move whose target site was dropped.
 pub(crate) fn abort_invalidated_repartitions(catalog: &mut Catalog, before: &Catalog) {
     for table in before.tags().tables(Tag::Changing).filter(|table| table.repartitioning.in_progress.is_some()) {
+        if catalog.tables.get(&table.id).is_some_and(|own| own.has_sealed_rekey()) {
+            continue;
+        }
         let co_located = before.placement().co_located(table.id);
         let is_same = |id| catalog.tables.get(id).zip(before.tables.get(id)).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
         let mut sites = table.target_fragments().iter().flat_map(|target| &target.replicas);

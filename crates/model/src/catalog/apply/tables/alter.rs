@@ -87,7 +87,7 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         TableChange::AdvanceIndex(index) => indexes::advance_index(catalog, &mut table, *index)?,
         TableChange::Preparation(step) => super::preparation::apply(&mut catalog.names, &mut table, step)?,
         TableChange::Shadows(step) => super::shadows::apply(catalog, &mut table, step)?,
-        TableChange::PromoteToPrimaryKey(name) => indexes::promote_to_primary_key(&mut table, name)?,
+        TableChange::Rekey(step) => super::rekey::apply(catalog, &mut table, step)?,
         TableChange::RebuildGlobalIndex(index) => table.global_indexes.retain(|global| global.index != *index),
         TableChange::SetGlobalIndexState(entries, state) => {
             return global_indexes::set_state(catalog, *entries, *state);

@@ -89,7 +89,9 @@ pub(crate) fn check_unfinished_unique_indexes(catalog: &Catalog, before: &Catalo
     for (id, table) in catalog.tables.updated_since(&before.tables) {
         let Some(index) = table.indexes.iter().find(|index| index.unique && index.removals.is_some()) else { continue };
         let Some(old) = before.tables.get(id) else { continue };
-        let starts_repartition = old.target_fragments().is_empty() && !table.target_fragments().is_empty();
+        // A rekey begins only after its statement has merged all entries.
+        let starts_repartition =
+            old.target_fragments().is_empty() && !table.target_fragments().is_empty() && table.rekey().is_none();
         if starts_repartition || table.fragments.iter().any(has_several_replicas) {
             let message =
                 format!("cannot copy the rows of table \"{}\" while a unique index is unfinished", table.name);
@@ -237,15 +239,6 @@ pub(crate) fn check_computed_columns(catalog: &Catalog, checked: &Catalog) -> Re
         let message = format!("{feature} are not supported in table \"{}\"", table.name);
         return Err(Error::unsupported(message).detail(reason));
     }
-    Ok(())
-}
-
-/// Makes a unique constraint the primary key. Its columns must have no NULL.
-pub(super) fn promote_to_primary_key(table: &mut Table, name: &str) -> Result<()> {
-    let position = table.indexes.iter().position(|index| index.name == name).ok_or_else(dropped_index_error)?;
-    let definition = table.indexes[position].declared().into_owned();
-    declare_primary_key(table, &definition)?;
-    table.indexes[position].declare_primary();
     Ok(())
 }
 

@@ -15,6 +15,7 @@ mod numbering;
 pub(super) mod partition_oids;
 mod preparation;
 pub(super) mod rebuild;
+mod rekey;
 mod relatives;
 mod shadows;
 pub(super) mod transfer;

@@ -187,7 +187,18 @@ pub(crate) fn finish_rebuild(catalog: &mut Catalog, name: &RelationName, staging
     if let Some(allocation) = allocation.filter(|_| new.fragmentation != old.fragmentation) {
         catalog.allocations.insert(id, Allocation { family: Some(id), ..allocation });
     }
-    for child in catalog.tags().derived_from(id) {
+    redirect_children(catalog, &old, &new);
+    for table in catalog.tags().derived_from(id).iter().chain([&new]) {
+        detach_if_incompatible(catalog, table);
+    }
+    catalog.tags().references_to(id).try_for_each(|(child, key)| check_key_types(child, &new, key))?;
+    let mut parents = new.foreign_keys.iter().filter_map(|key| Some((catalog.tables.get(&key.parent)?, key)));
+    parents.try_for_each(|(parent, key)| check_key_types(&new, parent, key))
+}
+
+/// Makes the fragments of co-located tables refer to those that have replaced the fragments of their parent.
+pub(super) fn redirect_children(catalog: &mut Catalog, old: &Table, new: &Table) {
+    for child in catalog.tags().derived_from(old.id) {
         let mut child = (*child).clone();
         for fragment in &mut child.fragments {
             if let FragmentBounds::Derived(parent) = &mut fragment.bounds
@@ -198,12 +209,6 @@ pub(crate) fn finish_rebuild(catalog: &mut Catalog, name: &RelationName, staging
         }
         catalog.tables.insert(child.id, Arc::new(child));
     }
-    for table in catalog.tags().derived_from(id).iter().chain([&new]) {
-        detach_if_incompatible(catalog, table);
-    }
-    catalog.tags().references_to(id).try_for_each(|(child, key)| check_key_types(child, &new, key))?;
-    let mut parents = new.foreign_keys.iter().filter_map(|key| Some((catalog.tables.get(&key.parent)?, key)));
-    parents.try_for_each(|(parent, key)| check_key_types(&new, parent, key))
 }
 
 /// Gives a column the type and the collation of `new`.

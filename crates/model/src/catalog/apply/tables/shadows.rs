@@ -9,8 +9,7 @@ use crate::catalog::apply::errors::take_number;
 use crate::catalog::objects::limits;
 use crate::{
     AuxiliaryDefinition, Catalog, Column, ColumnId, Error, HiddenValue, Index, IndexId, NewColumn, NewIndex,
-    NewShadows, PreparedPart, ROW_ID_COLUMN, RelationId, Result, ShadowStep, Shadows, SqlType, Table, Value,
-    choose_name,
+    NewShadows, PreparedPart, RelationId, Result, ShadowStep, Shadows, SqlType, Table, Value, choose_name,
 };
 use std::sync::Arc;
 
@@ -107,17 +106,10 @@ fn hidden_index_name(catalog: &Catalog, table: &Table, id: IndexId) -> String {
     choose_name("atoll", "shadow", &id.0.to_string(), is_taken)
 }
 
-/// Removes the visible index or the primary key with this name, and lets its hidden counterpart take its place.
+/// Removes the visible index with this name, and lets its hidden counterpart take its place.
 fn replace_index(table: &mut Table, name: &str) -> Result<()> {
     let id = shadows_of(table)?.indexes.iter().find(|(_, own)| own == name).map(|(id, _)| *id);
-    let old = match table.primary_key.take_if(|own| *own == name) {
-        Some(name) => {
-            let mut key = Index { unique: true, constraint: true, ..Index::new(IndexId(0), name, table.key.clone()) };
-            key.declare_primary();
-            Some(key)
-        }
-        None => table.take_index(name),
-    };
+    let old = table.take_index(name);
     let new = table.indexes.iter_mut().find(|index| Some(index.id) == id && !index.invalid);
     let (Some(old), Some(new)) = (old, new) else {
         return Err(Error::internal(format!("index \"{name}\" has no prepared replacement")));
@@ -151,8 +143,7 @@ fn publish_column(catalog: &mut Catalog, table: &mut Table, new: &NewColumn) -> 
         }
     };
     if table.key.contains(&table.columns[position].id) {
-        let key = former_key(table, &table.columns[position])?;
-        table.columns.push(key);
+        return Err(Error::internal(format!("a shadow column cannot replace key column \"{}\"", new.name)));
     }
     let column = &mut table.columns[position];
     let old = std::mem::replace(&mut column.id, id);
@@ -163,20 +154,6 @@ fn publish_column(catalog: &mut Catalog, table: &mut Table, new: &NewColumn) -> 
     redirect_in_table(table, old, id);
     redirect_in_catalog(catalog, table.id, old, id);
     Ok(())
-}
-
-/// Returns the hidden key that a replaced primary key becomes.
-fn former_key(table: &Table, column: &Column) -> Result<Column> {
-    if !table.has_hidden_key() || column.ty != SqlType::Int8 || table.key != [column.id] {
-        return Err(Error::internal(format!("the key of table \"{}\" cannot become a hidden one", table.name)));
-    }
-    Ok(Column {
-        not_null: true,
-        hidden: true,
-        is_former_key: true,
-        widened_from: column.widened_from.clone(),
-        ..Column::new(column.id, ROW_ID_COLUMN, SqlType::Int8)
-    })
 }
 
 fn redirect(ids: &mut [ColumnId], old: ColumnId, new: ColumnId) {

@@ -376,8 +376,8 @@ pub enum TableChange {
     Preparation(crate::PreparationStep),
     /// Changes the shadow columns of an online schema change.
     Shadows(ShadowStep),
-    /// Makes the named unique constraint the primary key. The table keeps its hidden key.
-    PromoteToPrimaryKey(String),
+    /// Changes the target fragments of an online schema change.
+    Rekey(crate::RekeyStep),
     /// Ends the first phase like `AdvanceIndex`, but makes no row pending if sorted entries can fill the index.
     MaintainIndex(crate::IndexId),
     /// Replaces the entry table of a global index with an empty one. `None` stands for the primary key.

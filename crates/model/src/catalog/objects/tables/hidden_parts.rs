@@ -36,7 +36,7 @@ impl Table {
             let name = match &part {
                 PreparedPart::Index(id) => self.index(*id).map(|index| index.name.clone()).unwrap_or_default(),
                 PreparedPart::Constraint(name) => name.clone(),
-                PreparedPart::Shadows => String::new(),
+                PreparedPart::Shadows | PreparedPart::Targets => String::new(),
             };
             self.partition_members.retain(|member| member.name != name);
             if kept.contains(&part) {
@@ -46,6 +46,9 @@ impl Table {
                 PreparedPart::Index(id) if name.is_empty() => self.remove_orders(|index, _| index.id == *id),
                 PreparedPart::Index(_) => drop(self.take_index(&name)),
                 PreparedPart::Shadows => self.discard_shadows(),
+                PreparedPart::Targets => {
+                    self.repartitioning.in_progress.take_if(|own| own.rekey.as_ref().is_some_and(|own| !own.is_sealed));
+                }
                 PreparedPart::Constraint(_) => {
                     self.checks.retain(|check| check.name != name);
                     self.foreign_keys.retain(|key| key.name != name);

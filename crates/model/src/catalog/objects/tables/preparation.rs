@@ -24,6 +24,8 @@ pub enum PreparedPart {
     Constraint(String),
     /// The table's [shadow columns](Shadows).
     Shadows,
+    /// The targets of a [rekey](crate::Rekey), which are created once the other parts are complete.
+    Targets,
 }
 
 /// The shadow columns of a table.

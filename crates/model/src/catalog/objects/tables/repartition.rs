@@ -91,7 +91,10 @@ impl Table {
     /// Returns true if the repartition in progress is a [`RepartitionOp::Move`].
     pub fn is_moving_by_repartition(&self) -> bool {
         self.repartitioning.in_progress.as_ref().is_some_and(|repartition| {
-            repartition.layout.is_none() && repartition.sources.len() == 1 && repartition.targets.len() == 1
+            repartition.layout.is_none()
+                && repartition.rekey.is_none()
+                && repartition.sources.len() == 1
+                && repartition.targets.len() == 1
         })
     }
 

@@ -49,4 +49,7 @@ pub struct Repartition {
     /// The layout that the switch installs. If there is one, all fragments are sources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<Box<TargetLayout>>,
+    /// Set if the targets have another definition than the table. A statement then fills them, and switches to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rekey: Option<Box<crate::Rekey>>,
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a row that the backfill has filled is outdated, or has the shadow values for its current inputs.
 
-use crate::{ColumnId, Fragmentation, HiddenValue, IndexId, Table, Value};
+use crate::{ColumnId, HiddenValue, IndexId, Table, Value};
 
 /// Keeps the shadow values of a table's rows right during writes.
 pub struct ShadowTracker {
@@ -82,30 +82,5 @@ impl Table {
         let shows = |table: &Table, id: ColumnId| table.position(id).is_some_and(|at| !table.columns[at].hidden);
         later.columns.iter().any(|column| column.is_backfilled && !shows(self, column.id))
             && self.columns.iter().any(|column| !column.hidden && !shows(later, column.id))
-    }
-
-    /// Returns true if a shadow column can replace the primary key, whose column then becomes the hidden key.
-    pub fn can_hide_key(&self) -> bool {
-        let [position] = self.key_positions()[..] else { return false };
-        let column = &self.columns[position];
-        let is_placed_by_key = match &self.fragmentation {
-            Fragmentation::Hash(columns) => *columns == self.key,
-            other => *other == Fragmentation::None,
-        };
-        !self.has_hidden_key()
-            && column.ty.integer_limits().is_some()
-            && column.declared.is_none()
-            && is_placed_by_key
-            && !self.fragments.are_salted()
-    }
-
-    /// Returns true if the hidden key [was the primary key](crate::Column::is_former_key).
-    pub fn has_former_key(&self) -> bool {
-        self.has_hidden_key() && self.columns.iter().any(|column| column.is_former_key)
-    }
-
-    /// Returns the number that is added to a row ID to get a new hidden key. It keeps these away from former keys.
-    pub fn hidden_key_offset(&self) -> i64 {
-        if self.has_former_key() { i64::MIN } else { 0 }
     }
 }

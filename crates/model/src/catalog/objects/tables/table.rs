@@ -131,9 +131,6 @@ pub struct Column {
     /// True if the column was a [shadow column](crate::Shadows). Snapshots from before its publication lack its values.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backfilled: bool,
-    /// True for a hidden key that was the primary key until a shadow column replaced it. Older rows keep their values.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_former_key: bool,
 }
 
 impl Column {
@@ -154,7 +151,6 @@ impl Column {
             hidden: false,
             widened_from: None,
             is_backfilled: false,
-            is_former_key: false,
         }
     }
 

@@ -171,7 +171,9 @@ fn allocated_replicas(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, 
     for table in catalog.tables().values() {
         for fragment in table.fragments.iter().chain(table.target_fragments()) {
             if fragment.all_replicas().any(|site| site == group) {
-                replicas.insert(fragment.id, Replica::new(group, fragment.id, table.clone()));
+                let target = table.rekey().map(|rekey| &rekey.target);
+                let definition = target.filter(|own| own.fragment_position(fragment.id).is_some()).unwrap_or(table);
+                replicas.insert(fragment.id, Replica::new(group, fragment.id, definition.clone()));
             }
         }
     }

@@ -166,6 +166,7 @@ const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 const RECURSIVE: &[(&str, &str, &str)] = &[
     ("adapters/site/postgres", "exact values", "an array's elements are values"),
     ("e2e/diff/names", "condition scope", "generated conditions and FROM clauses contain each other"),
+    ("model/catalog/objects/tables", "rekey repartition_state table", "a table contains the definition of its targets"),
     ("model/text", "array self", "an array's elements are values"),
     ("node/transaction/write", "cascade self", "a write cascades to the child rows, whose writes cascade in turn"),
     (

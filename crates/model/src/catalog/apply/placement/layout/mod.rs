@@ -110,6 +110,7 @@ fn begin_repartition(
             by_load,
             by_size: false,
             layout: Some(Box::new(layout)),
+            rekey: None,
         });
         let parent = table.with_target_layout();
         for child in catalog.tags().derived_from(table.id) {
