@@ -58,6 +58,12 @@ install_haproxy() {
     apt_install haproxy
 }
 
+# Without a configuration, the package starts no service. The tests start their own OpenLDAP.
+install_openldap() {
+    echo 'slapd slapd/no_configuration boolean true' | as_root debconf-set-selections
+    apt_install slapd ldap-utils
+}
+
 # Installs conda packages into their own prefix, unless another location is configured for the programs.
 conda_install() {
     local programs=$1 directory=$conda/$2
@@ -106,6 +112,7 @@ install_dependencies() {
     has curl || apt_install curl
     has openssl || apt_install openssl
     [[ -x /usr/sbin/haproxy ]] || install_haproxy
+    has /usr/sbin/slapd ldappasswd || install_openldap
 
     # The environment is recreated whenever the package list changes.
     wanted=$(cat tests/clients/requirements.txt tests/clients/package.json | sha256sum | cut -d' ' -f1)

@@ -16,3 +16,4 @@ mod parquet_limits;
 mod prepared_names;
 mod rest;
 mod row_addresses;
+mod sign_on;
