@@ -53,7 +53,8 @@ pub(super) async fn ship(
     let is_ready = is_locked && txn.catalog_view().sees_newest_catalog();
     let mut locked = if relations.is_empty() { Vec::new() } else { txn.lock_set.locked_tables() };
     locked.retain(may_write);
-    let outcome = if is_ready { send(txn, site, locked, statement, commit).await? } else { None };
+    let gates = if is_ready { locker.try_pass_call_gates(&locked) } else { None };
+    let outcome = if gates.is_some() { send(txn, site, locked, statement, commit).await? } else { None };
     let mut used: &[RelationId] = &[];
     if let Some(CallOutcome::Answered(_, effects)) = &outcome {
         used = &effects.locked;
@@ -61,6 +62,7 @@ pub(super) async fn ship(
         effects.accesses.iter().for_each(|(fragment, writes)| txn.usage().record_access(*fragment, site, *writes));
         txn.capture().record_shipped(site, &effects.logged).await?;
     }
+    locker.leave_call_gates(gates.as_deref().unwrap_or_default(), used);
     new_locks.into_iter().filter(|id| !used.contains(id)).for_each(|id| txn.lock_set.unlock(id));
     Ok(outcome)
 }

@@ -5,6 +5,7 @@
 use super::lock_set::LockSet;
 use super::pending_catalog::CatalogOverlay;
 use super::snapshot_state::SnapshotState;
+use super::truncation::{has_independent_partitions, has_only_truncated};
 use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};
 use crate::metadata::indexed_catalog::{Dependents, IndexedCatalog};
 use crate::shared::context::NodeContext;
@@ -15,7 +16,7 @@ use atoll_model::{
     Catalog, EntryTable, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table,
 };
 use atoll_ports::cluster::PrivateObjects;
-use atoll_ports::site::ScanRequest;
+use atoll_ports::site::{Isolation, ScanRequest};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 
@@ -176,12 +177,29 @@ impl CatalogView<'_> {
         }
     }
 
-    /// Checks that `table` is still the current definition. Under the table's lock, it then remains current.
+    /// Checks that `table` is still the current definition. Under the table's lock, only TRUNCATE of a partition can
+    /// then change it.
     pub(super) fn check_current(&self, table: &Arc<Table>) -> Result<()> {
+        self.check_definition(table, |_, newest| Arc::ptr_eq(newest, table))
+    }
+
+    /// Like [`CatalogView::check_current`], but partitions may have been truncated. Their
+    /// [locks](super::partition_locks) reject the writers of the old fragments.
+    pub(super) fn check_writable(&self, table: &Arc<Table>, isolation: Isolation) -> Result<()> {
+        self.check_definition(table, |catalog, newest| {
+            // No validation covers the reads of a serializable transaction from an old fragment.
+            Arc::ptr_eq(newest, table)
+                || (isolation != Isolation::Serializable
+                    && has_only_truncated(table, newest)
+                    && has_independent_partitions(catalog, table))
+        })
+    }
+
+    fn check_definition(&self, table: &Table, is_valid: impl Fn(&Catalog, &Arc<Table>) -> bool) -> Result<()> {
         // If the table belongs to a topic, compare the topic's definition too, because events are also written for each
         // of its consumers.
         let current = self.with_latest(|newest, own| {
-            newest.tables().get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
+            newest.tables().get(&table.id).is_some_and(|own| is_valid(&newest.catalog, own))
                 && newest.topics().get(&table.id) == own.topics().get(&table.id)
                 && newest.has_same_write_rules(own, table.id)
         });

@@ -133,7 +133,7 @@ impl Locker<'_> {
     ///
     /// A table must remain droppable if its group is lost. A group that is not settled here is therefore awaited only
     /// if the transaction uses it.
-    async fn wait_for_orphans(&self, table: RelationId) -> Result<()> {
+    pub(super) async fn wait_for_orphans(&self, table: RelationId) -> Result<()> {
         let started_at = Instant::now();
         let mut sites: BTreeSet<SiteId> = BTreeSet::new();
         if let Some(definition) = self.node.catalog.latest().tables().get(&table) {

@@ -9,6 +9,7 @@
 //! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `calls`, `usage` |
 //! | reads that lock | `single_row_lock` |
 //! | writes | `entrance`, `write`, `placement`, `entry_lookups`, `phase`, `constraints`, `leaderless` |
+//! | locks of partitions | `partition_locks`, `truncation` |
 //! | backfills | `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit | `commit`, `call_commit`, `early_floor`, `commit_metrics`, `prepared` |
@@ -46,6 +47,7 @@ mod local_replicas;
 mod lock_set;
 mod locks;
 mod outcomes;
+mod partition_locks;
 mod pending_catalog;
 mod phase;
 mod placement;
@@ -67,6 +69,7 @@ mod statement;
 mod target_backfill;
 mod timestamp;
 mod trigger_events;
+mod truncation;
 mod unique_search;
 mod usage;
 mod views;

@@ -54,6 +54,7 @@ async fn lock_at_host(
     let position = fragment.position;
     txn.locker().acquire_table_lock(table.id, TableLock::Write).await?;
     txn.catalog_view().check_locks(table, position)?;
+    txn.locker().lock_partition(table, position).await?;
     txn.reader().record_read(fragment);
     txn.node.meters.count_key(table, position, key);
     let replica = route::replica(table, position, group)?.needing(needed);

@@ -117,7 +117,14 @@ async fn lock_one(
         Some(table) => match shared_lock(mode) {
             Some(shared) => cx.txn.lock_table_shared(table, shared, no_wait).await.map(|()| false),
             None if lock == TableLock::Exclusive => cx.txn.queue_for_table(table).await.map(|()| false),
-            None => cx.txn.lock_table(table, lock).await.map(|()| false),
+            None => {
+                cx.txn.lock_table(table, lock).await?;
+                // Unlike a writer's lock, this one also excludes TRUNCATE of a partition.
+                if cx.catalog().placement().has_declared_fragments(table) {
+                    cx.txn.lock_table_shared(table, SharedLock::RowShare, no_wait).await?;
+                }
+                Ok(false)
+            }
         },
         None if target.is_temporary => Ok(false),
         // A view has no table lock, only the lock that DDL takes.

@@ -15,6 +15,7 @@ use crate::rows::{self, Describe, Key};
 use crate::sites::route;
 use crate::transaction::foreign_keys::SCAN_BATCH_ROWS;
 use crate::transaction::row_locks::RowLocker;
+use crate::transaction::truncation::has_only_truncated;
 use atoll_model::{
     Catalog, ColumnId, ColumnMask, Error, ErrorKind, Exclusion, FragmentId, Fragmentation, Result, Row, SqlType, Table,
     Value,
@@ -124,15 +125,18 @@ impl ConflictSearch<'_> {
     async fn first_conflict(&self, rows: Vec<NewRow>) -> Result<Option<Conflict>> {
         let table = self.table;
         let node = self.row_locks.node;
-        // A transaction that has altered the table has locked out all other writers.
-        let is_shared = node.catalog.current.load().tables().get(&table.id).is_some_and(|own| own == table);
+        // A transaction that has altered the table has locked out all other writers, unless it has only truncated.
+        let committed = node.catalog.current.load().tables().get(&table.id).cloned();
+        let shared = committed.filter(|own| own == table || has_only_truncated(own, table));
         let groups = self.groups(rows).await?;
         for groups in groups.chunks(MAX_CONCURRENT_LOOKUPS) {
-            if is_shared {
+            if shared.is_some() {
                 self.lock(groups).await?;
             }
             for fragment_index in 0..table.fragments.len() {
                 let groups: Vec<_> = groups.iter().filter(|group| group.fragments.contains(&fragment_index)).collect();
+                let id = table.fragments[fragment_index].id;
+                let is_shared = !groups.is_empty() && shared.as_ref().is_some_and(|own| own.fragment_position(id).is_some());
                 for (group, keys) in self.suspects(fragment_index, &groups, is_shared).await? {
                     for key in keys {
                         if let Some(conflict) = self.confirm(group, fragment_index, key?).await? {

@@ -45,7 +45,8 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// A table that has passed the entrance. It is locked, so its definition stays current until the transaction ends.
+/// A table that has passed the entrance. It is locked, so until the transaction ends its definition can change only by
+/// the TRUNCATE of a [partition that the transaction has not locked](super::partition_locks).
 pub(super) struct WritableTable<'t>(&'t Arc<Table>);
 
 impl Deref for WritableTable<'_> {
@@ -74,7 +75,7 @@ impl<'a> Entrance<'a> {
     pub(super) async fn enter<'t>(&self, table: &'t Arc<Table>, changes: Changes<'_>) -> Result<WritableTable<'t>> {
         self.check_rules(table, changes)?;
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
-        self.catalog().check_current(table).map_err(|error| match changes {
+        self.catalog().check_writable(table, self.locks.options.isolation).map_err(|error| match changes {
             // That update is the whole statement, which can therefore start again.
             Changes::UpdateAtSite(_) => error.before_any_effect(),
             _ => error,

@@ -2,9 +2,10 @@
 
 use crate::transaction::conflicts::ConflictLookup;
 use crate::transaction::constraints::exclusion::ConflictSearch;
+use crate::transaction::truncation::has_partition_gates;
 use crate::transaction::{Txn, single_row_lock};
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnMask, Exclusion, IndexId, Result, Row, Table, Value};
+use atoll_model::{ColumnMask, Exclusion, IndexId, Result, Row, RowPlacement, Table, Value};
 use atoll_ports::cluster::{FoundRow, FragmentKeys, FragmentRef, OnConflict, RowLocks, TableLock, UniqueLookup};
 use atoll_ports::site::{LockMode, LockWait, LockedRow};
 use std::pin::pin;
@@ -23,6 +24,7 @@ impl RowLocks for Txn {
         // Row locks are valid only as long as their replica is not replaced. The table lock prevents that replacement.
         self.locker().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
         self.catalog_view().check_locks(&fragment.table, fragment.position)?;
+        self.locker().lock_partition(&fragment.table, fragment.position).await?;
         let locker = self.row_locks();
         let lock = pin!(locker.lock_rows(&fragment.table, fragment.position, keys, mode, wait, needed));
         self.node.deadlocks().with_deadlock_detection(self.id, lock).await
@@ -48,6 +50,9 @@ impl RowLocks for Txn {
     ) -> Result<Vec<LockedRow>> {
         self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
         sets.iter().try_for_each(|(position, _)| self.catalog_view().check_locks(table, *position))?;
+        for (position, _) in sets {
+            self.locker().lock_partition(table, *position).await?;
+        }
         self.node
             .deadlocks()
             .with_deadlock_detection(self.id, self.row_locks().lock_in_fragments(table, sets, mode, needed))
@@ -60,6 +65,9 @@ impl RowLocks for Txn {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
+        if has_partition_gates(table) {
+            Box::pin(self.lock_partitions_with(table, index, values)).await?;
+        }
         let locker = self.row_locks();
         let needed = ColumnMask::ALL;
         let lookup = ConflictLookup { table, index, values, row_lock: None, keeps_locks: index.is_none(), needed };
@@ -79,6 +87,9 @@ impl RowLocks for Txn {
         if row_lock.is_some() {
             self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
         }
+        if has_partition_gates(table) {
+            Box::pin(self.lock_partitions_with(table, index, values)).await?;
+        }
         let lookup = ConflictLookup { table, index, values, row_lock, keeps_locks: locker.keeps_locks(action), needed };
         self.node.deadlocks().with_deadlock_detection(self.id, locker.find_conflict(lookup)).await
     }
@@ -90,6 +101,11 @@ impl RowLocks for Txn {
         action: OnConflict,
         needed: ColumnMask,
     ) -> Result<Option<Vec<FoundRow>>> {
+        if has_partition_gates(table) {
+            for (index, values) in lookups {
+                Box::pin(self.lock_partitions_with(table, *index, values)).await?;
+            }
+        }
         let locker = self.row_locks();
         self.node
             .deadlocks()
@@ -103,7 +119,23 @@ impl RowLocks for Txn {
         exclusion: &Exclusion<'_>,
         row: &[Value],
     ) -> Result<Option<(usize, Row)>> {
+        if has_partition_gates(table)
+            && let RowPlacement::Fragment(position) = table.place(row)
+        {
+            self.locker().lock_partition(table, position).await?;
+        }
         let search = ConflictSearch { row_locks: self.row_locks(), table, exclusion };
         self.node.deadlocks().with_deadlock_detection(self.id, search.find(row)).await
+    }
+}
+
+impl Txn {
+    /// Locks the partitions that can have a row with the values of a unique index.
+    async fn lock_partitions_with(&self, table: &Arc<Table>, index: Option<IndexId>, values: &[Value]) -> Result<()> {
+        let positions = self.placement().fragments_of_unique(table, index, values).await?;
+        for position in positions {
+            self.locker().lock_partition(table, position).await?;
+        }
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Implements [`TableLocks`]: locks on whole relations.
 
 use crate::cluster::term::wire::Access;
+use crate::transaction::truncation::has_partition_gates;
 use crate::transaction::{Txn, lock_set, outcomes};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, RelationId, Result, Table, Tag};
@@ -11,6 +12,10 @@ use std::sync::Arc;
 #[dyn_async]
 impl TableLocks for Txn {
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
+        // After a wait for the table, a statement that can start again must see what the holder has committed.
+        let accepts_truncation = lock == TableLock::Write
+            && has_partition_gates(table)
+            && (self.options.isolation != Isolation::ReadCommitted || self.lock_set.mode(table.id).is_some());
         self.locker().acquire_table_lock(table.id, lock).await?;
         // The checks of foreign keys would notice this only after the statement can no longer start again.
         if lock == TableLock::Write && self.options.isolation == Isolation::ReadCommitted {
@@ -21,6 +26,9 @@ impl TableLocks for Txn {
         }
         if lock == TableLock::Write && !self.public_id.initialized() && self.may_write_versions(table) {
             Box::pin(outcomes::ensure_id(self)).await?;
+        }
+        if accepts_truncation {
+            return self.catalog_view().check_writable(table, self.options.isolation).map_err(Error::before_any_effect);
         }
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
@@ -33,6 +41,10 @@ impl TableLocks for Txn {
     async fn lock_table_shared(&self, table: &Arc<Table>, lock: SharedLock, no_wait: bool) -> Result<()> {
         self.require_own_node()?;
         self.locker().lock_shared(table.id, lock, no_wait).await?;
+        if has_partition_gates(table) {
+            // A replaced partition fails the check below.
+            self.locker().wait_for_partitions(table, (0..table.fragments.len()).collect()).await?;
+        }
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
 

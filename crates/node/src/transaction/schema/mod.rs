@@ -2,7 +2,7 @@
 //! sites for it.
 //!
 //! Invariants: a command takes effect only under the locks of its footprint. It also locks the affected tables
-//! exclusively, so no row is written with an outdated definition.
+//! exclusively, or the partitions that it truncates, so no row is written with an outdated definition.
 
 pub(super) mod adopt;
 mod connection_test;
@@ -187,8 +187,13 @@ impl SchemaChange<'_> {
         if let Some(partition) = &mut default_partition {
             Box::pin(partition.check_early(&self.storage)).await?;
         }
-        let changed = Vec::from_iter(changed_tables(&ddl.current, &next, &command));
+        let truncated = self.locks.separately_truncated(&ddl.current, &command);
+        let mut changed = Vec::from_iter(changed_tables(&ddl.current, &next, &command));
+        changed.retain(|id| truncated.iter().all(|(table, _)| table.id != *id));
         Box::pin(self.locks.acquire_exclusive_locks(&changed)).await?;
+        for (table, position) in &truncated {
+            Box::pin(self.locks.exclude_partition_writers(table, *position)).await?;
+        }
         for id in changed {
             if let Some(table) = next.tables().get(&id) {
                 Box::pin(visibility::record_before_change(&self.storage.branches, table)).await?;

@@ -1,7 +1,7 @@
 //! The storage side of a schema change: creates replicas, builds indexes and validates existing rows.
 //!
 //! Invariant: the caller holds exclusive locks on the tables, so their rows do not change meanwhile. Only an invalid
-//! index is built under a shared lock.
+//! index is built under a shared lock, and TRUNCATE locks only its partitions.
 
 use super::groups::uncommitted_group_error;
 use super::index_uniqueness;
@@ -13,6 +13,7 @@ use crate::sites::groups::{ColumnsVersion, Roster};
 use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::capture::StoredRows;
+use crate::transaction::truncation::has_only_truncated;
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
     Catalog, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Index, IndexId, Result, RowPlacement,
@@ -55,7 +56,12 @@ impl StorageChange<'_> {
     ) -> Result<()> {
         let mut postponed: BTreeMap<SiteId, Vec<Replica>> = BTreeMap::new();
         let unaffected = old.map(|old| unaffected_by_other_partitions(old, table)).unwrap_or_default();
+        let truncated = old.filter(|old| has_only_truncated(old, table));
         for (fragment_index, fragment) in table.fragments.iter().enumerate() {
+            // The other partitions have writers, which a definition would block.
+            if truncated.is_some_and(|old| old.fragment_position(fragment.id).is_some()) {
+                continue;
+            }
             for site in fragment.written_replicas() {
                 let has_replica = |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
                 // A transferred fragment was stored under the definition of its previous owner.

@@ -25,6 +25,7 @@ impl Writer<'_> {
         let fragment_index = fragment.position;
         let replica = route::first_replica(table, fragment_index)?;
         let table = &self.entrance.enter(table, Changes::UpdateAtSite(fragment_index)).await?;
+        self.entrance.locks.lock_partition(table, fragment_index).await?;
         self.usage.record_write(&table.fragments[fragment_index]);
         self.node.meters.count_key(table, fragment_index, key);
         let snapshots = &self.row_locks.snapshots;

@@ -44,3 +44,8 @@ pub(super) fn takes_new_locks(table: &Table, placed: &[PlacedChange]) -> bool {
         RowChange::Delete(_) => false,
     })
 }
+
+/// Returns the positions of the fragments that changes write to.
+pub(super) fn written_positions(placed: &[PlacedChange]) -> impl Iterator<Item = usize> {
+    placed.iter().flat_map(|own| own.from.into_iter().chain(own.to))
+}

@@ -18,6 +18,7 @@ mod in_phase;
 mod parents;
 pub(super) mod repartition;
 pub(super) mod row_version;
+mod truncated;
 mod unread_values;
 
 use super::branches::Branches;
@@ -27,6 +28,7 @@ use super::constraints::deferred::DeferredChecks;
 use super::constraints::{ConstraintChecker, PendingChecks};
 use super::entrance::{Changes, Entrance, WritableTable};
 use super::leaderless::LeaderlessAccess;
+use super::partition_locks::truncated_error;
 use super::placement::{LockedParents, PlacedChange, Placement};
 use super::row_locks::RowLocker;
 use super::usage::Usage;
@@ -41,7 +43,7 @@ use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{Buffering, RowChange};
 use atoll_ports::work::join_all;
 use backfill::BackfillWriter;
-use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks};
+use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks, written_positions};
 use cascade::Cascades;
 use event_buffer::BrokerEventBuffer;
 use futures::future::BoxFuture;
@@ -126,7 +128,9 @@ impl Writer<'_> {
             self.outgoing.lock().add(table, changes)?;
         } else {
             let placed = self.place(table, changes).await?;
-            if let Some(changed) = self.write_placed(table, placed, 0).await? {
+            if !self.entrance.locks.try_lock_partitions(table, written_positions(&placed)) {
+                Box::pin(self.write_after_wait(table, placed)).await?;
+            } else if let Some(changed) = self.write_placed(table, placed, 0).await? {
                 Cascades::run(self, PostponedChanges::of(vec![changed]), 0).await?;
             }
         }
@@ -161,6 +165,7 @@ impl Writer<'_> {
         if !changes.iter().all(|change| matches!(change, RowChange::Insert(_))) {
             return Err(Error::internal("a load can only insert rows"));
         }
+        self.entrance.locks.lock_partition(table, position).await.map_err(Error::after_effects)?;
         let place = |change| PlacedChange { change, from: None, to: Some(position) };
         let placed: Vec<PlacedChange> = changes.into_iter().map(place).collect();
         let definitions = self.catalog.definitions();
@@ -189,6 +194,13 @@ impl Writer<'_> {
             let is_physical = placed.iter().all(PlacedChange::is_relocation);
             let entering = if is_physical { Changes::Physical } else { Changes::Cascade(&placed) };
             let table = &self.entrance.enter(table, entering).await?;
+            let locks = &self.entrance.locks;
+            if !locks.try_lock_partitions(table, written_positions(&placed)) {
+                let positions: Vec<usize> = written_positions(&placed).collect();
+                if !Box::pin(locks.wait_for_partitions(table, positions)).await? {
+                    return Err(truncated_error(table));
+                }
+            }
             self.counters.add(Subject::Table(table.id), &count_changes(placed.iter().map(|own| &own.change)));
             self.write_placed(table, placed, depth).await
         })
