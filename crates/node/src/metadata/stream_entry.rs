@@ -23,7 +23,8 @@ pub(crate) enum StreamEntry<'a> {
         #[serde(with = "serde_bytes")]
         change: &'a [u8],
     },
-    /// A table's definition for the rest of the transaction, as JSON. It precedes rows that are written after DDL.
+    /// A table's definition for the rest of the transaction, as JSON. It stands for `Catalog` while a
+    /// node runs release 0.5.0.
     Definition(DatabaseId, &'a str),
     Truncate {
         database: DatabaseId,
@@ -45,6 +46,14 @@ pub(crate) enum StreamEntry<'a> {
         partition: FragmentId,
         cascades: bool,
         restarts_identity: bool,
+    },
+    /// The definitions for the rest of the transaction. It precedes a truncation, and rows that are written after DDL.
+    Catalog {
+        /// True if `delta` follows the transaction's last such entry. Otherwise it has all changes so far.
+        follows_last: bool,
+        /// An encoded [`CatalogDelta`](atoll_model::CatalogDelta).
+        #[serde(with = "serde_bytes")]
+        delta: &'a [u8],
     },
 }
 

@@ -30,13 +30,16 @@ impl CatalogDelta {
     }
 
     /// Returns the later catalog, or `None` if the delta does not follow `base`.
-    pub fn apply(mut self, base: Catalog) -> Option<Catalog> {
-        if base.version != self.base || self.version() <= self.base {
-            return None;
-        }
-        self.changed.lookups = base.lookups.clone();
-        self.removed.merge(base, &mut self.changed);
-        Some(self.changed)
+    pub fn apply(self, base: Catalog) -> Option<Catalog> {
+        (base.version == self.base && self.version() > self.base).then(|| self.apply_to_any(base))
+    }
+
+    /// Applies the changes to a catalog that may have other changes too. Of these, only those of the maps that are
+    /// compared entry by entry remain, so the result describes definitions and must not be stored.
+    pub fn apply_to_any(mut self, catalog: Catalog) -> Catalog {
+        self.changed.lookups = catalog.lookups.clone();
+        self.removed.merge(catalog, &mut self.changed);
+        self.changed
     }
 }
 

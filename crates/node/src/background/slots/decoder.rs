@@ -7,6 +7,7 @@ use super::cursor::Cursor;
 use super::format::Header;
 use super::table::damaged_error;
 use crate::cluster::term::wire::SlotAction;
+use crate::metadata::persist;
 use crate::metadata::stream_entry::StreamEntry;
 use crate::shared::change_log::records;
 use atoll_model::{Catalog, DatabaseId, RelationId, Result, Table, costly_invariant};
@@ -23,6 +24,9 @@ struct Current {
     info: SlotTransaction,
     /// True once it has had an event for the slot.
     has_begun: bool,
+    /// The catalog that it has announced last.
+    catalog: Option<Arc<Catalog>>,
+    /// The tables that it has announced in the format of release 0.5.0.
     definitions: BTreeMap<RelationId, Arc<Table>>,
 }
 
@@ -116,7 +120,7 @@ impl Decoder {
             commit_lsn: Lsn(commit),
             end_lsn: Lsn(end),
         };
-        self.current = Some(Current { header, info, has_begun: false, definitions: BTreeMap::new() });
+        self.current = Some(Current { header, info, has_begun: false, catalog: None, definitions: BTreeMap::new() });
         Ok(())
     }
 
@@ -136,12 +140,23 @@ impl Decoder {
                 let table = Table::from_json(json).map_err(|_| damaged_error())?;
                 current.definitions.insert(table.id, Arc::new(table));
             }
+            StreamEntry::Catalog { follows_last, delta } => {
+                let earlier = match current.catalog.take().filter(|_| follows_last) {
+                    Some(earlier) => earlier,
+                    None => self.catalog(current.header.old_catalog).await?,
+                };
+                let catalog = persist::decode_catalog_delta(delta)?.apply_to_any(Catalog::clone(&earlier));
+                current.catalog = Some(Arc::new(catalog));
+            }
             StreamEntry::Truncate { database, tables: ids, cascades, restarts_identity }
                 if database == self.database =>
             {
                 let mut tables = vec![];
                 for id in ids {
-                    tables.extend(self.final_table(current.header, id).await?);
+                    tables.extend(match current.catalog.clone() {
+                        Some(catalog) => table_of(catalog, id),
+                        None => self.final_table(current.header, id).await?,
+                    });
                 }
                 if !tables.is_empty() {
                     let event =
@@ -182,6 +197,9 @@ impl Decoder {
 
     /// Returns the definition under which the transaction's next rows of a table were written.
     async fn written_table(&mut self, current: &Current, id: RelationId) -> Result<ChangedTable> {
+        if let Some(catalog) = &current.catalog {
+            return table_of(catalog.clone(), id).ok_or_else(damaged_error);
+        }
         let Some(announced) = current.definitions.get(&id) else {
             return self.table_in(current.header.old_catalog, id).await?.ok_or_else(damaged_error);
         };
@@ -201,9 +219,7 @@ impl Decoder {
     }
 
     async fn table_in(&mut self, catalog: Stamp, id: RelationId) -> Result<Option<ChangedTable>> {
-        let catalog = self.catalog(catalog).await?;
-        let table = catalog.tables().get(&id).cloned();
-        Ok(table.map(|table| ChangedTable { catalog, table }))
+        Ok(table_of(self.catalog(catalog).await?, id))
     }
 
     async fn catalog(&mut self, stamp: Stamp) -> Result<Arc<Catalog>> {
@@ -229,6 +245,11 @@ impl Decoder {
         let home = node.home.branch().await?;
         records::catalog(&*home, log, stamp, &mut self.last_read)
     }
+}
+
+fn table_of(catalog: Arc<Catalog>, id: RelationId) -> Option<ChangedTable> {
+    let table = catalog.tables().get(&id).cloned()?;
+    Some(ChangedTable { catalog, table })
 }
 
 async fn next_event(mut decoder: Box<Decoder>) -> Result<Option<(SlotEvent, Box<Decoder>)>> {

@@ -5,6 +5,7 @@
 //! records what else it omits. Turning the log on, or widening it, therefore needs no table locks.
 
 mod audience;
+mod definitions;
 mod entries;
 mod order;
 mod partitions;
@@ -14,7 +15,6 @@ pub(super) use audience::Audience;
 pub(super) use partitions::StoredRows;
 
 use super::branches::{BranchList, Branches};
-use super::pending_catalog::CatalogOverlay;
 use super::placement::PlacedChange;
 use super::publication_gates;
 use crate::metadata::outbox::{self, CommitRecord, Outbox, Pieces};
@@ -27,9 +27,11 @@ use atoll_model::{
     TableChange, costly_invariant, probes,
 };
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
+use atoll_ports::cluster::Release;
 use atoll_ports::group::Blob;
 use atoll_ports::slots::LogicalMessage;
 use atoll_ports::task::delay_point;
+use definitions::UncommittedCatalog;
 use entries::Entry;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -49,7 +51,9 @@ pub(super) struct CaptureState {
     /// See [`Publishing::set_copy_targets`](atoll_ports::cluster::Publishing::set_copy_targets).
     pub(super) copy_targets: Vec<RelationId>,
     pub(super) omissions: Omissions,
-    /// The definitions that entries have announced to the stream.
+    /// The last catalog that an entry has announced to the stream.
+    announced_catalog: Option<UncommittedCatalog>,
+    /// The tables that entries have announced instead, while a node ran release 0.5.0.
     announced: BTreeMap<RelationId, Arc<Table>>,
     has_stream_entries: bool,
 }
@@ -98,9 +102,24 @@ impl CaptureState {
     }
 
     fn add_schema_entry(&mut self, entry: &StreamEntry<'_>) -> Result<()> {
-        self.last_number += 1;
-        self.effects.stream_entries.push((self.last_number, entry.encode()?));
+        self.add_encoded_schema_entry(entry.encode()?);
         Ok(())
+    }
+
+    fn add_encoded_schema_entry(&mut self, bytes: Vec<u8>) {
+        self.last_number += 1;
+        self.effects.stream_entries.push((self.last_number, bytes));
+    }
+
+    /// Returns the entry that announces a catalog to the stream, unless that has been done.
+    fn announce(&mut self, catalog: UncommittedCatalog) -> Result<Option<Vec<u8>>> {
+        let last = self.announced_catalog.as_ref();
+        if last.is_some_and(|last| last.is_same_as(&catalog)) {
+            return Ok(None);
+        }
+        let bytes = catalog.entry_after(last)?;
+        self.announced_catalog = Some(catalog);
+        Ok(Some(bytes))
     }
 
     /// Returns the transaction's streams, each with its last entry if the change stream needs one.
@@ -299,23 +318,30 @@ impl Capture<'_> {
         let definition = self.definition(table, &entries)?;
         let all = definition.iter().chain(&entries);
         let pieces = self.append(all.map(|own| (&table.fragments[own.fragment].replicas[..], &own.bytes[..])))?;
-        if definition.is_some() {
-            self.state.lock().announced.insert(table.id, table.clone());
-        }
         drop(entries);
         self.write_pieces(pieces).await
     }
 
-    /// Returns the entry that must precede a write, if the transaction's DDL may have changed the table since the last.
+    /// Returns the entry that must precede a write, if the transaction has run DDL since the last one. The caller must
+    /// append it, or fail.
     fn definition(&self, table: &Arc<Table>, entries: &[Entry]) -> Result<Option<Entry>> {
         let Some(first) = entries.iter().find(|entry| StreamEntry::matches(&entry.bytes)) else { return Ok(None) };
-        let has_ddl = self.branches.catalog.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_changes);
-        if !has_ddl || self.state.lock().announced.get(&table.id).is_some_and(|known| Arc::ptr_eq(known, table)) {
+        let Some(catalog) = self.uncommitted_catalog().filter(UncommittedCatalog::has_changes) else { return Ok(None) };
+        if self.node.role.all_nodes_run(Release::V0_6) {
+            let bytes = self.state.lock().announce(catalog)?;
+            return Ok(bytes.map(|bytes| Entry { fragment: first.fragment, bytes }));
+        }
+        let known = self.state.lock().announced.insert(table.id, table.clone());
+        if known.is_some_and(|known| Arc::ptr_eq(&known, table)) {
             return Ok(None);
         }
         let database = self.newest_catalog().schemas().database_of(table.name.schema());
         let json = encode_table(table)?;
         Ok(Some(Entry { fragment: first.fragment, bytes: StreamEntry::Definition(database, &json).encode()? }))
+    }
+
+    fn uncommitted_catalog(&self) -> Option<UncommittedCatalog> {
+        self.branches.catalog.catalog_state.lock().ddl.as_ref().map(UncommittedCatalog::of)
     }
 
     /// Records a message at the sites of the stream's table, which the transaction must have locked if it exists.
@@ -414,6 +440,7 @@ impl Capture<'_> {
         if let Some(dropped) = lost_site.filter(|site| !next.sites().contains_key(&site.id)) {
             records::await_archived(self.node, log, dropped.id).await?;
         }
+        let uncommitted = self.uncommitted_catalog().filter(|_| self.node.role.all_nodes_run(Release::V0_6));
         let mut state = self.state.lock();
         state.effects.lost_sites.extend(lost_site.map(|site| site.id));
         if let CatalogCommand::Object(ObjectCommand::BeginRebuild { table, staging, .. }) = command
@@ -450,7 +477,14 @@ impl Capture<'_> {
             }
             state.add_schema_change(table.id, action);
         }
-        schema::truncation(next, command).map_or(Ok(()), |entry| state.add_schema_entry(&entry))
+        let Some(truncation) = schema::truncation(next, command) else { return Ok(()) };
+        // Without any announcement, a slot would take the tables from the catalog after the transaction.
+        if let Some(catalog) = uncommitted
+            && let Some(bytes) = state.announce(catalog)?
+        {
+            state.add_encoded_schema_entry(bytes);
+        }
+        state.add_schema_entry(&truncation)
     }
 
     /// Writes the remaining entries as short pieces, so that another transaction can write the commit records.
