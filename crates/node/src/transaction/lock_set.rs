@@ -70,6 +70,10 @@ pub(super) struct LockSet {
     pub(super) without_prepared: Mutex<BTreeSet<RelationId>>,
     /// The replica groups of exclusively locked tables that may still complete a commit of a failed node.
     pub(super) unsettled_groups: RareMutex<Vec<SiteId>>,
+    /// The table to which the running statement attaches a partition.
+    pub(super) attaching: RareMutex<Option<RelationId>>,
+    /// The tables that the transaction has changed before it locked them (`schema/postponed_locks.rs`).
+    pub(super) postponed: RareMutex<Vec<RelationId>>,
     /// The cluster-wide lock that the transaction is waiting for.
     pub(super) awaited: Mutex<Option<term::ClusterLock>>,
     /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
@@ -96,6 +100,10 @@ impl LockSet {
 
     pub(super) fn holds(&self, id: RelationId, lock: TableLock) -> bool {
         self.mode(id).is_some_and(|held| held == TableLock::Exclusive || held == lock)
+    }
+
+    pub(super) fn is_postponed(&self, id: RelationId) -> bool {
+        self.postponed.is_used_and(|tables| tables.contains(&id))
     }
 
     pub(super) fn unlock(&self, id: RelationId) {

@@ -66,7 +66,7 @@ impl Locker<'_> {
         if let Some(guest) = self.branches.branch_set.guest() {
             return guest.use_lock(table, lock);
         }
-        if lock == TableLock::Exclusive {
+        if lock == TableLock::Exclusive || self.lock_set.is_postponed(table) {
             return Box::pin(self.acquire_exclusive_locks(&[table])).await;
         }
         self.lock_set.last_used.store(table.0, Ordering::Relaxed);

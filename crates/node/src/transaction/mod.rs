@@ -33,6 +33,7 @@ mod commit_metrics;
 mod conflicts;
 mod constraints;
 mod ddl_locks;
+mod default_partition;
 mod early_floor;
 mod entrance;
 mod entry_lookups;

@@ -157,9 +157,11 @@ impl Locker<'_> {
             let reads_snapshot = self.options.isolation != Isolation::ReadCommitted
                 && catalog.changefeeds().values().any(|feed| feed.tables.contains(&table.id));
             let is_own = self.lock_set.holds(table.id, TableLock::Exclusive)
+                || self.lock_set.is_postponed(table.id)
                 || self.has_created(table.id)
                 || catalog.schemas().is_temporary(table.name.schema());
-            if !(reads_snapshot || is_own || tables.contains(&table.name)) && has_independent_partitions(catalog, table) {
+            if !(reads_snapshot || is_own || tables.contains(&table.name)) && has_independent_partitions(catalog, table)
+            {
                 partitions.push((Arc::clone(table), position));
             }
         }

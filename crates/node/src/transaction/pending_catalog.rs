@@ -3,6 +3,7 @@
 //! Invariant: an overlay commits only under the catalog lock, and on top of the latest committed catalog. The session's
 //! private objects form a second layer, which is neither stored nor published.
 
+use super::default_partition::DefaultPartition;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist::{self, PURGES, Purge};
 use crate::shared::catalog::CatalogLockGuard;
@@ -35,6 +36,8 @@ pub(super) struct CatalogOverlay {
     /// The shared replicas that the transaction has dropped, and that `base` lacks.
     discarded: Vec<Purge>,
     created_sequences: Vec<RelationId>,
+    /// The default partitions that were checked without the lock of their table.
+    pub(super) unchecked_defaults: Vec<DefaultPartition>,
     has_private_changes: bool,
     /// True once a temporary object has had to be shared. The transaction's later ones are then shared too.
     shares_temporary: bool,
@@ -52,6 +55,7 @@ impl CatalogOverlay {
             rebased: None,
             discarded: vec![],
             created_sequences: vec![],
+            unchecked_defaults: vec![],
             has_private_changes: false,
             shares_temporary: false,
             lock: Arc::default(),

@@ -113,6 +113,9 @@ impl Locker<'_> {
 
     /// Acquires a lock that shares the table lock.
     pub(super) async fn lock_shared(&self, table: RelationId, lock: SharedLock, no_wait: bool) -> Result<()> {
+        if self.lock_set.is_postponed(table) {
+            return self.acquire_table_lock(table, TableLock::Exclusive).await;
+        }
         let uses_gates = self.node.role.minority.is_none()
             && !self.branches.catalog.is_private(table)
             && self.lock_set.mode(table) != Some(TableLock::Exclusive);

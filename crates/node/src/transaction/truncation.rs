@@ -18,9 +18,8 @@ pub(super) fn has_partition_gates(table: &Table) -> bool {
 
 /// Returns true if each partition of a table can be truncated while the others are written.
 pub(super) fn has_independent_partitions(catalog: &Catalog, table: &Table) -> bool {
-    let is_settled = |own: &Fragment| {
-        !own.lost && own.adopted.is_empty() && own.joining.is_empty() && own.stale_replicas.is_empty()
-    };
+    let is_settled =
+        |own: &Fragment| !own.lost && own.adopted.is_empty() && own.joining.is_empty() && own.stale_replicas.is_empty();
     has_partition_gates(table)
         && !table.fragments.are_salted()
         && table.fragments.iter().all(is_settled)

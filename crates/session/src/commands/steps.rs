@@ -86,6 +86,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     // The steps before a transfer read or write rows, and must not block the partitioned table meanwhile.
     let transfer = steps.iter().position(|step| matches!(step.command(), Some(CatalogCommand::Transfer(_))));
     let locks_together = steps.len() > 1 && (tag == "ALTER TABLE" || tag.starts_with("DROP "));
+    let attachment = Attachment::declare(cx, &initial_catalog, &steps);
     let mut versioned: Vec<atoll_model::RelationId> = vec![];
     for (position, step) in steps.iter().enumerate() {
         if locks_together && position == transfer.unwrap_or(0) {
@@ -159,6 +160,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
             }
         }
     }
+    drop(attachment);
     if steps.iter().any(renews_oids) {
         Box::pin(object_ids::update_stored(cx, &initial_catalog)).await?;
     }
@@ -168,6 +170,33 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
         cx.notice(Notice::new("WARNING", "01000", message));
     }
     Ok(())
+}
+
+/// Tells a transaction, until it is dropped, to which table the running statement attaches a partition.
+struct Attachment<'a>(&'a StatementContext);
+
+impl<'a> Attachment<'a> {
+    fn declare(cx: &'a StatementContext, catalog: &Catalog, steps: &[DdlStep]) -> Option<Self> {
+        let commands = || steps.iter().filter_map(DdlStep::command);
+        let target = commands().find_map(|command| match command {
+            CatalogCommand::Transfer(transfer) => Some(&transfer.target),
+            _ => None,
+        })?;
+        let table = commands().find_map(|command| match command {
+            CatalogCommand::CreateFragment { table, fragment } if table.sibling(&fragment.name) == *target => {
+                catalog.table(table)
+            }
+            _ => None,
+        })?;
+        cx.txn.set_attaching(Some(table.id));
+        Some(Attachment(cx))
+    }
+}
+
+impl Drop for Attachment<'_> {
+    fn drop(&mut self) {
+        self.0.txn.set_attaching(None);
+    }
 }
 
 /// Returns true for a step of a statement that can give an existing relation a new OID.

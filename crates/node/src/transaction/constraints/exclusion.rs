@@ -136,7 +136,8 @@ impl ConflictSearch<'_> {
             for fragment_index in 0..table.fragments.len() {
                 let groups: Vec<_> = groups.iter().filter(|group| group.fragments.contains(&fragment_index)).collect();
                 let id = table.fragments[fragment_index].id;
-                let is_shared = !groups.is_empty() && shared.as_ref().is_some_and(|own| own.fragment_position(id).is_some());
+                let is_shared =
+                    !groups.is_empty() && shared.as_ref().is_some_and(|own| own.fragment_position(id).is_some());
                 for (group, keys) in self.suspects(fragment_index, &groups, is_shared).await? {
                     for key in keys {
                         if let Some(conflict) = self.confirm(group, fragment_index, key?).await? {

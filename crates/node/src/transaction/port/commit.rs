@@ -56,6 +56,9 @@ impl CommitControl for Txn {
         if self.branch_set.has_large_branch() {
             Box::pin(large_commit::build(self)).await.inspect_err(|_| self.rollback())?;
         }
+        if self.lock_set.postponed.is_used_and(|tables| !tables.is_empty()) {
+            Box::pin(async { self.schema().take_postponed_locks().await }).await.inspect_err(|_| self.rollback())?;
+        }
         self.locker().lock_for_commit().await.inspect_err(|_| self.rollback())?;
         let needs_xid = self.capture_state.lock().needs_xid();
         if needs_xid {

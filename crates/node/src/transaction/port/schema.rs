@@ -28,11 +28,16 @@ impl SchemaChanges for Txn {
     }
 
     async fn lock_changed_tables(&self, commands: Vec<CatalogCommand>) -> Result<()> {
-        let tables = self.schema().predict_changed_tables(&commands);
+        let mut tables = self.schema().predict_changed_tables(&commands);
+        tables.retain(|id| !self.lock_set.is_postponed(*id));
         if tables.len() < 2 || self.is_read_only() {
             return Ok(());
         }
         self.locker().acquire_exclusive_locks(&tables).await
+    }
+
+    fn set_attaching(&self, table: Option<RelationId>) {
+        *self.lock_set.attaching.lock() = table;
     }
 
     async fn apply(&self, command: CatalogCommand) -> Result<()> {

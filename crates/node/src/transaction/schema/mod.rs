@@ -9,6 +9,7 @@ mod connection_test;
 pub(super) mod groups;
 pub(super) mod index_uniqueness;
 mod partition_bounds;
+mod postponed_locks;
 pub(super) mod replica_sync;
 pub(super) mod spread;
 pub(super) mod storage;
@@ -17,6 +18,7 @@ mod widening;
 
 use super::capture::Capture;
 use super::catalog::CatalogState;
+use super::default_partition::DefaultPartition;
 use super::entrance::Entrance;
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
@@ -35,7 +37,6 @@ use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::BranchOptions;
 use groups::GroupChange;
 use parking_lot::Mutex;
-use partition_bounds::DefaultPartition;
 use replica_sync::ReplicaSync;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -189,7 +190,8 @@ impl SchemaChange<'_> {
         }
         let truncated = self.locks.separately_truncated(&ddl.current, &command);
         let mut changed = Vec::from_iter(changed_tables(&ddl.current, &next, &command));
-        changed.retain(|id| truncated.iter().all(|(table, _)| table.id != *id));
+        let postponed = Box::pin(self.postpone_lock(&ddl.current, &next)).await?;
+        changed.retain(|id| Some(*id) != postponed && truncated.iter().all(|(table, _)| table.id != *id));
         Box::pin(self.locks.acquire_exclusive_locks(&changed)).await?;
         for (table, position) in &truncated {
             Box::pin(self.locks.exclude_partition_writers(table, *position)).await?;
@@ -227,8 +229,11 @@ impl SchemaChange<'_> {
         self.adoption.process_adopted_replicas(&ddl.current, &next, &command).await?;
         self.check_truncated_sites_reachable(&ddl.current, &command).await?;
         self.storage.build_new_indexes(&ddl.current, &next).await?;
-        if let Some(partition) = &default_partition {
+        if let Some(partition) = default_partition {
             Box::pin(partition.check(&self.storage)).await?;
+            if postponed == Some(partition.table.id) {
+                ddl.unchecked_defaults.push(partition);
+            }
         }
         self.capture.record_command(&ddl.current, &next, &command).await?;
         if is_private && let Some((session, site)) = self.groups.catalog.private_storage() {

@@ -7,11 +7,12 @@ use super::storage::StorageChange;
 use super::visibility::check_sees_all_rows;
 use crate::rows::scan_range;
 use crate::sites::route;
+use crate::transaction::default_partition::DefaultPartition;
 use atoll_model::{
-    Catalog, CatalogCommand, ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, PartitionBounds, RangeBound,
-    Result, Table, probes,
+    Catalog, CatalogCommand, ColumnId, Error, ErrorKind, FragmentBounds, PartitionBounds, RangeBound, Result, Table,
+    probes,
 };
-use atoll_ports::site::{Branch, Isolation, KeyRange, Replica};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica};
 use atoll_ports::task::delay_point;
 use futures::TryStreamExt as _;
 use std::ops::Bound;
@@ -22,16 +23,6 @@ use std::sync::Arc;
 enum Side {
     Inside,
     Outside,
-}
-
-/// A default partition that must have no rows for its new sibling.
-pub(super) struct DefaultPartition {
-    /// The table without the sibling.
-    table: Arc<Table>,
-    position: usize,
-    sibling: PartitionBounds,
-    /// The fragments that have passed, with their versions at that time.
-    passed: Vec<(FragmentId, u64)>,
 }
 
 impl DefaultPartition {
@@ -68,15 +59,33 @@ impl DefaultPartition {
         Box::pin(check_sees_all_rows(&storage.branches, &self.table)).await?;
         for position in self.table.fragments.subtree(self.position) {
             let (branch, replica) = storage.latest_rows(&self.table, position).await?;
-            if let Some((_, passed)) = self.passed.iter().find(|(fragment, _)| *fragment == replica.fragment) {
-                if branch.version(&replica).await? == Some(*passed) {
-                    continue;
-                }
-                probes::rare("partition: the default partition has changed since its scan");
-            }
-            self.scan(storage, &*branch, &replica).await?;
+            self.scan_if_changed(storage, &*branch, &replica).await?;
         }
         Ok(())
+    }
+
+    /// Checks the committed rows, under a lock that was [postponed](super::postponed_locks).
+    pub(super) async fn check_committed(&self, storage: &StorageChange<'_>) -> Result<()> {
+        let branches = &storage.branches;
+        for position in self.table.fragments.subtree(self.position) {
+            let replica = route::first_replica(&self.table, position)?;
+            let site = branches.node.sites.get(replica.site)?.site;
+            branches.wait_for_acknowledged_commits(site.participant()).await?;
+            let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*branches.options };
+            let branch = site.begin(options).await?;
+            self.scan_if_changed(storage, &*branch, &replica).await?;
+        }
+        Ok(())
+    }
+
+    async fn scan_if_changed(&self, storage: &StorageChange<'_>, branch: &dyn Branch, replica: &Replica) -> Result<()> {
+        if let Some((_, passed)) = self.passed.iter().find(|(fragment, _)| *fragment == replica.fragment) {
+            if branch.version(replica).await? == Some(*passed) {
+                return Ok(());
+            }
+            probes::rare("partition: the default partition has changed since its scan");
+        }
+        self.scan(storage, branch, replica).await
     }
 
     async fn scan(&self, storage: &StorageChange<'_>, branch: &dyn Branch, replica: &Replica) -> Result<()> {

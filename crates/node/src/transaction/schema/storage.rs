@@ -56,10 +56,15 @@ impl StorageChange<'_> {
     ) -> Result<()> {
         let mut postponed: BTreeMap<SiteId, Vec<Replica>> = BTreeMap::new();
         let unaffected = old.map(|old| unaffected_by_other_partitions(old, table)).unwrap_or_default();
-        let truncated = old.filter(|old| has_only_truncated(old, table));
+        let lock_set = self.branches.lock_set;
+        // The fragments that other transactions can still write to. A definition would block them.
+        let in_use: Option<Arc<Table>> = if lock_set.is_postponed(table.id) && lock_set.mode(table.id).is_none() {
+            self.node.catalog.latest().tables().get(&table.id).cloned()
+        } else {
+            old.filter(|old| has_only_truncated(old, table)).cloned()
+        };
         for (fragment_index, fragment) in table.fragments.iter().enumerate() {
-            // The other partitions have writers, which a definition would block.
-            if truncated.is_some_and(|old| old.fragment_position(fragment.id).is_some()) {
+            if in_use.as_ref().is_some_and(|own| own.fragment_position(fragment.id).is_some()) {
                 continue;
             }
             for site in fragment.written_replicas() {

@@ -42,6 +42,10 @@ pub trait SchemaChanges: Send + Sync {
     /// As [`lock_definitions`](Self::lock_definitions).
     async fn lock_changed_tables(&self, commands: Vec<CatalogCommand>) -> Result<()>;
 
+    /// Declares that the next commands attach the rows of another table to `table`, or that they have ended. A large
+    /// transaction then locks that table only during its commit, which can therefore wait or fail as the commands would.
+    fn set_attaching(&self, table: Option<RelationId>);
+
     /// Applies DDL within the transaction and builds any new indexes. Locks the affected tables exclusively until the
     /// transaction ends. Unless the transaction has [locked a footprint](Self::lock_footprint), it also excludes
     /// all other DDL. The change becomes visible at commit, atomically with the data.
