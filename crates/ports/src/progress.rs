@@ -106,11 +106,13 @@ pub struct PhaseReport {
     pub total_rows: u64,
 }
 
-/// A node's work that belongs to no session. Nodes exchange it, so its fields never change.
+/// The rebuild of a member, which belongs to no session. Nodes exchange it, so its fields never change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TaskReport {
-    /// What the work is for.
-    pub description: String,
+    /// The name of the replica group.
+    pub group: String,
+    /// The name of the member.
+    pub member: String,
     /// The start, in microseconds since the Unix epoch.
     pub started_at: i64,
     /// Its counts.
@@ -283,7 +285,8 @@ impl RunningCommands {
 }
 
 struct RunningTask {
-    description: String,
+    group: String,
+    member: String,
     started_at: i64,
     tracked: Weak<Mutex<Tracked>>,
 }
@@ -295,11 +298,11 @@ pub struct RunningTasks(Mutex<Vec<RunningTask>>);
 impl RunningTasks {
     /// Reports a task until the handle and its clones are dropped.
     #[must_use]
-    pub fn start(&self, description: String) -> Progress {
+    pub fn start(&self, group: String, member: String) -> Progress {
         let tracked = Tracked::shared(0);
         let mut running = self.0.lock();
         running.retain(|earlier| earlier.tracked.strong_count() > 0);
-        running.push(RunningTask { description, started_at: clock::now(), tracked: Arc::downgrade(&tracked) });
+        running.push(RunningTask { group, member, started_at: clock::now(), tracked: Arc::downgrade(&tracked) });
         Progress(Some(tracked))
     }
 
@@ -308,7 +311,12 @@ impl RunningTasks {
         let report = |task: &RunningTask| {
             let tracked = task.tracked.upgrade()?;
             let phase = tracked.lock().report();
-            Some(TaskReport { description: task.description.clone(), started_at: task.started_at, phase })
+            Some(TaskReport {
+                group: task.group.clone(),
+                member: task.member.clone(),
+                started_at: task.started_at,
+                phase,
+            })
         };
         self.0.lock().iter().filter_map(report).collect()
     }

@@ -195,6 +195,13 @@ pub enum GroupCommand {
     /// Commits a batch, and checks that the group could lose its members on a node. Response: `Vec<SiteId>`, the other
     /// members that have the whole log, or none if they are too few.
     CommitWithout(NodeId),
+    /// Cancels the rebuild of a member, or lets it continue. Response: `bool`, false if nothing has changed.
+    CancelRebuild {
+        /// The member.
+        member: SiteId,
+        /// False if the rebuild continues.
+        is_cancelled: bool,
+    },
 }
 
 #[cfg(test)]

@@ -85,6 +85,22 @@ impl Maintenance for Admin {
         }
     }
 
+    async fn cancel_rebuild(&self, group: &str, member: &str, is_cancelled: bool) -> Result<bool> {
+        let catalog = self.node.catalog.latest();
+        let sites = catalog.sites();
+        let missing = |kind: &str, name: &str| {
+            Error::new(ErrorKind::UndefinedObject, format!("{kind} \"{name}\" does not exist"))
+        };
+        let group_id = sites.named(group).map(|site| site.id).filter(|id| sites.is_group(*id));
+        let group_id = group_id.ok_or_else(|| missing("replica group", group))?;
+        let member_id = sites.named(member).map(|site| site.id).ok_or_else(|| missing("site", member))?;
+        if !self.node.role.all_nodes_run(Release::V0_6) {
+            let message = "cannot cancel a rebuild until all nodes have been upgraded";
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+        }
+        self.node.sites.hosts.cancel_rebuild(group_id, member_id, is_cancelled).await
+    }
+
     async fn resolve(&self, name: &str, commit: bool) -> Result<u64> {
         self.node.role.check_majority()?;
         match self.node.role.follower_term() {

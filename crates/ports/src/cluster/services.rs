@@ -290,6 +290,13 @@ pub trait Maintenance: Send + Sync {
     /// - `SiteUnavailable` if a site cannot be queried.
     async fn resolve(&self, name: &str, commit: bool) -> Result<u64>;
 
+    /// Cancels the rebuild of a group's member, or lets a cancelled one continue. Returns false if there is none.
+    ///
+    /// # Errors
+    /// - `UndefinedObject` if a name is not that of the group or of a site.
+    /// - `NotInPrerequisiteState` if commits wait for the rebuild, or a node runs an earlier release.
+    async fn cancel_rebuild(&self, group: &str, member: &str, is_cancelled: bool) -> Result<bool>;
+
     /// Checks the stored data against the catalog and compares replicas with each other, for the given tables or all
     /// tables. Each table is read in its own read-only transaction, during which its definition cannot change. Dropping
     /// the stream cancels the check.

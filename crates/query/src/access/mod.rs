@@ -279,6 +279,12 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege`, or an error of the home site.
     fn cancel_backup_job<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<bool>>;
+    /// Implements `atoll.cancel_rebuild(…)` and `atoll.resume_rebuild(…)`. Returns false if there is no such rebuild.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`, or an error of the replica group.
+    fn cancel_rebuild<'a>(&'a self, group: &'a str, member: &'a str, is_cancelled: bool)
+    -> BoxFuture<'a, Result<bool>>;
     /// Returns the size of one replica of a fragment, if it is known.
     fn fragment_size<'a>(&'a self, table: &'a Table, fragment: FragmentId)
     -> BoxFuture<'a, Option<FragmentStatistics>>;

@@ -99,8 +99,10 @@ async fn rows(cx: Context<'_>) -> Vec<Row> {
         }
     }
     all.extend(of_moves(&cx, &catalog, moves));
+    let is_administrator = catalog.security().is_administrator(cx.user);
     for (node, report) in reports {
-        all.extend(report.into_iter().flat_map(|work| work.rebuilds).map(|rebuild| of_rebuild(node, rebuild)));
+        let rebuilds = report.into_iter().flat_map(|work| work.rebuilds);
+        all.extend(rebuilds.map(|rebuild| of_rebuild(node, rebuild, is_administrator)));
     }
     // Like a node that does not respond, a home site without a majority only leaves out rows.
     all.extend(backups.unwrap_or_default().into_iter().map(of_backup));
@@ -189,11 +191,15 @@ fn cancel_move(cx: &Context<'_>, catalog: &Catalog, table: &Table, fragments: &s
     security.is_administrator(cx.user).then_some(command)
 }
 
-fn of_rebuild(node: Option<NodeId>, rebuild: TaskReport) -> Work {
+fn of_rebuild(node: Option<NodeId>, rebuild: TaskReport, may_cancel: bool) -> Work {
+    let TaskReport { group, member, .. } = &rebuild;
+    let description = format!("member \"{member}\" of group \"{group}\"");
+    let command = format!("SELECT atoll.cancel_rebuild({}, {})", build::string(group), build::string(member));
     Work {
         kind: "rebuild".to_owned(),
         node,
-        description: Some(t(rebuild.description)),
+        description: Some(t(description)),
+        cancel_command: may_cancel.then_some(command),
         phase: rebuild.phase,
         started_at: Some(rebuild.started_at),
         ..Work::default()

@@ -475,6 +475,19 @@ impl SessionAccess for SessionView {
         })
     }
 
+    fn cancel_rebuild<'a>(
+        &'a self,
+        group: &'a str,
+        member: &'a str,
+        is_cancelled: bool,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let action = "cancel or resume rebuilds";
+            privileges::check_administrator(self.authorization_context().current(), self.role(), action)?;
+            self.shared().cluster.maintenance().cancel_rebuild(group, member, is_cancelled).await
+        })
+    }
+
     fn resolve_transaction<'a>(&'a self, name: &'a str, commit: bool) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
             privileges::check_administrator(

@@ -105,7 +105,7 @@ pub(crate) use host::handover::{Handover, Leadership, Postponed, Urgency};
 pub(crate) use log::columns_version::ColumnsVersion;
 pub(crate) use maintenance::digests::member_digests;
 pub(crate) use maintenance::reopen::reopen;
-pub(crate) use maintenance::repair::{accept_loss, commit_without, rebuild_member};
+pub(crate) use maintenance::repair::{accept_loss, cancel_rebuild, commit_without, rebuild_member};
 pub(crate) use maintenance::salvage::{FragmentImage, LoggedVotes, MemberImage};
 pub(crate) use maintenance::validate::GroupDraft;
 pub(crate) use replication::check::{is_member_outage, is_uncompared};

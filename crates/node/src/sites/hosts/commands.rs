@@ -75,6 +75,8 @@ async fn execute_on(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, command: Gr
     let site = &*group.site;
     let _guard = match command {
         GroupCommand::Status | GroupCommand::Waits | GroupCommand::Elect(_) | GroupCommand::CommitWithout(_) => None,
+        // A handover can be queued for the lock behind the rebuild.
+        GroupCommand::CancelRebuild { .. } => None,
         _ => Some(group.handover_lock.read().await),
     };
     site.check_hosted()?;
@@ -84,6 +86,9 @@ async fn execute_on(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, command: Gr
         GroupCommand::Elect(policy) => encode(&Box::pin(group.elect(&hosts, policy.as_deref())).await?),
         GroupCommand::Rebuild(member) => encode(&Box::pin(groups::rebuild_member(site, member)).await?),
         GroupCommand::CommitWithout(node) => encode(&Box::pin(groups::commit_without(site, node)).await?),
+        GroupCommand::CancelRebuild { member, is_cancelled } => {
+            encode(&Box::pin(groups::cancel_rebuild(site, member, is_cancelled)).await?)
+        }
         GroupCommand::AcceptLoss => encode(&Box::pin(groups::accept_loss(site, site.id())).await?),
         GroupCommand::Reopen { survivor, accepts_loss } => {
             encode(&Box::pin(groups::reopen(site, survivor, accepts_loss)).await?)
@@ -214,6 +219,16 @@ impl GroupHosts {
     /// Calls [`groups::rebuild_member`] on the group's host.
     pub(crate) async fn rebuild_member(self: &Arc<Self>, group: SiteId, member: SiteId) -> Result<()> {
         run(self, group, GroupCommand::Rebuild(member)).await
+    }
+
+    /// Calls [`groups::cancel_rebuild`] on the group's host.
+    pub(crate) async fn cancel_rebuild(
+        self: &Arc<Self>,
+        group: SiteId,
+        member: SiteId,
+        is_cancelled: bool,
+    ) -> Result<bool> {
+        run(self, group, GroupCommand::CancelRebuild { member, is_cancelled }).await
     }
 
     /// Calls [`groups::commit_without`] on the group's host.

@@ -41,6 +41,8 @@ pub(super) enum Operation {
     CurrentSnapshot,
     ResolveTransaction,
     CancelBackupJob,
+    CancelRebuild,
+    ResumeRebuild,
     Slot(SlotFunction),
 }
 
@@ -72,6 +74,8 @@ impl Operation {
             "pg_tablespace_size" => Operation::SiteSize,
             "locate" => Operation::Locate,
             "cancel_backup_job" => Operation::CancelBackupJob,
+            "cancel_rebuild" => Operation::CancelRebuild,
+            "resume_rebuild" => Operation::ResumeRebuild,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
             _ if let Some(function) = SlotFunction::named(name) => Operation::Slot(function),
@@ -119,6 +123,8 @@ impl Operation {
                 let id: &str = call.argument(0)?;
                 cx.session.cancel_backup_job(id).await.map(Datum::from)
             }
+            Operation::CancelRebuild => cancel_rebuild(cx, call, true).await,
+            Operation::ResumeRebuild => cancel_rebuild(cx, call, false).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
             Operation::Slot(function) => Box::pin(function.run(cx, call)).await,
         }
@@ -185,6 +191,12 @@ async fn locate(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let texts = values.iter().map(|value| value.try_to_text(&Settings::default())).collect::<Result<Vec<_>>>()?;
     let key: Vec<&str> = texts.iter().map(String::as_str).collect();
     cx.session.locate(table, &key).await.map(Datum::from)
+}
+
+async fn cancel_rebuild(cx: &CallContext<'_>, call: &Call<'_>, is_cancelled: bool) -> Result<Datum> {
+    let group: &str = call.argument(0)?;
+    let member: &str = call.argument(1)?;
+    cx.session.cancel_rebuild(group, member, is_cancelled).await.map(Datum::from)
 }
 
 async fn resolve_transaction(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

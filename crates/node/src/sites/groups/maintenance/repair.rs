@@ -108,6 +108,26 @@ async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
     if member.log().exists().await? { member.log().inspect().await } else { Ok(Inspection::default()) }
 }
 
+/// Cancels the rebuild of a member, or lets a cancelled one continue. Returns false if there is no such rebuild.
+///
+/// # Errors
+/// `NotInPrerequisiteState` if the group needs the member for a quorum.
+pub(crate) async fn cancel_rebuild(site: &GroupSite, member: SiteId, is_cancelled: bool) -> Result<bool> {
+    let driver = site.leader_after_drain().await?.handle.driver.clone();
+    driver.update_state(|state| {
+        let Some(is_rebuilding) = state.log.progress(member).map(Progress::is_rebuilding) else { return Ok(false) };
+        if is_cancelled && !is_rebuilding {
+            return Ok(false);
+        }
+        if is_cancelled && !state.log.has_quorum() {
+            let message = format!("cannot cancel the rebuild of a member of replica group \"{}\"", driver.name());
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail("Commits are waiting for it."));
+        }
+        let was_cancelled = std::mem::replace(&mut state.member_mut(member).is_rebuild_cancelled, is_cancelled);
+        Ok(was_cancelled != is_cancelled)
+    })
+}
+
 /// Rebuilds a member from another one, and waits until it is a voter again.
 ///
 /// # Errors

@@ -95,6 +95,8 @@ pub(crate) struct MemberState {
     pub(crate) damage: Option<Error>,
     /// True if the damage has stopped a copy of the member's rows, so that it cannot be a donor.
     pub(crate) is_unreadable: bool,
+    /// True if an operator has cancelled the member's rebuild, and it may not start again yet.
+    pub(crate) is_rebuild_cancelled: bool,
     /// Time at which the last successful probe was sent.
     pub(crate) last_probe_sent: Option<Instant>,
     /// Time by which the next probe is later than the group's failure timeout requires.
@@ -499,6 +501,7 @@ impl MemberState {
             problem: None,
             damage: None,
             is_unreadable: false,
+            is_rebuild_cancelled: false,
             last_probe_sent: None,
             probe_delay: Duration::ZERO,
             latency: None,

@@ -61,6 +61,19 @@ fn work_of_other_nodes_is_listed_and_cancelled() -> TestResult {
     cluster.replace_disk(3, None)?;
     cluster.launch(3)?;
     cluster.eventually("a rebuild is listed", |client| Ok(client.query(&counted("rebuild"))?.rows.len() == 1))?;
+    let listed = "FROM atoll.progress WHERE kind = 'rebuild' AND rows_total > 9000";
+    let command = rows(&mut admin, &format!("SELECT cancel_command {listed}")).remove(0);
+    run(&mut admin, "SET ROLE ann");
+    assert_eq!(expect_sql_error(&mut admin, &command).0, "42501");
+    run(&mut admin, "RESET ROLE");
+    assert_eq!(rows(&mut admin, &command), ["t"]);
+    await_query_result(&mut admin, &format!("SELECT count(*) {listed}"), &["0"]);
+    let cancelled = "SELECT count(*) FROM atoll.group_members WHERE problem LIKE '%rebuild was cancelled%'";
+    await_query_result(&mut admin, cancelled, &["1"]);
+    run(&mut admin, "DELETE FROM \"T t\" WHERE id = 1");
+    run(&mut admin, "ALTER CLUSTER RESET copy_rate_limit");
+    assert_eq!(rows(&mut admin, &command.replace("cancel_rebuild", "resume_rebuild")), ["t"]);
+    await_query_result(&mut admin, "SELECT count(*) FROM atoll.under_replicated", &["0"]);
     Ok(())
 }
 

@@ -19,10 +19,10 @@ use crate::rows;
 use crate::sites::groups::embedded::node_log::NodeLog;
 use crate::sites::groups::external::store::Promise;
 use crate::sites::groups::log::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
-use crate::sites::groups::replication::driver::Driver;
+use crate::sites::groups::replication::driver::{Driver, DriverState};
 use crate::sites::groups::replication::member::Member;
 use crate::sites::groups::replication::replay::MemberReplicas;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value, probes};
+use atoll_model::{Error, ErrorKind, Result, SiteId, SqlType, Value, probes};
 use atoll_ports::cluster::Release;
 use atoll_ports::digest::whole_rows;
 use atoll_ports::group::{LogCommand, PhysicalRequest};
@@ -39,11 +39,39 @@ use tokio::time::{Instant, timeout};
 const SCAN_BATCH_ROWS: usize = 256;
 /// Timeout for deleting the group's data from a former member.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a cancelled rebuild continues, so that the group does not stay without the member for ever.
+const CANCELLATION_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Rebuilds a member and makes it a learner, which receives the log but does not count toward the quorum yet.
+///
+/// # Errors
+/// `QueryCanceled` if an operator cancels it. The member then counts as failed, so that the others trim their logs.
 pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
-    let description = format!("member \"{}\" of group \"{}\"", member.name, driver.name());
-    let progress = driver.setup.node.rebuilds.start(description);
+    let id = member.id();
+    // The cancellation of an earlier rebuild may have come too late.
+    driver.update_state(|state| state.member_mut(id).is_rebuild_cancelled = false);
+    let cancelled = driver.wait_until(|state| state.members[&id].is_rebuild_cancelled.then_some(()));
+    tokio::select! {
+        biased;
+        result = copy_member(driver, member, history) => result,
+        () = cancelled => Err(Error::new(ErrorKind::QueryCanceled, "the rebuild was cancelled")
+            .hint("It continues within an hour. atoll.resume_rebuild(group, member) continues it at once.")),
+    }
+}
+
+/// Waits until a cancelled rebuild may continue.
+pub(crate) async fn wait_until_resumed(driver: &Driver, id: SiteId) {
+    probes::rare("groups: a rebuild is cancelled");
+    let may_continue = |state: &DriverState| {
+        let is_needed = !state.log.has_quorum() || state.log.progress(id).is_none();
+        (is_needed || !state.members[&id].is_rebuild_cancelled).then_some(())
+    };
+    let _ = timeout(CANCELLATION_PERIOD, driver.wait_until(may_continue)).await;
+    driver.update_state(|state| state.member_mut(id).is_rebuild_cancelled = false);
+}
+
+async fn copy_member(driver: &Driver, member: &Member, history: &History) -> Result<()> {
+    let progress = driver.setup.node.rebuilds.start(driver.name().to_owned(), member.name.clone());
     loop {
         progress.begin_phase("waiting for a donor", 0);
         let (donor, session) = driver.wait_until(choose_donor).await?;

@@ -60,6 +60,11 @@ pub(crate) async fn run(driver: Arc<Driver>, id: SiteId) {
         let next = driver.with_state(|state| state.log.next_request(id));
         invariant!(matches!(next, None | Some(Request::Seal)), "failed member {id} is sealed before {next:?}");
         failures = if started_at.elapsed() > REQUEST_TIMEOUT { 1 } else { failures + 1 };
+        if error.kind() == ErrorKind::QueryCanceled
+            && driver.with_state(|state| state.members[&id].is_rebuild_cancelled)
+        {
+            rebuild::wait_until_resumed(&driver, id).await;
+        }
         sleep(RETRY_BACKOFF.after(failures)).await;
         // Reconnect. Idle connections may be dead, and their cached state is invalid if the server has lost its data.
         if (has_followed || error.kind() != ErrorKind::SiteUnavailable)
