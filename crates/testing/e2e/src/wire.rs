@@ -109,7 +109,11 @@ impl Client {
         Client::open(address, &[("user", user), ("database", database), ("replication", "database")])
     }
 
-    fn open(address: SocketAddr, parameters: &[(&str, &str)]) -> Result<Self, Error> {
+    /// Connects with these startup parameters.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub fn open(address: SocketAddr, parameters: &[(&str, &str)]) -> Result<Self, Error> {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(10))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(120)))?;

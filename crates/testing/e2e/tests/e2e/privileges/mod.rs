@@ -1,5 +1,6 @@
 //! Tests that no role gains another role's privileges or data, and that Atoll authenticates the servers that it uses.
 
+mod audit;
 mod boundaries;
 mod databases;
 mod interfaces;
