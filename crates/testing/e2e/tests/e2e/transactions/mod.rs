@@ -12,6 +12,7 @@ mod large_constraints;
 mod list_append;
 mod lock_queues;
 mod online_ddl;
+mod partition_locks;
 mod partitions;
 mod rewrites;
 mod row_locks;

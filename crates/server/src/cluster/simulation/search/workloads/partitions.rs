@@ -20,6 +20,8 @@ use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::workload::{Context, Failure, Shape, SharedTable, Verdict, Workload, ensure};
 
 const PARTS: usize = 3;
+/// A further part that is always attached. Its clients lock the ledger last, so only the partition's lock orders them.
+const RELOADED: usize = PARTS + 1;
 /// The number of keys of each part. Those below the first part belong to the partition that always stays.
 const KEYS: usize = 1000;
 
@@ -156,6 +158,27 @@ impl Partitions {
         Ok(())
     }
 
+    /// Truncates the part that stays attached, or adds a row to it.
+    async fn reload(&self, cx: &mut Context) -> Verdict {
+        cx.client.query("BEGIN").await?;
+        if cx.rng.chance(250) {
+            let reset = record(RELOADED, "size = 0, total = 0");
+            cx.client.query(&format!("TRUNCATE partitions_{RELOADED}; {reset}")).await.map_err(excuse)?;
+        }
+        let id = RELOADED * KEYS + cx.rng.below(KEYS);
+        let on_conflict = one_of(&mut cx.rng, &["", "ON CONFLICT DO NOTHING"]);
+        let insert = format!("INSERT INTO partitions VALUES ({id}, 1) {on_conflict} RETURNING id");
+        let inserted = cx.client.query(&insert).await.map_err(|error| match error.kind() {
+            ErrorKind::UniqueViolation => Failure::Pending(error.to_string()),
+            _ => excuse(error),
+        })?;
+        if !inserted.is_empty() {
+            cx.client.query(&record(RELOADED, "size = size + 1, total = total + 1")).await?;
+        }
+        cx.client.query("COMMIT").await?;
+        Ok(())
+    }
+
     /// Compares the partitioned table with the ledger. As in PostgreSQL, a snapshot alone does not cover TRUNCATE.
     async fn read(&self, cx: &mut Context) -> Verdict {
         // The second condition reads an index.
@@ -242,6 +265,8 @@ impl Workload for Partitions {
                 (part int PRIMARY KEY, is_attached bool, size bigint, total bigint, dropped bigint)"
                 .to_owned(),
             format!("INSERT INTO partitions_ledger SELECT generate_series(1, {PARTS}), false, 0, 0, 0"),
+            format!("INSERT INTO partitions_ledger VALUES ({RELOADED}, true, 0, 0, 0)"),
+            format!("{}; {}", self.create(RELOADED), attach(RELOADED)),
         ];
         statements.extend((1..=PARTS).map(|part| self.create(part)));
         if self.has_backup || self.has_feed {
@@ -264,13 +289,14 @@ impl Workload for Partitions {
     }
 
     async fn step(&self, cx: &mut Context) -> Verdict {
-        match cx.rng.below(4) {
+        match cx.rng.below(6) {
             0 => self.read(cx).await,
             1 => {
                 let update = format!("UPDATE partitions SET n = n + 1 WHERE id = {} RETURNING id", cx.rng.below(10));
                 let rows = cx.client.query(&update).await?;
                 ensure(rows.len() == 1, || format!("{update} has not found its row"))
             }
+            2 | 3 => self.reload(cx).await,
             _ => self.change(cx).await,
         }
     }
