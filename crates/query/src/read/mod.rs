@@ -8,6 +8,7 @@
 //! subquery in an expression, because lowering turns them into joins.
 
 mod access;
+mod batch_spool;
 mod complexity;
 mod computed_rows;
 mod connectives;
@@ -54,6 +55,7 @@ mod workspace;
 mod zeros;
 
 pub use crate::explain::ExplainOptions;
+pub(crate) use batch_spool::{ArrowBatches, batch_bytes};
 pub(crate) use complexity::check as check_complexity;
 pub(crate) use computed_rows::ComputedRows;
 pub use engine::Engine;

@@ -38,7 +38,7 @@ mod triggers;
 
 pub use crate::access::{TransitionTable, TriggerCall};
 pub use crate::metrics::{record_relayed, record_shipped};
-pub use crate::row_spool::{DatumRows, Datums, RowSpool, ValueSpool};
+pub use crate::row_spool::{Datums, RowSpool, ValueSpool};
 pub use authorized::{AuthorizedPlan, CurrentRole, Principal, authorize};
 pub use bound::literals::LiteralSettings;
 pub use bound::load_size::load_bytes;
@@ -50,11 +50,12 @@ pub use buffers::usage::load_rows;
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use describe::{ClientRoutes, Explained, ExplainedCommand};
 pub use execution::locking_cursor::LockingCursor;
-pub use execution::query::{query_rows, spool_rows};
+pub use execution::query::query_rows;
 pub use execution::system_time::resolve_system_time;
 pub use explain::explain;
 pub use loading::bulk::BulkInsert;
 pub use loading::index_build::IndexBuild;
+pub use loading::query_result::QueryResult;
 pub use loading::shadow_fill::{
     DrawnValues, FilledRows, ShadowCheck, ShadowFill, ShadowRules, ShadowSource, ShadowValue,
 };

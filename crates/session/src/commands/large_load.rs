@@ -6,12 +6,8 @@ use crate::ddl::{BoundDdl, DdlStep};
 use atoll_model::{Catalog, CatalogCommand, Column, RelationId, Table};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::site::Isolation;
-use atoll_query::row::{self, RowPlan, RowSpool};
+use atoll_query::row::{self, RowPlan};
 use atoll_sql::algebra::Command;
-use atoll_sql::types::Datum;
-
-/// The stored size of a value, without the contents of a long one.
-const VALUE_BYTES: usize = 8;
 
 /// Returns the empty table that should spread before the first statement of a transaction. The statement must then
 /// start again with the new definition, which it can only at READ COMMITTED.
@@ -45,18 +41,14 @@ fn may_spread_first(table: &Table, txn: &dyn Transaction, cluster: &dyn Cluster)
         && cluster.sites().statistics(table, table.fragments[0].id).rows == 0
 }
 
-/// Makes a new table start spread if its rows are large.
-pub(super) fn choose_layout(create: &mut BoundDdl, rows: &RowSpool, catalog: &Catalog) {
+/// Makes a new table start spread if its rows have this size, and that is large.
+pub(super) fn choose_layout(create: &mut BoundDdl, bytes: u64, catalog: &Catalog) {
     let Some(threshold) = catalog.placement().spread_size() else { return };
-    // The rows in memory stand for the others.
-    let sample = rows.head();
-    let sizes = sample.iter().flatten().map(|value| value.memory_size() - size_of::<Datum>() + VALUE_BYTES);
-    let bytes = sizes.sum::<usize>() as u128 * rows.len() as u128 / sample.len().max(1) as u128;
     for step in &mut create.steps {
         if let DdlStep::Apply(CatalogCommand::CreateTable(table) | CatalogCommand::CreateMaterialized { table, .. }) =
             step
         {
-            table.may_start_unspread &= bytes <= u128::from(threshold);
+            table.may_start_unspread &= bytes <= threshold;
         }
     }
 }

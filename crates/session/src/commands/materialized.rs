@@ -7,28 +7,16 @@ use crate::ddl::{self, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::settings::Settings;
 use crate::statement::StatementContext;
-use atoll_model::{
-    CatalogCommand, Error, ErrorKind, MaterializedView, RelationName, Result, SqlType, UNCONSTRAINED_SCALE, Value,
-    clock,
-};
-use atoll_ports::scheduler::{self, BulkThread};
+use atoll_model::{CatalogCommand, Error, ErrorKind, MaterializedView, RelationName, Result, clock};
 use atoll_ports::session::{Execution, Notice};
-use atoll_ports::spool;
-use atoll_ports::task::join_error;
 use atoll_query::access::Identity;
 use atoll_query::datums;
-use atoll_query::row::{
-    self, AuthorizedPlan, BindOptions, BulkInsert, DatumRows, Principal, RowPlan, RowSpool, RunContext,
-};
+use atoll_query::row::{self, AuthorizedPlan, BindOptions, BulkInsert, Principal, QueryResult, RowPlan, RunContext};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, QualifiedName};
-use atoll_sql::types::{self, Datum, Type};
+use atoll_sql::types::{self, Datum};
 use std::sync::Arc;
-
-/// The most rows, and their size, that are converted and written at a time.
-const WRITE_BATCH_ROWS: usize = 4096;
-const WRITE_BATCH_BYTES: usize = 4 << 20;
 
 /// Executes CREATE TABLE … AS or CREATE MATERIALIZED VIEW. `plan` is that of its query, which runs in `run`.
 pub(super) async fn create_table_as(
@@ -85,9 +73,9 @@ async fn create_and_populate(
     // An invalid statement must fail before its query runs. The catalog can change in the meantime.
     let provisional = steps::bind_once(cx, text, &define)?;
     privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
-    let rows = if query.with_data { row::spool_rows(plan, run, parameters).await? } else { RowSpool::default() };
+    let rows = if query.with_data { QueryResult::compute(plan, run, parameters).await? } else { QueryResult::empty() };
     let mut bound = steps::bind_with(cx, text, &define).await?;
-    super::large_load::choose_layout(&mut bound, &rows, &cx.catalog());
+    super::large_load::choose_layout(&mut bound, rows.stored_bytes(), &cx.catalog());
     // With IF NOT EXISTS, the table may be one that another transaction has just created.
     let is_skipped = bound.steps.is_empty();
     steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..bound }).await?;
@@ -169,10 +157,10 @@ pub(crate) fn bind_view(
 }
 
 /// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
-async fn view_rows(cx: &StatementContext, plan: AuthorizedPlan<'_>) -> Result<RowSpool> {
+async fn view_rows(cx: &StatementContext, plan: AuthorizedPlan<'_>) -> Result<QueryResult> {
     plan.lock_for_reading(&*cx.txn).await?;
     let partials = plan.dependencies().map(|_| cx.shared.partial_aggregates.clone());
-    row::spool_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
+    QueryResult::compute(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
 }
 
 fn output(plan: &RowPlan) -> &[OutputColumn] {
@@ -186,7 +174,7 @@ async fn populate(
     caller: &Identity,
     name: &RelationName,
     columns: &[OutputColumn],
-    rows: RowSpool,
+    result: QueryResult,
 ) -> Result<u64> {
     let definitions = cx.definitions();
     let table =
@@ -198,102 +186,12 @@ async fn populate(
     }
     positions.truncate(columns.len());
     let settings = types::Settings::with_zone(&cx.identity().zone);
-    let conversions: Vec<Conversion> = std::iter::zip(columns, &positions)
-        .map(|(column, position)| Conversion::new(&column.ty, &table.columns[*position]))
-        .collect::<Result<_>>()?;
-    let has_spilled = rows.has_spilled();
     let run = cx.run_context();
     let progress = run.start_work(table.id);
-    progress.begin_phase("writing rows", rows.len() as u64);
-    let mut source = Source { rows: rows.into_iter(), conversions, settings };
+    progress.begin_phase("writing rows", result.row_count());
     let plan = BulkInsert::server_plan(&definitions, caller, table)?;
     let plan = row::authorize(&plan, Principal::Server)?;
     let mut insert = BulkInsert::new(run, plan, positions).await?;
-    let mut batch = source.next_batch()?;
-    while !batch.is_empty() {
-        progress.add_rows(batch.len() as u64);
-        if !has_spilled {
-            insert.write(batch).await?;
-            batch = source.next_batch()?;
-            continue;
-        }
-        // Read and convert the next rows while these are being written.
-        let reading = tokio::task::spawn_blocking(move || {
-            let _thread = BulkThread::enter();
-            (source.next_batch(), source)
-        });
-        insert.write(batch).await?;
-        let (next, returned) = reading.await.map_err(join_error)?;
-        batch = next?;
-        source = returned;
-        scheduler::yield_now().await;
-    }
+    result.write(columns, settings, &mut insert, &progress).await?;
     Ok(insert.rows())
-}
-
-/// The rows of a query, which are converted to their stored form as they are read.
-struct Source {
-    rows: spool::IntoIter<DatumRows>,
-    conversions: Vec<Conversion>,
-    settings: types::Settings,
-}
-
-impl Source {
-    /// Returns no rows only at the end.
-    fn next_batch(&mut self) -> Result<Vec<Vec<Value>>> {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        while batch.len() < WRITE_BATCH_ROWS
-            && bytes < WRITE_BATCH_BYTES
-            && let Some(row) = self.rows.next().transpose()?
-        {
-            let values = row.into_iter().zip(&self.conversions);
-            let stored = values.map(|(value, conversion)| conversion.apply(value, &self.settings));
-            let stored = stored.collect::<Result<Vec<Value>>>()?;
-            bytes += stored.iter().map(Value::size).sum::<usize>();
-            batch.push(stored);
-        }
-        Ok(batch)
-    }
-}
-
-/// Returns the type with the scale that its column stores, if it is an inexact `numeric` or an array of those.
-fn with_declared_scale(ty: &SqlType) -> SqlType {
-    match ty {
-        SqlType::Numeric(None) => SqlType::Numeric(Some((datums::MAX_PRECISION, UNCONSTRAINED_SCALE))),
-        SqlType::Array(element) => SqlType::Array(Box::new(with_declared_scale(element))),
-        other => other.clone(),
-    }
-}
-
-/// Converts the values of a result column for a stored column. The types differ if the result's type cannot be stored,
-/// or if an older release has created the view.
-struct Conversion {
-    stored: SqlType,
-    target: Type,
-    changes_type: bool,
-}
-
-impl Conversion {
-    fn new(source: &Type, column: &atoll_model::Column) -> Result<Self> {
-        let stored = column.ty.clone();
-        if column.declared.is_some() {
-            return Ok(Conversion { stored, changes_type: false, target: source.clone() });
-        }
-        let target = datums::type_of(&with_declared_scale(&stored))?;
-        Ok(Conversion { stored, changes_type: source.id != target.id, target })
-    }
-
-    fn apply(&self, value: Datum, settings: &types::Settings) -> Result<Value> {
-        let value = match (value, &self.stored) {
-            (Datum::Null, _) => return Ok(Value::Null),
-            (value, _) if !self.changes_type => value,
-            (Datum::Numeric(number), SqlType::Int2) => number.to_i16()?.into(),
-            (Datum::Numeric(number), SqlType::Int4) => number.to_i32()?.into(),
-            (Datum::Numeric(number), SqlType::Int8) => number.to_i64()?.into(),
-            (Datum::Bpchar(text), _) => Datum::parse(text.trim_end_matches(' '), &self.target, settings)?,
-            (value, _) => Datum::parse(&value.try_to_text(settings)?, &self.target, settings)?,
-        };
-        datums::to_stored(&value.with_modifier(&self.target, false)?, &self.stored)
-    }
 }

@@ -90,3 +90,32 @@ async fn spill_space_is_limited() -> TestResult {
     assert_eq!(client.error_sqlstate(SPILLING[1]).await, "53100");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_tables_do_not_depend_on_the_executor() -> TestResult {
+    const SOURCE: &str = "
+        CREATE TYPE mood AS ENUM ('calm', 'sad');
+        CREATE TABLE source AS SELECT id, k, few::char(3), s::varchar(200), d, d / 7 AS ratio, id % 2 = 0 AS even,
+            id::float8 / 3 AS f, md5(s)::uuid AS u, jsonb_build_object('id', id, 'few', few) AS j, ARRAY[id, k] AS list,
+            date '2030-01-01' + id AS day, timestamptz '2030-01-01' + id * interval '1 s' AS at, s::bytea AS bytes,
+            id * interval '1 day' AS span, (enum_range(NULL::mood))[1 + id % 2] AS mood FROM t WHERE id <= 600";
+    let (_server, mut client) = start(little_memory(), "atoll.small_plans = off").await?;
+    client.run(SOURCE).await?;
+    let queries = [
+        "SELECT * FROM source",
+        "SELECT id, j -> 'few' AS a, d * d AS b, day + 1 AS c, s::varchar(5), k, k AS again, NULL::int FROM source",
+        "SELECT few, even, sum(d), avg(id), max(at), count(*) FROM source GROUP BY few, even",
+        "SELECT id, s FROM source WHERE id < 0",
+    ];
+    for sql in queries {
+        let mut tables = Vec::new();
+        for executor in ["SET atoll.executor = rows", "RESET atoll.executor"] {
+            client.run(&format!("{executor}; CREATE TABLE filled AS {sql}")).await?;
+            tables.push(client.run("SELECT filled::text FROM filled ORDER BY 1").await?);
+            client.run("DROP TABLE filled").await?;
+        }
+        let expected = client.run(&format!("SELECT q::text FROM ({sql}) q ORDER BY 1")).await?;
+        assert!(tables[0] == expected && tables[1] == expected, "{sql}");
+    }
+    Ok(())
+}

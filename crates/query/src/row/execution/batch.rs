@@ -53,6 +53,15 @@ struct Part {
     computed: Option<Mutex<BatchStream>>,
 }
 
+/// The running part that computes all of a query.
+pub(crate) struct WholeQuery {
+    pub(crate) batches: BatchStream,
+    /// One for each column of the result.
+    pub(crate) columns: Vec<PartColumn>,
+    /// The settings with which the columns are decoded.
+    pub(crate) settings: Settings,
+}
+
 impl Parts {
     /// Plans the parts, and runs those ahead whose errors could otherwise come too late for a restart.
     pub(crate) async fn prepare(
@@ -197,6 +206,24 @@ impl Parts {
         let mut part = (!self.is_empty()).then(|| self.parts.remove(&address(relation)))??;
         let ids = part.columns.iter().map(|column| column.id).collect();
         Some((ids, Box::new(PartRows { batches: part.start(cx), part })))
+    }
+
+    /// Starts a query if it is a single part, and has columns.
+    pub(crate) fn start_whole_query(&mut self, program: &Program, cx: &RunContext) -> Option<WholeQuery> {
+        let root = &program.algebra.root;
+        let columns = &self.parts.get(&address(root))?.columns;
+        if columns.is_empty() || !columns.iter().map(|column| column.id).eq(root.columns()) {
+            return None;
+        }
+        let mut part = self.parts.remove(&address(root))?;
+        crate::metrics::record_statement(part.plan.fragments());
+        let batches = part.start(cx);
+        let Part { plan, columns, settings, .. } = part;
+        // The batches may need the snapshots that the plan holds.
+        let batches = batches.inspect(move |_| {
+            let _running = &plan;
+        });
+        Some(WholeQuery { batches: batches.boxed(), columns, settings })
     }
 
     /// Starts a query that is a single part, if its batches can go to the client without becoming rows.

@@ -51,19 +51,17 @@ pub fn query_rows<'a>(
     collect_rows(plan.as_arc(), cx, parameters).map(|rows| load_rows(rows?)).boxed()
 }
 
-/// Like [`query_rows`], for a result that need not fit in memory.
-///
-/// # Errors
-/// Those of the query and of spill files.
-pub fn spool_rows<'a>(
-    plan: AuthorizedPlan<'a>,
-    cx: &'a RunContext,
-    parameters: &'a [Datum],
-) -> BoxFuture<'a, Result<RowSpool>> {
-    collect_rows(plan.as_arc(), cx, parameters).boxed()
+async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<RowSpool> {
+    let (route, past) = begin_command(plan, cx, parameters).await?;
+    collect(plan, route, past.as_ref().unwrap_or(cx), parameters).await
 }
 
-async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<RowSpool> {
+/// Chooses the route of a command's query. Also returns the context for a query that reads at a past time.
+pub(crate) async fn begin_command(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+) -> Result<(Operators, Option<RunContext>)> {
     if plan.writes() {
         return Err(Error::unsupported("data-modifying statements in WITH are not supported here"));
     }
@@ -78,7 +76,7 @@ async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> 
             }
         }
     }
-    collect(plan, route, cx, parameters).await
+    Ok((route, past))
 }
 
 /// Runs a query, and returns as many rows as its purpose needs.
@@ -93,7 +91,7 @@ pub(crate) fn collect<'a>(
     with_parts(plan, route, cx, parameters, run).boxed()
 }
 
-async fn read_rows(
+pub(crate) async fn read_rows(
     plan: &RowPlan,
     program: Arc<Program>,
     cx: &RunContext,
@@ -117,7 +115,7 @@ async fn read_rows(
 
 /// Calls `run` with the parts of a route's program, and with another program if that is far cheaper or may avoid its
 /// error.
-async fn with_parts<'a, T>(
+pub(crate) async fn with_parts<'a, T>(
     plan: &RowPlan,
     mut route: Operators,
     cx: &RunContext,

@@ -101,17 +101,9 @@ impl BulkInsert {
         self.rows
     }
 
-    /// Writes rows of stored values.
-    ///
-    /// # Errors
-    /// Any error from defaults, constraint checks or writing.
-    pub async fn write(&mut self, rows: Vec<Row>) -> Result<()> {
-        let mut rows = rows.into_iter();
-        while rows.len() > 0 {
-            let chunk = rows.by_ref().take(WRITE_CHUNK_ROWS).map(|values| self.widen(values)).collect();
-            self.write_chunk(chunk).await?;
-        }
-        Ok(())
+    /// Returns the table, and the positions of the columns for which the rows have values.
+    pub(super) fn target(&self) -> (&Table, &[usize]) {
+        (&self.table.table, &self.positions)
     }
 
     /// Writes all rows of `source`, which the caller has locked against writers. Its columns at `positions` must have
@@ -119,7 +111,7 @@ impl BulkInsert {
     /// NOT VALID.
     ///
     /// # Errors
-    /// Those of a scan and of [`BulkInsert::write`].
+    /// Any error from a scan, defaults, constraint checks or writing.
     pub async fn copy_from(&mut self, source: &Arc<Table>, positions: &[usize]) -> Result<()> {
         self.constraints.remove_checks();
         for position in 0..source.fragments.len() {
@@ -153,13 +145,6 @@ impl BulkInsert {
         self.write_batches(&group.batches).await
     }
 
-    /// Returns a row with all columns of the table.
-    fn widen(&self, values: Row) -> Row {
-        let mut row = vec![Value::Null; self.table.table.columns.len()];
-        values.into_iter().zip(&self.positions).for_each(|(value, position)| row[*position] = value);
-        row
-    }
-
     async fn write_batches(&mut self, batches: &[RecordBatch]) -> Result<()> {
         let mut chunks = Vec::new();
         for batch in batches {
@@ -191,7 +176,8 @@ impl BulkInsert {
         })
     }
 
-    async fn write_chunk(&mut self, mut rows: Vec<Row>) -> Result<()> {
+    /// Writes rows that have all columns of the table.
+    pub(super) async fn write_chunk(&mut self, mut rows: Vec<Row>) -> Result<()> {
         self.cx.interrupt.check()?;
         let table = &self.table.table;
         if !self.positions.iter().copied().eq(0..table.columns.len()) {
