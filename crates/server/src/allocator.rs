@@ -3,15 +3,28 @@
 //! mimalloc keeps freed pages for a second, and takes new ones as transparent huge pages. Both save page faults, but
 //! during bulk writes they hold hundreds of megabytes.
 //!
+//! A huge page makes the unused parts of the allocator's own pages resident, and each thread has such a page for each
+//! size. They stay resident while any of their blocks is in use, so huge pages must end well before memory is scarce.
+//!
 //! Invariant: a process that is far from its limit keeps both.
 
-/// Frees the unused pages and stops taking huge ones if memory `is_scarce`. Otherwise allows huge pages.
-pub fn adapt(is_scarce: bool) {
+/// The room that huge pages need in addition. They waste about half of it in a node that writes to several groups.
+const HUGE_PAGE_MARGIN_BYTES: usize = 256 << 20;
+
+/// Adapts the allocator to a process that has `resident` of its `total` bytes. Returns true if memory is scarce.
+pub fn adapt(resident: usize, total: usize) -> bool {
     #[cfg(target_os = "linux")]
-    disable_huge_pages(is_scarce);
+    disable_huge_pages(!has_room_for_huge_pages(resident, total));
+    let is_scarce = resident > total / 2;
     if is_scarce {
         free_unused_pages();
     }
+    is_scarce
+}
+
+#[cfg_attr(not(any(target_os = "linux", test)), expect(dead_code, reason = "only Linux has transparent huge pages"))]
+fn has_room_for_huge_pages(resident: usize, total: usize) -> bool {
+    resident + HUGE_PAGE_MARGIN_BYTES < total / 2
 }
 
 #[expect(unsafe_code, reason = "mimalloc has no safe wrapper for this function")]
@@ -28,5 +41,17 @@ fn disable_huge_pages(disable: bool) {
     if !*ALWAYS_DISABLED && get_thp_disable() != Ok(disable) {
         // A sandbox may forbid this, which only costs memory.
         let _ = set_thp_disable(disable);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn smallest_budget_never_gets_huge_pages() {
+        assert!(!has_room_for_huge_pages(0, 512 << 20));
+        assert!(!has_room_for_huge_pages(300 << 20, 1 << 30));
+        assert!(has_room_for_huge_pages(3 << 30, 8 << 30));
     }
 }

@@ -62,8 +62,7 @@ fn count(memory: &mut Reservation, outcome: Result<atoll_model::Result<u64>, Joi
 
 /// Makes the allocator free unused memory if the process is large. Returns the bytes by which it remains too large.
 fn free_unused() -> u64 {
-    let is_scarce = resident_bytes().is_some_and(|resident| resident > BUDGET.total() / 2);
-    allocator::adapt(is_scarce);
+    let is_scarce = allocator::adapt(resident_bytes().unwrap_or(0), BUDGET.total());
     let resident = is_scarce.then(resident_bytes).flatten().unwrap_or(0);
     resident.saturating_sub(BUDGET.limit()) as u64
 }

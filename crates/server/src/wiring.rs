@@ -243,6 +243,8 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
     tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
     resources::lock().memory_total_bytes = Some(total.0);
+    // The recovery of the store already allocates much.
+    crate::allocator::adapt(0, MemorySizes::of(config).budget().as_usize());
     if let Some(path) = &config.backup_key_file {
         // Otherwise a mistake would show only when this node becomes the coordinator.
         atoll_backup::KeyFile::read(path).await?;
