@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// An optional handover is not attempted while a transaction stays open for longer than this.
 const SHORT_TRANSACTION: Duration = Duration::from_secs(3);
-/// The shortest time that an optional handover waits for open transactions.
+/// The shortest time that an optional handover waits for open transactions, and the longest if it follows clients.
 const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same time during a backoff. It is too short for the drain to delay the writers of other groups.
 const IDLE_DRAIN_TIMEOUT: Duration = Duration::from_millis(20);
@@ -211,6 +211,9 @@ pub(super) async fn run(hosts: Arc<impl HostView>, group: Arc<HostedGroup>) {
         } else {
             estimate_drain_time(handover).await.map(|time| time.saturating_mul(failures.saturating_add(1)))
         };
+        // A long job can begin after the estimate. Saving the clients a round trip is not worth stalling them for it.
+        let follows_clients = group.affinity.lock().followed().is_some();
+        let limit = limit.map(|limit| if follows_clients { limit.min(MIN_DRAIN_TIMEOUT) } else { limit });
         if let Some(limit) = limit
             && let Ok(_guard) = group.handover_lock.try_write()
             && let Some(step) = group.next_move(&hosts, Urgency::Optional(limit)).await
