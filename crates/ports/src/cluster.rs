@@ -15,10 +15,10 @@ pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAl
 pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
     CatalogAccess, CommitControl, CopiedRows, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef,
-    FragmentVersion, LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking, RowLocks,
-    RowReads, RowWrites, Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl, StatementShipping,
-    TableLock, TableLocks, Transaction, TransactionActivity, TransactionIds, TransactionSettings, UniqueLookup,
-    WriteMode,
+    FragmentVersion, KeyLock, LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking,
+    RowLocks, RowReads, RowWrites, Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl,
+    StatementShipping, TableLock, TableLocks, Transaction, TransactionActivity, TransactionIds, TransactionSettings,
+    UniqueLookup, WriteMode,
 };
 
 use crate::branch_options::Isolation;

@@ -33,7 +33,7 @@ pub use ids::TransactionIds;
 pub use placement::{LocalReplicas, ReadPlacement};
 pub use publishing::Publishing;
 pub use reads::{FragmentRef, RowReads};
-pub use row_locks::{FoundRow, FragmentKeys, OnConflict, RowLocks, UniqueLookup};
+pub use row_locks::{FoundRow, FragmentKeys, KeyLock, OnConflict, RowLocks, UniqueLookup};
 pub use savepoints::Savepoints;
 pub use schema::{CopiedRows, SchemaChanges};
 pub use settings::{OnlyStatement, TransactionSettings};

@@ -58,6 +58,8 @@ pub trait Branch: Send + Sync {
     /// Locks rows by key and returns their latest versions. One lock covers all replicas of a row at a participant.
     /// Keys without a row need not be locked; use [`Branch::find_unique`] for that.
     ///
+    /// At an embedded site, a key without values stands for the fragment's [`KeyLock`](crate::cluster::KeyLock).
+    ///
     /// # Errors
     /// `LockTimeout`, `Deadlock`, `SerializationFailure`.
     async fn lock(

@@ -24,6 +24,9 @@ use std::ops::Bound;
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
 pub(super) const KEY_PREFIX_LEN: usize = 6;
 
+/// The bit that marks the lock namespace for the fragments of a table. No namespace of an index has it.
+const FRAGMENT_LOCKS: u64 = 1 << 48;
+
 /// Minimum number of new keys in one call that triggers bulk locking and a uniqueness check with a single scan.
 const BULK_KEY_THRESHOLD: usize = 32;
 
@@ -74,6 +77,8 @@ struct PendingRow<'a> {
 impl TableCodec {
     /// Locks rows by key and reads their latest versions. `needed` is that of [`TableCodec::get`].
     ///
+    /// A key without values names a lock of the fragment, which conflicts with no lock of a row.
+    ///
     /// # Errors
     /// Returns `LockTimeout`, `Deadlock` or `SerializationFailure` on a conflict, and `DataCorrupted` or `Io` if the
     /// read fails.
@@ -89,6 +94,12 @@ impl TableCodec {
         // Leaderless rows are never read at a past time.
         let timed_fragment = self.table.leaderless().is_none().then_some(fragment);
         for values in keys {
+            if values.is_empty() {
+                let namespace = self.lock_namespace(0) | FRAGMENT_LOCKS;
+                let locked = txn.lock(namespace, &fragment.to_be_bytes(), mode, wait).await?;
+                results.push(RowLockResult { locked, row: None, changed: false });
+                continue;
+            }
             let key = self.row_key(fragment, values)?;
             if !txn.lock(self.lock_namespace(0), &key[KEY_PREFIX_LEN..], mode, wait).await? {
                 results.push(RowLockResult { locked: false, row: None, changed: false });

@@ -6,7 +6,9 @@ use crate::transaction::truncation::has_partition_gates;
 use crate::transaction::{Txn, single_row_lock};
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnMask, Exclusion, IndexId, Result, Row, RowPlacement, Table, Value};
-use atoll_ports::cluster::{FoundRow, FragmentKeys, FragmentRef, OnConflict, RowLocks, TableLock, UniqueLookup};
+use atoll_ports::cluster::{
+    FoundRow, FragmentKeys, FragmentRef, KeyLock, OnConflict, RowLocks, TableLock, UniqueLookup,
+};
 use atoll_ports::site::{LockMode, LockWait, LockedRow};
 use std::pin::pin;
 use std::sync::Arc;
@@ -57,6 +59,16 @@ impl RowLocks for Txn {
             .deadlocks()
             .with_deadlock_detection(self.id, self.row_locks().lock_in_fragments(table, sets, mode, needed))
             .await
+    }
+
+    async fn lock_keys(&self, table: &Arc<Table>, lock: KeyLock) -> Result<bool> {
+        self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
+        let positions: Vec<usize> = (0..table.fragments.len()).collect();
+        positions.iter().try_for_each(|position| self.catalog_view().check_locks(table, *position))?;
+        let definitions = self.catalog_view().definitions();
+        let locker = self.row_locks();
+        let locking = pin!(locker.lock_keys(table, &definitions, positions, lock));
+        self.node.deadlocks().with_deadlock_detection(self.id, locking).await
     }
 
     async fn find_unique(

@@ -27,6 +27,7 @@ use super::catalog::CatalogView;
 use super::constraints::deferred::DeferredChecks;
 use super::constraints::{ConstraintChecker, PendingChecks};
 use super::entrance::{Changes, Entrance, WritableTable};
+use super::key_locks::fragments_of_moved_rows;
 use super::leaderless::LeaderlessAccess;
 use super::partition_locks::truncated_error;
 use super::placement::{LockedParents, PlacedChange, Placement};
@@ -37,7 +38,7 @@ use crate::rows;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value, probes};
-use atoll_ports::cluster::{ParentChanges, PostponedChanges, WriteMode};
+use atoll_ports::cluster::{KeyLock, ParentChanges, PostponedChanges, WriteMode};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{Buffering, RowChange};
@@ -221,6 +222,10 @@ impl Writer<'_> {
             track_outdated_rows(table, &mut placed);
         }
         let definitions = self.catalog.definitions();
+        let sources = fragments_of_moved_rows(table, &placed);
+        if !sources.is_empty() {
+            Box::pin(self.row_locks.lock_keys(table, &definitions, sources, KeyLock::Change)).await?;
+        }
         let children = definitions.children(table);
         let mut checks = PendingChecks::new(table, &definitions)?;
         for p in &placed {

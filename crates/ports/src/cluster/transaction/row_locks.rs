@@ -24,6 +24,15 @@ pub enum OnConflict {
     Update,
 }
 
+/// The modes of the lock with which a large statement keeps the rows of a table at their keys and in their fragments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyLock {
+    /// Allows a transaction to move rows. [`RowWrites::write`](super::RowWrites::write) takes it for such updates.
+    Change,
+    /// Conflicts with both modes. A row that a later snapshot has, and that is then missing, has been deleted.
+    Freeze,
+}
+
 /// Locks rows or unique values, and returns the latest rows.
 #[dyn_async]
 pub trait RowLocks: Send + Sync {
@@ -66,6 +75,12 @@ pub trait RowLocks: Send + Sync {
         mode: LockMode,
         needed: ColumnMask,
     ) -> Result<Vec<LockedRow>>;
+
+    /// Locks the keys of a table. Returns false if its sites lack this lock, or if [`KeyLock::Freeze`] would wait.
+    ///
+    /// # Errors
+    /// As `lock`.
+    async fn lock_keys(&self, table: &Arc<Table>, lock: KeyLock) -> Result<bool>;
 
     /// Finds the latest row with `values` in a unique index (`None` for the primary key). Searches the whole table, and
     /// returns the fragment's position and the row. The values stay locked until the transaction ends, unless a row has

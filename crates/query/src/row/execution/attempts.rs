@@ -5,7 +5,7 @@
 use super::backend::TransactionBackend;
 use super::batch::{self, Parts, better_error};
 use super::overrun::{self, Watch};
-use super::recheck::{self, LatestVersions};
+use super::recheck::{self, LatestVersions, MissedTables};
 use crate::row::bound::history;
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::program::Program;
@@ -104,6 +104,7 @@ async fn repeat(
     let mut batch_error = None;
     let mut restarts = Restarts::default();
     let mut matched_rows = None;
+    let mut missed_tables: Option<Box<MissedTables>> = None;
     let mut latest_versions = None;
     let mark = cx.mark_cursors(plan);
     loop {
@@ -112,6 +113,7 @@ async fn repeat(
         backend.can_restart = true;
         backend.must_converge = restarts.must_converge();
         backend.matched_rows = matched_rows.take();
+        backend.missed_tables = missed_tables.take();
         backend.latest_versions = latest_versions.take();
         let uses_batches = route.program.uses_batches;
         let mut may_have_had_effects = false;
@@ -136,12 +138,14 @@ async fn repeat(
                 declined = declined.with(RouteKind::Rows);
                 route = route.again(plan, cx, parameters, declined);
                 matched_rows = backend.matched_rows.take();
+                missed_tables = backend.missed_tables.take();
                 continue;
             }
             Err(error) if backend.has_flushed || !uses_batches || may_have_had_effects => Err(error),
             Err(error) if cx.nesting.writes() != writes => Err(error),
             Err(error) if batch::may_be_own_limit(plan, &error) => {
                 (batch_error, matched_rows) = (Some(error), backend.matched_rows.take());
+                missed_tables = backend.missed_tables.take();
                 cx.rewind_cursors(mark.as_ref())?;
                 declined = declined.with(RouteKind::Batches);
                 route = route.again(plan, cx, parameters, declined);
@@ -161,6 +165,10 @@ async fn repeat(
             cx.nesting.trackers.rollback_to(&*cx.txn, savepoint);
         }
         matched_rows = backend.matched_rows.take();
+        missed_tables = backend.missed_tables.take();
+        for changes in backend.stale_changes.iter().filter(|changes| changes.lacks_old_rows()) {
+            missed_tables.get_or_insert_default().add(&changes.table);
+        }
         cx.rewind_cursors(mark.as_ref())?;
         restarts.count().await?;
         if backend.has_locked_many_rows() {
@@ -180,6 +188,9 @@ async fn repeat(
         }
         keeps_snapshot &= latest_versions.is_some();
         if !keeps_snapshot {
+            if let Some(missed) = missed_tables.as_mut().filter(|_| restarts.must_converge()) {
+                Box::pin(missed.freeze(cx)).await?;
+            }
             cx.txn.begin_statement().await?;
         }
         // Only the row executor can continue on a stale snapshot.

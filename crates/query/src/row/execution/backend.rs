@@ -9,7 +9,7 @@ use super::flush;
 use super::identities::Identities;
 use super::lock_filter::LockFilter;
 use super::overrun::Watch;
-use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows, keeps_keys};
+use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows, MissedTables, keeps_keys};
 use super::virtual_tables::{self, SystemTables};
 use crate::row::bound::plan::{RowPlan, WriteTiming};
 use crate::row::buffers::change::{Change, normalize};
@@ -84,6 +84,8 @@ pub(crate) struct TransactionBackend<'a> {
     has_outdated_result: bool,
     /// True if a large statement has started again so often that it must now ignore new rows.
     pub(crate) must_converge: bool,
+    /// Present once an attempt has missed a row.
+    pub(crate) missed_tables: Option<Box<MissedTables>>,
     /// The only rows that the statement may change, after a stale snapshot.
     pub(crate) matched_rows: Option<Box<MatchedRows>>,
     /// The locked changes that have revealed a stale snapshot.
@@ -122,6 +124,7 @@ impl<'a> TransactionBackend<'a> {
             can_restart: false,
             has_outdated_result: false,
             must_converge: false,
+            missed_tables: None,
             matched_rows: None,
             stale_changes: Vec::new(),
             latest_versions: None,
@@ -185,7 +188,8 @@ impl<'a> TransactionBackend<'a> {
         }
         if !is_unchanged {
             if let [changes] = self.changes.as_mut_slice() {
-                self.matched_rows = MatchedRows::of(self.plan, changes, self.must_converge, self.cx)?;
+                let missed = self.missed_tables.as_deref();
+                self.matched_rows = MatchedRows::of(self.plan, changes, self.must_converge, missed, self.cx)?;
             }
             self.stale_changes = self.changes.iter_mut().map(TableChanges::take).collect();
             return Err(self.stale_snapshot());
@@ -364,6 +368,9 @@ impl Backend for TransactionBackend<'_> {
         let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait, needed).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         self.lock_count += 1;
+        if locked.row.is_none() && self.can_restart {
+            self.missed_tables.get_or_insert_default().add(&table.table);
+        }
         let may_restart_later = self.lock_count >= LARGE_ROWS && self.can_restart && !self.plan.has_effects;
         // Later statements have renewed the snapshot that `changed` refers to.
         let outlives_snapshot = (self.is_cursor || self.scanning_frame().is_some()) && request.accepts_change;
@@ -371,7 +378,9 @@ impl Backend for TransactionBackend<'_> {
             Some(_) if !locked.changed && !outlives_snapshot => Ok(Locked::Unchanged),
             Some(row) if request.accepts_change => table.to_datums(row).map(Locked::Changed),
             None if self.is_cursor || wait == LockWait::SkipLocked => Ok(Locked::Skipped),
-            None if self.must_converge && keeps_keys(&table.table) => Ok(Locked::Skipped),
+            None if self.must_converge && keeps_keys(&table.table, self.missed_tables.as_deref()) => {
+                Ok(Locked::Skipped)
+            }
             // A large query first locks its other rows, or else each concurrent deletion would cost an attempt.
             _ if may_restart_later && !self.plan.writes() => {
                 self.has_outdated_result = true;
@@ -607,7 +616,8 @@ impl ChangeTargets for TransactionBackend<'_> {
         let frame = self.frame();
         let Some(rows) = &mut self.locked_rows else { return Ok(()) };
         let Some(mut stale) = rows.lock(&frame, self.plan, change).await? else { return Ok(()) };
-        self.matched_rows = MatchedRows::of(self.plan, &mut stale, self.must_converge, self.cx)?;
+        let missed = self.missed_tables.as_deref();
+        self.matched_rows = MatchedRows::of(self.plan, &mut stale, self.must_converge, missed, self.cx)?;
         self.stale_changes = vec![stale];
         Err(self.stale_snapshot())
     }

@@ -15,7 +15,7 @@ use crate::row::buffers::usage::Usage;
 use crate::row::state::context::RunContext;
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, ColumnMask, Error, ErrorKind, Result, Row, Table, Tag, Value, probes};
-use atoll_ports::cluster::{FragmentRef, ParentChanges, PostponedChanges, RowRules};
+use atoll_ports::cluster::{FragmentRef, KeyLock, ParentChanges, PostponedChanges, RowRules};
 use atoll_ports::progress::Progress;
 use atoll_ports::scheduler;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -166,6 +166,8 @@ impl ChunkWriter<'_> {
     /// Deletes the old rows of chunks that block each other, and then inserts their new rows.
     async fn reinsert(&self, chunks: Spool<Chunks>, rules: &ChunkRules<'_>) -> Result<()> {
         probes::rare("statement: updates are split into deletions and insertions");
+        // The writes do not show that the rows move.
+        self.cx.txn.lock_keys(self.table, KeyLock::Change).await?;
         let mut new_rows = Spool::<Rows>::default();
         for chunk in chunks {
             let mut replaced = Vec::new();

@@ -11,21 +11,22 @@
 //!
 //! On a busy table, each attempt of a large statement can meet a change of a row that it is the first to match. After a
 //! few attempts, such a statement must *converge*: it is limited to its matched rows, whatever decides a match. Rows
-//! may then also be missing, but only if their table [keeps its keys](keeps_keys).
+//! may then also be missing, but only if their table keeps its keys. The statement [freezes](MissedTables) them for that.
 
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::statistics_stamp::TableState;
 use crate::row::buffers::changes::TableChanges;
 use crate::row::state::context::RunContext;
 use crate::row_id;
-use atoll_model::{ColumnMask, Result, Row, Table};
-use atoll_ports::cluster::{Cluster, TransactionActivity, TransactionSettings};
+use atoll_model::{ColumnMask, RelationId, Result, Row, Table, probes};
+use atoll_ports::cluster::{Cluster, KeyLock, TransactionActivity, TransactionSettings};
 use atoll_ports::site::Isolation;
 use atoll_ports::spool::{Flags, Rows, SpillMap};
 use atoll_sql::algebra::{self, Command, ExprKind, Relation};
 use atoll_sql::catalog::Volatility;
 use atoll_sql::eval::RowId;
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 
 /// The most rows in the tables of a change for which the row executor repeats the work of the batch executor.
 const MAX_REPEATED_ROWS: u64 = 100_000;
@@ -44,11 +45,12 @@ impl MatchedRows {
         plan: &RowPlan,
         changes: &mut TableChanges,
         must_converge: bool,
+        missed: Option<&MissedTables>,
         cx: &RunContext,
     ) -> Result<Option<Box<MatchedRows>>> {
         let is_one_change =
             matches!(plan.algebra.command, Command::Update | Command::Delete) && !plan.writing.is_in_with;
-        let may_have_moved = changes.lacks_old_rows() && !(must_converge && keeps_keys(&changes.table));
+        let may_have_moved = changes.lacks_old_rows() && !(must_converge && keeps_keys(&changes.table, missed));
         if may_have_moved || !(matches_by_own_values(plan) || (must_converge && is_one_change)) {
             return Ok(None);
         }
@@ -138,10 +140,38 @@ impl LatestVersions {
     }
 }
 
+/// The tables in which rows were missing when a statement locked them.
+#[derive(Default)]
+pub(crate) struct MissedTables {
+    tables: BTreeMap<RelationId, Arc<Table>>,
+    /// Those whose keys have been frozen since before the statement's snapshot.
+    frozen: Vec<RelationId>,
+}
+
+impl MissedTables {
+    pub(super) fn add(&mut self, table: &Arc<Table>) {
+        self.tables.entry(table.id).or_insert_with(|| table.clone());
+    }
+
+    /// Tries to freeze the keys of all tables. The caller must then take a new snapshot.
+    pub(super) async fn freeze(&mut self, cx: &RunContext) -> Result<()> {
+        // A rollback to a savepoint may have released the earlier locks.
+        self.frozen.clear();
+        for table in self.tables.values() {
+            if !keeps_keys(table, None) && cx.txn.lock_keys(table, KeyLock::Freeze).await? {
+                probes::rare("statement: the keys of a table are frozen");
+                self.frozen.push(table.id);
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Returns true if no update can give a row another key or fragment, so that a missing row has been deleted.
-pub(super) fn keeps_keys(table: &Table) -> bool {
+pub(super) fn keeps_keys(table: &Table, missed: Option<&MissedTables>) -> bool {
     let key = table.key_positions();
-    table.has_hidden_key() && table.placement_positions().iter().all(|position| key.contains(position))
+    missed.is_some_and(|missed| missed.frozen.contains(&table.id))
+        || (table.has_hidden_key() && table.placement_positions().iter().all(|position| key.contains(position)))
 }
 
 /// Returns true if a statement may make another attempt on its snapshot. A routine could have renewed that, and an

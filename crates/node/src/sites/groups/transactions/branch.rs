@@ -399,6 +399,10 @@ impl Branch for GroupBranch {
             }
             rows = self.handle.call(self.branch.lock(&member_replica, keys, mode, wait)).await?;
         }
+        if keys.iter().zip(&rows).any(|(key, row)| key.is_empty() && row.locked) {
+            // The transaction relies on the fragment's key lock, so it must not outlive this leader.
+            self.record.lock().work.claim_rows(&self.handle, replica.fragment);
+        }
         let locked_keys = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
         let locked_keys: Vec<Vec<Value>> = locked_keys.map(|(key, _)| key.clone()).collect();
         if !locked_keys.is_empty() {
