@@ -145,7 +145,7 @@ pub struct ServeArgs {
     /// Spill to this directory [default: DATA/spill]
     #[arg(long, env = "ATOLL_LIMITS_SPILL_DIR", value_name = "DIR")]
     limits_spill_dir: Option<PathBuf>,
-    /// Maximum disk space for spill files [default: 16 GiB]
+    /// Maximum disk space for spill files [default: the free space]
     #[arg(long, env = "ATOLL_LIMITS_SPILL_SIZE", value_name = "SIZE")]
     limits_spill_size: Option<ByteSize>,
     /// Size of the block cache for embedded sites [default: 1/16 of the total memory]
@@ -240,7 +240,7 @@ clients"
         set(&mut c.limits.total_memory, self.limits_total_memory.map(Some));
         set(&mut c.limits.memory, self.limits_memory.map(Some));
         set(&mut c.limits.spill_dir, self.limits_spill_dir.map(Some));
-        set(&mut c.limits.spill_size, self.limits_spill_size);
+        set(&mut c.limits.spill_size, self.limits_spill_size.map(Some));
         set(&mut c.cache.blocks, self.cache_blocks.map(Some));
         set(&mut c.cache.columns, self.cache_columns.map(Some));
         set(&mut c.cache.write_buffer, self.cache_write_buffer);

@@ -84,7 +84,7 @@ pub fn workspace(config: &ServeConfig) -> atoll_model::Result<Workspace> {
     Workspace::new(WorkspaceOptions {
         memory_limit: MemorySizes::of(config).queries.as_usize(),
         spill_dir: Some(config.spill_dir()),
-        spill_size: config.limits.spill_size.0,
+        spill_size: config.limits.spill_size.map_or(u64::MAX, |size| size.0),
         always_parallel: uses_tiny_segments(),
         ..WorkspaceOptions::default()
     })

@@ -202,8 +202,8 @@ pub struct LimitsConfig {
     pub memory: Option<ByteSize>,
     /// The directory for spill files. Defaults to `DATA/spill`.
     pub spill_dir: Option<PathBuf>,
-    /// Maximum total size of spill files.
-    pub spill_size: ByteSize,
+    /// Maximum total size of spill files. Unless it is set, only the free space of their disk limits them.
+    pub spill_size: Option<ByteSize>,
 }
 
 /// Size limits of the caches.
@@ -296,7 +296,7 @@ impl Default for LimitsConfig {
             total_memory: None,
             memory: None,
             spill_dir: None,
-            spill_size: ByteSize::mib(16 << 10),
+            spill_size: None,
         }
     }
 }

@@ -45,7 +45,7 @@ pub struct WorkspaceOptions {
     pub memory_limit: usize,
     /// The directory for spill files, or `None` for the system's temporary directory.
     pub spill_dir: Option<PathBuf>,
-    /// Maximum total size of spill files, in bytes.
+    /// Maximum total size of spill files, in bytes. They also leave a part of their disk free.
     pub spill_size: u64,
     /// Number of parallel tasks per query. 0 means one per core.
     pub parallelism: usize,
@@ -60,7 +60,7 @@ impl Default for WorkspaceOptions {
         WorkspaceOptions {
             memory_limit: 1 << 30,
             spill_dir: None,
-            spill_size: 16 << 30,
+            spill_size: u64::MAX,
             parallelism: 0,
             always_parallel: false,
             batch_size: 8192,

@@ -29,6 +29,11 @@ use std::sync::Arc;
 /// The usual limits of a page. A merge holds one page of each run in memory.
 const PAGE_BYTES: usize = 128 << 10;
 const PAGE_ROWS: usize = 8192;
+/// The disk space that spill files leave to commits, which fail below 256 MiB. A small disk keeps only a part of itself.
+const FREE_BYTES: u128 = 1 << 30;
+const FREE_DIVISOR: u128 = 8;
+/// The growth of a file after which the free space is checked.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 const BUCKET_BITS: u32 = 6;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
@@ -116,6 +121,9 @@ impl SpillFile {
     /// Appends bytes and returns their offset. Blocks meanwhile.
     pub fn append_bytes(&self, bytes: &[u8]) -> Result<u64> {
         let mut writer = self.writer.lock();
+        if writer.1 / SPACE_CHECK_BYTES != (writer.1 + bytes.len() as u64) / SPACE_CHECK_BYTES {
+            check_free_space(&self.reader, bytes.len())?;
+        }
         if let Some(quota) = self.quota.as_ref().filter(|quota| !quota.try_add(bytes.len())) {
             return Err(quota_error(quota));
         }
@@ -147,6 +155,21 @@ impl Drop for SpillFile {
             quota.subtract(self.writer.get_mut().1 as usize);
         }
     }
+}
+
+/// Fails if the disk of a file lacks room for `bytes`. A file system that does not report its space has enough.
+fn check_free_space(file: &File, bytes: usize) -> Result<()> {
+    let Ok(disk) = nix::sys::statvfs::fstatvfs(file) else { return Ok(()) };
+    // The widths of these numbers depend on the platform.
+    let total = u128::from(disk.blocks()) * u128::from(disk.fragment_size());
+    let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
+    if total == 0 || free >= FREE_BYTES.min(total / FREE_DIVISOR) + bytes as u128 {
+        return Ok(());
+    }
+    let error = Error::new(ErrorKind::DiskFull, "could not write to spill file: the disk is nearly full")
+        .detail(format!("The remaining {} MiB are kept for other work.", free >> 20))
+        .hint("Free disk space, or move limits.spill_dir to a larger disk.");
+    Err(external(error))
 }
 
 fn quota_error(quota: &Quota) -> DataFusionError {
