@@ -20,7 +20,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// Maximum size of the rows in all cursors that routines have opened.
+/// Maximum size of the rows that the cursors of routines keep in memory.
 const MAX_BYTES: usize = 1 << 30;
 const MAX_CURSORS: usize = 10_000;
 
@@ -67,7 +67,7 @@ impl DeclaredRows {
 /// The rows of a cursor, and its position among them.
 pub(crate) enum Cursor {
     Declared(Box<DeclaredRows>),
-    Routine(RoutineRows),
+    Routine(Box<RoutineRows>),
 }
 
 impl Cursor {
@@ -91,7 +91,7 @@ impl Cursor {
                 declared.track_position();
                 Ok(count as u64)
             }
-            Cursor::Routine(rows) => Ok(rows.fetch(direction)?.len() as u64),
+            Cursor::Routine(rows) => Ok(rows.skip(direction)? as u64),
         }
     }
 

@@ -1,26 +1,28 @@
 //! The rows of a cursor that a routine has opened, and its position among them.
 //!
 //! Invariants:
-//! - A cursor holds all its rows, and ends with its transaction.
+//! - A cursor holds all its rows, which can spill, and ends with its transaction.
 //! - Rows are numbered from 1. Position 0 is before the first row. A row that is skipped gets no number.
 
 use super::current_row::CurrentRow;
 use super::cursor_rows::Position;
+use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_query::row::RowTracker;
+use atoll_query::row::{RowSpool, RowTracker};
 use atoll_sql::syntax::tree::FetchDirection;
 use atoll_sql::types::{Datum, RowType};
-use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) struct RoutineRows {
     pub(crate) columns: Arc<RowType>,
-    rows: Vec<Vec<Datum>>,
+    rows: RowSpool,
+    /// The spilled rows that were read last, and the index of the first.
+    page: (usize, Vec<Vec<Datum>>),
     tracker: Option<Arc<RowTracker>>,
-    /// The indexes of the rows that the cursor has reached and not skipped.
-    numbered: Vec<usize>,
-    /// The indexes of the rows that it has not reached.
-    ahead: Range<usize>,
+    /// The number of rows that the cursor has reached, including the skipped ones.
+    reached: usize,
+    /// For each skipped row, the number of the row before it.
+    skipped: Vec<usize>,
     position: usize,
     no_scroll: bool,
 }
@@ -28,17 +30,17 @@ pub(crate) struct RoutineRows {
 impl RoutineRows {
     pub(crate) fn new(
         columns: Arc<RowType>,
-        rows: Vec<Vec<Datum>>,
+        rows: RowSpool,
         tracker: Option<Arc<RowTracker>>,
         no_scroll: bool,
     ) -> Self {
-        let numbered = Vec::new();
-        let ahead = 0..rows.len();
-        RoutineRows { columns, rows, tracker, numbered, ahead, position: 0, no_scroll }
+        let page = (0, Vec::new());
+        RoutineRows { columns, rows, page, tracker, reached: 0, skipped: Vec::new(), position: 0, no_scroll }
     }
 
+    /// Returns the size of the rows that are in memory.
     pub(super) fn bytes(&self) -> usize {
-        self.rows.iter().flatten().map(Datum::memory_size).sum()
+        self.rows.head().iter().flatten().map(Datum::memory_size).sum()
     }
 
     pub(super) fn current_row(&self) -> Option<CurrentRow> {
@@ -46,29 +48,62 @@ impl RoutineRows {
     }
 
     pub(super) fn position(&self) -> Position {
-        Position { row: self.position, reached: self.ahead.start }
+        Position { row: self.position, reached: self.reached }
     }
 
     pub(super) fn rewind(&mut self, position: Position) {
-        let count = self.numbered.partition_point(|index| *index < position.reached);
-        self.numbered.truncate(count);
-        (self.position, self.ahead.start) = (position.row, position.reached);
+        while self.skipped.last().is_some_and(|before| before + self.skipped.len() > position.reached) {
+            self.skipped.pop();
+        }
+        self.position = position.row;
+        self.reached = position.reached;
+    }
+
+    /// Returns the highest number that a row has got.
+    fn last_number(&self) -> usize {
+        self.reached - self.skipped.len()
     }
 
     fn index_of(&self, number: usize) -> Option<usize> {
-        self.numbered.get(number.checked_sub(1)?).copied()
+        let is_numbered = (1..=self.last_number()).contains(&number);
+        is_numbered.then(|| number - 1 + self.skipped.partition_point(|before| *before < number))
     }
 
     /// Numbers the rows up to `position`. Returns it, or the position after the last row if there are fewer.
     fn reach(&mut self, position: usize) -> usize {
-        let missing = position.saturating_sub(self.numbered.len());
-        let is_kept = |index: &usize| self.tracker.as_ref().is_none_or(|tracker| !tracker.skips(*index));
-        self.numbered.extend(self.ahead.by_ref().filter(is_kept).take(missing));
-        position.min(self.numbered.len() + 1)
+        while self.last_number() < position && self.reached < self.rows.len() {
+            if self.tracker.as_ref().is_some_and(|tracker| tracker.skips(self.reached)) {
+                self.skipped.push(self.last_number());
+            }
+            self.reached += 1;
+        }
+        position.min(self.last_number() + 1)
     }
 
     /// Moves the cursor, and returns the rows that FETCH yields.
     pub(crate) fn fetch(&mut self, direction: FetchDirection) -> Result<Vec<Vec<Datum>>> {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut memory = Reservation::default();
+        for number in self.advance(direction)? {
+            let Some(index) = self.index_of(number) else { continue };
+            let row = self.read(index)?;
+            bytes += row.iter().map(Datum::memory_size).sum::<usize>();
+            memory.try_resize(bytes)?;
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+
+    /// Moves the cursor, and returns the number of rows that FETCH would yield.
+    pub(super) fn skip(&mut self, direction: FetchDirection) -> Result<usize> {
+        let numbers = self.advance(direction)?;
+        let existing = 1..=self.last_number();
+        Ok(numbers.filter(|number| existing.contains(number)).count())
+    }
+
+    /// Moves the cursor, and returns the positions whose rows FETCH yields.
+    fn advance(&mut self, direction: FetchDirection) -> Result<impl Iterator<Item = usize> + use<>> {
         use FetchDirection::{Absolute, Backward, BackwardAll, Forward, ForwardAll, Relative};
         let start = self.position;
         let requested = match direction {
@@ -85,11 +120,21 @@ impl RoutineRows {
                 .hint("Declare it with SCROLL option to enable backward scan."));
         }
         self.position = target;
-        let row = |number: usize| self.index_of(number).map(|index| self.rows[index].clone());
-        Ok(if target == start || matches!(direction, Absolute(_) | Relative(_)) {
-            row(target).into_iter().collect()
-        } else {
-            (start + 1..=target).chain((target..start).rev()).filter_map(row).collect()
-        })
+        let yields_only_target = target == start || matches!(direction, Absolute(_) | Relative(_));
+        let (forward, backward) =
+            if yields_only_target { (target..target + 1, 0..0) } else { (start + 1..target + 1, target..start) };
+        Ok(forward.chain(backward.rev()))
+    }
+
+    fn read(&mut self, index: usize) -> Result<Vec<Datum>> {
+        if let Some(row) = self.rows.head().get(index) {
+            return Ok(row.clone());
+        }
+        let (first, rows) = &self.page;
+        if !(*first..first + rows.len()).contains(&index) {
+            self.page = (index, self.rows.read_from(index)?);
+        }
+        let (first, rows) = &self.page;
+        Ok(rows[index - first].clone())
     }
 }

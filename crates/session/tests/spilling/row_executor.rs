@@ -47,6 +47,32 @@ async fn failed_and_unfinished_statements_free_their_files() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn cursors_and_locking_loops_of_routines_spill() -> TestResult {
+    const FUNCTION: &str = "
+        CREATE FUNCTION walk() RETURNS text LANGUAGE plpgsql AS $$
+        DECLARE plain SCROLL CURSOR FOR SELECT id, s FROM t ORDER BY id;
+            locking CURSOR FOR SELECT id, s FROM t ORDER BY id FOR UPDATE;
+            r record; n int := 0; moved int; seen text := '';
+        BEGIN
+            OPEN plain;
+            FETCH ABSOLUTE 5000 FROM plain INTO r; seen := seen || r.id;
+            FETCH PRIOR FROM plain INTO r; seen := seen || ' ' || r.id;
+            MOVE FORWARD ALL FROM plain; GET DIAGNOSTICS moved = ROW_COUNT; seen := seen || ' ' || moved;
+            FETCH FIRST FROM plain INTO r; seen := seen || ' ' || r.id;
+            OPEN locking;
+            DELETE FROM t WHERE id IN (1, 3000, 3001);
+            MOVE FORWARD 2998 FROM locking;
+            FETCH locking INTO r; seen := seen || ' ' || r.id;
+            FOR r IN SELECT * FROM t FOR UPDATE LOOP n := n + length(r.s) / 128; END LOOP;
+            RETURN seen || ' ' || n;
+        END $$";
+    let (_server, mut client) = start(little_memory(), ROW_EXECUTOR).await?;
+    client.run(FUNCTION).await?;
+    assert_eq!(client.run("SELECT walk()").await?, ["5000 4999 1001 1 3002 5997"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn distinct_and_set_operations_spill() -> TestResult {
     check(&[
         "SELECT DISTINCT s FROM t",

@@ -6,17 +6,21 @@
 //! A session therefore creates its savepoints, and rolls back to them, only through [`RowTrackers`].
 
 use crate::row::bound::plan::RowPlan;
-use crate::row::buffers::usage::load_rows;
+use crate::row::buffers::usage::Usage;
 use crate::row_spool::RowSpool;
 use crate::{row_address, row_id};
 use atoll_model::{RelationId, Result, Row, Table, Value};
 use atoll_ports::cluster::Savepoints;
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::RowChange;
+use atoll_ports::spool::SpillSpace;
 use atoll_sql::types::Datum;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+
+/// The approximate memory of a tracked row, without its key.
+const TRACKED_ROW_BYTES: usize = 112;
 
 /// A table and the encoded key of one of its rows.
 type Key = (RelationId, Arc<[u8]>);
@@ -49,6 +53,8 @@ struct State {
     is_held: bool,
     /// True if the query is still running, so that any row may be in its result.
     tracks_all_rows: bool,
+    /// The memory for the rows of a complete result.
+    usage: Usage,
 }
 
 #[derive(Clone, PartialEq)]
@@ -62,24 +68,33 @@ impl RowTrackers {
     /// Removes the row IDs from the result of a plan, and tracks their rows. Returns `None` if the plan has no IDs.
     ///
     /// # Errors
-    /// 22023 if `result` is not that of the plan, and 53200 if it does not fit in memory.
-    pub fn track(&self, plan: &RowPlan, result: &mut RowSpool) -> Result<Option<Arc<RowTracker>>> {
+    /// 22023 if `result` is not that of the plan, and 53200 if its keys do not fit in memory.
+    pub fn track(
+        &self,
+        plan: &RowPlan,
+        result: &mut RowSpool,
+        space: &dyn SpillSpace,
+    ) -> Result<Option<Arc<RowTracker>>> {
         if plan.addresses.row_ids.is_empty() {
             return Ok(None);
         }
         let tables = tables(plan);
         let mut state = State::default();
-        let mut rows = load_rows(std::mem::take(result))?;
-        for row in &mut rows {
+        for row in std::mem::take(result) {
+            let mut row = row?;
             for (id, table) in row.drain(plan.columns.len()..).zip(&tables) {
                 let origin = match table {
-                    Some(table) if !id.is_null() => Some(state.add((*table, row_id::key_bytes(id.get()?)?.into()))),
+                    Some(table) if !id.is_null() => {
+                        let key = row_id::key_bytes(id.get()?)?;
+                        state.usage.add_bytes(TRACKED_ROW_BYTES + key.len())?;
+                        Some(state.add((*table, key.into())))
+                    }
                     _ => None,
                 };
                 state.origins.push(origin);
             }
+            result.push(row, space)?;
         }
-        *result = RowSpool::of(rows);
         let skips_changed_rows = skips_changed_rows(plan);
         Ok(Some(self.add(RowTracker { tables, skips_changed_rows, state: Mutex::new(state) })))
     }

@@ -9,7 +9,7 @@ use crate::statement::cursors::Cursor;
 use crate::statement::routine_rows::RoutineRows;
 use crate::statement::routines::PlanSlot;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_query::row::{RowSpool, RowTracker, load_rows};
+use atoll_query::row::{RowSpool, RowTracker};
 use atoll_sql::algebra::{RoutineCall, RowIds};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{Command, Direction, Fetch, IntoClause, OpenCursor, Sql, Target, VariableId};
@@ -179,7 +179,7 @@ pub(super) async fn open(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<(
     if name.is_none() {
         check_writable(i, open.variable)?;
     }
-    let cursor = Cursor::Routine(RoutineRows::new(columns, load_rows(rows)?, tracker, open.no_scroll));
+    let cursor = Cursor::Routine(Box::new(RoutineRows::new(columns, rows, tracker, open.no_scroll)));
     let name = view.session.cursors.lock().open(name, cursor, None, view.savepoints)?;
     i.variables[open.variable].value = name.into();
     Ok(())
