@@ -559,7 +559,11 @@ fn create_private(dir: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     if fs::read_dir(dir)?.next().is_none() {
-        return fs::set_permissions(dir, fs::Permissions::from_mode(0o700));
+        match fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
+            // A volume of Kubernetes belongs to root, and the server writes to it as a member of its group.
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
+            result => return result,
+        }
     }
     tracing::warn!(
         directory = %dir.display(), mode = format!("{mode:04o}"),
