@@ -9,6 +9,8 @@ if [[ $(id -u) == 0 ]]; then conda=/var/cache/atoll-test; else conda=$(realpath 
 mysql=${ATOLL_TEST_MYSQL:-$conda/mysql/bin}
 export ATOLL_TEST_WEED=${ATOLL_TEST_WEED:-$conda/seaweedfs/bin/weed}
 export ATOLL_TEST_PROMETHEUS=${ATOLL_TEST_PROMETHEUS:-$conda/prometheus/bin/prometheus}
+export ATOLL_TEST_HELM=${ATOLL_TEST_HELM:-$conda/helm/bin}
+export ATOLL_TEST_KUBERNETES=${ATOLL_TEST_KUBERNETES:-$conda/kubernetes/bin}
 export ATOLL_TEST_POSTGRES18=${ATOLL_TEST_POSTGRES18:-$conda/postgres18/bin}
 export ATOLL_TEST_MYSQL9=${ATOLL_TEST_MYSQL9:-$conda/mysql9/bin}
 export ATOLL_TEST_MINIO=${ATOLL_TEST_MINIO:-$conda/minio/bin}
@@ -109,6 +111,7 @@ install_dependencies() {
     conda_install "$mysql" mysql mysql-server=8.4 mysql-client=8.4
     conda_install "$(dirname "$ATOLL_TEST_WEED")" seaweedfs seaweedfs=4
     conda_install "$(dirname "$ATOLL_TEST_PROMETHEUS")" prometheus prometheus=2
+    conda_install "$ATOLL_TEST_HELM" helm kubernetes-helm=4
     has curl || apt_install curl
     has openssl || apt_install openssl
     [[ -x /usr/sbin/haproxy ]] || install_haproxy
@@ -138,4 +141,5 @@ install_long_tier_dependencies() {
     conda_install "$ATOLL_TEST_MYSQL9" mysql9 mysql-server=9 mysql-client=9
     conda_install "$ATOLL_TEST_MINIO" minio minio-server
     conda_install "$ATOLL_TEST_OPENSEARCH" opensearch opensearch=3
+    conda_install "$ATOLL_TEST_KUBERNETES" kubernetes kubernetes-server=1.34 kubernetes-client=1.34 etcd
 }

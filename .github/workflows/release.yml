@@ -171,6 +171,8 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
+      - uses: actions/checkout@v5
+      - uses: azure/setup-helm@v4
       - uses: actions/download-artifact@v4
         with:
           name: notes
@@ -179,6 +181,7 @@ jobs:
           pattern: packages-*
           merge-multiple: true
           path: packages
+      - run: scripts/package-chart "ghcr.io/${GITHUB_REPOSITORY,,}" packages
       - name: Publish the multi-architecture image and the release
         run: |
           version=${GITHUB_REF_NAME#v}

@@ -7,8 +7,10 @@ import json
 import os
 import re
 import shlex
+import signal
 import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -67,6 +69,23 @@ def atoll_image() -> Image:
     return image
 
 
+def link_image_programs(directory: Path) -> None:
+    """Fills a directory with links to the programs of Debian's essential packages and of those that the image adds."""
+    stage = (REPOSITORY / "Dockerfile").read_text().rsplit("\nFROM ", 1)[1]
+    assert stage.startswith("debian:"), "the image has another base"
+    [added] = re.findall(r"apt-get install --yes --no-install-recommends ([a-z0-9 -]+)", stage)
+    listing = subprocess.check_output(["dpkg-query", "--show", "--showformat=${Essential} ${Package}\n"], text=True)
+    essential = re.findall(r"^yes (.*)$", listing, re.MULTILINE)
+    directory.mkdir()
+    # The essential package base-files depends on an awk, which is mawk in Debian's images.
+    (directory / "awk").symlink_to("/usr/bin/mawk")
+    for line in subprocess.check_output(["dpkg-query", "--listfiles", *essential, *added.split()], text=True).split(
+        "\n"
+    ):
+        if re.fullmatch(r"(/usr)?/bin/[^/]+", line):
+            (directory / Path(line).name).symlink_to(line)
+
+
 def with_anonymous_volumes(image: Image, mounts: Sequence[Mount], directory: Path) -> list[Mount]:
     """Adds a volume below `directory` for each of the image's volumes that `mounts` lacks."""
     missing = [target for target in image.volumes if all(mount.target != target for mount in mounts)]
@@ -81,7 +100,9 @@ class Container:
         self.host, self.image = host, image
         line = host.command(self._in_directory(image.entrypoint + image.command), image.environment, image.user)
         with host.log.open("a") as log:
-            self._process = subprocess.Popen(line, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self._process = subprocess.Popen(
+                line, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
 
     def _in_directory(self, arguments: Sequence[str]) -> list[str]:
         return ["env", f"--chdir={self.image.working_directory}", *arguments]
@@ -93,7 +114,12 @@ class Container:
 
     def is_running(self) -> bool:
         """Returns whether the process has not exited yet."""
-        return self._process.poll() is None
+        return self.exit_status() is None
+
+    def exit_status(self) -> int | None:
+        """Returns the status as a shell reports it, or None while the process runs."""
+        status = self._process.poll()
+        return 128 - status if status is not None and status < 0 else status
 
     def wait_until_healthy(self) -> None:
         """Waits until the image's health check succeeds."""
@@ -113,6 +139,12 @@ class Container:
     def terminate(self) -> None:
         """Sends SIGTERM to the process, unless it has exited."""
         self._process.terminate()
+
+    def kill(self) -> None:
+        """Kills the process and its children."""
+        with suppress(ProcessLookupError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.wait()
 
     def remove(self) -> None:
         """Waits until the process exits, and gives up its IP address."""

@@ -1,7 +1,4 @@
-# Three Atoll nodes on Kubernetes 1.31 or later. docs/operate/deployment.md shows how to create the Secret `atoll` and
-# how to replace the image's name.
-#
-# Invariant: the pod atoll-N is node N, and mounts no other node's key. Only atoll-init initializes the cluster.
+# The manifest that 0.5 shipped as deploy/kubernetes.yaml. kubernetes_migration_test.py starts from it.
 apiVersion: v1
 kind: ConfigMap
 metadata:

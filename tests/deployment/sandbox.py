@@ -41,26 +41,35 @@ class Mount:
 
 
 class Host:
-    """A running host. Its root directory outlives it, so a later host of the same name finds its files."""
+    """A running host. Its root directory outlives it, so a later host of the same name finds its files.
 
-    def __init__(self, name: str, root: Path, address: str, mounts: Sequence[Mount]) -> None:
+    With `network`, it shares that host's network, as the containers of a pod do.
+    """
+
+    def __init__(
+        self, name: str, root: Path, address: str, mounts: Sequence[Mount], network: "Host | None" = None
+    ) -> None:
         self.name, self.root, self.address = name, root, address
         self.log = root.parent / f"{name}.log"
         script = [f"hostname {name}", "ip link set lo up"]
         for mount in [*mounts, Mount(DEFECTS, DEFECTS_ON_HOST, read_only=False)]:
             target = shlex.quote(str(self.file(mount.target)))
+            create_file = f'mkdir -p "$(dirname {target})"; test -e {target} || touch {target}'
             script += [
-                f"mkdir -p {target}" if mount.source.is_dir() else f'mkdir -p "$(dirname {target})"; touch {target}',
+                f"mkdir -p {target}" if mount.source.is_dir() else create_file,
                 f"mount --bind {'-o ro' if mount.read_only else ''} {shlex.quote(str(mount.source))} {target}",
             ]
         script.append(f"exec chroot {shlex.quote(str(root))} sh -c 'echo ready; exec sleep infinity'")
+        prefix = ["nsenter", f"--target={network._holder.pid}", "--net", "unshare"] if network else ["unshare", "--net"]
         # This process keeps the namespaces alive.
-        self._holder = subprocess.Popen(
-            ["unshare", "--net", "--mount", "--uts", "sh", "-ec", "\n".join(script)], stdout=subprocess.PIPE, text=True
+        self._holder: subprocess.Popen[str] = subprocess.Popen(
+            [*prefix, "--mount", "--uts", "sh", "-ec", "\n".join(script)], stdout=subprocess.PIPE, text=True
         )
         if self._holder.stdout is None or self._holder.stdout.readline() != "ready\n":
             raise RuntimeError(f"could not create the host {name}")
-        self._link = f"veth{self._holder.pid}"
+        self._link = None if network else f"veth{self._holder.pid}"
+        if self._link is None:
+            return
         ip(f"link add {self._link} type veth peer name eth0 netns {self._holder.pid}")
         ip(f"link set {self._link} master bridge0 up")
         self.run(["sh", "-ec", f"ip address add {address}/24 dev eth0; ip link set eth0 up"])
@@ -93,7 +102,8 @@ class Host:
 
     def disconnect(self) -> None:
         """Takes the host off the network. Stop its processes first."""
-        ip(f"link delete {self._link}")
+        if self._link is not None:
+            ip(f"link delete {self._link}")
         self._holder.kill()
         self._holder.wait()
 
@@ -115,8 +125,8 @@ class Sandbox:
             ip(f"link {command}")
         ip("address add 10.0.0.1/24 dev bridge0")
 
-    def host(self, name: str, mounts: Sequence[Mount] = ()) -> Host:
-        """Starts a host with an IP address that no host has had before, and points its name to that address."""
+    def host(self, name: str, mounts: Sequence[Mount] = (), network: Host | None = None) -> Host:
+        """Starts a host. Unless it shares a network, its name points to an IP address that no host has had before."""
         root = self.directory / name
         if not root.exists():
             create_root(root)
@@ -124,6 +134,8 @@ class Sandbox:
         system += [Mount(Path(f"/dev/{device}"), f"/dev/{device}", False) for device in ("null", "urandom")]
         system += [Mount(root / "local", "/usr/local", False), Mount(self._hosts_file, "/etc/hosts")]
         system += [Mount(path, f"/usr/local/bin/{program}") for program, path in self.programs.items()]
+        if network is not None:
+            return Host(name.split(".")[0], root, network.address, [*system, *mounts], network)
         host = Host(name.split(".")[0], root, next(self._addresses), [*system, *mounts])
         self._names[name] = host.address
         # Overwritten in place and never shortened, because the hosts have it mounted and may be reading it.

@@ -1,4 +1,4 @@
-//! Tests for the shipped deployments: `deploy/compose.yaml`, `deploy/kubernetes.yaml` and `docs/operate/deployment.md`.
+//! Tests for the shipped deployments: `deploy/compose.yaml`, the Helm chart and `docs/operate/deployment.md`.
 //!
 //! The scripts in `tests/deployment` run the deployments' commands as processes in Linux namespaces, without a
 //! container engine. A script reports each missing prerequisite in a line that starts with `MISSING: `.
@@ -37,8 +37,26 @@ fn compose_cluster_survives_new_addresses_and_lost_volume() -> io::Result<()> {
 }
 
 #[test]
-fn kubernetes_containers_form_a_cluster() -> io::Result<()> {
+fn chart_renders_and_checks_its_values() -> io::Result<()> {
+    run("chart_test.py")
+}
+
+#[test]
+#[ignore = "long tier: it runs the control plane of Kubernetes, and restarts the nodes several times"]
+fn chart_installs_scales_and_upgrades_a_cluster() -> io::Result<()> {
     run("kubernetes_test.py")
+}
+
+#[test]
+#[ignore = "long tier: it runs the control plane of Kubernetes, and restarts the nodes several times"]
+fn chart_takes_over_the_cluster_of_the_earlier_manifest() -> io::Result<()> {
+    run("kubernetes_migration_test.py")
+}
+
+#[test]
+#[ignore = "long tier: it runs the control plane of Kubernetes, and five nodes"]
+fn chart_uses_existing_secrets_and_a_bucket() -> io::Result<()> {
+    run("kubernetes_options_test.py")
 }
 
 #[test]
