@@ -10,7 +10,7 @@ use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Row, Table, Val
 use atoll_ports::change_log::{LoggedAction, LoggedChange, Stamp};
 use atoll_ports::changefeed::{ChangeEvent, FeedPhase, FeedPosition};
 use atoll_ports::site::RowChange;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The size in bytes after which a batch ends with its transaction.
@@ -39,6 +39,8 @@ pub struct FeedReader {
 /// The transaction or snapshot that is being read.
 struct Unit {
     catalog: Arc<Catalog>,
+    /// The current definitions of the tables that the transaction alters.
+    definitions: BTreeMap<RelationId, Arc<Table>>,
     stamp: Stamp,
     /// The number of events that have been read, including those that were published before.
     count: u64,
@@ -47,7 +49,7 @@ struct Unit {
 
 impl Unit {
     fn new(catalog: Arc<Catalog>, stamp: Stamp) -> Self {
-        Unit { catalog, stamp, count: 0, pending: VecDeque::new() }
+        Unit { catalog, definitions: BTreeMap::new(), stamp, count: 0, pending: VecDeque::new() }
     }
 
     fn push(&mut self, table: &Arc<Table>, (before, after): (Option<Row>, Option<Row>), is_snapshot: bool) {
@@ -57,6 +59,21 @@ impl Unit {
         let number = self.count;
         self.pending.push_back(ChangeEvent { catalog, table, stamp, number, before, after, is_snapshot });
         self.count += 1;
+    }
+
+    /// Describes the next changes of a table by a definition, unless the transaction has dropped its schema or a type.
+    fn define(&mut self, json: &str) -> Result<()> {
+        let damaged = |error| Error::new(ErrorKind::DataCorrupted, format!("could not decode a logged table: {error}"));
+        let table = Table::from_json(json).map_err(damaged)?;
+        let mut types = table.columns.iter().filter_map(|column| column.declared?.ty.object());
+        let is_complete = types.all(|id| self.catalog.objects().securable(id).is_some())
+            && self.catalog.schemas().contains_key(&table.name.schema());
+        if is_complete {
+            self.definitions.insert(table.id, Arc::new(table));
+        } else {
+            self.definitions.remove(&table.id);
+        }
+        Ok(())
     }
 
     fn table_ids(&self, feed: RelationId) -> &[RelationId] {
@@ -186,6 +203,10 @@ impl FeedReader {
                 self.unit = Unit::new(self.logged_catalog.insert(logged).1.clone(), stamp);
                 Step::WithinTransaction
             }
+            Some(LogEvent::Change(LoggedChange { action: LoggedAction::Definition(json), .. })) => {
+                self.unit.define(&json)?;
+                Step::WithinTransaction
+            }
             Some(LogEvent::Change(change)) => self.add(change),
             Some(LogEvent::Commit) => {
                 (self.position.after.stamp, self.position.offset) = (self.unit.stamp, 0);
@@ -215,6 +236,7 @@ impl FeedReader {
         else {
             return Step::WithinTransaction;
         };
+        let table = unit.definitions.get(&table.id).cloned().unwrap_or(table);
         match action {
             LoggedAction::Rows(rows) => {
                 let is_copy = rows.is_copy;
@@ -235,7 +257,7 @@ impl FeedReader {
             }
             LoggedAction::Truncate => unit.push(&table, (None, None), false),
             LoggedAction::Rewrite => unit.push(&table, (None, None), true),
-            LoggedAction::Remove(_) => {}
+            LoggedAction::Remove(_) | LoggedAction::Definition(_) => {}
             LoggedAction::Rekey(_) => {
                 return self.add_gap(&table, "a transaction changed it, and then added it to the changefeed");
             }

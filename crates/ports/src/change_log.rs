@@ -100,6 +100,9 @@ pub enum LoggedAction {
     /// The rows were replaced by their [projections](atoll_model::Table::rekey_projection). The text is the JSON of the
     /// table before that. Release 0.5.0 cannot read this record.
     Rekey(String),
+    /// The JSON of the definition under which the transaction's next changes of the table were made. Only changefeeds
+    /// need it. Release 0.5.0 cannot read this record.
+    Definition(String),
 }
 
 /// Rows that leave a table together. Release 0.5.0 cannot read this record.

@@ -7,6 +7,7 @@
 mod audience;
 mod definitions;
 mod entries;
+mod feed_definitions;
 mod order;
 mod partitions;
 mod schema;
@@ -51,6 +52,8 @@ pub(super) struct CaptureState {
     /// See [`Publishing::set_copy_targets`](atoll_ports::cluster::Publishing::set_copy_targets).
     pub(super) copy_targets: Vec<RelationId>,
     pub(super) omissions: Omissions,
+    /// The tables of changefeeds that have been rewritten, and not written since.
+    rewritten: Vec<RelationId>,
     /// The last catalog that an entry has announced to the stream.
     announced_catalog: Option<UncommittedCatalog>,
     /// The tables that entries have announced instead, while a node ran release 0.5.0.
@@ -109,6 +112,27 @@ impl CaptureState {
     fn add_encoded_schema_entry(&mut self, bytes: Vec<u8>) {
         self.last_number += 1;
         self.effects.stream_entries.push((self.last_number, bytes));
+    }
+
+    /// Records the new definition of a table that a command has changed, if a changefeed publishes it.
+    fn describe_to_changefeeds(
+        &mut self,
+        previous: &Catalog,
+        next: &Catalog,
+        table: &Table,
+        command: &CatalogCommand,
+    ) -> Result<()> {
+        let Some(old) = previous.tables().get(&table.id) else { return Ok(()) };
+        if !next.changefeeds().values().any(|feed| feed.tables.contains(&table.id)) {
+            return Ok(());
+        }
+        if matches!(command, CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })) {
+            self.rewritten.push(table.id);
+        }
+        // The statement of a rewrite can continue, for example by dropping the former key.
+        let is_rewrite = self.rewritten.contains(&table.id);
+        self.last_number += 1;
+        feed_definitions::record(&mut self.effects, old, table, self.last_number, is_rewrite)
     }
 
     /// Returns the entry that announces a catalog to the stream, unless that has been done.
@@ -315,6 +339,9 @@ impl Capture<'_> {
 
     /// Records the entries of changes that have been applied.
     pub(super) async fn record(&self, table: &Arc<Table>, entries: Vec<Entry>) -> Result<()> {
+        if !self.is_hidden {
+            self.state.lock().rewritten.retain(|id| *id != table.id);
+        }
         let definition = self.definition(table, &entries)?;
         let all = definition.iter().chain(&entries);
         let pieces = self.append(all.map(|own| (&table.fragments[own.fragment].replicas[..], &own.bytes[..])))?;
@@ -467,6 +494,9 @@ impl Capture<'_> {
         };
         let removed = schema::removed_rows(previous, next, command);
         for table in tables {
+            if uncommitted.is_some() {
+                state.describe_to_changefeeds(previous, next, table, command)?;
+            }
             if removed.iter().any(|rows| rows.table.id == table.id || rows.target.is_some_and(|own| own.id == table.id))
             {
                 continue;

@@ -43,7 +43,8 @@ pub(super) fn encode(feed: &str, events: Vec<ChangeEvent>) -> Result<Vec<Envelop
     let mut formats = HashMap::new();
     let mut envelopes = Vec::with_capacity(events.len());
     for event in events {
-        let format = match formats.entry((event.catalog.version().0, event.table.id)) {
+        // A transaction can have several definitions of a table. The format keeps its own alive.
+        let format = match formats.entry((event.catalog.version().0, Arc::as_ptr(&event.table))) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(slot) => slot.insert(TableFormat::new(feed, &event.catalog, &event.table)?),
         };

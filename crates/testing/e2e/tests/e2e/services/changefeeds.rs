@@ -129,6 +129,24 @@ fn rows_that_leave_or_join_with_a_partition_are_published() {
     take_events(&mut client, &events.iter().flatten().map(String::as_str).collect::<Vec<_>>());
 }
 
+#[test]
+fn later_ddl_of_a_transaction_does_not_alter_its_events() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(&mut client, "CREATE TABLE t (k int PRIMARY KEY, a int); CREATE CHANGEFEED f FOR t INTO changes");
+    run(
+        &mut client,
+        "INSERT INTO t VALUES (1, 1); ALTER TABLE t RENAME a TO b; UPDATE t SET b = 2;
+         ALTER TABLE t ALTER b TYPE bool USING b > 0; INSERT INTO t VALUES (2, false); ALTER TABLE t DROP b",
+    );
+    take_events(
+        &mut client,
+        &["c|{k:1}|{a:1,k:1}", "u|{k:1}|{b:1,k:1}|{b:2,k:1}", "t", "r|{k:1}|{b:true,k:1}", "c|{k:2}|{b:false,k:2}"],
+    );
+    run_all(&mut client, "DELETE FROM t WHERE k = 2; ALTER TABLE t ADD n int DEFAULT 5; ALTER TABLE t DROP k");
+    take_events(&mut client, &["d|{k:2}|{k:2}", "t", "r|{n:5}"]);
+}
+
 fn read_first_partition(servers: &str, topic: &str) -> rdkafka::error::KafkaResult<BaseConsumer> {
     // An automatic commit would make `poll` return early.
     let consumer: BaseConsumer = ClientConfig::new()
