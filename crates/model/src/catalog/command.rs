@@ -5,10 +5,10 @@
 
 use crate::{
     Auxiliary, BrokerTopic, Catalog, ChangefeedChange, ClusterSettings, Collation, ConsumerDefinition, DatabaseId,
-    DefaultKind, EndpointDefinition, LayoutStep, MembershipOptions, NamespaceCommand, NewFragment, NewIndex,
-    NewSequence, NewTable, ObjectCommand, ObjectId, OptionChange, Privileges, PublicationCommand, RefreshSettings,
-    RelationId, RelationName, RepartitionStep, RepositoryChange, RoleChange, Routine, RuleChange, SchemaId, Securable,
-    SiteEngine, TableChange, TypeCommand,
+    DefaultKind, EndpointDefinition, HostRuleTexts, LayoutStep, MembershipOptions, NamespaceCommand, NewFragment,
+    NewIndex, NewSequence, NewTable, ObjectCommand, ObjectId, OptionChange, Privileges, PublicationCommand,
+    RefreshSettings, RelationId, RelationName, RepartitionStep, RepositoryChange, RoleChange, Routine, RuleChange,
+    SchemaId, Securable, SiteEngine, TableChange, TypeCommand,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,8 @@ pub enum CatalogCommand {
     Repository(RepositoryChange),
     /// ALTER CLUSTER. The caller must have read the previous settings under the catalog lock.
     SetClusterSettings(ClusterSettings),
+    /// Replaces the host rules and the maps. The caller must have checked them under the catalog lock.
+    SetHostRules(HostRuleTexts),
     /// CREATE SITE
     CreateSite {
         /// The site's name.

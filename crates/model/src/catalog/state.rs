@@ -7,10 +7,10 @@ use super::objects::namespace::{are_initial_databases, are_initial_schemas, init
 use crate::{
     AccessControl, Allocation, Annotations, Auxiliaries, BOOTSTRAP_ROLE, CatalogVersion, ChangeLog, Changefeeds,
     ClusterSettings, Collations, Consumers, DEFAULT_SITE, DatabaseId, Databases, Dependents, Endpoint, Endpoints,
-    Error, ErrorKind, Extension, GlobalIndexState, MaterializedView, NamedObject, PUBLIC_SCHEMA, PersistentMap,
-    Policies, Publications, RelationId, RelationName, RelationNames, Repositories, Result, Role, Roles, Routines,
-    Schemas, Sequence, Sequences, Services, SessionDefault, Site, SiteEngine, SiteId, Sites, Table, TablePublishing,
-    Tables, Tag, Topics, Triggers, UserTypes, View, ViewOptions, Views,
+    Error, ErrorKind, Extension, GlobalIndexState, HostRuleTexts, MaterializedView, NamedObject, PUBLIC_SCHEMA,
+    PersistentMap, Policies, Publications, RelationId, RelationName, RelationNames, Repositories, Result, Role, Roles,
+    Routines, Schemas, Sequence, Sequences, Services, SessionDefault, Site, SiteEngine, SiteId, Sites, Table,
+    TablePublishing, Tables, Tag, Topics, Triggers, UserTypes, View, ViewOptions, Views,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 ///   `spread_threshold = auto`, publications, replica identities, auxiliary objects, template databases, and stored
 ///   values of more settings.
 /// - 13 adds the column orders of partitions, the limits of roles, `split_threshold` and `copy_rate_limit`, widened
-///   columns, the hidden parts of online schema changes, skipped numbers and the shards of partitions.
+///   columns, the hidden parts of online schema changes, skipped numbers, the shards of partitions and host rules.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 13;
@@ -170,6 +170,9 @@ catalog! {
     change_log: Option<Arc<ChangeLog>>,
     /// Roles by name.
     roles: Roles,
+    /// The host rules and the user name maps, if either is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    host_rules: Option<Arc<HostRuleTexts>>,
     /// The default placement of each table's new fragments.
     allocations: PersistentMap<RelationId, Allocation>,
     /// `COMMENT ON` texts, by relation and column ID. Column 0 stands for the relation itself.
@@ -200,6 +203,21 @@ impl Catalog {
             roles: BTreeMap::from([(atoll.name.clone(), Arc::new(atoll))]).into(),
             ..Catalog::empty()
         }
+    }
+
+    /// Returns the name of the database that a client reaches by asking for `name`. It need not exist.
+    pub fn requested_database<'a>(&'a self, name: &'a str) -> &'a str {
+        // Tools connect to `postgres` to create and drop other databases.
+        let is_alias = matches!(name, "" | "postgres") && self.databases.named(name).is_none();
+        match self.databases.get(&DatabaseId::DEFAULT) {
+            Some(default) if is_alias => &default.name,
+            _ => name,
+        }
+    }
+
+    /// Returns true if host rules decide who may log in.
+    pub fn has_host_rules(&self) -> bool {
+        self.host_rules.as_ref().is_some_and(|texts| texts.rules.is_some())
     }
 
     /// Looks up a table by name.

@@ -120,6 +120,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
             check_administrator(catalog, role, "create a system table")
         }
         CatalogCommand::SetClusterSettings(_) => check_administrator(catalog, role, "change cluster settings"),
+        CatalogCommand::SetHostRules(_) => super::check_superuser(catalog, role, "change host rules"),
         CatalogCommand::Restore(..) => check_administrator(catalog, role, "restore a backup"),
         CatalogCommand::CreateSite { .. } => check_administrator(catalog, role, "create site"),
         CatalogCommand::Repository(_) => super::check_superuser(catalog, role, "change repositories"),

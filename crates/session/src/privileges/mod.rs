@@ -17,9 +17,7 @@ use atoll_query::authorization::insufficient_privilege;
 /// # Errors
 /// `InvalidCatalog`, `NotInPrerequisiteState`, `InsufficientPrivilege`.
 pub(crate) fn check_connect(catalog: &Catalog, user: &str, name: &str) -> Result<DatabaseId> {
-    // Tools connect to `postgres` to create and drop other databases.
-    let default = || catalog.databases().get(&DatabaseId::DEFAULT).filter(|_| matches!(name, "" | "postgres"));
-    let Some(database) = catalog.databases().named(name).or_else(default) else {
+    let Some(database) = catalog.databases().named(catalog.requested_database(name)) else {
         return Err(Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"))
             .hint("The default database is named \"atoll\"."));
     };

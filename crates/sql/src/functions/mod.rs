@@ -34,6 +34,7 @@ pub use collation::{collated_string, collation_key};
 pub(crate) use datetime::bound_of_type;
 pub use datetime::{Resolution, list_abbreviations, list_zones};
 pub use json::to_jsonb;
+pub use pattern::NamePattern;
 pub use registry::{Accumulator, Implementation, Rows};
 pub(crate) use text_search::listed_definition;
 pub use text_search::{configuration_definition, dictionary_definition, token_dictionaries, token_types};

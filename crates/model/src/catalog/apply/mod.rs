@@ -129,6 +129,10 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
             catalog.cluster_settings = settings.clone();
             Ok(())
         }
+        CatalogCommand::SetHostRules(texts) => {
+            catalog.host_rules = (texts.rules.is_some() || texts.maps.is_some()).then(|| texts.clone().into());
+            Ok(())
+        }
         CatalogCommand::CreateSite { name, engine, options } => sites::create_site(catalog, name, *engine, options),
         CatalogCommand::AlterSite { name, changes } => sites::alter_site(catalog, name, changes),
         CatalogCommand::DropSite { name } => sites::drop_site(catalog, name),

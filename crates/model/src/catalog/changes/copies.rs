@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Catalog {
-    /// Returns the catalog as a repository stores it: without repositories and the options of external servers.
+    /// Returns the catalog as a repository stores it: without repositories, host rules and the options of external
+    /// servers.
     #[must_use]
     pub fn without_secrets(&self) -> Catalog {
-        let mut catalog = Catalog { repositories: Repositories::default(), ..self.clone() };
+        let mut catalog = Catalog { repositories: Repositories::default(), host_rules: None, ..self.clone() };
         for site in catalog.sites.values_mut().chain(catalog.services.values_mut()) {
             if !matches!(site.engine, SiteEngine::Embedded | SiteEngine::Quorum) {
                 Arc::make_mut(site).options.clear();

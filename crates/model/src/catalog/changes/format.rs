@@ -23,6 +23,7 @@ impl Catalog {
                 13,
                 self.session_defaults.iter().any(|own| matches!(&*own.name, "log_connections" | "log_disconnections")),
             ),
+            (13, self.host_rules.is_some()),
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),

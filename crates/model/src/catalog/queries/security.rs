@@ -93,9 +93,13 @@ impl<'a> Security<'a> {
 
     /// Returns true if `role` belongs to `other`, whatever the options of the memberships.
     pub fn is_member(self, role: &str, other: &str) -> bool {
-        role == other
-            || self.catalog.roles.is_superuser(role)
-            || self.reachable_roles(role, |_, _| true).contains(other)
+        role == other || self.catalog.roles.is_superuser(role) || self.is_granted_member(role, other)
+    }
+
+    /// Like [`Self::is_member`], but a superuser belongs only to the roles that it has been granted. A role that does
+    /// not exist belongs to none.
+    pub fn is_granted_member(self, role: &str, other: &str) -> bool {
+        self.reachable_roles(role, |_, _| true).contains(other)
     }
 
     /// Returns true if `role` can grant membership in `other`. This requires superuser status or the ADMIN OPTION.

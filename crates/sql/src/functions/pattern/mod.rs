@@ -5,11 +5,13 @@
 
 pub(super) mod interrupt;
 mod like;
+mod name_pattern;
 pub(crate) mod regex;
 mod regexp;
 mod similar;
 
 pub(super) use like::prepare as prepare_like;
+pub use name_pattern::NamePattern;
 
 use super::registry::Registry;
 

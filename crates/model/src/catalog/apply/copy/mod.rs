@@ -51,6 +51,7 @@ fn copy_objects(catalog: &mut Catalog, source: &Catalog, ids: &CopiedIds, databa
         databases: _,
         change_log: _,
         roles: _,
+        host_rules: _,
         records_identities: _,
         endpoints: _,
         topics: _,

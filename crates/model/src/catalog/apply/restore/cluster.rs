@@ -1,7 +1,7 @@
 //! Installs all objects of a backup in an empty catalog.
 //!
 //! Invariant: the objects keep their IDs, so stored OIDs stay valid. The target keeps its sites, repositories and
-//! cluster settings. It also keeps its roles, so a restore locks no operator out.
+//! cluster settings. It also keeps its roles and host rules, so a restore locks no operator out.
 
 use super::sites;
 use crate::catalog::apply::services::changefeeds;
@@ -74,9 +74,11 @@ pub(super) fn install(catalog: &mut Catalog, source: &Catalog, tables: Vec<Table
         version, next_id, sites, services, repositories, change_log, roles, access, session_defaults, ..
     } = catalog.clone();
     let cluster_settings = catalog.cluster_settings.clone();
+    let host_rules = catalog.host_rules.clone();
     let tables = tables.into_iter().map(|table| (table.id, Arc::new(table))).collect::<PersistentMap<_, _>>().into();
     *catalog = Catalog { version, next_id, sites, services, repositories, change_log, tables, ..source.clone() };
     catalog.cluster_settings = cluster_settings;
+    catalog.host_rules = host_rules;
     catalog.roles.extend(roles.iter().map(|(name, role)| (name.clone(), role.clone())));
     for (role, members) in access.members {
         for (member, membership) in members {

@@ -80,6 +80,11 @@ impl Regex {
         Matcher::new(&self.program, self.dfa(), text, start, environment)
     }
 
+    /// Returns the number of capturing groups.
+    pub(super) fn group_count(&self) -> usize {
+        self.program.capture_count
+    }
+
     /// Counts a use, and returns the deterministic automaton if the pattern has one by now.
     fn dfa(&self) -> Option<&Dfa> {
         if self.dfa.get().is_none() && self.uses.fetch_add(1, Ordering::Relaxed) < USES_BEFORE_DFA {
