@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use atoll_front::CorsOrigin;
+use atoll_front::{AddressRange, CorsOrigin};
 use clap::Args;
 
 use atoll_server::config::{AuditFailure, ConfigError, Election, LogFormat, ServeConfig};
@@ -31,6 +31,12 @@ pub struct ServeArgs {
     /// Allow pages from this origin, such as `https://app.example.com`, to call endpoints and use blobs (repeatable)
     #[arg(long, env = "ATOLL_CORS_ORIGINS", value_name = "ORIGIN", value_delimiter = ',')]
     cors_origins: Option<Vec<String>>,
+    /// Expect a PROXY header from this address or range, such as 10.0.1.0/24 (repeatable)
+    #[arg(long, env = "ATOLL_TRUSTED_PROXIES", value_name = "RANGE", value_delimiter = ',')]
+    trusted_proxies: Option<Vec<String>>,
+    /// Let superusers log in from loopback addresses without credentials, to repair the host rules [default: false]
+    #[arg(long, env = "ATOLL_TRUST_LOCAL_SUPERUSERS", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    trust_local_superusers: Option<bool>,
     /// Set the password of user atoll from this file, if no role has a password yet
     #[arg(long, env = "ATOLL_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -130,6 +136,12 @@ pub struct ServeArgs {
     /// Reject SQL clients that do not use TLS [default: false]
     #[arg(long, env = "ATOLL_TLS_REQUIRED", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     tls_required: Option<bool>,
+    /// The authorities that issue the certificates of clients, a PEM file
+    #[arg(long, env = "ATOLL_TLS_CLIENT_CA", value_name = "FILE")]
+    tls_client_ca: Option<PathBuf>,
+    /// The revocation lists of those authorities, a PEM file
+    #[arg(long, env = "ATOLL_TLS_CLIENT_CRL", value_name = "FILE")]
+    tls_client_crl: Option<PathBuf>,
     /// Maximum number of concurrent connections [default: one for each 4 MiB of the total memory, 200 to 10000]
     #[arg(long, env = "ATOLL_LIMITS_CONNECTIONS", value_name = "N")]
     limits_connections: Option<usize>,
@@ -194,6 +206,8 @@ impl ServeArgs {
         set(&mut c.sql_addr, self.sql_addr);
         set(&mut c.http_addr, self.http_addr);
         set(&mut c.cors_origins, self.cors_origins.as_deref().map(parse_origins).transpose()?);
+        set(&mut c.trusted_proxies, self.trusted_proxies.as_deref().map(parse_proxies).transpose()?);
+        set(&mut c.trust_local_superusers, self.trust_local_superusers);
         set(&mut c.password_file, self.password_file.map(Some));
         set(&mut c.backup_key_file, self.backup_key_file.map(Some));
         set(&mut c.node_id, self.node_id.map(Some));
@@ -235,6 +249,8 @@ clients"
         set(&mut c.tls.cert, self.tls_cert.map(Some));
         set(&mut c.tls.key, self.tls_key.map(Some));
         set(&mut c.tls.required, self.tls_required);
+        set(&mut c.tls.client_ca, self.tls_client_ca.map(Some));
+        set(&mut c.tls.client_crl, self.tls_client_crl.map(Some));
         set(&mut c.limits.connections, self.limits_connections.map(Some));
         set(&mut c.limits.message_size, self.limits_message_size);
         set(&mut c.limits.total_memory, self.limits_total_memory.map(Some));
@@ -271,6 +287,14 @@ fn parse_origins(items: &[String]) -> Result<Vec<CorsOrigin>, ConfigError> {
         .filter(|item| !item.trim().is_empty())
         .map(|item| item.parse::<CorsOrigin>().map_err(|error| ConfigError::Invalid(format!("cors_origins: {error}"))))
         .collect()
+}
+
+/// Parses the values of `--trusted-proxies`, and ignores empty ones.
+fn parse_proxies(items: &[String]) -> Result<Vec<AddressRange>, ConfigError> {
+    let parse = |item: &str| {
+        item.parse::<AddressRange>().map_err(|error| ConfigError::Invalid(format!("trusted_proxies: {error}")))
+    };
+    items.iter().map(|item| item.trim()).filter(|item| !item.is_empty()).map(parse).collect()
 }
 
 /// Returns the `ATOLL_*` variables in the environment that are not recognized, and so are probably misspelled.
@@ -333,6 +357,8 @@ mod tests {
         let mut config = ServeConfig::default().with_memory_sizes();
         config.tls.cert = Some("c".into());
         config.tls.key = Some("k".into());
+        config.tls.client_ca = Some("a".into());
+        config.tls.client_crl = Some("l".into());
         config.limits.spill_dir = Some("s".into());
         config.node_id = Some(1);
         config.password_file = Some("p".into());

@@ -3,7 +3,7 @@
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from './vendor/preact.js';
 import { useCluster } from './cluster.js';
 import { Failure, Finding, lazy, onFormSubmit, useTask } from './parts.js';
-import { isLoggedIn, logIn, logOut, useQuery } from './server.js';
+import { isLoggedIn, logIn, logOut, refresh, useQuery } from './server.js';
 
 /** Each section has a name, a heading, and the titles of its screens by ID. The ID names the screen's module. */
 const SECTIONS = [
@@ -36,9 +36,11 @@ function routeFromUrl() {
 const Tab = ({ screen, isCurrent, children }) => html`
   <a href="#${screen}" aria-current=${isCurrent ? 'page' : undefined}>${children}</a>`;
 
-function Login() {
+/** @param {{ onDone: () => void }} props `onDone` is called unless the page is reloaded. */
+function Login({ onDone }) {
   const [{ busy, error }, startTask] = useTask();
-  const submitLogin = ({ user, password }) => startTask(() => logIn(user, password).then(() => location.reload()));
+  const finish = (isStored) => (isStored ? location.reload() : onDone());
+  const submitLogin = ({ user, password }) => startTask(() => logIn(user, password).then(finish));
   return html`
     <section>
       <h1>Log in</h1>
@@ -92,6 +94,10 @@ function Console() {
     logOut();
     location.reload();
   };
+  const resume = () => {
+    setChangingUser(false);
+    refresh();
+  };
   const isUnauthorized = currentUser.error?.status === 401;
   return html`
     <header class="bar">
@@ -106,7 +112,7 @@ function Console() {
         </span>`}
     </header>
     <main>${isUnauthorized || isChangingUser
-      ? html`<${Login} />`
+      ? html`<${Login} onDone=${resume} />`
       : html`<${Screen} key=${screen} ...${{ screen, item, cluster }} hasNavigated=${hasNavigated.current} />`}
     </main>
     ${proposal && html`<${StatementDialog} ...${proposal} onClose=${() => setProposal(null)} />`}`;

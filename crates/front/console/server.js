@@ -19,9 +19,12 @@ const SYSTEM_PATH = 'SET search_path = pg_catalog; ';
 export const name = (text) => `"${text.replaceAll('"', '""')}"`;
 export const literal = (text) => `'${text.replaceAll("'", "''")}'`;
 
+/** The credentials of a user who gets no token, such as a directory's. They last until the page is reloaded. */
+let unstoredAuthorization;
+
 /** Sends a request as the logged-in user. Browser credentials are omitted, so the browser shows no login dialog. */
 export async function request(path, { headers, ...options } = {}) {
-  const authorization = sessionStorage.getItem(AUTHORIZATION_KEY);
+  const authorization = unstoredAuthorization ?? sessionStorage.getItem(AUTHORIZATION_KEY);
   headers = { 'content-type': 'application/json', ...(authorization && { authorization }), ...headers };
   try {
     return await fetch(path, { ...options, headers, credentials: 'omit' });
@@ -46,18 +49,28 @@ export async function runQuery(query, { params, signal, exact, database } = {}) 
   return json(await request('/query', { method: 'POST', body, signal }), exact);
 }
 
-/** Logs in and stores a token for this tab. The password is never stored. */
+/** Logs in and stores a token for this tab. The password is never stored. Returns true if a reload keeps it. */
 export async function logIn(user, password) {
   const basic = `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)))}`;
   const post = async (path, body) =>
     json(await request(path, { method: 'POST', headers: { authorization: basic }, body: JSON.stringify(body) }));
-  const { token } = await (password ? post('/tokens', { seconds: 8 * 3600 }) : post('/query', { query: 'SELECT 1' }));
+  const checkLogin = () => post('/query', { query: 'SELECT 1' });
+  // The status 409 means that the password is right, but is not a stored one.
+  const unlessConflict = (error) => (error.status === 409 ? checkLogin() : Promise.reject(error));
+  const { token } = await (password ? post('/tokens', { seconds: 8 * 3600 }).catch(unlessConflict) : checkLogin());
   logOut();
-  sessionStorage.setItem(AUTHORIZATION_KEY, token ? `Bearer ${token}` : basic);
+  if (password && !token) unstoredAuthorization = basic;
+  else sessionStorage.setItem(AUTHORIZATION_KEY, token ? `Bearer ${token}` : basic);
+  return !unstoredAuthorization;
 }
 
-export const isLoggedIn = () => sessionStorage.getItem(AUTHORIZATION_KEY) !== null;
-export const logOut = () => sessionStorage.clear();
+export const isLoggedIn = () => Boolean(unstoredAuthorization) || sessionStorage.getItem(AUTHORIZATION_KEY) !== null;
+
+export function logOut() {
+  unstoredAuthorization = undefined;
+  retained.clear();
+  sessionStorage.clear();
+}
 
 /** Reloads all panels immediately. */
 export const refresh = () => dispatchEvent(new Event('atoll-refresh'));

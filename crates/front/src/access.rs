@@ -112,15 +112,16 @@ impl DatabaseAccess {
         self.availability().map(drop).map_err(Error::from)
     }
 
-    /// Returns true if the database is available and a role has a password.
-    pub(crate) fn has_password(&self) -> bool {
-        self.database.borrow().as_ref().is_ok_and(|database| database.has_password())
+    /// Returns true if the database is available, and a role has a password or host rules are set.
+    pub(crate) fn admits_remote_clients(&self) -> bool {
+        let database = self.database.borrow();
+        database.as_ref().is_ok_and(|database| database.has_password() || database.catalog().has_host_rules())
     }
 
-    /// Waits until a role has a password.
-    pub(crate) async fn wait_for_password(&self) {
+    /// Waits until [`DatabaseAccess::admits_remote_clients`] holds.
+    pub(crate) async fn wait_for_remote_logins(&self) {
         let mut database = self.database.clone();
-        while !self.has_password() {
+        while !self.admits_remote_clients() {
             // Poll, because another node may set the password and a starting node has no database yet.
             if let Ok(Err(_)) = timeout(PASSWORD_POLL_INTERVAL, database.changed()).await {
                 sleep(PASSWORD_POLL_INTERVAL).await;

@@ -1,6 +1,9 @@
 //! The configuration of the listeners.
 
-use crate::http::CorsOrigin;
+use crate::origin::CorsOrigin;
+use crate::proxy::AddressRange;
+use atoll_ports::identity::{IdentityProviders, NoProviders};
+use atoll_tls::ClientAuthorities;
 use parking_lot::RwLock;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,6 +26,12 @@ pub struct FrontConfig {
     pub tls: Option<Tls>,
     /// True if wire protocol clients must use TLS. HTTP always does if `tls` is set.
     pub requires_tls: bool,
+    /// The addresses whose connections begin with a PROXY header.
+    pub trusted_proxies: Vec<AddressRange>,
+    /// True if superusers log in from loopback addresses without credentials, whatever the host rules say.
+    pub trusts_local_superusers: bool,
+    /// The clients for directories and OpenID providers.
+    pub providers: Arc<dyn IdentityProviders>,
     /// This node's ID, if it is part of a cluster.
     pub node_id: Option<u16>,
     /// The resource limits.
@@ -30,7 +39,7 @@ pub struct FrontConfig {
     /// The secret from which the mock SCRAM salts of unknown users are derived, or `None` for a random secret. The
     /// secret must persist across restarts, or changing salts would reveal which users do not exist.
     pub mock_secret: Option<[u8; 32]>,
-    /// The user for HTTP requests without credentials, which are accepted only from loopback addresses.
+    /// The user for HTTP requests that name none.
     pub default_user: String,
     /// The database name for HTTP requests.
     pub database: String,
@@ -50,6 +59,9 @@ impl Default for FrontConfig {
             cors_origins: vec![],
             tls: None,
             requires_tls: false,
+            trusted_proxies: vec![],
+            trusts_local_superusers: false,
+            providers: Arc::new(NoProviders),
             node_id: None,
             limits: Limits::default(),
             mock_secret: None,
@@ -118,6 +130,10 @@ struct Acceptors {
     sql: TlsAcceptor,
     http: TlsAcceptor,
     channel_binding: Option<Vec<u8>>,
+    /// The server's chain and key, from which the acceptors are built again if the authorities change.
+    certificates: Vec<u8>,
+    key: Vec<u8>,
+    clients: Option<Arc<ClientAuthorities>>,
 }
 
 /// An error in a certificate or key.
@@ -134,6 +150,9 @@ pub enum TlsError {
     /// The key does not match the certificate, or their type is not supported.
     #[error("could not use the certificate: {0}")]
     Unusable(#[from] rustls::Error),
+    /// The authorities of clients or their revocation lists are unusable.
+    #[error("{0}")]
+    Clients(String),
 }
 
 impl Tls {
@@ -142,7 +161,7 @@ impl Tls {
     /// # Errors
     /// Fails if either cannot be parsed or they do not match.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Tls, TlsError> {
-        Ok(Tls(Arc::new(RwLock::new(Acceptors::from_pem(certificates, key)?))))
+        Ok(Tls(Arc::new(RwLock::new(Acceptors::from_pem(certificates, key, None)?))))
     }
 
     /// Replaces the certificate for new connections.
@@ -150,8 +169,24 @@ impl Tls {
     /// # Errors
     /// As [`Tls::from_pem`]. The previous certificate then stays in use.
     pub fn reload(&self, certificates: &[u8], key: &[u8]) -> Result<(), TlsError> {
-        *self.0.write() = Acceptors::from_pem(certificates, key)?;
+        let mut acceptors = self.0.write();
+        *acceptors = Acceptors::from_pem(certificates, key, acceptors.clients.clone())?;
         Ok(())
+    }
+
+    /// Asks clients for a certificate from one of `authorities`. With `revocation_lists`, each authority needs a list.
+    ///
+    /// # Errors
+    /// Fails if either is unusable. The previous ones then stay in use.
+    pub fn trust_clients(&self, authorities: &[u8], revocation_lists: Option<&[u8]>) -> Result<(), TlsError> {
+        let clients = ClientAuthorities::from_pem(authorities, revocation_lists).map_err(TlsError::Clients)?;
+        let mut acceptors = self.0.write();
+        *acceptors = Acceptors::from_pem(&acceptors.certificates, &acceptors.key, Some(Arc::new(clients)))?;
+        Ok(())
+    }
+
+    pub(crate) fn client_authorities(&self) -> Option<Arc<ClientAuthorities>> {
+        self.0.read().clients.clone()
     }
 
     /// Returns the acceptor together with the channel binding data of its certificate, which a reload changes.
@@ -166,7 +201,7 @@ impl Tls {
 }
 
 impl Acceptors {
-    fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+    fn from_pem(certificates: &[u8], key: &[u8], clients: Option<Arc<ClientAuthorities>>) -> Result<Self, TlsError> {
         let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
             .collect::<Result<_, _>>()
             .map_err(|e| TlsError::Pem { what: "certificate", why: e.to_string() })?;
@@ -174,13 +209,21 @@ impl Acceptors {
             return Err(TlsError::Pem { what: "certificate", why: "the file contains no certificate".to_string() });
         }
         let channel_binding = atoll_tls::channel_binding(&chain[0]);
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| TlsError::Pem { what: "key", why: e.to_string() })?;
-        let config = atoll_tls::server_config(chain, key)?;
+        let private_key =
+            PrivateKeyDer::from_pem_slice(key).map_err(|e| TlsError::Pem { what: "key", why: e.to_string() })?;
+        let config = atoll_tls::server_config(chain, private_key, clients.as_deref())?;
         let mut sql = config.clone();
         // Clients that use direct TLS (`sslnegotiation=direct`) must negotiate the protocol with ALPN.
         sql.alpn_protocols = vec![b"postgresql".to_vec()];
         let mut http = config;
         http.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Acceptors { sql: Arc::new(sql).into(), http: Arc::new(http).into(), channel_binding })
+        Ok(Acceptors {
+            sql: Arc::new(sql).into(),
+            http: Arc::new(http).into(),
+            channel_binding,
+            certificates: certificates.to_vec(),
+            key: key.to_vec(),
+            clients,
+        })
     }
 }

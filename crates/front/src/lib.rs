@@ -14,11 +14,13 @@ pub mod copy;
 mod encode;
 mod http;
 mod listener;
+mod login;
 mod md5_password;
 mod metrics;
 mod origin;
 mod params;
 mod process_ids;
+mod proxy;
 mod statement_metrics;
 mod wire;
 
@@ -26,6 +28,7 @@ pub use access::{Availability, Unavailable, always_available};
 pub use config::{FrontConfig, Limits, Tls, TlsError};
 pub use http::{Candidate, CorsOrigin, Election, InvalidOrigin, NodeMetrics, Process, TableMetrics};
 pub use metrics::init_metrics;
+pub use proxy::AddressRange;
 #[cfg(feature = "fuzzing")]
 pub use wire::fuzzing;
 
@@ -104,7 +107,7 @@ impl Drop for FrontHandle {
 /// Starts the listeners for a database, which may be [unavailable](Unavailable) at times. `process` serves the HTTP
 /// requests that concern the process itself.
 ///
-/// The listeners bind only to loopback addresses until a role has a password.
+/// The listeners bind only to loopback addresses until a role has a password, or host rules are set.
 ///
 /// # Errors
 /// `Io` if an address is in use or threads cannot be started. `Internal` if the operating system cannot provide random
@@ -161,9 +164,11 @@ fn start_listeners(
         }));
     }
     let thread_error = |e| Error::new(ErrorKind::Io, format!("could not start connection threads: {e}"));
-    let sql = wire::Server::new(&config, secret, access.clone(), draining.clone()).map_err(thread_error)?;
+    let gate = Arc::new(login::Gate::new(&config, secret));
+    let sql =
+        wire::Server::new(&config, gate.clone(), secret, access.clone(), draining.clone()).map_err(thread_error)?;
     let sql = Arc::new(sql);
-    let http = Arc::new(http::Server::new(&config, secret, access, process, metrics, shutdown.clone()));
+    let http = Arc::new(http::Server::new(&config, gate, access, process, metrics, shutdown.clone()));
     let sql_task = TaskTracker::new();
     task::spawn(tasks.track_future(sql_task.track_future(wire::serve(sql_listener, sql))));
     sql_task.close();

@@ -1,7 +1,7 @@
 //! TCP listener for client connections.
 //!
-//! Invariant: the server listens only on loopback until some role has a password, because no remote client could log in
-//! before then. Once it listens on the configured address, it never reverts to loopback.
+//! Invariant: the server listens only on loopback until some role has a password or host rules are set, because no
+//! remote client could log in before then. Once it listens on the configured address, it never reverts to loopback.
 
 use crate::access::DatabaseAccess;
 use atoll_model::{Error, ErrorKind, Result};
@@ -47,7 +47,7 @@ impl ClientListener {
             |e: io::Error| Error::new(ErrorKind::Io, format!("could not listen on {address} for {protocol}: {e}"));
         let socket = bind(address).map_err(listen_error)?;
         let address = socket.local_addr().map_err(listen_error)?;
-        if address.ip().to_canonical().is_loopback() || has_initial_password || access.has_password() {
+        if address.ip().to_canonical().is_loopback() || has_initial_password || access.admits_remote_clients() {
             let listener = Some(socket.listen(BACKLOG).map_err(listen_error)?);
             return Ok(ClientListener { protocol, listener, address, uses_configured_address: true, access });
         }
@@ -79,7 +79,7 @@ impl ClientListener {
                 match (self.uses_configured_address, has_failed) {
                     (true, _) => std::future::pending().await,
                     (false, true) => tokio::time::sleep(BIND_RETRY_DELAY).await,
-                    (false, false) => self.access.wait_for_password().await,
+                    (false, false) => self.access.wait_for_remote_logins().await,
                 }
             };
             tokio::select! {
@@ -90,7 +90,7 @@ impl ClientListener {
             }
             match self.listen_on_configured_address() {
                 Ok(()) => {
-                    tracing::info!(address = %self.address, "listening beyond loopback for {} because a role now has a password", self.protocol);
+                    tracing::info!(address = %self.address, "listening beyond loopback for {} because remote clients can now log in", self.protocol);
                 }
                 Err(error) if !has_failed => {
                     has_failed = true;

@@ -3,7 +3,7 @@
 //! Invariant: nodes exchange these types in an encoding that is not self-describing, so their fields never change.
 
 use crate::advisory::AdvisoryKey;
-use crate::connection::ClientConnection;
+use crate::connection::{ClientCertificate, ClientConnection};
 use crate::counters::{CounterReport, ResetTarget};
 use crate::progress::{Command, NodeWork, ProgressState, WorkReport};
 use crate::replication::SenderState;
@@ -32,6 +32,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the connections and the progress of each node's sessions.
     async fn session_details(&self) -> NodeReports<Vec<SessionDetails>>;
+
+    /// Returns each node's [`LocalMonitor::certificates`].
+    async fn certificates(&self) -> NodeReports<BTreeMap<i32, ClientCertificate>>;
 
     /// Returns the long work that each node has reported.
     async fn work(&self) -> NodeReports<NodeWork>;
@@ -83,6 +86,9 @@ pub trait LocalMonitor: Send + Sync {
 
     /// Returns the connections and the progress of all sessions.
     fn session_details(&self) -> Vec<SessionDetails>;
+
+    /// Returns the certificates that clients have presented, by process ID.
+    fn certificates(&self) -> BTreeMap<i32, ClientCertificate>;
 
     /// Returns the sessions that are sending the changes of a slot, by process ID.
     fn senders(&self) -> BTreeMap<i32, SenderState>;
@@ -215,7 +221,7 @@ pub struct SessionDetails {
     pub user: String,
     /// The database.
     pub database: DatabaseId,
-    /// The connection of a wire protocol client.
+    /// The connection of the client.
     pub client: Option<ClientConnection>,
     /// The running command, if it reports its progress.
     pub progress: Option<(Command, ProgressState)>,

@@ -135,7 +135,7 @@ pub struct Startup {
     pub settings: Vec<(String, String)>,
     /// The process ID that the listener reports to clients, also returned by `pg_backend_pid()`.
     pub process_id: i32,
-    /// The connection of a wire protocol client.
+    /// The connection of the client. The server's own sessions have none.
     pub client: Option<ClientConnection>,
     /// True for a replication connection, which also accepts [replication commands](Session::replicate).
     pub is_replication: bool,
@@ -146,12 +146,28 @@ pub struct Startup {
 /// The credentials that authenticate a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// No password is set, so only connections from loopback addresses are allowed.
+    /// No password is set, so without host rules only connections from loopback addresses are allowed.
     NoPassword,
     /// A SCRAM-SHA-256 verifier in PostgreSQL's form `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.
     Scram(String),
     /// A hash in PostgreSQL's form: `md5`, and the hexadecimal digest of the password and the user's name.
     Md5(String),
+}
+
+impl Credentials {
+    /// Returns the credentials of a role, or `None` if it cannot log in with a password or without one.
+    pub fn stored_for(catalog: &Catalog, user: &str) -> Option<Credentials> {
+        let role = catalog.roles().get(user).filter(|role| role.login)?;
+        // Treat the user as unknown, so that the client cannot learn whether the expired password was correct.
+        if role.password.is_some() && role.valid_until.is_some_and(|until| until <= atoll_model::clock::now()) {
+            return None;
+        }
+        Some(match role.password.clone() {
+            None => Credentials::NoPassword,
+            Some(hash) if role.has_md5_password() => Credentials::Md5(hash),
+            Some(verifier) => Credentials::Scram(verifier),
+        })
+    }
 }
 
 /// The state that ReadyForQuery reports.

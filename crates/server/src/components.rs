@@ -1,8 +1,9 @@
 //! Builds the components that a standalone server and a node of a cluster both need.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use atoll_adapters::identity::Providers;
 use atoll_adapters::services::Clients;
 use atoll_adapters::transport::tcp::PeerTls;
 use atoll_front::{FrontConfig, Limits, Tls};
@@ -129,6 +130,9 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
         cors_origins: config.cors_origins.clone(),
         tls: tls(config)?,
         requires_tls: config.tls.required,
+        trusted_proxies: config.trusted_proxies.clone(),
+        trusts_local_superusers: config.trust_local_superusers,
+        providers: Arc::new(Providers::default()),
         node_id: config.node_id,
         limits: Limits {
             max_connections: connection_limit(config),
@@ -173,5 +177,27 @@ fn tls(config: &ServeConfig) -> Result<Option<Tls>, StartError> {
         .map_err(|e| StartError::File { path: cert.display().to_string(), source: Box::new(e) })?;
     let shared = tls.clone();
     reload::watch("clients", [cert.clone(), key.clone()], contents, move |[cert, key]| shared.reload(cert, key));
+    match (&config.tls.client_ca, &config.tls.client_crl) {
+        (Some(ca), Some(crl)) => trust_clients(&tls, [ca.clone(), crl.clone()])?,
+        (Some(ca), None) => trust_clients(&tls, [ca.clone()])?,
+        (None, _) => {}
+    }
     Ok(Some(tls))
+}
+
+/// Asks clients for certificates. `files` has the authorities, and then optionally their revocation lists. They are
+/// reloaded separately from the server's certificate, so that a problem with that delays no revocation.
+fn trust_clients<const N: usize>(tls: &Tls, files: [PathBuf; N]) -> Result<(), StartError> {
+    let mut contents = [const { Vec::new() }; N];
+    for (content, file) in contents.iter_mut().zip(&files) {
+        *content = read(file)?;
+    }
+    let tls = tls.clone();
+    let apply = move |contents: &[Vec<u8>; N]| tls.trust_clients(&contents[0], contents.get(1).map(Vec::as_slice));
+    apply(&contents).map_err(|error| {
+        let paths: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+        StartError::File { path: paths.join(" and "), source: Box::new(error) }
+    })?;
+    reload::watch("verifying clients", files, contents, apply);
+    Ok(())
 }

@@ -7,7 +7,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use atoll_front::CorsOrigin;
+use atoll_front::{AddressRange, CorsOrigin};
 use atoll_model::DefaultReplication;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,10 @@ pub struct ServeConfig {
     pub http_addr: Addresses,
     /// The origins of the browser applications that may call endpoints.
     pub cors_origins: Vec<CorsOrigin>,
+    /// The load balancers whose connections begin with a PROXY header.
+    pub trusted_proxies: Vec<AddressRange>,
+    /// If true, superusers log in from loopback addresses without credentials, whatever the host rules say.
+    pub trust_local_superusers: bool,
     /// A file whose first line is the initial password of the user `atoll`. Used only if no role has a password yet.
     pub password_file: Option<PathBuf>,
     /// A file with the keys for encrypted backup repositories.
@@ -186,6 +190,10 @@ pub struct TlsConfig {
     pub key: Option<PathBuf>,
     /// True if SQL clients that do not use TLS are rejected.
     pub required: bool,
+    /// The authorities that issue the certificates of clients. Without them, clients are asked for none.
+    pub client_ca: Option<PathBuf>,
+    /// The revocation lists of those authorities.
+    pub client_crl: Option<PathBuf>,
 }
 
 /// Resource limits for one client and for the whole server.
@@ -231,6 +239,8 @@ impl Default for ServeConfig {
             sql_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 5433)),
             http_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 8080)).into(),
             cors_origins: vec![],
+            trusted_proxies: vec![],
+            trust_local_superusers: false,
             password_file: None,
             backup_key_file: None,
             node_id: None,
@@ -354,6 +364,12 @@ impl ServeConfig {
         if self.tls.required && self.tls.cert.is_none() {
             return invalid("tls.required needs tls.cert and tls.key");
         }
+        if self.tls.client_ca.is_some() && self.tls.cert.is_none() {
+            return invalid("tls.client_ca needs tls.cert and tls.key");
+        }
+        if self.tls.client_crl.is_some() && self.tls.client_ca.is_none() {
+            return invalid("tls.client_crl needs tls.client_ca");
+        }
         let cluster = &self.cluster;
         if [&cluster.ca, &cluster.cert, &cluster.key].iter().filter(|file| file.is_some()).count() % 3 != 0 {
             return invalid("cluster.ca, cluster.cert and cluster.key must be given together");
@@ -425,7 +441,13 @@ mod tests {
     #[test]
     fn the_example_names_every_setting() {
         // Optional settings have no default to serialize, so give them values.
-        let tls = TlsConfig { cert: Some("c".into()), key: Some("k".into()), required: true };
+        let tls = TlsConfig {
+            cert: Some("c".into()),
+            key: Some("k".into()),
+            required: true,
+            client_ca: Some("a".into()),
+            client_crl: Some("l".into()),
+        };
         let mut all = ServeConfig { tls, ..ServeConfig::default() }.with_memory_sizes();
         all.limits.spill_dir = Some("s".into());
         all.audit.file = Some("f".into());

@@ -7,7 +7,7 @@ use crate::session::{CallHost, SqlSession};
 use crate::settings::{AuditClass, AuditLevel, Settings, is_audit_setting};
 use crate::shared::{EngineOptions, EngineShared};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogVersion, DatabaseId, Error, ErrorKind, RelationId, Result, Role, SiteId, clock};
+use atoll_model::{Catalog, CatalogVersion, DatabaseId, Error, ErrorKind, RelationId, Result, Role, SiteId};
 use atoll_ports::audit::{Login, Protocol};
 use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
 use atoll_ports::cluster::{Cluster, Transaction};
@@ -206,17 +206,7 @@ impl Database for SqlEngine {
     }
 
     fn credentials(&self, user: &str) -> Option<Credentials> {
-        let catalog = self.shared.cluster.catalog();
-        let role = catalog.roles().get(user).filter(|r| r.login)?;
-        // Treat the user as unknown, so that the client cannot learn whether the expired password was correct.
-        if role.password.is_some() && role.valid_until.is_some_and(|until| until <= clock::now()) {
-            return None;
-        }
-        Some(match role.password.clone() {
-            None => Credentials::NoPassword,
-            Some(hash) if role.has_md5_password() => Credentials::Md5(hash),
-            Some(verifier) => Credentials::Scram(verifier),
-        })
+        Credentials::stored_for(&self.shared.cluster.catalog(), user)
     }
 
     fn record_endpoint_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {

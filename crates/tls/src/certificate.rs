@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::pki_types::{ServerName, SignatureVerificationAlgorithm, UnixTime};
 use x509_cert::TbsCertificate;
-use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
 use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
 use x509_cert::der::{Decode, Encode};
 use x509_cert::ext::pkix::name::GeneralName;
@@ -32,7 +31,7 @@ impl<'a> Certificate<'a> {
         Ok(Certificate { der, parsed })
     }
 
-    fn fields(&self) -> &TbsCertificate {
+    pub(crate) fn fields(&self) -> &TbsCertificate {
         self.parsed.tbs_certificate()
     }
 
@@ -91,8 +90,8 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Checks the extensions that concern each certificate in a server's chain. Name constraints are not supported.
-    pub(crate) fn check_extensions(&self) -> Result<(), CertificateError> {
+    /// Checks the extensions that concern each certificate in a chain. Name constraints are not supported.
+    pub(crate) fn check_extensions(&self, purpose: ObjectIdentifier) -> Result<(), CertificateError> {
         let mut extensions = self.fields().extensions().into_iter().flatten();
         if extensions.any(|extension| {
             extension.extn_id == NameConstraints::OID
@@ -100,10 +99,20 @@ impl<'a> Certificate<'a> {
         }) {
             return Err(CertificateError::UnhandledCriticalExtension);
         }
-        require_purpose(self.extension::<ExtendedKeyUsage>()?.is_none_or(|usage| usage.0.contains(&ID_KP_SERVER_AUTH)))
+        require_purpose(self.extension::<ExtendedKeyUsage>()?.is_none_or(|usage| usage.0.contains(&purpose)))
     }
 
-    /// Checks that the key may be used in a handshake.
+    /// Checks that a client may use the key in a handshake.
+    pub(crate) fn check_client_usage(&self) -> Result<(), CertificateError> {
+        require_purpose(self.extension::<KeyUsage>()?.is_none_or(|usage| usage.digital_signature()))
+    }
+
+    /// Returns true if the key may sign revocation lists.
+    pub(crate) fn may_sign_lists(&self) -> bool {
+        self.extension::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(|usage| usage.crl_sign()))
+    }
+
+    /// Checks that a server may use the key in a handshake.
     pub(crate) fn check_server_usage(&self) -> Result<(), CertificateError> {
         let allows = |usage: KeyUsage| usage.digital_signature() || usage.key_encipherment() || usage.key_agreement();
         require_purpose(self.extension::<KeyUsage>()?.is_none_or(allows))
@@ -156,7 +165,7 @@ fn require_purpose(is_allowed: bool) -> Result<(), CertificateError> {
 }
 
 /// Returns true if the DER encoding of a value has these contents.
-fn has_contents(value: &impl Encode, contents: &[u8]) -> bool {
+pub(crate) fn has_contents(value: &impl Encode, contents: &[u8]) -> bool {
     value.to_der().is_ok_and(|der| split_element(&der).is_some_and(|(own, _)| own == contents))
 }
 

@@ -6,15 +6,20 @@
 
 mod binding;
 mod certificate;
+mod clients;
 mod der;
 mod login;
+mod names;
 mod parameters;
 mod provider;
+mod revocation;
 mod server;
 mod verifier;
 
 pub use binding::channel_binding;
+pub use clients::ClientAuthorities;
 pub use login::{Credentials, Login, LoginError};
+pub use names::CertificateNames;
 pub use provider::{install_provider, provider};
 pub use server::server_config;
 

@@ -3,17 +3,24 @@
 use std::sync::Arc;
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{Error, InconsistentKeys, ServerConfig};
 
 use crate::certificate::Certificate;
+use crate::clients::ClientAuthorities;
 use crate::provider::provider;
 
-/// Builds the configuration of a server that does not ask for client certificates.
+/// Builds the configuration of a server. With `clients`, it asks for a certificate, which the caller must
+/// [verify](ClientAuthorities::verify).
 ///
 /// # Errors
 /// Fails if the key's type is not supported, or if it does not match the first certificate.
-pub fn server_config(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<ServerConfig, Error> {
+pub fn server_config(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    clients: Option<&ClientAuthorities>,
+) -> Result<ServerConfig, Error> {
     let provider = provider();
     let certified = CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?);
     // rustls cannot read a certificate of version 1.
@@ -25,6 +32,8 @@ pub fn server_config(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'st
     }
     Ok(ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
+        .with_client_cert_verifier(
+            clients.map_or_else(WebPkiClientVerifier::no_client_auth, ClientAuthorities::request),
+        )
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified))))
 }

@@ -15,12 +15,14 @@ use tokio_rustls::rustls::crypto::{
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
 
 use crate::certificate::Certificate;
+use crate::provider::provider;
 
-/// Maximum number of authorities above a server's certificate.
+/// Maximum number of authorities above a certificate.
 const MAX_AUTHORITIES: usize = 8;
-/// Maximum number of the server's further certificates that are tried as issuers.
+/// Maximum number of the peer's further certificates that are tried as issuers.
 const MAX_INTERMEDIATES: usize = 16;
 
 /// The trusted certificates, in the forms that both sets of rules need.
@@ -38,31 +40,35 @@ pub(crate) struct Verifier {
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
-    /// Follows the issuers of a server's certificate up to a trusted one that has issued itself, as OpenSSL does.
-    fn check_chain(
+impl Roots {
+    /// Follows the issuers of a certificate up to a trusted one that has issued itself, as OpenSSL does. Calls
+    /// `check_certificate` for each certificate, and `check_link` for each one with its issuer.
+    pub(crate) fn check_chain(
         &self,
-        server: &Certificate<'_>,
+        first: &Certificate<'_>,
         intermediates: &[CertificateDer<'_>],
-        roots: &Roots,
         now: UnixTime,
+        check_certificate: impl Fn(&Certificate<'_>) -> Result<(), CertificateError>,
+        check_link: impl Fn(&Certificate<'_>, &Certificate<'_>) -> Result<(), CertificateError>,
     ) -> Result<(), CertificateError> {
-        let trusted = roots.certificates.iter().map(|der| &der[..]);
+        let algorithms = provider().signature_verification_algorithms.all;
+        let trusted = self.certificates.iter().map(|der| &der[..]);
         let presented = intermediates.iter().take(MAX_INTERMEDIATES).map(|der| &der[..]);
         let mut candidates: Vec<_> = trusted.chain(presented).filter_map(|der| Certificate::parse(der).ok()).collect();
         // A file may have an expired authority beside its renewal.
         candidates.sort_by_key(|candidate| candidate.check_period(now).is_err());
-        server.check_server_usage()?;
-        let mut current = server;
+        let mut current = first;
         for authorities_below in 0..=MAX_AUTHORITIES {
             current.check_period(now)?;
-            current.check_extensions()?;
-            if current.is_self_issued() && roots.certificates.iter().any(|root| root[..] == *current.der) {
+            check_certificate(current)?;
+            if current.is_self_issued() && self.certificates.iter().any(|root| root[..] == *current.der) {
                 return Ok(());
             }
-            let issuer = candidates.iter().find(|issuer| current.is_issued_by(issuer, self.algorithms.all));
-            current = issuer.ok_or(CertificateError::UnknownIssuer)?;
-            current.check_authority(authorities_below)?;
+            let issuer = candidates.iter().find(|issuer| current.is_issued_by(issuer, algorithms));
+            let issuer = issuer.ok_or(CertificateError::UnknownIssuer)?;
+            issuer.check_authority(authorities_below)?;
+            check_link(current, issuer)?;
+            current = issuer;
         }
         Err(CertificateError::UnknownIssuer)
     }
@@ -84,7 +90,14 @@ impl ServerCertVerifier for Verifier {
         });
         let Err(web_error) = by_web_rules else { return Ok(ServerCertVerified::assertion()) };
         let by_libpq_rules = Certificate::parse(certificate).and_then(|server| {
-            self.check_chain(&server, intermediates, roots, now)?;
+            server.check_server_usage()?;
+            roots.check_chain(
+                &server,
+                intermediates,
+                now,
+                |own| own.check_extensions(ID_KP_SERVER_AUTH),
+                |_, _| Ok(()),
+            )?;
             if self.checks_host { server.check_host(host) } else { Ok(()) }
         });
         match by_libpq_rules {

@@ -8,6 +8,7 @@ use super::error::HttpError;
 use super::query::QueryRunner;
 use super::{body, cors};
 use crate::client::Client;
+use crate::login::Login;
 use atoll_model::{
     BLOBS_TABLE, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, Outcome, Privileges, Result, Securable, Site,
 };
@@ -66,9 +67,10 @@ pub(super) async fn add(
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
-    check_privileges(&database.catalog(), &user, Privileges::INSERT)
-        .inspect_err(|error| database.record_denied_request(&user, client.address, "POST /blobs", error))?;
+    let login = queries.authenticator.login(&*database, &client, request.headers(), request.uri()).await?;
+    let user = login.role.as_str();
+    check_privileges(&database.catalog(), user, Privileges::INSERT)
+        .inspect_err(|error| database.record_denied_request(user, client.address, "POST /blobs", error))?;
     if !cors::is_allowed(&request) {
         check_origin(request.headers())?;
     }
@@ -84,7 +86,7 @@ pub(super) async fn add(
     store.write(&object, chunks).await?;
     let (id, bytes) = digest.await.map_err(|_| Error::internal("blob upload finished without a digest"))?;
     let blob = Blob { id, bytes, media_type, object, site: site.as_ref().map(|site| site.name.clone()) };
-    let startup = queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()));
+    let startup = queries.startup(&login, Some(BOOTSTRAP_ROLE.to_owned()));
     // Run in a separate task, so that a client disconnect cannot interrupt the row write or the cleanup.
     let insert_result = task::spawn(async move {
         let insert_result = insert_blob_row(&*database, startup, &blob, site.as_ref()).await;
@@ -145,10 +147,11 @@ pub(super) async fn get(
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
-    check_privileges(&database.catalog(), &user, Privileges::SELECT)
-        .inspect_err(|error| database.record_denied_request(&user, client.address, "GET /blobs/{id}", error))?;
-    let blob = find(&queries, &*database, user, &id).await?.ok_or_else(no_such_blob)?;
+    let login = queries.authenticator.login(&*database, &client, request.headers(), request.uri()).await?;
+    let user = login.role.as_str();
+    check_privileges(&database.catalog(), user, Privileges::SELECT)
+        .inspect_err(|error| database.record_denied_request(user, client.address, "GET /blobs/{id}", error))?;
+    let blob = find(&queries, &*database, &login, &id).await?.ok_or_else(no_such_blob)?;
     // Blobs are immutable, so clients can cache them indefinitely.
     respond(&*database, request.method(), request.headers(), &blob, "private, max-age=31536000, immutable").await
 }
@@ -157,10 +160,10 @@ pub(super) async fn get(
 pub(super) async fn find(
     queries: &QueryRunner,
     database: &dyn Database,
-    user: String,
+    login: &Login,
     id: &str,
 ) -> Result<Option<Blob>> {
-    let mut session = database.connect(queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()))).await?;
+    let mut session = database.connect(queries.startup(login, Some(BOOTSTRAP_ROLE.to_owned()))).await?;
     let found = session.find_blob(id).await;
     session.sync(found.is_err()).await?;
     found

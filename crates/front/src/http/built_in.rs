@@ -43,16 +43,16 @@ pub(super) async fn call(
     };
     let result = async {
         cors::reject(&request)?;
-        let user = queries.authenticator.user(database, client, request.headers(), request.uri()).await?;
-        let caller = Caller { queries, database, catalog: database.catalog(), user };
+        let login = queries.authenticator.login(database, &client, request.headers(), request.uri()).await?;
+        let caller = Caller { queries, database, catalog: database.catalog(), login };
         // The handlers' errors describe tables before a session has checked this.
         caller
             .catalog
             .security()
-            .check_privileges(&caller.user, Securable::Database(DatabaseId::DEFAULT), Privileges::CONNECT)
+            .check_privileges(&caller.login.role, Securable::Database(DatabaseId::DEFAULT), Privileges::CONNECT)
             .inspect_err(|error| {
                 let request = format!("{} {route}", request.method());
-                database.record_denied_request(&caller.user, client.address, &request, error);
+                database.record_denied_request(&caller.login.role, client.address, &request, error);
             })?;
         match built_in_route {
             BuiltInRoute::Data(target) => data::call(&caller, target, request).await,

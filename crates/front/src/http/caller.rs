@@ -13,6 +13,7 @@ use super::error::HttpError;
 use super::json::RawParam;
 use super::query::{ExecutionOptions, QueryRunner};
 use super::step::{QueryAnswer, SqlStep};
+use crate::login::Login;
 
 /// The table used when a request does not specify one.
 const DEFAULT_TABLE: &str = "records";
@@ -22,7 +23,7 @@ pub(super) struct Caller<'a> {
     pub(super) queries: &'a Arc<QueryRunner>,
     pub(super) database: &'a dyn Database,
     pub(super) catalog: Arc<Catalog>,
-    pub(super) user: String,
+    pub(super) login: Login,
 }
 
 impl Caller<'_> {
@@ -53,7 +54,7 @@ impl Caller<'_> {
         params: Vec<RawParam>,
         options: ExecutionOptions,
     ) -> Result<QueryAnswer> {
-        let startup = self.queries.startup(self.user.clone(), None);
+        let startup = self.queries.startup(&self.login, None);
         let step = SqlStep { sql, declared: vec![], params };
         self.queries.clone().execute(self.database, startup, vec![step], options).await.map_err(Error::without_position)
     }

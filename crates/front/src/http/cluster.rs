@@ -29,7 +29,6 @@ const MAX_EXPORTED_NODES: usize = 1000;
 /// State of the election handler.
 pub(super) struct ElectionHandlerState {
     pub(super) authenticator: Arc<Authenticator>,
-    pub(super) database_name: String,
     pub(super) process: Arc<dyn Process>,
 }
 
@@ -37,17 +36,25 @@ impl ElectionHandlerState {
     async fn check_superuser(
         &self,
         database: &dyn Database,
-        client: Client,
+        client: &Client,
         headers: &HeaderMap,
         uri: &Uri,
     ) -> Result<()> {
-        let user = self.authenticator.user(database, client, headers, uri).await?;
-        let startup = Startup { user, database: self.database_name.clone(), ..Startup::default() };
+        let login = self.authenticator.login(database, client, headers, uri).await?;
+        let startup = Startup {
+            user: login.role.clone(),
+            database: self.authenticator.database_name.clone(),
+            client: Some(login.connection),
+            is_http: true,
+            ..Startup::default()
+        };
         let settings = database.connect(startup).await?.reported_settings();
         if settings.iter().any(|(name, value)| name == "is_superuser" && value == "on") {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::InsufficientPrivilege, "must be superuser to start an election"))
+        let error = Error::new(ErrorKind::InsufficientPrivilege, "must be superuser to start an election");
+        database.record_denied_request(&login.role, client.address, "POST /elect-leader", &error);
+        Err(error)
     }
 }
 
@@ -95,7 +102,7 @@ pub(super) async fn elect(
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
 ) -> Result<Json<Elected>, HttpError> {
-    elections.check_superuser(&*database, client, request.headers(), request.uri()).await?;
+    elections.check_superuser(&*database, &client, request.headers(), request.uri()).await?;
     idempotency::reject(request.headers())?;
     let ElectionRequest { group, policy } = body::optional(request).await?;
     let process = &*elections.process;

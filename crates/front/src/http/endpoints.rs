@@ -82,11 +82,12 @@ async fn run_endpoint(
     request: Request,
 ) -> Result<Response, HttpError> {
     let uri = request.uri().clone();
-    let user = endpoints.queries.authenticator.user(database, client, request.headers(), &uri).await?;
-    if !may_execute(catalog, &user, endpoint) {
+    let login = endpoints.queries.authenticator.login(database, &client, request.headers(), &uri).await?;
+    let user = login.role.as_str();
+    if !may_execute(catalog, user, endpoint) {
         let name = endpoint.definition.name();
         let error = Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for endpoint {name}"));
-        database.record_denied_request(&user, client.address, &name, &error);
+        database.record_denied_request(user, client.address, &name, &error);
         return Err(error
             .hint(format!(
                 "GRANT EXECUTE ON ENDPOINT {} '{}' TO …",
@@ -99,7 +100,7 @@ async fn run_endpoint(
     let arguments = Arguments::read(&endpoint.definition, path, request).await?;
     let idempotency = key.map(|key| {
         let body = arguments.body.as_ref().map_or("", |body| body.get());
-        IdempotentRequest::new(&key, endpoint.definition.name(), &user, &[&uri.to_string(), body])
+        IdempotentRequest::new(&key, endpoint.definition.name(), user, &[&uri.to_string(), body])
     });
     let idempotency = idempotency.transpose()?;
     let steps = endpoint.definition.statements.iter().map(|statement| SqlStep {
@@ -111,7 +112,7 @@ async fn run_endpoint(
             .collect(),
         params: statement.parameters.iter().map(|name| arguments.value(name)).collect(),
     });
-    let startup = endpoints.queries.startup(user.clone(), Some(catalog.security().owner_of(endpoint.id).to_owned()));
+    let startup = endpoints.queries.startup(&login, Some(catalog.security().owner_of(endpoint.id).to_owned()));
     let options = ExecutionOptions {
         returns: Some(endpoint.definition.returns),
         idempotency,
@@ -123,7 +124,7 @@ async fn run_endpoint(
         // The statement can return any blob ID, so check that the endpoint's owner may read blobs.
         blobs::check_privileges(catalog, catalog.security().owner_of(endpoint.id), Privileges::SELECT)?;
         let id = blob_id(&result)?.ok_or_else(blobs::no_such_blob)?;
-        let blob = blobs::find(&endpoints.queries, database, user, &id).await?.ok_or_else(blobs::no_such_blob)?;
+        let blob = blobs::find(&endpoints.queries, database, &login, &id).await?.ok_or_else(blobs::no_such_blob)?;
         // The endpoint may return a different blob later, so clients must revalidate.
         return blobs::respond(database, &method_and_headers.0, &method_and_headers.1, &blob, "no-cache").await;
     }
@@ -247,17 +248,16 @@ pub(super) async fn describe(
         return Ok(Json(document));
     }
     let database = endpoints.access.wait_for_database().await?;
-    let Ok(user) = endpoints.queries.authenticator.user(&*database, client, request.headers(), request.uri()).await
+    let Ok(login) = endpoints.queries.authenticator.login(&*database, &client, request.headers(), request.uri()).await
     else {
         return Ok(Json(document));
     };
     let catalog = database.catalog();
     for endpoint in catalog.endpoints().values() {
-        if catalog.routes().disabled_reason(endpoint).is_some() || !may_execute(&catalog, &user, endpoint) {
+        if catalog.routes().disabled_reason(endpoint).is_some() || !may_execute(&catalog, &login.role, endpoint) {
             continue;
         }
-        let startup =
-            endpoints.queries.startup(user.clone(), Some(catalog.security().owner_of(endpoint.id).to_owned()));
+        let startup = endpoints.queries.startup(&login, Some(catalog.security().owner_of(endpoint.id).to_owned()));
         // If the statements no longer prepare after a schema change, describe the parameters without types.
         let types = infer_types(&*database, startup, &endpoint.definition).await.unwrap_or_default();
         let definition = &endpoint.definition;

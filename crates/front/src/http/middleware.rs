@@ -53,8 +53,8 @@ impl MonitoringRole {
     }
 }
 
-/// Authenticates requests to the monitoring routes. Local requests need no credentials, because these routes expose no
-/// table data.
+/// Authenticates requests to the monitoring routes. They expose no table data, so local requests need no credentials
+/// unless host rules are set. While the database is unavailable, all logins fail, and local requests show why.
 pub(super) async fn authenticate_monitoring(
     State(auth): State<Arc<MonitoringAuth>>,
     Extension(client): Extension<Client>,
@@ -63,11 +63,12 @@ pub(super) async fn authenticate_monitoring(
 ) -> Result<Response, HttpError> {
     let headers = request.headers();
     let uri = request.uri();
-    let role = if is_local(client, headers, uri) {
+    let has_rules = auth.access.current().is_some_and(|database| database.catalog().has_host_rules());
+    let role = if is_local(&client, headers, uri) && !has_rules {
         None
     } else {
         let database = auth.access.wait_for_database().await?;
-        Some((auth.authenticator.user(&*database, client, headers, uri).await?, database.catalog()))
+        Some((auth.authenticator.login(&*database, &client, headers, uri).await?.role, database.catalog()))
     };
     request.extensions_mut().insert(MonitoringRole(role));
     Ok(next.run(request).await)

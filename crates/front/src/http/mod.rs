@@ -38,8 +38,10 @@ use crate::access::DatabaseAccess;
 use crate::client::Client;
 use crate::config::{FrontConfig, Tls};
 use crate::listener::ClientListener;
+use crate::login::Gate;
 use crate::metrics::GaugeGuard;
 use crate::process_ids::ProcessIds;
+use crate::proxy::{self, AddressRange};
 use atoll_model::{Error, ErrorKind, SchemaId};
 use atoll_ports::task;
 use auth::Authenticator;
@@ -74,7 +76,7 @@ use trace::Tracer;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
-/// Timeout for a TLS handshake, and for reading the request headers.
+/// Timeout for a PROXY header, for a TLS handshake, and for reading the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the request line and headers, in bytes.
 const MAX_HEADER_BYTES: usize = 32 << 10;
@@ -222,24 +224,19 @@ async fn method_not_allowed(method: Method, uri: Uri) -> HttpError {
 
 fn router(
     config: &FrontConfig,
-    secret: [u8; 32],
+    gate: Arc<Gate>,
     access: DatabaseAccess,
     process: Arc<dyn Process>,
     metrics: Option<PrometheusHandle>,
 ) -> Router {
-    let authenticator = Arc::new(Authenticator::new(config.default_user.clone(), secret));
+    let authenticator = Arc::new(Authenticator { gate, database_name: config.database.clone() });
     let queries = Arc::new(QueryRunner {
         authenticator: authenticator.clone(),
         limits: config.limits.clone(),
-        database_name: config.database.clone(),
         process_ids: ProcessIds::for_http(config.node_id),
         tracer: Tracer::new(process.clone()),
     });
-    let elections = Arc::new(ElectionHandlerState {
-        authenticator: authenticator.clone(),
-        database_name: config.database.clone(),
-        process: process.clone(),
-    });
+    let elections = Arc::new(ElectionHandlerState { authenticator: authenticator.clone(), process: process.clone() });
     let tokens = post(token::issue).with_state(authenticator.clone());
     let monitoring_auth = from_fn_with_state(
         Arc::new(MonitoringAuth { authenticator, access: access.clone() }),
@@ -286,6 +283,7 @@ fn router(
 pub(crate) struct Server {
     router: Router,
     tls: Option<Tls>,
+    trusted_proxies: Vec<AddressRange>,
     grace: Duration,
     /// Limits the number of open connections. Each holds one permit.
     connection_permits: Arc<Semaphore>,
@@ -298,15 +296,16 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn new(
         config: &FrontConfig,
-        secret: [u8; 32],
+        gate: Arc<Gate>,
         access: DatabaseAccess,
         process: Arc<dyn Process>,
         metrics: Option<PrometheusHandle>,
         shutdown: CancellationToken,
     ) -> Self {
         Server {
-            router: router(config, secret, access, process, metrics),
+            router: router(config, gate, access, process, metrics),
             tls: config.tls.clone(),
+            trusted_proxies: config.trusted_proxies.clone(),
             grace: config.limits.shutdown_grace,
             connection_permits: Arc::new(Semaphore::new(config.limits.max_http_connections)),
             tasks: TaskTracker::new(),
@@ -337,13 +336,15 @@ impl Server {
         Ok(())
     }
 
-    async fn handle_connection(&self, socket: TcpStream, address: SocketAddr) {
+    async fn handle_connection(&self, mut socket: TcpStream, peer: SocketAddr) {
         let _ = socket.set_nodelay(true);
-        let client = Client { address, tls: self.tls.is_some() };
+        let reading = proxy::addresses(&mut socket, peer, &self.trusted_proxies);
+        let Ok(Ok(addresses)) = tokio::time::timeout(HEADER_TIMEOUT, reading).await else { return };
         match self.tls.clone() {
-            None => self.serve_requests(socket, client).await,
+            None => self.serve_requests(socket, Client::plain(addresses)).await,
             Some(tls) => {
                 if let Ok(Ok(stream)) = tokio::time::timeout(HEADER_TIMEOUT, tls.http().accept(socket)).await {
+                    let client = Client::with_tls(addresses, stream.get_ref().1, &tls);
                     self.serve_requests(stream, client).await;
                 }
             }
@@ -356,8 +357,9 @@ impl Server {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let router = self.router.clone();
+        let peer = client.address;
         let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-            request.extensions_mut().insert(client);
+            request.extensions_mut().insert(client.clone());
             router.clone().call(request)
         });
         let connection = hyper::server::conn::http1::Builder::new()
@@ -375,7 +377,7 @@ impl Server {
             result = connection.as_mut() => result,
         };
         if let Err(error) = result {
-            tracing::debug!(?client, %error, "HTTP connection failed");
+            tracing::debug!(%peer, %error, "HTTP connection failed");
         }
     }
 }

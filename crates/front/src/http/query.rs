@@ -14,6 +14,7 @@ use super::trace::{Trace, Tracer};
 use crate::cells::{Cell, columns_of};
 use crate::client::Client;
 use crate::config::Limits;
+use crate::login::Login;
 use crate::process_ids::ProcessIds;
 use crate::statement_metrics::{Entrance, StatementKind, record_error};
 use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
@@ -34,12 +35,14 @@ use utoipa::ToSchema;
 
 /// Time to wait for a cancelled statement to stop.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The bounds on a body that is read before its client has logged in.
+const MAX_UNAUTHENTICATED_BYTES: u64 = 64 << 10;
+const UNAUTHENTICATED_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs SQL for the HTTP handlers, and holds the state that they share.
 pub(super) struct QueryRunner {
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) limits: Limits,
-    pub(super) database_name: String,
     pub(super) tracer: Tracer,
     pub(super) process_ids: ProcessIds,
 }
@@ -82,24 +85,22 @@ pub(super) async fn query(
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
 ) -> Result<Response, HttpError> {
-    // Authenticate before reading the body, so that unauthenticated clients cannot make the server buffer large
-    // requests.
-    let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
-    let session_context = SessionContext::from_headers(request.headers(), None)?;
+    let session_context = SessionContext::from_headers(request.headers(), None);
     let key = request.headers().get(idempotency::HEADER).cloned();
-    let request: QueryRequest = body::required(request).await?;
+    let (login, request) = log_in_and_read(&queries.authenticator, &*database, &client, request).await?;
+    let session_context = session_context?;
     let idempotent = key.map(|key| {
         let params = request.params.iter().map(|param| param.get());
         // No parameter looks like this, because it is not JSON.
         let database = request.database.as_ref().map(|name| format!("database {name}"));
         let parts: Vec<&str> =
             std::iter::once(request.query.as_str()).chain(params).chain(database.as_deref()).collect();
-        IdempotentRequest::new(&key, idempotency::QUERY_ENDPOINT.to_owned(), &user, &parts)
+        IdempotentRequest::new(&key, idempotency::QUERY_ENDPOINT.to_owned(), &login.role, &parts)
     });
     let idempotent = idempotent.transpose()?;
     let params = request.params.into_iter().map(RawParam::Json).collect();
     let step = SqlStep { sql: request.query, declared: vec![], params };
-    let mut startup = queries.startup(user, None);
+    let mut startup = queries.startup(&login, None);
     if let Some(name) = request.database {
         startup.database = name;
     }
@@ -121,6 +122,33 @@ pub(super) async fn query(
     Ok(response)
 }
 
+/// Logs in to the database that the body names. Host rules can depend on it, but a client that has not logged in must
+/// not make the server buffer a large request.
+async fn log_in_and_read(
+    authenticator: &Authenticator,
+    database: &dyn Database,
+    client: &Client,
+    request: Request,
+) -> Result<(Login, QueryRequest), HttpError> {
+    if !database.catalog().has_host_rules() {
+        let login = authenticator.login(database, client, request.headers(), request.uri()).await?;
+        return Ok((login, body::required(request).await?));
+    }
+    let headers = request.headers().clone();
+    let uri = request.uri().clone();
+    let query: QueryRequest = if (1..=MAX_UNAUTHENTICATED_BYTES).contains(&body::content_length(&request)) {
+        let read = tokio::time::timeout(UNAUTHENTICATED_READ_TIMEOUT, body::required(request)).await;
+        read.map_err(|_| Error::new(ErrorKind::ProtocolViolation, "timed out while reading the request body"))??
+    } else {
+        // The second login also applies rules that have changed while the body arrived.
+        authenticator.login(database, client, &headers, &uri).await?;
+        body::required(request).await?
+    };
+    let name = query.database.as_deref().unwrap_or(&authenticator.database_name);
+    let login = authenticator.login_to(name, database, client, &headers, &uri).await?;
+    Ok((login, query))
+}
+
 /// Options for executing a request.
 #[derive(Default)]
 pub(super) struct ExecutionOptions {
@@ -135,15 +163,15 @@ pub(super) struct ExecutionOptions {
 }
 
 impl QueryRunner {
-    /// Builds the session startup parameters for `user`. If `role` is set, the session runs with its privileges.
-    pub(super) fn startup(&self, user: String, role: Option<String>) -> Startup {
+    /// Builds the session startup parameters for a login. If `role` is set, the session runs with its privileges.
+    pub(super) fn startup(&self, login: &Login, role: Option<String>) -> Startup {
         Startup {
-            user,
+            user: login.role.clone(),
             role,
-            database: self.database_name.clone(),
+            database: self.authenticator.database_name.clone(),
             settings: vec![("application_name".to_string(), "http".to_string())],
             process_id: self.process_ids.next(),
-            client: None,
+            client: Some(login.connection.clone()),
             is_replication: false,
             is_http: true,
         }

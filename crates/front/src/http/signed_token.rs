@@ -40,7 +40,11 @@ impl Token {
 
     /// Returns true if the token was signed with `verifier` and has not expired.
     pub(super) fn is_valid(&self, verifier: &str) -> bool {
-        constant_time_eq(&self.signature, &signature(verifier, self.expires, &self.user)) && now() < self.expires
+        constant_time_eq(&self.signature, &signature(verifier, self.expires, &self.user)) && !self.has_expired()
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        now() >= self.expires
     }
 }
 

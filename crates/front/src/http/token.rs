@@ -12,11 +12,12 @@
 //!
 //! Invariant: no field of a token is trusted until its signature has been verified.
 
-use super::auth::{AuthMethod, Authenticator, Login};
+use super::auth::{Authenticator, has_bearer_token};
 use super::body;
 use super::error::HttpError;
 use super::signed_token::{Token, now};
 use crate::client::Client;
+use crate::login::Login;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::Database;
 use axum::Json;
@@ -55,7 +56,7 @@ pub(super) struct TokenAnswer {
     responses(
         (status = 200, description = "A token", body = TokenAnswer),
         (status = 401, description = "The user name or password is incorrect", body = super::error::ErrorAnswer),
-        (status = 409, description = "The user has no password", body = super::error::ErrorAnswer),
+        (status = 409, description = "The user has not logged in with a stored password", body = super::error::ErrorAnswer),
         (status = "4XX", description = "The request is invalid", body = super::error::ErrorAnswer),
         (status = "5XX", description = "The roles are currently unavailable", body = super::error::ErrorAnswer),
     ),
@@ -67,18 +68,16 @@ pub(super) async fn issue(
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
 ) -> Result<Json<TokenAnswer>, HttpError> {
-    let Login { user, method } = authenticator.login(&*database, client, request.headers(), request.uri()).await?;
-    let verifier = match method {
-        AuthMethod::Password { verifier } => verifier,
-        AuthMethod::Address => {
-            let message = format!("cannot issue a token for user \"{user}\", who has no password");
-            let hint = "Use ALTER ROLE … PASSWORD to set one.";
-            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint(hint).into());
-        }
-        AuthMethod::Token => {
-            let error = Error::new(ErrorKind::InvalidAuthorization, "cannot use a token to request another token");
-            return Err(error.hint("Send the user's name and password with HTTP basic authentication.").into());
-        }
+    let Login { role: user, verifier, .. } =
+        authenticator.login(&*database, &client, request.headers(), request.uri()).await?;
+    if has_bearer_token(request.headers()) {
+        let error = Error::new(ErrorKind::InvalidAuthorization, "cannot use a token to request another token");
+        return Err(error.hint("Send the user's name and password with HTTP basic authentication.").into());
+    }
+    let Some(verifier) = verifier else {
+        let message = format!("cannot issue a token for user \"{user}\", who has not logged in with a stored password");
+        let hint = "Use ALTER ROLE … PASSWORD to set one, or keep sending the same credentials.";
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint(hint).into());
     };
     let TokenRequest { seconds } = body::optional(request).await?;
     let seconds = seconds.unwrap_or(DEFAULT_TTL_SECONDS);

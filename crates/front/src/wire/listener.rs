@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use atoll_model::{Error, ErrorKind};
+use atoll_model::Error;
 use atoll_ports::session::Database;
 use metrics::gauge;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -94,7 +94,6 @@ async fn run_session(
     server: Arc<Server>,
     placement: Arc<ThreadPlacement>,
 ) {
-    let address = pending.client.address;
     let Ok(started) = timeout_at(deadline, start(pending, database, &server)).await else { return };
     match started {
         Ok(StartupOutcome::Session(session, process_id, permit)) => {
@@ -108,9 +107,6 @@ async fn run_session(
         }
         Ok(StartupOutcome::Cancelled) | Err((Stop::Disconnected, _)) => {}
         Err((Stop::Fatal(error) | Stop::Failed { error, .. }, mut channel)) => {
-            if error.kind() == ErrorKind::InvalidPassword {
-                tracing::info!(peer = %address, "{error}");
-            }
             record_error(&error);
             reject_login(&mut channel, &error).await;
         }

@@ -6,6 +6,7 @@
 //! malformed input yields an error with a SQLSTATE and rows are encoded directly from Arrow columns into the send
 //! buffer.
 
+mod authentication;
 mod backend;
 mod channel;
 mod connection;
@@ -18,6 +19,7 @@ mod function_call;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod listener;
+mod oauth;
 mod portal;
 mod replication;
 mod results;
@@ -30,5 +32,4 @@ mod threads;
 mod workers;
 
 pub(crate) use listener::serve;
-pub(crate) use scram::mock_verifier;
 pub(crate) use server::Server;

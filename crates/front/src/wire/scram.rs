@@ -3,10 +3,9 @@
 //! Invariant: an unknown user goes through a full *mock* exchange, with a salt derived from the user name, which fails
 //! only at the end. The exchange does not reveal whether a user exists.
 
-use atoll_ports::scram::{ITERATIONS, KEY_LEN, NoRandomness, Verifier, constant_time_eq, hash, random, sign};
+use atoll_ports::scram::{KEY_LEN, NoRandomness, Verifier, constant_time_eq, hash, random, sign};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use std::num::NonZeroU32;
 
 /// The mechanism without channel binding.
 pub(super) const MECHANISM: &str = "SCRAM-SHA-256";
@@ -41,17 +40,6 @@ pub(super) struct Exchange {
     nonce: String,
     client_first_bare: String,
     server_first: String,
-}
-
-/// Returns a mock verifier for a user that does not exist.
-pub(crate) fn mock_verifier(secret: &[u8; 32], user: &str) -> Verifier {
-    let salt = sign(secret, user.as_bytes());
-    Verifier {
-        iterations: NonZeroU32::new(ITERATIONS).unwrap_or(NonZeroU32::MIN),
-        salt: salt[..16].to_vec(),
-        stored_key: [0; KEY_LEN],
-        server_key: [0; KEY_LEN],
-    }
 }
 
 impl Exchange {
@@ -150,7 +138,9 @@ impl Exchange {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::login::mock_verifier;
     use proptest::prelude::*;
+    use std::num::NonZeroU32;
 
     /// Returns the example exchange from RFC 7677, section 3.
     fn rfc_example_exchange() -> Exchange {

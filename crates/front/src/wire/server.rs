@@ -7,7 +7,9 @@ use super::threads::{ConnectionThreads, ThreadPlacement};
 use super::workers::Workers;
 use crate::access::DatabaseAccess;
 use crate::config::{FrontConfig, Limits, Tls};
+use crate::login::Gate;
 use crate::process_ids::ProcessIds;
+use crate::proxy::AddressRange;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::{Canceller, Database};
 use parking_lot::Mutex;
@@ -31,6 +33,8 @@ pub(crate) struct Server {
     pub(super) limits: Arc<Limits>,
     pub(super) tls: Option<Tls>,
     pub(super) requires_tls: bool,
+    pub(super) trusted_proxies: Vec<AddressRange>,
+    pub(super) gate: Arc<Gate>,
     pub(super) mock_secret: [u8; 32],
     pub(super) shutdown: CancellationToken,
     /// Ends the sessions that have an open transaction. On a standalone server, it is the same as `shutdown`.
@@ -56,6 +60,7 @@ impl Server {
     /// Fails if the connection threads cannot be started.
     pub(crate) fn new(
         config: &FrontConfig,
+        gate: Arc<Gate>,
         mock_secret: [u8; 32],
         access: DatabaseAccess,
         shutdown: CancellationToken,
@@ -69,6 +74,8 @@ impl Server {
             limits: Arc::new(limits),
             tls: config.tls.clone(),
             requires_tls: config.requires_tls,
+            trusted_proxies: config.trusted_proxies.clone(),
+            gate,
             mock_secret,
             abort: if config.node_id.is_some() { CancellationToken::new() } else { shutdown.clone() },
             shutdown,

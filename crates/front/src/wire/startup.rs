@@ -1,24 +1,23 @@
 //! Connection startup: TLS negotiation, the startup packet and authentication.
 //!
-//! Invariant: an unauthenticated client uses bounded memory and time, and the server reveals to it only whether its
-//! password was correct. As in PostgreSQL, the method of authentication also reveals a role that has an MD5 hash.
+//! Invariant: an unauthenticated client uses bounded memory and time.
 
+use super::authentication::authenticate;
 use super::backend;
 use super::channel::Channel;
 use super::connection::Connection;
-use super::frontend::{Fields, protocol_violation, startup_packet};
+use super::frontend::{Fields, startup_packet};
 use super::portal::Named;
-use super::scram::{BOUND_MECHANISM, Binding, Exchange, MECHANISM, ScramError, mock_verifier};
 use super::server::Server;
 use super::stop::Stop;
 use super::stream::ClientStream;
 use crate::client::Client;
-use crate::md5_password;
-use crate::params::utf8;
+use crate::login::Attempt;
+use crate::proxy;
 use atoll_model::{Error, ErrorKind};
-use atoll_ports::connection::ClientConnection;
-use atoll_ports::scram::{Verifier, random};
-use atoll_ports::session::{Credentials, Database, Startup};
+use atoll_ports::audit::Protocol;
+use atoll_ports::scram::random;
+use atoll_ports::session::{Database, Startup};
 use bytes::{Bytes, BytesMut};
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -31,14 +30,13 @@ const CANCEL_REQUEST: i32 = 80_877_102;
 /// The first byte of a TLS handshake. A startup packet cannot begin with it, because its length field would then exceed
 /// the maximum.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Maximum size of a password or SASL message.
-const MAX_SASL_BYTES: usize = 16 << 10;
+/// Maximum size of a password or SASL message. A token with many groups is large.
+const MAX_SASL_BYTES: usize = 64 << 10;
 
 /// A connection whose startup packet or cancel request has been read.
 pub(super) struct PendingConnection {
     pub(super) stream: ClientStream,
-    pub(super) client: Client,
-    connection: ClientConnection,
+    client: Client,
     /// The startup packet or cancel request, without its length field.
     packet: Bytes,
     /// Input received after the packet.
@@ -64,9 +62,9 @@ pub(super) async fn start(
     database: &dyn Database,
     server: &Server,
 ) -> Result<StartupOutcome, (Stop, Box<Channel>)> {
-    let PendingConnection { stream, client, connection, packet, input, binding } = pending;
+    let PendingConnection { stream, client, packet, input, binding } = pending;
     let mut channel = Box::new(Channel::new(stream, input, MAX_SASL_BYTES, &server.shutdown, &server.abort));
-    match negotiate(&mut channel, client, connection, database, server, &packet, binding.as_deref()).await {
+    match negotiate(&mut channel, &client, database, server, &packet, binding.as_deref()).await {
         Ok(Some(Established { session, process_id, permit, is_replication })) => {
             channel.limit = server.limits.max_message_bytes;
             let connection = Connection {
@@ -92,8 +90,9 @@ pub(super) async fn start(
 }
 
 impl PendingConnection {
-    /// Negotiates TLS if the client requests it, and reads the startup packet.
-    pub(super) async fn accept(socket: TcpStream, address: SocketAddr, server: &Server) -> Result<Self, Stop> {
+    /// Reads the header of a proxy, negotiates TLS if the client requests it, and reads the startup packet.
+    pub(super) async fn accept(mut socket: TcpStream, peer: SocketAddr, server: &Server) -> Result<Self, Stop> {
+        let addresses = proxy::addresses(&mut socket, peer, &server.trusted_proxies).await?;
         let mut first = [0u8];
         let mut binding = None;
         let mut stream = if socket.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE {
@@ -122,9 +121,11 @@ impl PendingConnection {
             let code = Fields::new(&packet).i32().map_err(Stop::Fatal)?;
             let is_encryption_request = matches!(code, SSL_REQUEST | GSS_REQUEST);
             if !is_encryption_request {
-                let client = Client { address, tls: matches!(stream, ClientStream::Tls(_)) };
-                let connection = stream.describe(address)?;
-                return Ok(PendingConnection { stream, client, connection, packet, input, binding });
+                let client = match (&stream, &server.tls) {
+                    (ClientStream::Tls(stream), Some(tls)) => Client::with_tls(addresses, stream.get_ref().1, tls),
+                    _ => Client::plain(addresses),
+                };
+                return Ok(PendingConnection { stream, client, packet, input, binding });
             }
             match (stream, &server.tls) {
                 (ClientStream::Plain(mut socket), Some(tls)) if code == SSL_REQUEST => {
@@ -156,8 +157,7 @@ struct Established {
 
 async fn negotiate(
     channel: &mut Channel,
-    client: Client,
-    connection: ClientConnection,
+    client: &Client,
     database: &dyn Database,
     server: &Server,
     packet: &[u8],
@@ -171,7 +171,7 @@ async fn negotiate(
         server.cancel(process_id, secret);
         return Ok(None);
     }
-    if server.requires_tls && !client.tls {
+    if server.requires_tls && client.connection().tls.is_none() {
         metrics::counter!("atoll_connections_refused_total", "reason" => "no_tls").increment(1);
         let error = Error::new(ErrorKind::InvalidAuthorization, "this server accepts only TLS connections");
         return Err(Stop::Fatal(error.hint("Connect with sslmode=require or sslmode=verify-full.")));
@@ -193,17 +193,21 @@ async fn negotiate(
     if startup.database.is_empty() {
         startup.database.clone_from(&startup.user);
     }
-    let credentials = database.credentials(&startup.user);
-    authenticate(channel, client, credentials.as_ref(), server, &startup.user, binding).await?;
-    // The client can prolong the exchange until another role has the name.
-    if database.credentials(&startup.user) != credentials {
-        return Err(authentication_failed(&startup.user));
-    }
+    let attempt = Attempt {
+        database,
+        client,
+        protocol: if startup.is_replication { Protocol::Replication } else { Protocol::Sql },
+        user: Some(startup.user.as_str()),
+        database_name: &startup.database,
+        may_trust_address: true,
+    };
+    let login = Box::pin(authenticate(channel, &attempt, server, binding)).await?;
+    startup.user = login.role;
     // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
     let permit = server.session_permit(database, &startup.user).map_err(Stop::Fatal)?;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
-    startup.client = Some(connection);
+    startup.client = Some(login.connection);
     let is_replication = startup.is_replication;
     let session = database.connect(startup).await.map_err(Stop::Fatal)?;
     let secret = i32::from_be_bytes(random().map_err(|e| Stop::Fatal(Error::internal(e.to_string())))?);
@@ -281,84 +285,6 @@ fn parse_options(text: &str) -> Result<Vec<(String, String)>, Error> {
         settings.push((name.replace('-', "_"), value.to_string()));
     }
     Ok(settings)
-}
-
-async fn authenticate(
-    channel: &mut Channel,
-    client: Client,
-    credentials: Option<&Credentials>,
-    server: &Server,
-    user: &str,
-    binding: Option<&[u8]>,
-) -> Result<(), Stop> {
-    let mock = || (mock_verifier(&server.mock_secret, user), true);
-    let (verifier, is_mock) = match credentials {
-        Some(Credentials::NoPassword) if client.is_local() => return Ok(()),
-        Some(Credentials::Md5(hash)) => return authenticate_with_md5(channel, user, hash).await,
-        Some(Credentials::Scram(text)) => match Verifier::parse(text) {
-            Some(verifier) => (verifier, false),
-            None => {
-                tracing::error!(user, "could not parse stored password verifier");
-                mock()
-            }
-        },
-        Some(Credentials::NoPassword) | None => mock(),
-    };
-    let fatal = |error: ScramError| match error {
-        ScramError::Malformed(reason) => Stop::Fatal(protocol_violation(reason)),
-        ScramError::AuthenticationFailed => authentication_failed(user),
-    };
-    let bound = binding.map(|_| format!("{BOUND_MECHANISM}\0")).unwrap_or_default();
-    backend::authentication(&mut channel.out, 10, format!("{bound}{MECHANISM}\0\0").as_bytes());
-    let message = read_response(channel).await?;
-    let mut fields = Fields::new(&message);
-    let mechanism = fields.text().map_err(Stop::Fatal)?;
-    let binding = match (mechanism, binding) {
-        (BOUND_MECHANISM, Some(data)) => Binding::Selected(data),
-        (MECHANISM, Some(_)) => Binding::Declined,
-        (MECHANISM, None) => Binding::NotOffered,
-        _ => return Err(Stop::Fatal(protocol_violation("client selected an invalid SASL authentication mechanism"))),
-    };
-    // A length of -1 means no initial response, but SCRAM requires one.
-    let len = fields.i32().map_err(Stop::Fatal)?;
-    let first = fields.rest();
-    if usize::try_from(len).ok() != Some(first.len()) {
-        return Err(Stop::Fatal(protocol_violation("malformed SASL initial response")));
-    }
-    let first = utf8(first).map_err(Stop::Fatal)?;
-    let exchange = Exchange::start(verifier, is_mock, binding, first)
-        .map_err(|e| Stop::Fatal(Error::internal(e.to_string())))?
-        .map_err(fatal)?;
-    backend::authentication(&mut channel.out, 11, exchange.server_first().as_bytes());
-    let message = read_response(channel).await?;
-    let last = exchange.finish(utf8(&message).map_err(Stop::Fatal)?).map_err(fatal)?;
-    backend::authentication(&mut channel.out, 12, last.as_bytes());
-    Ok(())
-}
-
-async fn authenticate_with_md5(channel: &mut Channel, user: &str, hash: &str) -> Result<(), Stop> {
-    let salt: [u8; 4] = random().map_err(|error| Stop::Fatal(Error::internal(error.to_string())))?;
-    backend::authentication(&mut channel.out, 5, &salt);
-    let message = read_response(channel).await?;
-    let response = Fields::new(&message).text().map_err(Stop::Fatal)?;
-    if md5_password::accepts_response(hash, &salt, response) { Ok(()) } else { Err(authentication_failed(user)) }
-}
-
-fn authentication_failed(user: &str) -> Stop {
-    metrics::counter!("atoll_connections_refused_total", "reason" => "password").increment(1);
-    let message = format!("password authentication failed for user \"{user}\"");
-    Stop::Fatal(Error::new(ErrorKind::InvalidPassword, message))
-}
-
-/// Sends the buffered output and reads the client's SASL response or password.
-async fn read_response(channel: &mut Channel) -> Result<Bytes, Stop> {
-    channel.mark_all_due();
-    let frame = channel.next_frame().await?;
-    match frame.tag {
-        b'p' => Ok(frame.body),
-        b'X' => Err(Stop::Disconnected),
-        tag => Err(Stop::Fatal(protocol_violation(format!("expected SASL response, got message type {tag}")))),
-    }
 }
 
 #[cfg(test)]

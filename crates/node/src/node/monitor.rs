@@ -12,6 +12,7 @@ use crate::concurrency::table_locks::is_ddl_lock;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::connection::ClientCertificate;
 use atoll_ports::counters::{CounterReport, ResetTarget};
 use atoll_ports::join::join_all;
 use atoll_ports::monitor::{
@@ -65,6 +66,7 @@ impl ClusterMonitor {
             }
             MonitorRequest::SessionDetails => wire::encode(epoch, &local.session_details()),
             MonitorRequest::Work => wire::encode(epoch, &self.local_work(&*local)),
+            MonitorRequest::Certificates => wire::encode(epoch, &local.certificates()),
             MonitorRequest::Senders => wire::encode(epoch, &local.senders()),
             MonitorRequest::Waits => wire::encode(epoch, &local.waits()),
             MonitorRequest::RoleUsage => wire::encode(epoch, &scheduler::role_usage()),
@@ -209,6 +211,11 @@ impl Monitor for ClusterMonitor {
     async fn session_details(&self) -> NodeReports<Vec<SessionDetails>> {
         let own = self.local().map(|local| local.session_details());
         self.gather_all(own, MonitorRequest::SessionDetails).await
+    }
+
+    async fn certificates(&self) -> NodeReports<BTreeMap<i32, ClientCertificate>> {
+        let own = self.local().map(|local| local.certificates());
+        self.gather_all(own, MonitorRequest::Certificates).await
     }
 
     async fn work(&self) -> NodeReports<NodeWork> {

@@ -22,6 +22,7 @@ mod dependencies;
 mod fragments;
 mod global_indexes;
 mod groups;
+mod host_rules;
 mod index_usage;
 mod information_schema;
 mod jobs;
@@ -161,6 +162,8 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, authid::tables()),
         (PG_CATALOG, statistics::tables()),
         (PG_CATALOG, vec![text::extension_versions()]),
+        (PG_CATALOG, unsupported::tables(unsupported::SERVER_FILES)),
+        (PG_CATALOG, host_rules::tables()),
         (PG_CATALOG, unsupported::tables(unsupported::SERVER_STATE)),
         (PG_CATALOG, vec![replication::slot_statistics()]),
         (PG_CATALOG, unsupported::tables(unsupported::LATER_SERVER_STATE)),
@@ -180,6 +183,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, vec![vector_indexes::definition()]),
         (ATOLL, vec![role_usage::definition()]),
         (ATOLL, vec![long_work::definition()]),
+        (ATOLL, vec![host_rules::definition()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

@@ -57,14 +57,21 @@ pub(super) fn ssl() -> Declaration {
 
 async fn ssl_rows(cx: Context<'_>) -> Vec<Row> {
     let reports = cx.cluster.monitor().session_details().await;
+    let certificates = cx.cluster.monitor().certificates().await;
     let mut rows: Vec<Row> = vec![];
-    for session in reports.values().flatten().flatten().filter(|session| cx.session.sees_activity_of(&session.user)) {
-        let Some(client) = &session.client else { continue };
-        let mut row = vec![Value::Int4(session.process_id), b(client.tls.is_some())];
-        if let Some(tls) = &client.tls {
-            row.extend([t(&tls.version), t(&tls.cipher), Value::Int4(tls.bits)]);
+    for (node, sessions) in &reports {
+        let certificates = certificates.get(node).and_then(|report| report.as_ref().ok());
+        for session in sessions.iter().flatten().filter(|session| cx.session.sees_activity_of(&session.user)) {
+            let Some(client) = &session.client else { continue };
+            let mut row = vec![Value::Int4(session.process_id), b(client.tls.is_some())];
+            if let Some(tls) = &client.tls {
+                row.extend([t(&tls.version), t(&tls.cipher), Value::Int4(tls.bits)]);
+                if let Some(own) = certificates.and_then(|all| all.get(&session.process_id)) {
+                    row.extend([t(&own.shown_subject), t(&own.serial), t(&own.shown_issuer)]);
+                }
+            }
+            rows.push(row);
         }
-        rows.push(row);
     }
     let width = SSL.split_whitespace().count();
     rows.iter_mut().for_each(|row| row.resize(width, Value::Null));

@@ -344,7 +344,9 @@ fn convert(value: Value, ty: TypeId) -> Result<Datum> {
         (Value::Int8(micros), TypeId::INTERVAL) => Datum::Interval(Interval::from_micros(micros)),
         (Value::Text(text), TypeId::CHAR) => Datum::Char(text.bytes().next().unwrap_or(0)),
         (Value::Text(name), TypeId::REGPROC) => regproc(&name),
-        (Value::Text(text), TypeId::PG_LSN) => Datum::parse(&text, &Type::from(ty), &Settings::with_zone(&Zone::UTC))?,
+        (Value::Text(text), TypeId::PG_LSN | TypeId::NUMERIC) => {
+            Datum::parse(&text, &Type::from(ty), &Settings::with_zone(&Zone::UTC))?
+        }
         (Value::Array(values), _) => {
             let element = ty.element().ok_or_else(mismatch)?;
             values.into_iter().map(|value| convert(value, element)).collect::<Result<Vec<_>>>()?.datum(ty)

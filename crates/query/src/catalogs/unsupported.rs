@@ -61,8 +61,8 @@ pub(super) const OTHER_DEFINITIONS: &[(&str, &str)] = &[
     ("pg_parameter_acl", "oid:oid parname:text paracl:aclitem[]"),
 ];
 
-/// The tables of `pg_catalog` with statistics and with the state of the server.
-pub(super) const SERVER_STATE: &[(&str, &str)] = &[
+/// The tables that are numbered before `pg_hba_file_rules`.
+pub(super) const SERVER_FILES: &[(&str, &str)] = &[
     (
         "pg_backend_memory_contexts",
         "name:text ident:text parent:text level:int4 total_bytes:int8 total_nblocks:int8 free_bytes:int8 \
@@ -70,12 +70,10 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
     ),
     ("pg_config", "name:text setting:text"),
     ("pg_file_settings", "sourcefile:text sourceline:int4 seqno:int4 name:text setting:text applied:bool error:text"),
-    (
-        "pg_hba_file_rules",
-        "line_number:int4 type:text database:text[] user_name:text[] address:text netmask:text auth_method:text \
-         options:text[] error:text",
-    ),
-    ("pg_ident_file_mappings", "line_number:int4 map_name:text sys_name:text pg_username:text error:text"),
+];
+
+/// The tables of `pg_catalog` with statistics and with the state of the server.
+pub(super) const SERVER_STATE: &[(&str, &str)] = &[
     ("pg_replication_origin", "roident:oid roname:text"),
     ("pg_replication_origin_status", "local_id:oid external_id:text remote_lsn:pg_lsn local_lsn:pg_lsn"),
     ("pg_shmem_allocations", "name:text off:int8 size:int8 allocated_size:int8"),

@@ -57,7 +57,11 @@ pub(crate) fn has_any(
 
 /// Returns true if a role may read the system table with this name.
 pub(crate) fn may_read_system_table(catalog: &Catalog, role: &str, table: &str) -> bool {
-    table != "pg_statistic" || catalog.security().has_privileges_of_role(role, READ_ALL_DATA_ROLE)
+    match table {
+        "pg_statistic" => catalog.security().has_privileges_of_role(role, READ_ALL_DATA_ROLE),
+        "pg_hba_file_rules" | "pg_ident_file_mappings" | "authentication" => catalog.roles().is_superuser(role),
+        _ => true,
+    }
 }
 
 /// Parses a comma-separated list of privileges. Each is paired with true if it has WITH GRANT OPTION.

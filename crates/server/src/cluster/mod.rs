@@ -113,7 +113,7 @@ pub async fn start(
     }
     // Check for a password before the node has rejoined, so that remote clients are admitted even if it cannot rejoin.
     let has_initial_password = match member.process.terms.get() {
-        Some(terms) => has_password(|key| terms.consensus.value(key)),
+        Some(terms) => admits_remote_clients(|key| terms.consensus.value(key)),
         // Health probes must reach a waiting node. No client can log in until the password is set.
         None => member.had_password || initial_password.is_some(),
     };
@@ -145,9 +145,10 @@ fn check_advertised(config: &ServeConfig, is_member: bool) -> Result<()> {
     Ok(())
 }
 
-/// Returns true if a role has a password in the catalog that `value` reads from the consensus state.
-fn has_password(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
-    membership::catalog(value).is_ok_and(|catalog| catalog.is_some_and(|catalog| catalog.roles().has_password()))
+/// Returns true if the catalog that `value` reads from the consensus state has a password or host rules.
+fn admits_remote_clients(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
+    let catalog = membership::catalog(value).ok().flatten();
+    catalog.is_some_and(|catalog| catalog.roles().has_password() || catalog.has_host_rules())
 }
 
 /// Starts a node without its client listeners, and returns once it listens for other nodes.
@@ -207,7 +208,7 @@ async fn start_without_listeners(
     });
     marks.cluster().inspect(|cluster| set_cluster(*cluster));
 
-    let had_password = has_password(|key| stored.value(key));
+    let had_password = admits_remote_clients(|key| stored.value(key));
     let (availability, availability_watch) = watch::channel(Err(term::no_coordinator()));
     let (request_restart, must_restart) = watch::channel(false);
     let directory = DataDirectory::new(&config.data);

@@ -4,6 +4,7 @@
 
 use super::EngineShared;
 use atoll_model::clock;
+use atoll_ports::connection::ClientCertificate;
 use atoll_ports::counters::{self, CounterReport, ResetTarget, Subject};
 use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
@@ -21,6 +22,14 @@ impl LocalMonitor for EngineShared {
 
     fn session_details(&self) -> Vec<SessionDetails> {
         self.sessions.details(self.cluster.catalog().roles())
+    }
+
+    fn certificates(&self) -> BTreeMap<i32, ClientCertificate> {
+        let certificate = |session: SessionDetails| {
+            let certificate = session.client?.proofs.certificate?;
+            Some((session.process_id, ClientCertificate::clone(&certificate)))
+        };
+        self.session_details().into_iter().filter_map(certificate).collect()
     }
 
     fn senders(&self) -> BTreeMap<i32, SenderState> {

@@ -90,7 +90,7 @@ pub(super) async fn insert(write_request: WriteRequest<'_>, request: Request) ->
     if caller
         .catalog
         .security()
-        .privileges_of(&caller.user, Securable::Relation(statement.table.id))
+        .privileges_of(&caller.login.role, Securable::Relation(statement.table.id))
         .contains(Privileges::SELECT)
     {
         sql += " RETURNING *";

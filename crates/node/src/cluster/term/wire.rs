@@ -345,6 +345,8 @@ pub(crate) enum MonitorRequest {
     LongCalls,
     /// Response: `NodeWork`.
     Work,
+    /// Response: `BTreeMap<i32, ClientCertificate>`.
+    Certificates,
 }
 
 impl NodeRequest {
@@ -367,7 +369,7 @@ impl NodeRequest {
             ) => 12,
             NodeRequest::Monitor(MonitorRequest::Senders) => 13,
             NodeRequest::Monitor(MonitorRequest::Waits | MonitorRequest::RoleUsage | MonitorRequest::Work) => 14,
-            NodeRequest::Monitor(MonitorRequest::LongCalls) => 14,
+            NodeRequest::Monitor(MonitorRequest::LongCalls | MonitorRequest::Certificates) => 14,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,

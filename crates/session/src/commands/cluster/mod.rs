@@ -6,6 +6,7 @@
 mod backup;
 mod context;
 mod events;
+mod host_rules;
 mod layout;
 mod restore;
 mod settings;
@@ -119,6 +120,12 @@ async fn run_alone(
             let group = group.to_string();
             let member = member.to_string();
             repair(cx, Repair::Reopen { group, member, accepts_loss: *accepts_loss }, notices).await?;
+        }
+        Op::SetSetting(name, value) if host_rules::is_setting(name.as_str()) => {
+            Box::pin(host_rules::change(cx, name.as_str(), Some(value.as_str()), notices)).await?;
+        }
+        Op::ResetSetting(Some(name)) if host_rules::is_setting(name.as_str()) => {
+            Box::pin(host_rules::change(cx, name.as_str(), None, notices)).await?;
         }
         Op::SetSetting(name, value) => {
             Box::pin(settings::change(&**cluster, Some(name.as_str()), Some(value.as_str()), notices)).await?;

@@ -51,7 +51,9 @@ fn check_hidden_without_connect(server: &dyn Server) {
 
     run(&mut admin, "REVOKE CONNECT ON DATABASE closed FROM PUBLIC");
     let views = "SELECT 'TABLE atoll.' || table_name FROM information_schema.tables WHERE table_schema = 'atoll'";
-    let views = rows(&mut admin, views);
+    let mut views = rows(&mut admin, views);
+    // Only superusers may read this one.
+    views.retain(|query| query != "TABLE atoll.authentication");
     assert!(views.len() > 20, "{views:?}");
     for query in queries.iter().chain(&views) {
         assert!(!shows_secret(&mut ann, query), "{query}");

@@ -34,10 +34,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-peers", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-protocol", "atoll-storage"]),
     ("atoll-sql", &["atoll-collation", "atoll-macros", "atoll-model"]),
     ("atoll-sqltest", &["atoll-e2e", "atoll-macros", "atoll-model", "atoll-sql"]),
-    ("atoll-query", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-sql"]),
+    ("atoll-hba", &["atoll-model", "atoll-ports", "atoll-sql"]),
+    ("atoll-query", &["atoll-hba", "atoll-macros", "atoll-model", "atoll-ports", "atoll-sql"]),
     ("atoll-backup", &["atoll-macros", "atoll-model", "atoll-ports"]),
-    ("atoll-session", &["atoll-backup", "atoll-macros", "atoll-model", "atoll-ports", "atoll-query", "atoll-sql"]),
-    ("atoll-front", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-sql", "atoll-tls"]),
+    (
+        "atoll-session",
+        &["atoll-backup", "atoll-hba", "atoll-macros", "atoll-model", "atoll-ports", "atoll-query", "atoll-sql"],
+    ),
+    ("atoll-front", &["atoll-hba", "atoll-macros", "atoll-model", "atoll-ports", "atoll-sql", "atoll-tls"]),
     ("atoll-cli", &["atoll-tls"]),
     ("atoll-bench", &["atoll-model", "atoll-cli", "atoll-http"]),
     (
@@ -124,6 +128,7 @@ const CONFINED: &[(&str, &[&str])] = &[
         "arrow-array",
         &[
             "atoll-ports",
+            "atoll-hba",
             "atoll-backup",
             "atoll-storage",
             "atoll-adapters",
@@ -143,6 +148,7 @@ const CONFINED: &[(&str, &[&str])] = &[
             "atoll-sqltest",
             "atoll-scheduler",
             "atoll-ports",
+            "atoll-hba",
             "atoll-backup",
             "atoll-storage",
             "atoll-adapters",
