@@ -24,7 +24,7 @@ pub fn is_readable(ty: &Type) -> bool {
 /// Returns true if equal values have the same stored text. That of a row depends on when its fields were added.
 pub fn has_text_equality(ty: &Type) -> bool {
     use TypeId as T;
-    let ambiguous = [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD];
+    let ambiguous = [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD, T::CUBE];
     !ty.any(&|part| ambiguous.contains(&part.id) || part.id.is_pgvector() || !part.id.is_ordered())
 }
 

@@ -184,13 +184,13 @@ fn class_input(method: &str, class: &str) -> Option<TypeId> {
     let stem = stem.unwrap_or(name);
     let of_extensions =
         [TypeId::CITEXT, TypeId::HSTORE, TypeId::LTREE, TypeId::VECTOR, TypeId::HALFVEC, TypeId::SPARSEVEC];
-    let of_extensions = of_extensions.into_iter().chain(TypeId::LTREE.array());
+    let of_extensions = of_extensions.into_iter().chain(TypeId::LTREE.array()).chain([TypeId::CUBE]);
     let mut types = POLYMORPHIC.into_iter().chain(of_extensions).chain(catalog::types().iter().map(|ty| ty.id));
     types.find(|ty| ty.info().name.trim_start_matches("any") == stem)
 }
 
 /// Returns the extension that provides a class.
 pub(crate) fn extension_of(class: &str) -> Option<&'static str> {
-    let of_type = || ["citext", "hstore", "ltree"].into_iter().find(|name| class.contains(name));
+    let of_type = || ["citext", "hstore", "ltree", "cube"].into_iter().find(|name| class.contains(name));
     ALTERNATIVES.iter().find(|own| own.1 == class).and_then(|own| own.3).or_else(of_type)
 }

@@ -11,6 +11,8 @@ use super::tsv::{FIRST_OID, rows};
 const OIDS_PER_EXTENSION: u32 = 100;
 /// The first object ID that the caller may use for its own functions. Those end before the IDs of `vector`.
 const END_OID: u32 = 15_000;
+/// The extensions whose IDs follow those of the caller's functions.
+const LATER_EXTENSIONS: [&str; 3] = ["vector", "cube", "earthdistance"];
 
 /// An entry of `pg_available_extensions`.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,6 +23,13 @@ pub struct Extension {
     pub version: &'static str,
     /// The comment.
     pub description: &'static str,
+}
+
+impl Extension {
+    /// Returns the names of the extensions that must be installed first.
+    pub fn requires(&self) -> &'static [&'static str] {
+        if self.name == "earthdistance" { &["cube"] } else { &[] }
+    }
 }
 
 /// The extensions whose features every database has. CREATE EXTENSION does nothing for them.
@@ -42,8 +51,8 @@ pub fn is_always_installed(name: &str) -> bool {
 
 /// Returns the extension that the type, function or operator with this object ID belongs to.
 pub fn extension_of(oid: u32) -> Option<&'static Extension> {
-    if oid / OIDS_PER_EXTENSION == TypeId::VECTOR.oid() / OIDS_PER_EXTENSION {
-        return extension_named("vector");
+    if let Some(offset) = oid.checked_sub(TypeId::VECTOR.oid()) {
+        return extension_named(LATER_EXTENSIONS.get((offset / OIDS_PER_EXTENSION) as usize)?);
     }
     let index = oid.checked_sub(FIRST_OID).filter(|_| oid < END_OID)? / OIDS_PER_EXTENSION;
     extensions().get(index as usize)
@@ -63,6 +72,7 @@ pub fn extensions() -> &'static [Extension] {
 fn load_extensions() -> Vec<Extension> {
     rows(include_str!("../../data/extensions.tsv"))
         .chain(rows(include_str!("../../data/vector/extensions.tsv")))
+        .chain(rows(include_str!("../../data/cube/extensions.tsv")))
         .map(|[name, version, description]| Extension { name, version, description })
         .collect()
 }

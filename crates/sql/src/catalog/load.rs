@@ -28,6 +28,7 @@ fn constant_text(sql: &'static str) -> &'static str {
 pub(super) fn functions() -> Vec<Function> {
     rows(include_str!("../../data/functions.tsv"))
         .chain(rows(include_str!("../../data/vector/functions.tsv")))
+        .chain(rows(include_str!("../../data/cube/functions.tsv")))
         .map(function)
         .collect()
 }
@@ -76,6 +77,7 @@ fn function(fields: [&'static str; 14]) -> Function {
 pub(super) fn operators(find: FindFunction) -> Vec<Operator> {
     rows(include_str!("../../data/operators.tsv"))
         .chain(rows(include_str!("../../data/vector/operators.tsv")))
+        .chain(rows(include_str!("../../data/cube/operators.tsv")))
         .map(|[oid, name, left, right, function]| Operator {
             oid: number(oid),
             name,

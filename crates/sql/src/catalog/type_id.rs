@@ -68,6 +68,7 @@ type_ids! {
     VECTOR = 16_000 "vector", HALFVEC = 16_002 "halfvec", SPARSEVEC = 16_004 "sparsevec",
     LSEG = 601 "lseg", PATH = 602 "path", BOX = 603 "box", POLYGON = 604 "polygon", LINE = 628 "line",
     CIRCLE = 718 "circle", PG_SNAPSHOT = 5038 "pg_snapshot", TXID_SNAPSHOT = 2970 "txid_snapshot",
+    CUBE = 16_100 "cube",
 }
 
 /// The category of a type, which guides implicit conversions. The values are those of `pg_type.typcategory`.
@@ -193,10 +194,10 @@ impl fmt::Debug for TypeId {
 }
 
 fn load_types() -> Vec<TypeInfo> {
-    [include_str!("../../data/types.tsv"), include_str!("../../data/vector/types.tsv")]
-        .into_iter()
-        .flat_map(types_in)
-        .collect()
+    let mut types = types_in(include_str!("../../data/types.tsv"));
+    types.extend(types_in(include_str!("../../data/vector/types.tsv")));
+    types.extend(types_in(include_str!("../../data/cube/types.tsv")));
+    types
 }
 
 fn carrier_types() -> Vec<TypeInfo> {

@@ -15,7 +15,7 @@ const INPUT: &[&str] = &[
     "macaddr_in", "namein", "numeric_in", "oidin", "pg_lsn_in", "point_in", "textin", "tidin", "time_in",
     "timestamp_in", "timestamptz_in", "timetz_in", "tsqueryin", "tsvectorin", "uuid_in", "varbit_in", "varcharin",
     "xidin", "xid8in", "xml_in", "cstring_in", "int2vectorin", "oidvectorin", "void_in",
-    "box_in", "circle_in", "line_in", "lseg_in", "path_in", "poly_in", "pg_snapshot_in",
+    "box_in", "circle_in", "line_in", "lseg_in", "path_in", "poly_in", "pg_snapshot_in", "cube_in",
 ];
 
 #[rustfmt::skip]
@@ -30,7 +30,7 @@ const OUTPUT: &[&str] = &[
     "anycompatiblerange_out", "anyenum_out", "anymultirange_out", "anyrange_out", "cstring_out", "int2vectorout",
     "oidvectorout", "pg_node_tree_out", "regcollationout", "regdictionaryout", "void_out",
     "box_out", "circle_out", "line_out", "lseg_out", "path_out", "poly_out", "regoperout", "regoperatorout",
-    "unknownout", "pg_snapshot_out",
+    "unknownout", "pg_snapshot_out", "cube_out",
 ];
 
 #[rustfmt::skip]
@@ -44,6 +44,7 @@ const SEND: &[&str] = &[
     "regcollationsend", "regconfigsend", "regdictionarysend", "regnamespacesend", "regoperatorsend", "regopersend",
     "regproceduresend", "regprocsend", "regrolesend", "regtypesend", "void_send", "record_send",
     "box_send", "circle_send", "line_send", "lseg_send", "path_send", "poly_send", "unknownsend", "pg_snapshot_send",
+    "cube_send",
 ];
 
 #[rustfmt::skip]

@@ -118,6 +118,7 @@ fn extended_type(value: &Extended) -> TypeId {
         Extended::Snapshot(snapshot) => snapshot.ty(),
         Extended::Vector(vector) => vector.ty(),
         Extended::SparseVector(_) => TypeId::SPARSEVEC,
+        Extended::Cube(_) => TypeId::CUBE,
     }
 }
 
@@ -410,6 +411,7 @@ mod tests {
         (TypeId::MACADDR8, "08:00:2b:01:02:03:04:05"),
         (TypeId::MONEY, "-1.25"),
         (TypeId::POINT, "(0.1,-0)"),
+        (TypeId::CUBE, "(2,-0),(1,0.1)"),
         (TypeId::TID, "(1,2)"),
         (TypeId::PG_LSN, "1/A"),
         (TypeId::PG_SNAPSHOT, "3:9:4,5"),

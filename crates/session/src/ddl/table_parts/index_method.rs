@@ -118,6 +118,7 @@ pub(super) fn encoding(
         _ if is_range || matches!(ty.id, TypeId::POINT | TypeId::BOX | TypeId::POLYGON | TypeId::CIRCLE) => {
             Ok(KeyEncoding::Cells)
         }
+        ("gist", None) if ty.id == TypeId::CUBE => Ok(KeyEncoding::Cells),
         _ => scalar_encoding(definition, values),
     }
 }

@@ -9,7 +9,7 @@ use crate::bind::changes::returning;
 use crate::bind::expressions::{constructor, expr, indirection, json};
 use crate::bind::typing::coerce::{self, Path};
 use crate::bind::typing::type_name;
-use crate::bind::{annotations, lenient, rules};
+use crate::bind::{annotations, installed, lenient, rules};
 use crate::catalog::{self, CastContext, CastMethod, Category, Function, FunctionKind, TypeId};
 use crate::functions;
 use crate::syntax::tree::{self, Name, Position, QualifiedName};
@@ -119,7 +119,7 @@ fn resolve(
     let chosen = candidates::choose(schema, &all, &actual);
     if is_built_in
         && !chosen.as_ref().is_ok_and(|candidate| candidate.is_exact(&actual))
-        && let Some(target) = cast_target(syntax, &arguments)
+        && let Some(target) = cast_target(syntax, &arguments, catalog::type_named)
     {
         return coerce::explicitly(b, arguments.remove(0), &target.into(), syntax.name.position);
     }
@@ -132,6 +132,9 @@ fn resolve(
     }
     if let Some(call) = type_call::bind(b, syntax, &mut arguments)? {
         return Ok(call);
+    }
+    if let Some(target) = cast_target(syntax, &arguments, |_| installed::type_named(schema, &syntax.name)) {
+        return coerce::explicitly(b, arguments.remove(0), &target.into(), syntax.name.position);
     }
     // `t.name` is also tried as a call, but has no written arguments.
     let is_undefined = all.is_empty() && syntax.arguments.len() == arguments.len();
@@ -319,10 +322,14 @@ pub(crate) fn is_simple(syntax: &tree::FunctionCall) -> bool {
 }
 
 /// Returns the type of a cast that is written as a call, such as `text(1)`.
-fn cast_target(syntax: &tree::FunctionCall, arguments: &[Expr]) -> Option<TypeId> {
+fn cast_target(
+    syntax: &tree::FunctionCall,
+    arguments: &[Expr],
+    find_type: impl FnOnce(&str) -> Option<TypeId>,
+) -> Option<TypeId> {
     let [argument] = arguments else { return None };
     let source = argument.ty.id;
-    let target = catalog::type_named(&syntax.name.name)?;
+    let target = find_type(syntax.name.name.as_str())?;
     let is_cast = source == target
         || (source == TypeId::UNKNOWN && matches!(argument.kind, ExprKind::Constant(_)))
         || match coerce::path(source, target, CastContext::Explicit) {

@@ -67,8 +67,9 @@ fn boolean(kind: ExprKind, position: Position) -> Expr {
 
 /// Binds `left operator right`.
 pub(super) fn binary(b: &mut Binder<'_>, name: &QualifiedName, left: &tree::Expr, right: &tree::Expr) -> Result<Expr> {
-    // With pgvector, this is the cosine distance.
-    if name.name == "<=>" && lenient::is_enabled(b) && b.schema.extension_schema("vector").is_none() {
+    // With these extensions, the operator is a distance.
+    let has_distance = || ["vector", "cube"].into_iter().any(|own| b.schema.extension_schema(own).is_some());
+    if name.name == "<=>" && lenient::is_enabled(b) && !has_distance() {
         return distinct(b, left, right, true, name.position);
     }
     match (Operand::bind(b, left)?, &right.kind) {

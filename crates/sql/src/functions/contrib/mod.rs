@@ -5,6 +5,8 @@
 mod btree_gist;
 mod citext;
 mod crypto;
+mod cube;
+mod earthdistance;
 mod hstore;
 mod ltree;
 mod password;
@@ -19,6 +21,8 @@ pub(super) fn register(registry: &mut Registry) {
     btree_gist::register(registry);
     citext::register(registry);
     crypto::register(registry);
+    cube::register(registry);
+    earthdistance::register(registry);
     hstore::register(registry);
     ltree::register(registry);
     password::register(registry);

@@ -1,4 +1,4 @@
-//! Places intervals and rectangles in a hierarchical grid.
+//! Places intervals, rectangles and cubes in a hierarchical grid.
 //!
 //! An interval is a point with two coordinates, its start and its end. A rectangle is one with four. Overlap,
 //! containment and relative position each limit these coordinates, so their results are a [region](TermSet::Region).
@@ -53,7 +53,7 @@ impl Limits {
     }
 }
 
-/// Returns the term of a value with one or two axes.
+/// Returns the term of a value with one, two or four axes.
 pub(super) fn term(extents: &[Extent]) -> Vec<u8> {
     let size = extents.iter().map(|[start, end]| end - start).max().unwrap_or(0);
     point((u64::BITS - size.leading_zeros()).div_ceil(LEVEL_BITS), extents)
@@ -77,11 +77,11 @@ fn point(level: u32, extents: &[Extent]) -> Vec<u8> {
     let mut term = Vec::with_capacity(1 + size_of_val(coordinates));
     term.push(level as u8);
     for byte in (0..8).rev() {
-        let mut bits = 0_u32;
+        let mut bits = 0_u64;
         for position in (8 * byte..8 * byte + 8).rev() {
-            bits = coordinates.iter().fold(bits, |bits, value| (bits << 1) | u32::from((value >> position) & 1 == 1));
+            bits = coordinates.iter().fold(bits, |bits, value| (bits << 1) | u64::from((value >> position) & 1 == 1));
         }
-        term.extend_from_slice(&bits.to_be_bytes()[4 - coordinates.len()..]);
+        term.extend_from_slice(&bits.to_be_bytes()[8 - coordinates.len()..]);
     }
     term
 }

@@ -5,7 +5,7 @@
 //! Invariant: a greater distance never has a smaller radius, and every key within a radius of an origin has the terms
 //! of [`Metric::within`]. Test: `nearest_rows_are_those_of_a_sort`.
 
-use super::{TermKind, shapes, sort_keys, trigrams};
+use super::{TermKind, cubes, shapes, sort_keys, trigrams};
 use crate::functions::terms::Terms;
 use crate::types::extended::Money;
 use crate::types::{Date, Datum, Extended, Interval, Time, Timestamp, TimestampTz};
@@ -20,6 +20,8 @@ pub enum Metric {
     Points,
     /// Between a point and a shape.
     Shapes,
+    /// Between two cubes, by any of their three metrics.
+    Cubes,
     /// Between two numbers or times.
     Scalars,
     /// One minus the similarity of two texts.
@@ -32,6 +34,7 @@ impl Metric {
         Some(match (implementation, side) {
             ("point_distance", _) => Metric::Points,
             ("dist_bp" | "dist_pb" | "dist_polyp" | "dist_ppoly" | "dist_cpoint" | "dist_pc", _) => Metric::Shapes,
+            ("cube_distance" | "distance_taxicab" | "distance_chebyshev", _) => Metric::Cubes,
             ("int2_dist" | "int4_dist" | "int8_dist" | "float4_dist" | "float8_dist" | "cash_dist" | "oid_dist", _)
             | ("date_dist" | "time_dist" | "ts_dist" | "tstz_dist" | "interval_dist", _) => Metric::Scalars,
             ("similarity_dist", _)
@@ -51,7 +54,7 @@ impl Metric {
     /// Returns the terms that the key must have.
     pub fn term_kind(self) -> TermKind {
         match self {
-            Metric::Points | Metric::Shapes => TermKind::Cells,
+            Metric::Points | Metric::Shapes | Metric::Cubes => TermKind::Cells,
             Metric::Scalars => TermKind::SortKey,
             Metric::Trigrams => TermKind::Items,
         }
@@ -61,6 +64,7 @@ impl Metric {
     pub fn dimensions(self) -> Option<f64> {
         match self {
             Metric::Points | Metric::Shapes => Some(2.0),
+            Metric::Cubes => Some(3.0),
             Metric::Scalars => Some(1.0),
             Metric::Trigrams => None,
         }
@@ -92,6 +96,7 @@ impl Metric {
         match self {
             _ if !radius.is_finite() => Terms::Everything,
             Metric::Points | Metric::Shapes => shapes::near(origin, radius, self == Metric::Shapes),
+            Metric::Cubes => cubes::near(origin, radius),
             Metric::Scalars => {
                 let low = shifted(origin, -radius).map(|low| sort_keys::Test::Above { inclusive: true }.terms(&low));
                 let high = shifted(origin, radius).map(|high| sort_keys::Test::Below { inclusive: true }.terms(&high));

@@ -9,6 +9,7 @@
 //!   Test: `searches_find_every_value_that_satisfies_an_operator`.
 //! - Terms are stored, so the terms of a value never change. Test: `stored_terms_do_not_change`.
 
+mod cubes;
 mod grid;
 mod hash;
 mod items;
@@ -26,7 +27,7 @@ pub use metric::Metric;
 use super::Environment;
 use super::terms::{Terms, intersect, thin_out};
 use crate::catalog::TypeId;
-use crate::types::{Datum, Type};
+use crate::types::{Datum, Extended, Type};
 use atoll_model::term_search::{TermClause, TermSearch, TermSet};
 use atoll_model::{Result, Value, packed};
 use hash::Hash;
@@ -62,6 +63,7 @@ impl TermKind {
             (_, Datum::Null) => Vec::new(),
             (TermKind::Items, _) => items::of_value(value).into_iter().map(String::into_bytes).collect(),
             (TermKind::Cells, Datum::Range(value) | Datum::Multirange(value)) => vec![ranges::term(value)],
+            (TermKind::Cells, Datum::Extended(Extended::Cube(cube))) => vec![cubes::term(cube)],
             (TermKind::Cells, _) => vec![shapes::term(value)],
             (TermKind::SortKey, _) => vec![sort_keys::term(value)?],
         })
@@ -82,6 +84,7 @@ enum Test {
     Trigrams(trigrams::Test),
     Range(ranges::Test),
     Shape(shapes::Test),
+    Cube(cubes::Test),
     SortKey(sort_keys::Test),
 }
 
@@ -96,6 +99,7 @@ impl TermOperator {
             TermKind::Items if is_text => Test::Trigrams(trigrams::Test::find(implementation, side)?),
             TermKind::Items => Test::Items(items::Test::find(ty, implementation, side)?),
             TermKind::Cells if is_range => Test::Range(ranges::Test::find(implementation, side)?),
+            TermKind::Cells if ty.id == TypeId::CUBE => Test::Cube(cubes::Test::find(implementation, side)?),
             TermKind::Cells => Test::Shape(shapes::Test::find(implementation, side)?),
             TermKind::SortKey => Test::SortKey(sort_keys::Test::find(ty.id, implementation, side)?),
         };
@@ -126,6 +130,7 @@ pub fn of_condition(operator: &TermOperator, operand: &Datum, environment: &dyn 
         Test::Trigrams(test) => test.terms(value, environment),
         Test::Range(test) => test.terms(value),
         Test::Shape(test) => test.terms(value),
+        Test::Cube(test) => test.terms(value),
         Test::SortKey(test) => test.terms(value),
     };
     match operand {

@@ -13,7 +13,7 @@ use crate::types::{Datum, Extended};
 /// The radius up to which distances are rounded by less than the tolerance.
 const MAX_RADIUS: f64 = (1 << 28) as f64;
 /// The margin of a search for rounding, relative to the greatest coordinate of its operand.
-const ROUNDING: f64 = 1e-14;
+pub(super) const ROUNDING: f64 = 1e-14;
 
 pub(super) fn term(shape: &Datum) -> Vec<u8> {
     bounds(shape).map_or(UNPLACED.to_vec(), |bounds| grid::term(&bounds.map(|axis| axis.map(order_key))))
@@ -55,7 +55,7 @@ pub(super) struct Test {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Relation {
+pub(super) enum Relation {
     Free,
     Same,
     Overlaps,
@@ -130,7 +130,7 @@ impl Relation {
         }
     }
 
-    fn limits(self, [start, end]: [f64; 2], margin: f64) -> Limits {
+    pub(super) fn limits(self, [start, end]: [f64; 2], margin: f64) -> Limits {
         let below = |at: f64| order_key(at - margin);
         let above = |at: f64| order_key(at + margin);
         let any = Limits::NONE;

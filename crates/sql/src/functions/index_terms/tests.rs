@@ -223,6 +223,8 @@ fn check_shapes(random: &mut Random, seen: &mut Seen) -> Result<()> {
             random.pool("circle", "<(#,#),#>", parts),
         ];
         seen.check(TermKind::Cells, 4, &pools)?;
+        let cubes = "();(#);(#),(#);(#,#),(#,#);(#,#,#);(-3,-3,#),(3,3,#);(0,1,#,0,#);(-3,-3,-3,#),(3,3,3,#)";
+        seen.check(TermKind::Cells, 1, &[random.pool("cube", cubes, parts)])?;
     }
     Ok(())
 }
@@ -281,7 +283,8 @@ fn searches_find_every_value_that_satisfies_an_operator() -> Result<()> {
     let names = "range_overlaps range_adjacent multirange_contains_range elem_contained_by_range box_overlap on_pb \
                  poly_contain circle_contained point_eq network_sub network_supeq ltree_isparent ltq_regex \
                  text_starts_with arraycontains jsonb_contains jsonb_path_match_opr jsonb_path_exists_opr \
-                 hstore_exists_all ts_match_vq texticlike texticregexeq similarity_op word_similarity_op";
+                 hstore_exists_all ts_match_vq texticlike texticregexeq similarity_op word_similarity_op \
+                 cube_contains cube_contained cube_overlap";
     for name in names.split(' ') {
         assert!(seen.found.contains(name) && seen.rejected.contains(name), "{name}");
     }

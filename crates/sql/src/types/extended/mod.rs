@@ -3,6 +3,7 @@
 //!
 //! Invariant: the text of a value is canonical and reads back as the same value, so a column can store that text.
 
+mod cube;
 pub(crate) mod geometry;
 mod hstore;
 mod input;
@@ -22,6 +23,7 @@ pub(crate) mod tsquery;
 pub(crate) mod tsvector;
 mod vector;
 
+pub use cube::Cube;
 pub use geometry::Geometry;
 pub use hstore::Hstore;
 pub use language::{Language, UNACCENT};
@@ -87,6 +89,8 @@ pub enum Extended {
     SparseVector(Arc<SparseVector>),
     /// `lseg`, `line`, `box`, `path`, `polygon` and `circle`
     Geometry(Arc<Geometry>),
+    /// `cube`
+    Cube(Arc<Cube>),
 }
 
 /// Implements the conversions from and to [`Datum`] for each type that has the name of its variant.
@@ -107,7 +111,7 @@ macro_rules! conversions {
 }
 
 conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn, Geometry);
-conversions!(Vector, SparseVector, Snapshot);
+conversions!(Vector, SparseVector, Snapshot, Cube);
 
 impl Extended {
     /// Returns true if this module reads the values of the type. These include `regconfig` and `regdictionary`.
@@ -116,7 +120,7 @@ impl Extended {
             || matches!(ty, TypeId::TSVECTOR | TypeId::TSQUERY | TypeId::REGCONFIG | TypeId::REGDICTIONARY)
             || matches!(ty, TypeId::MACADDR | TypeId::MACADDR8 | TypeId::MONEY | TypeId::POINT | TypeId::TID)
             || matches!(ty, TypeId::PG_LSN | TypeId::VECTOR | TypeId::HALFVEC | TypeId::SPARSEVEC)
-            || matches!(ty, TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT)
+            || matches!(ty, TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT | TypeId::CUBE)
             || Geometry::reads(ty)
     }
 
@@ -139,6 +143,7 @@ impl Extended {
             TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT => Snapshot::parse(text, ty)?.into(),
             TypeId::VECTOR | TypeId::HALFVEC => Vector::parse(text, ty)?.into(),
             TypeId::SPARSEVEC => SparseVector::parse(text)?.into(),
+            TypeId::CUBE => Cube::parse(text)?.into(),
             TypeId::REGCONFIG => Language::of_configuration(text)?.configuration(),
             TypeId::REGDICTIONARY => language::parse_dictionary(text)?,
             _ => return Err(Error::internal(format!("type {ty} has another input function"))),
@@ -155,6 +160,7 @@ impl Extended {
             (TypeId::VECTOR | TypeId::HALFVEC, _) => Vector::decode(bytes, ty).map(Datum::from),
             (TypeId::PG_SNAPSHOT | TypeId::TXID_SNAPSHOT, _) => Snapshot::decode(bytes, ty).map(Datum::from),
             (TypeId::SPARSEVEC, _) => SparseVector::decode(bytes).map(Datum::from),
+            (TypeId::CUBE, _) => Cube::decode(bytes).map(Datum::from),
             (TypeId::TID, _) => Tid::decode(bytes).map(Datum::from),
             (TypeId::POINT, _) => Point::decode(bytes).map(Datum::from),
             _ if Geometry::reads(ty) => Geometry::decode(bytes, ty).map(Datum::from),
@@ -186,6 +192,7 @@ impl Extended {
             Extended::Point(value) => value.write(out),
             Extended::Geometry(value) => value.write(out),
             Extended::Tid(value) => value.write(out),
+            Extended::Cube(value) => value.write(out),
             Extended::Lsn(value) => value.write(out),
             Extended::Snapshot(value) => value.write(out),
             Extended::Vector(value) => value.write(out),
@@ -205,6 +212,7 @@ impl Extended {
             Extended::Hstore(value) => value.encode(out),
             Extended::Geometry(value) => value.encode(out),
             Extended::Tid(value) => value.encode(out),
+            Extended::Cube(value) => value.encode(out),
             Extended::Snapshot(value) => value.encode(out),
             Extended::Vector(value) => value.encode(out),
             Extended::SparseVector(value) => value.encode(out),
@@ -228,6 +236,7 @@ impl Extended {
             Extended::Hstore(value) => value.size(),
             Extended::Geometry(value) => value.size(),
             Extended::Tid(value) => value.size(),
+            Extended::Cube(value) => value.size(),
             Extended::Snapshot(value) => size_of::<Snapshot>() + size_of_val(value.running()),
             Extended::Vector(value) => size_of_val(value.elements()),
             Extended::SparseVector(value) => 2 * size_of_val(value.values()),
@@ -266,6 +275,7 @@ impl Extended {
             Extended::TsQuery(value) => out.extend(counts([value.nodes().count(), value.size()])),
             Extended::Money(value) => return out.extend((value.0 ^ i64::MIN).to_be_bytes()),
             Extended::Tid(value) => return value.append_key(out),
+            Extended::Cube(value) => return value.append_key(out),
             Extended::Vector(value) => return value.append_key(out),
             Extended::SparseVector(value) => return value.append_key(out),
             Extended::Lsn(value) => return out.extend(value.0.to_be_bytes()),

@@ -7,7 +7,9 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 /// Values as PostgreSQL prints them.
-const SAMPLES: [(TypeId, &str); 24] = [
+const SAMPLES: [(TypeId, &str); 26] = [
+    (TypeId::CUBE, "(1.5, -2e-30, Infinity)"),
+    (TypeId::CUBE, "(3, NaN),(1, 2)"),
     (TypeId::TID, "(4294967295,7)"),
     (TypeId::MACADDR, "08:00:2b:01:02:03"),
     (TypeId::MACADDR8, "08:00:2b:01:02:03:04:05"),
