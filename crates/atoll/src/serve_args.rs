@@ -43,6 +43,9 @@ pub struct ServeArgs {
     /// Read the keys for encrypted backup repositories from this file
     #[arg(long, env = "ATOLL_BACKUP_KEY_FILE", value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
+    /// Install extensions from the control and script files in this directory
+    #[arg(long, env = "ATOLL_EXTENSION_DIRECTORY", value_name = "DIR")]
+    extension_directory: Option<PathBuf>,
     /// This node's ID in its cluster; without one, the server runs standalone
     #[arg(long, env = "ATOLL_NODE_ID", value_name = "N")]
     pub node_id: Option<u16>,
@@ -210,6 +213,7 @@ impl ServeArgs {
         set(&mut c.trust_local_superusers, self.trust_local_superusers);
         set(&mut c.password_file, self.password_file.map(Some));
         set(&mut c.backup_key_file, self.backup_key_file.map(Some));
+        set(&mut c.extension_directory, self.extension_directory.map(Some));
         set(&mut c.node_id, self.node_id.map(Some));
         set(&mut c.join, self.join);
         c.join = split_join_list(c.join);
@@ -363,6 +367,7 @@ mod tests {
         config.node_id = Some(1);
         config.password_file = Some("p".into());
         config.backup_key_file = Some("k".into());
+        config.extension_directory = Some("e".into());
         config.cluster.advertise = Some("a".into());
         config.cluster.ca = Some("a".into());
         config.cluster.cert = Some("c".into());

@@ -26,6 +26,7 @@ pub mod cpu;
 pub mod dataset;
 pub mod digest;
 pub mod exchange;
+pub mod extensions;
 pub mod group;
 pub mod identity;
 pub mod interrupt;

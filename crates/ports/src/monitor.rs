@@ -5,6 +5,7 @@
 use crate::advisory::AdvisoryKey;
 use crate::connection::{ClientCertificate, ClientConnection};
 use crate::counters::{CounterReport, ResetTarget};
+use crate::extensions::{ExtensionDirectory, ExtensionFiles};
 use crate::progress::{Command, NodeWork, ProgressState, WorkReport};
 use crate::replication::SenderState;
 use crate::scheduler::RoleUsage;
@@ -77,6 +78,15 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the coordinator's background jobs, without waiting for any other node.
     async fn coordinator_jobs(&self) -> Vec<JobStatus>;
+
+    /// Returns each node's [`ExtensionDirectory::list`].
+    async fn extension_files(&self, extension: Option<&str>) -> NodeReports<Result<Vec<ExtensionFiles>>>;
+
+    /// Returns one node's [`ExtensionDirectory::script`].
+    ///
+    /// # Errors
+    /// Any error from contacting the node, or from reading the file.
+    async fn extension_script(&self, node: Option<NodeId>, extension: &str, versions: &str) -> Result<Vec<u8>>;
 }
 
 /// The reports of one node's SQL engine.
@@ -116,6 +126,9 @@ pub trait LocalMonitor: Send + Sync {
 
     /// Resets statistics counters.
     fn reset_counters(&self, target: ResetTarget);
+
+    /// Returns the directory with the files of extensions.
+    fn extension_directory(&self) -> &dyn ExtensionDirectory;
 }
 
 /// An entry for every node of the cluster, including those that are down.

@@ -20,6 +20,7 @@ mod metrics;
 pub mod names;
 mod node_address;
 pub mod object_names;
+pub mod packages;
 mod partition_keys;
 pub mod read;
 pub mod references;

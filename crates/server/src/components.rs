@@ -102,6 +102,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
         statistics: config.statistics,
         audit: crate::audit::log(config),
         backup_key_file: config.backup_key_file.clone(),
+        extension_directory: config.extension_directory.clone(),
         resources: resources::latest,
         result_cache_bytes: config.cache.answers.0,
     };

@@ -38,6 +38,8 @@ pub struct ServeConfig {
     pub password_file: Option<PathBuf>,
     /// A file with the keys for encrypted backup repositories.
     pub backup_key_file: Option<PathBuf>,
+    /// A directory with the control and script files of extensions.
+    pub extension_directory: Option<PathBuf>,
     /// This node's ID in its cluster. Without one, the process is a standalone server.
     pub node_id: Option<u16>,
     /// Nodes of the cluster to join, as `host:port`. May include this node. A node without a cluster founds one if the
@@ -243,6 +245,7 @@ impl Default for ServeConfig {
             trust_local_superusers: false,
             password_file: None,
             backup_key_file: None,
+            extension_directory: None,
             node_id: None,
             join: vec![],
             spare: false,
@@ -457,6 +460,7 @@ mod tests {
         all.zone = Some("z".into());
         all.password_file = Some("p".into());
         all.backup_key_file = Some("k".into());
+        all.extension_directory = Some("e".into());
         all.cluster.advertise = Some("a".into());
         all.cluster.ca = Some("a".into());
         all.cluster.cert = Some("c".into());

@@ -49,7 +49,7 @@ async fn connect(url: &str) -> Result<Client, ClientError> {
 
 async fn script(client: &mut Client) -> Result<String, ClientError> {
     client.query(SETTINGS).await?;
-    let result = client.query("SELECT statement FROM atoll.definitions ORDER BY position").await?;
+    let result = client.query("SELECT statement FROM atoll.definitions WHERE position > 0 ORDER BY position").await?;
     let mut script = SETTINGS.to_owned();
     for statement in result.rows.iter().filter_map(|row| row.get(0)) {
         // Release 0.5 does not quote the body of an endpoint, which can end with a comment.

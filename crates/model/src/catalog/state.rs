@@ -7,10 +7,10 @@ use super::objects::namespace::{are_initial_databases, are_initial_schemas, init
 use crate::{
     AccessControl, Allocation, Annotations, Auxiliaries, BOOTSTRAP_ROLE, CatalogVersion, ChangeLog, Changefeeds,
     ClusterSettings, Collations, Consumers, DEFAULT_SITE, DatabaseId, Databases, Dependents, Endpoint, Endpoints,
-    Error, ErrorKind, Extension, GlobalIndexState, HostRuleTexts, MaterializedView, NamedObject, PUBLIC_SCHEMA,
-    PersistentMap, Policies, Publications, RelationId, RelationName, RelationNames, Repositories, Result, Role, Roles,
-    Routines, Schemas, Sequence, Sequences, Services, SessionDefault, Site, SiteEngine, SiteId, Sites, Table,
-    TablePublishing, Tables, Tag, Topics, Triggers, UserTypes, View, ViewOptions, Views,
+    Error, ErrorKind, Extension, ExtensionMember, GlobalIndexState, HostRuleTexts, MaterializedView, NamedObject,
+    PUBLIC_SCHEMA, PersistentMap, Policies, Publications, RelationId, RelationName, RelationNames, Repositories,
+    Result, Role, Roles, Routines, Schemas, Sequence, Sequences, Services, SessionDefault, Site, SiteEngine, SiteId,
+    Sites, Table, TablePublishing, Tables, Tag, Topics, Triggers, UserTypes, View, ViewOptions, Views,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 ///   `spread_threshold = auto`, publications, replica identities, auxiliary objects, template databases, and stored
 ///   values of more settings.
 /// - 13 adds the column orders of partitions, the limits of roles, `split_threshold` and `copy_rate_limit`, widened
-///   columns, the hidden parts of online schema changes, skipped numbers, the shards of partitions and host rules.
+///   columns, the hidden parts of online schema changes, skipped numbers, the shards of partitions, host rules,
+///   `cube`, and the versions and members of extensions.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 13;
@@ -120,6 +121,9 @@ catalog! {
     /// Installed extensions by id.
     #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
     extensions: PersistentMap<RelationId, Arc<Extension>>,
+    /// The objects that belong to extensions, by their [member IDs](crate::Objects::member_id).
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    extension_members: PersistentMap<RelationId, Arc<ExtensionMember>>,
     /// User-defined collations by id.
     #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
     collations: Collations,

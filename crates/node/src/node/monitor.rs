@@ -3,7 +3,7 @@
 //! All nodes are asked when a view is read, and nothing is sent in the background. A signal carries the session's start
 //! time, so it cannot reach a later session with the same process ID.
 //!
-//! Invariant: a node answers a [`MonitorRequest`] from its own state, without waiting.
+//! Invariant: a node answers a [`MonitorRequest`] from its own state and files, without waiting for other nodes.
 
 use super::lock_waits;
 use crate::cluster::term::wire::{self, MonitorRequest};
@@ -14,6 +14,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::connection::ClientCertificate;
 use atoll_ports::counters::{CounterReport, ResetTarget};
+use atoll_ports::extensions::ExtensionFiles;
 use atoll_ports::join::join_all;
 use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources, SessionDetails,
@@ -57,8 +58,8 @@ impl ClusterMonitor {
     }
 
     /// Returns the encoded response to another node's request.
-    pub(super) fn respond(&self, epoch: u64, request: MonitorRequest) -> Result<Bytes> {
-        let local = self.local().ok_or_else(|| Error::new(ErrorKind::CannotConnectNow, "the node is starting up"))?;
+    pub(super) async fn respond(&self, epoch: u64, request: MonitorRequest) -> Result<Bytes> {
+        let local = self.local().ok_or_else(starting_up)?;
         match request {
             MonitorRequest::Sessions(process_id) => wire::encode(epoch, &self.local_sessions(&*local, process_id)),
             MonitorRequest::Signal { process_id, started_at, signal } => {
@@ -79,6 +80,14 @@ impl ClusterMonitor {
             MonitorRequest::ResetCounters(target) => {
                 local.reset_counters(target);
                 wire::encode(epoch, &())
+            }
+            MonitorRequest::ExtensionFiles(extension) => {
+                let files = local.extension_directory().list(extension.as_deref()).await;
+                wire::encode(epoch, &files)
+            }
+            MonitorRequest::ExtensionScript { extension, versions } => {
+                let script = local.extension_directory().script(&extension, &versions).await?;
+                wire::encode(epoch, &script)
             }
         }
     }
@@ -284,6 +293,28 @@ impl Monitor for ClusterMonitor {
         let request = NodeRequest::Monitor(MonitorRequest::Jobs);
         term.call::<Vec<JobStatus>>(term.coordinator_node(), &request).await.unwrap_or_default()
     }
+
+    async fn extension_files(&self, extension: Option<&str>) -> NodeReports<Result<Vec<ExtensionFiles>>> {
+        let own = match self.local() {
+            Some(local) => Some(local.extension_directory().list(extension).await),
+            None => None,
+        };
+        self.gather_all(own, MonitorRequest::ExtensionFiles(extension.map(str::to_owned))).await
+    }
+
+    async fn extension_script(&self, node: Option<NodeId>, extension: &str, versions: &str) -> Result<Vec<u8>> {
+        if let Some((term, node)) = self.node.role.term.as_ref().zip(node).filter(|_| node != self.me()) {
+            let request =
+                MonitorRequest::ExtensionScript { extension: extension.to_owned(), versions: versions.to_owned() };
+            return term.call(node, &NodeRequest::Monitor(request)).await;
+        }
+        let local = self.local().ok_or_else(starting_up)?;
+        local.extension_directory().script(extension, versions).await
+    }
+}
+
+fn starting_up() -> Error {
+    Error::new(ErrorKind::CannotConnectNow, "the node is starting up")
 }
 
 /// Returns the sessions that hold the advisory lock for which `waiter` waits.

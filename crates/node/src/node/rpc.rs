@@ -64,7 +64,7 @@ impl RpcHandler for Node {
                 node.notifications.receive(sender, number, &notifications);
                 wire::encode(epoch, &())
             }
-            NodeRequest::Monitor(request) => self.monitor.respond(epoch, request),
+            NodeRequest::Monitor(request) => Box::pin(self.monitor.respond(epoch, request)).await,
             NodeRequest::Stamp => wire::encode(epoch, &node.commits.commit_stamp().await?),
             NodeRequest::Slots(request) => wire::encode(epoch, &Box::pin(self.slots.respond(request)).await?),
             NodeRequest::DrainCommits => wire::encode(epoch, &change_log::drain_local(node).await?),

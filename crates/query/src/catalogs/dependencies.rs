@@ -16,7 +16,7 @@ use crate::system::publications::PublishedEntry;
 use crate::system::reader::{type_oid, type_ref};
 use atoll_model::{
     AuxiliaryDefinition, CollationRef, ColumnId, DictionaryTemplate, FIRST_USER_OID, ObjectId, RelationId,
-    RelationName, RoutineBody, RoutineKind, TriggerFunction, TypeRef,
+    RelationName, RoutineBody, RoutineKind, TriggerFunction, TypeKind, TypeRef, array_oid, multirange_oid,
 };
 use atoll_sql::catalog;
 use atoll_sql::types::{Datum, UNACCENT};
@@ -97,6 +97,7 @@ fn edges(cx: &Context<'_>) -> Vec<(Address, Address, char)> {
     graph.types();
     graph.routines_and_rules();
     graph.extensions();
+    graph.extension_members();
     graph.publications();
     graph.auxiliaries();
     graph.texts();
@@ -261,6 +262,7 @@ impl Graph<'_> {
         for installed in reader.catalog.extensions().values().filter(|extension| reader.contains(&extension.name)) {
             let own = Address::new(class::EXTENSION, installed.id.0);
             self.on_schema(own, &installed.name);
+            self.add(own, installed.requires().iter().map(|id| Address::new(class::EXTENSION, id.0)), NORMAL);
             let Some(extension) = catalog::extension_named(&installed.name) else { continue };
             let types = extension.types().map(|ty| Address::new(class::TYPE, ty.id.oid()));
             let functions = extension.functions().map(|function| Address::new(class::ROUTINE, function.oid));
@@ -269,6 +271,28 @@ impl Graph<'_> {
             if extension.name == "unaccent" {
                 self.add(Address::new(class::DICTIONARY, UNACCENT), [own], EXTENSION);
                 self.add(Address::new(class::TEMPLATE, def::UNACCENT_TEMPLATE), [own], EXTENSION);
+            }
+        }
+    }
+
+    fn extension_members(&mut self) {
+        let catalog = self.cx.reader.catalog;
+        for (id, member) in self.cx.scope.select(catalog.extension_members()) {
+            let extension =
+                catalog.extensions().get(&member.extension).filter(|own| self.cx.reader.contains(&own.name));
+            let Some((extension, object)) = extension.zip(catalog.objects().member(id)) else { continue };
+            let mut types = match object {
+                ObjectId::Type(_) => vec![array_oid(id.0)],
+                ObjectId::Relation(_) if catalog.sequences().contains_key(&id) => vec![],
+                ObjectId::Relation(_) | ObjectId::Fragment(..) => vec![id.0, array_oid(id.0)],
+                _ => vec![],
+            };
+            if catalog.types().get(&id).is_some_and(|ty| matches!(ty.kind, TypeKind::Range { .. })) {
+                types.extend([multirange_oid(id.0), array_oid(multirange_oid(id.0))]);
+            }
+            let types = types.into_iter().map(|oid| Address::new(class::TYPE, oid));
+            for own in Address::of(catalog, &object).into_iter().chain(types) {
+                self.add(own, [Address::new(class::EXTENSION, extension.id.0)], EXTENSION);
             }
         }
     }

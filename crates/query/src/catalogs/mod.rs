@@ -19,6 +19,7 @@ mod constraints;
 mod damage;
 mod declare;
 mod dependencies;
+mod extensions;
 mod fragments;
 mod global_indexes;
 mod groups;
@@ -121,6 +122,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, routines::tables()),
         (PG_CATALOG, rules::tables()),
         (PG_CATALOG, sequences::tables()),
+        (PG_CATALOG, extensions::tables()),
         (PG_CATALOG, text::tables()),
         (PG_CATALOG, roles::tables()),
         (PG_CATALOG, views::tables()),
@@ -131,7 +133,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, vec![auxiliaries::statistics()]),
         (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
         (PG_CATALOG, vec![role_dependencies::table()]),
-        (PG_CATALOG, unsupported::tables(unsupported::INITIAL_PRIVILEGES)),
+        (PG_CATALOG, vec![extensions::initial_privileges()]),
         (PG_CATALOG, vec![large_objects::pages()]),
         (PG_CATALOG, vec![statistics::columns()]),
         (PG_CATALOG, unsupported::tables(unsupported::LABELS)),
@@ -161,7 +163,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, index_usage::atoll_views()),
         (PG_CATALOG, authid::tables()),
         (PG_CATALOG, statistics::tables()),
-        (PG_CATALOG, vec![text::extension_versions()]),
+        (PG_CATALOG, vec![extensions::versions()]),
         (PG_CATALOG, unsupported::tables(unsupported::SERVER_FILES)),
         (PG_CATALOG, host_rules::tables()),
         (PG_CATALOG, unsupported::tables(unsupported::SERVER_STATE)),

@@ -1,6 +1,6 @@
-//! The `pg_catalog` tables of extensions, collations and text search.
+//! The `pg_catalog` tables of collations and text search.
 //!
-//! Invariant: the members of extensions and the built-in objects have OIDs below 16384, so `pg_dump` skips them.
+//! Invariant: the built-in objects have OIDs below 16384, so `pg_dump` skips them.
 
 use super::declare::declare;
 use super::table::{Context, Declaration, b, o, optional_text, t, table};
@@ -9,7 +9,6 @@ use crate::system::definitions::{self as def, DEFAULT_PARSER, SIMPLE_TEMPLATE, S
 use atoll_model::{
     Auxiliary, CollationProvider, DictionaryTemplate, RelationId, RelationName, Row, SearchDictionary, Value,
 };
-use atoll_sql::catalog;
 use atoll_sql::functions::token_dictionaries;
 use atoll_sql::types::{Collation, Language, UNACCENT};
 use std::iter::once;
@@ -19,19 +18,6 @@ const UTF8: i32 = 6;
 
 pub(super) fn tables() -> Vec<Declaration> {
     vec![
-        table(
-            "pg_extension",
-            "oid:oid extname:name extowner:oid extnamespace:oid extrelocatable:bool extversion:text extconfig:oid[] \
-             extcondition:text[]",
-            extensions,
-        ),
-        table("pg_available_extensions", "name:name default_version:text installed_version:text comment:text", |cx| {
-            let rows = catalog::available_extensions().map(|it| {
-                let installed = if is_installed(cx, it.name) { t(it.version) } else { Value::Null };
-                vec![t(it.name), t(it.version), installed, t(it.description)]
-            });
-            rows.collect()
-        }),
         table(
             "pg_collation",
             "oid:oid collname:name collnamespace:oid collowner:oid collprovider:char collisdeterministic:bool \
@@ -66,19 +52,6 @@ pub(super) fn search_components() -> Vec<Declaration> {
         mapcfg: oid = configuration, maptokentype: int4 = token, mapseqno: int4 = position, mapdict: oid = dictionary,
     };
     vec![parsers, templates, mappings]
-}
-
-pub(super) fn extension_versions() -> Declaration {
-    declare! { pg_available_extension_versions(cx) for own in catalog::available_extensions() =>
-        name: name = own.name, version: text = own.version, installed: bool = is_installed(cx, own.name),
-        superuser: bool = false, trusted: bool = true, relocatable: bool = !catalog::is_always_installed(own.name),
-        schema: name = catalog::is_always_installed(own.name).then_some(super::table::PG_CATALOG), requires: _name,
-        comment: text = own.description,
-    }
-}
-
-fn is_installed(cx: &Context<'_>, extension: &str) -> bool {
-    catalog::is_always_installed(extension) || cx.catalog.extension(cx.reader.path.database(), extension).is_some()
 }
 
 /// Returns the OID, name, schema and owner of an object in `pg_catalog`.
@@ -145,16 +118,6 @@ fn all_mappings(cx: &Context<'_>) -> Vec<(u32, i32, i32, u32)> {
         }
     }
     all
-}
-
-fn extensions(cx: &Context<'_>) -> Vec<Row> {
-    let row = |oid: u32, name: &str, owner: u32, schema: u32| {
-        let version = catalog::extension_named(name).map_or("1.0", |extension| extension.version);
-        vec![o(oid), t(name), o(owner), o(schema), b(schema != def::PG_CATALOG), t(version), Value::Null, Value::Null]
-    };
-    let installed = cx.catalog.extensions().values().filter(|it| is_in_database(cx, &it.name));
-    let installed = installed.map(|it| row(it.id.0, it.name.as_str(), owner(cx, it.id), it.name.schema().0));
-    [row(def::PLPGSQL_EXTENSION, "plpgsql", def::OWNER, def::PG_CATALOG)].into_iter().chain(installed).collect()
 }
 
 fn collations(cx: &Context<'_>) -> Vec<Row> {

@@ -22,10 +22,6 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The table that is numbered after `pg_shdepend`.
-pub(super) const INITIAL_PRIVILEGES: &[(&str, &str)] =
-    &[("pg_init_privs", "objoid:oid classoid:oid objsubid:int4 privtype:char initprivs:aclitem[]")];
-
 /// The tables that are numbered after `pg_stats`.
 pub(super) const LABELS: &[(&str, &str)] = &[
     ("pg_shseclabel", "objoid:oid classoid:oid provider:text label:text"),

@@ -49,6 +49,8 @@ pub struct DdlEffect<'a> {
     pub targets: &'a [ObjectId],
     /// What its steps have done.
     pub changes: &'a DdlChanges,
+    /// True if the statement is part of an extension's script.
+    pub in_extension: bool,
 }
 
 impl DdlEffect<'_> {
@@ -155,7 +157,7 @@ impl DdlEffect<'_> {
             };
             let mut row = address_columns(identity.address);
             row.extend([tag.into(), identity.kind.into(), schema_name(catalog, &identity), identity.text.into()]);
-            row.extend([false.into(), Datum::Null]);
+            row.extend([self.in_extension.into(), Datum::Null]);
             Some(row)
         };
         objects.iter().enumerate().filter_map(row).collect()
@@ -163,9 +165,9 @@ impl DdlEffect<'_> {
 }
 
 /// Returns the row of `pg_event_trigger_ddl_commands` for a change of the privileges on a kind of objects.
-pub fn privilege_command(tag: &str, kind: &str) -> Vec<Datum> {
+pub fn privilege_command(tag: &str, kind: &str, in_extension: bool) -> Vec<Datum> {
     let null = || Datum::Null;
-    vec![null(), null(), null(), tag.into(), kind.into(), null(), null(), false.into(), null()]
+    vec![null(), null(), null(), tag.into(), kind.into(), null(), null(), in_extension.into(), null()]
 }
 
 fn address_columns(address: Address) -> Vec<Datum> {

@@ -79,8 +79,9 @@ impl Command {
 
     /// Returns the rows for the dropped objects, and those for the commands.
     fn effects(&self, cx: &StatementContext) -> [Vec<Vec<Datum>>; 2] {
+        let in_extension = self.session.extension_script.get().is_some();
         if let Some(kind) = self.granted_kind {
-            return [vec![], vec![privilege_command(&self.tag, kind)]];
+            return [vec![], vec![privilege_command(&self.tag, kind, in_extension)]];
         }
         let running = self.session.running_ddl.lock().last().map(|own| (own.initial.clone(), own.changes.clone()));
         let (initial, changes) = running.unwrap_or_default();
@@ -93,6 +94,7 @@ impl Command {
             after: Reader::new(&*after, SearchPath::new(after.catalog(), &identity)),
             targets: &self.targets,
             changes: &changes,
+            in_extension,
         };
         [effect.dropped_objects(), effect.commands()]
     }

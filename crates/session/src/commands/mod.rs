@@ -14,6 +14,8 @@ mod data_steps;
 mod deferred;
 mod event_triggers;
 pub(crate) mod explain;
+pub(crate) mod extension_members;
+mod extensions;
 mod index_fill;
 mod index_progress;
 pub(crate) mod large_load;

@@ -4,8 +4,8 @@
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
 use super::{
-    blocking, computed, data_steps, deferred, event_triggers, index_progress, large_objects, locks, object_ids,
-    ownership, reindex, row_versions, unreplicated,
+    blocking, computed, data_steps, deferred, event_triggers, extension_members, index_progress, large_objects, locks,
+    object_ids, ownership, reindex, row_versions, unreplicated,
 };
 use crate::ddl::services::publication;
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
@@ -60,6 +60,7 @@ pub(super) fn with_exact_binder<T>(cx: &StatementContext, text: &str, bind: impl
     let definitions = cx.definitions();
     bind(&Binder {
         session: Some(&*cx.view),
+        script_of: cx.view.session.extension_script.get(),
         exact_types: true,
         is_upgraded: cx.shared.cluster.maintenance().all_nodes_run(Release::V0_6),
         ..Binder::new(&definitions, cx.identity(), text, &cx.view.session.interrupt)
@@ -161,6 +162,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
         }
     }
     drop(attachment);
+    Box::pin(extension_members::record(cx, &initial_catalog, &steps, tag)).await?;
     if steps.iter().any(renews_oids) {
         Box::pin(object_ids::update_stored(cx, &initial_catalog)).await?;
     }

@@ -3,7 +3,7 @@
 //! Invariant: each command checks the privileges that it needs beyond those of the statement's plan.
 
 use super::event_triggers::{self, Command};
-use super::explain;
+use super::{explain, extensions};
 use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Error, Result, effort};
@@ -45,6 +45,22 @@ pub(crate) async fn run(
     plan: Option<AuthorizedPlan<'_>>,
     parameters: Vec<Datum>,
 ) -> Result<Execution> {
+    let Some(extension) = cx.view.session.extension_script.get() else {
+        return run_with_events(cx, statement, text, plan, parameters).await;
+    };
+    let execution = Box::pin(run_with_events(cx, statement, text, plan, parameters)).await?;
+    let executed = explain::executed(statement);
+    cx.with_binder(|binder| ddl::extension_members::check_skipped(binder, executed, extension))?;
+    Ok(execution)
+}
+
+async fn run_with_events(
+    cx: &StatementContext,
+    statement: &Statement,
+    text: &str,
+    plan: Option<AuthorizedPlan<'_>>,
+    parameters: Vec<Datum>,
+) -> Result<Execution> {
     if !event_triggers::exist(cx) {
         return run_alone(cx, statement, text, plan, parameters).await;
     }
@@ -72,6 +88,14 @@ async fn run_alone(
         }
         (Statement::CreateDatabase { name, options }, _) => {
             Box::pin(super::template::create_database(cx, statement, name, options, text)).await
+        }
+        (Statement::CreateExtension(create), _) => {
+            extensions::create(cx, create, &[]).await?;
+            done("CREATE EXTENSION")
+        }
+        (Statement::UpdateExtension { name, version }, _) => {
+            Box::pin(extensions::update(cx, name, version.as_deref())).await?;
+            done("ALTER EXTENSION")
         }
         (Statement::Lock { tables, mode, no_wait }, _) => {
             super::lock_table::run(cx, tables, *mode, *no_wait).await?;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: literals are read with the settings and the transaction time of the session.
 
-use atoll_model::{Catalog, Error, ErrorKind, RelationName, Result, SqlType, Value, clock};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, RelationName, Result, SqlType, Value, clock};
 use atoll_query::access::{Identity, SessionAccess};
 use atoll_query::interrupt::Interrupt;
 use atoll_query::row;
@@ -28,6 +28,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) session: Option<&'a dyn SessionAccess>,
     /// Stops the evaluation of constants.
     pub(crate) interrupt: &'a Interrupt,
+    /// The extension whose script runs the statement. It may drop its own members.
+    pub(crate) script_of: Option<RelationId>,
     /// True if new columns get exact types, which a table adopted from MySQL cannot have.
     pub(crate) exact_types: bool,
     /// True if all nodes are known to run this release, so that the statement may use its formats.
@@ -51,6 +53,7 @@ impl<'a> Binder<'a> {
             text,
             session: None,
             interrupt,
+            script_of: None,
             exact_types: false,
             is_upgraded: false,
             attaches_empty_table: false,

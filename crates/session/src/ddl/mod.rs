@@ -18,6 +18,7 @@ mod ownership;
 pub(crate) mod relations;
 pub(crate) mod routine;
 mod rules;
+pub(crate) mod select_into;
 pub(crate) mod services;
 mod steps;
 mod table_parts;
@@ -29,6 +30,7 @@ mod user_types;
 pub(crate) use admin::database::{drop_silently, schema_and_owner, template_of};
 pub(crate) use admin::grant::{incomplete_grant, parse_privileges, user_relation_name};
 pub(crate) use admin::roles::{check_granted_by, grantee, role_name};
+pub(crate) use admin::{extension, extension_members};
 pub(crate) use binder::Binder;
 pub(crate) use clauses::types::parameter_type;
 pub(crate) use clauses::validation::{contains_nulls, stored_path};
@@ -93,8 +95,11 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         Statement::Repository(name, action) => Ok(admin::repository::bind(binder, name, action)),
         Statement::Publication(name, action) => services::publication::bind(binder, name, action),
         Statement::Auxiliary(statement) => auxiliaries::bind(binder, statement),
-        Statement::CreateExtension(create) => admin::extension::create(binder, create),
-        Statement::UpdateExtension { name, version } => admin::extension::update(binder, name, version.as_deref()),
+        Statement::CreateExtension(create) => extension::create(binder, create),
+        Statement::UpdateExtension { name, version } => extension::update(binder, name, version.as_deref()),
+        Statement::ExtensionMember { extension, object, is_added } => {
+            extension_members::alter(binder, extension, object, *is_added)
+        }
         Statement::CreateCollation { name, if_not_exists, options } => {
             clauses::collation::create(binder, name, *if_not_exists, options)
         }

@@ -80,7 +80,7 @@ pub(crate) fn of(statement: &Statement) -> Option<String> {
         S::AlterDomain { .. } => ("ALTER", O::Domain),
         S::AlterFunction(alter) => ("ALTER", alter.function.kind),
         S::AlterPolicy(_) => ("ALTER", O::Policy),
-        S::UpdateExtension { .. } => ("ALTER", O::Extension),
+        S::UpdateExtension { .. } | S::ExtensionMember { .. } => ("ALTER", O::Extension),
         S::AlterObject(alter) => ("ALTER", alter.object.kind),
         S::Drop(drop) => ("DROP", drop.kind),
         S::RefreshMaterializedView { .. } => return Some("REFRESH MATERIALIZED VIEW".into()),

@@ -6,11 +6,13 @@
 //! - Recursion has a depth limit, and every loop checks for interrupts.
 
 mod convert;
+mod extensions;
 mod frame;
 mod large_objects;
 mod plpgsql;
 mod read_only;
 mod results;
+mod script;
 mod sql_function;
 mod statements;
 mod timer;
@@ -23,7 +25,7 @@ pub(crate) use results::{client_columns, client_rows};
 use crate::ddl;
 use crate::settings::{AuditClass, AuditLevel};
 use crate::statement::routines::{Compiled, PlanSlot, RoutineKey};
-use crate::statement::{RoutineRunner, SessionView, StatementContext, audit};
+use crate::statement::{RoutineRunner, Script, SessionView, StatementContext, audit};
 use atoll_model::{Error, ErrorKind, RelationId, Result, RoutineBody, RoutineKind, TypeRef, Volatility};
 use atoll_ports::session::Execution;
 use atoll_query::access::{InlineFunction, TriggerCall};
@@ -64,6 +66,9 @@ impl RoutineRunner for Routines {
                     .map_err(|error| error.after_effects().without_position())
             });
         }
+        if catalog::function(routine.oid).is_some_and(built_in::concerns_extensions) {
+            return Box::pin(async move { extensions::call(&cx, routine, &arguments).await });
+        }
         Box::pin(invoke(cx, routine, arguments, Caller::Statement))
     }
 
@@ -103,6 +108,11 @@ impl RoutineRunner for Routines {
             let routine = trigger_signature(&cx, function)?;
             invoke(cx, &routine, Vec::new(), Caller::EventTrigger(variables)).await.map(drop)
         })
+    }
+
+    fn script<'a>(&self, view: SessionView, script: &'a Script) -> BoxFuture<'a, Result<()>> {
+        let cx = StatementContext::new(view);
+        Box::pin(async move { script::run(&cx, script).await })
     }
 }
 

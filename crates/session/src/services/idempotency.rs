@@ -81,8 +81,7 @@ impl Effect {
             | Statement::Lock { .. }
             | Statement::Vacuum(_)
             | Statement::Analyze(_)
-            | Statement::Checkpoint
-            | Statement::CreateExtension(_) => Effect::Repeatable,
+            | Statement::Checkpoint => Effect::Repeatable,
             _ => Effect::Write,
         }
     }

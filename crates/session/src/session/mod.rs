@@ -20,7 +20,6 @@ mod replay;
 mod replication;
 mod routing;
 mod run;
-mod select_into;
 mod set;
 mod shipping;
 mod show;

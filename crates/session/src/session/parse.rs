@@ -40,7 +40,7 @@ pub(super) fn parse(sql: &str, session: &SessionState, settings: &Settings) -> R
             session.notice(settings, Notice::new(notice.severity, notice.sqlstate, notice.message));
         }
         let sql: Arc<str> = if span.len() == sql.len() { text.clone() } else { sql[span].into() };
-        let statement = super::select_into::desugar(statement);
+        let statement = crate::ddl::select_into::desugar(statement);
         statements.push(Parsed { sql, tree: Arc::new(Syntax { statement, text: text.clone() }) });
     }
     if is_cacheable {

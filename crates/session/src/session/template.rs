@@ -68,7 +68,7 @@ impl Templated {
     /// Parses the statement as it was written.
     pub(super) fn original(&self) -> Result<Syntax> {
         let parsed = syntax::parse(&self.text)?.pop().ok_or_else(|| Error::internal("template has no statement"))?;
-        Ok(Syntax { statement: super::select_into::desugar(parsed.statement), text: self.text.clone() })
+        Ok(Syntax { statement: crate::ddl::select_into::desugar(parsed.statement), text: self.text.clone() })
     }
 
     /// Returns the parameter types with which the template must be bound.

@@ -6,6 +6,7 @@ mod activity;
 pub(crate) mod audit_log;
 mod blob_file;
 mod blockers;
+mod extension_directory;
 pub(crate) mod forecast;
 mod monitor;
 mod plans;
@@ -35,6 +36,7 @@ use atoll_query::read::{Engine, PartialAggregateCache, Workspace};
 use atoll_query::schema::Definitions;
 use audit_log::AuditLog;
 use blockers::Blockers;
+use extension_directory::LocalDirectory;
 use results::ResultCache;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -66,6 +68,8 @@ pub struct EngineOptions {
     pub audit: AuditLog,
     /// The file with the keys for encrypted repositories. It is read at each use.
     pub backup_key_file: Option<PathBuf>,
+    /// The directory with the control and script files of extensions. It is read at each use.
+    pub extension_directory: Option<PathBuf>,
     /// Returns the latest sample of the server's resource usage.
     pub resources: fn() -> atoll_ports::monitor::Resources,
 }
@@ -87,6 +91,7 @@ pub(crate) struct EngineShared {
     pub(crate) blockers: Blockers,
     pub(crate) temporary_schemas: Arc<temporary::TemporarySchemas>,
     pub(crate) statement_stats: Arc<StatementStats>,
+    extension_directory: LocalDirectory,
     options: EngineOptions,
     /// The binder's view of each catalog, by the catalog's address.
     definitions: Cache<usize, Definitions>,
@@ -113,6 +118,7 @@ impl EngineShared {
             forecasts: forecast::Forecasts::default(),
             temporary_schemas: Arc::default(),
             statement_stats: StatementStats::new(options.statistics),
+            extension_directory: LocalDirectory(options.extension_directory.clone()),
             definitions: Cache::new(MAX_CATALOGS),
             cluster,
             options,

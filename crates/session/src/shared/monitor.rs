@@ -6,6 +6,7 @@ use super::EngineShared;
 use atoll_model::clock;
 use atoll_ports::connection::ClientCertificate;
 use atoll_ports::counters::{self, CounterReport, ResetTarget, Subject};
+use atoll_ports::extensions::ExtensionDirectory;
 use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
 };
@@ -59,6 +60,10 @@ impl LocalMonitor for EngineShared {
     fn statement_history(&self) -> Option<StatementHistory> {
         let stats = &self.statement_stats;
         (!stats.is_disabled).then(|| stats.statement_history.report(clock::now()))
+    }
+
+    fn extension_directory(&self) -> &dyn ExtensionDirectory {
+        &self.extension_directory
     }
 
     fn counters(&self) -> CounterReport {

@@ -15,6 +15,7 @@ pub(crate) mod cursors;
 pub(crate) mod ddl_events;
 pub(crate) mod descriptors;
 pub(crate) mod execute;
+mod extension_script;
 pub(crate) mod large_objects;
 mod locate;
 pub(crate) mod named;
@@ -32,7 +33,7 @@ mod view;
 pub(crate) use cancel::{cancellable, cancelled_error, interrupted};
 pub(crate) use pending::PendingSettings;
 pub(crate) use state::SessionState;
-pub(crate) use view::{RoutineRunner, SessionView};
+pub(crate) use view::{RoutineRunner, Script, SessionView};
 
 use crate::ddl::Binder;
 use crate::settings::{AuditLevel, Settings};

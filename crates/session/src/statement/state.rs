@@ -8,6 +8,7 @@ use super::assumed_roles::AssumedRoles;
 use super::audit_state::SessionAudit;
 use super::cursors::{Cursor, OpenCursors};
 use super::ddl_events::RunningDdl;
+use super::extension_script::ExtensionScript;
 use super::named::NamedStatements;
 use super::new_graphs::NewGraphs;
 use super::pending::PendingSettings;
@@ -71,6 +72,7 @@ pub(crate) struct SessionState {
     pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
     pub(crate) cursors: RareMutex<OpenCursors>,
     pub(crate) running_ddl: Mutex<Vec<RunningDdl>>,
+    pub(crate) extension_script: ExtensionScript,
     /// The tables and IDs of the preparations that the transaction has begun, and must discard unless it commits them.
     pub(crate) preparations: RareMutex<Vec<(RelationId, u64)>>,
     /// The size of the messages that routines have raised since the client last received notices.
@@ -119,6 +121,7 @@ impl SessionState {
             routine_cache: Arc::default(),
             cursors: RareMutex::default(),
             running_ddl: Mutex::default(),
+            extension_script: ExtensionScript::default(),
             preparations: RareMutex::default(),
             raised_bytes: AtomicUsize::new(0),
             tracked_micros: AtomicU64::new(0),

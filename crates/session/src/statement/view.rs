@@ -5,12 +5,13 @@ use super::pending::PendingSettings;
 use crate::settings::Settings;
 use crate::settings::modes::READ_ONLY;
 use crate::shared::EngineShared;
-use atoll_model::{Result, Row};
+use atoll_model::{Error, Result, Row};
 use atoll_ports::cluster::Transaction;
 use atoll_query::access::{InlineFunction, TriggerCall};
 use atoll_query::authorization::AuthorizationContext;
 use atoll_query::row::ValueSpool;
 use atoll_sql::algebra::Routine;
+use atoll_sql::syntax::Parsed;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::fmt;
@@ -36,6 +37,25 @@ pub(crate) trait RoutineRunner: Sync {
         function: atoll_model::RelationId,
         variables: [&'a str; 2],
     ) -> BoxFuture<'a, Result<()>>;
+
+    /// Runs the statements of an extension's script.
+    fn script<'a>(&self, view: SessionView, script: &'a Script) -> BoxFuture<'a, Result<()>>;
+}
+
+/// The parsed script of an extension.
+pub(crate) struct Script {
+    /// The name of its file.
+    pub(crate) file: String,
+    pub(crate) text: String,
+    pub(crate) statements: Vec<Parsed>,
+}
+
+impl Script {
+    /// Adds the place of a byte in the script to an error. A position would refer to the client's statement.
+    pub(crate) fn locate(&self, error: Error, offset: usize) -> Error {
+        let line = 1 + self.text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+        error.without_position().within(format!("extension script file \"{}\", near line {line}", self.file))
+    }
 }
 
 /// One statement's view of its session.

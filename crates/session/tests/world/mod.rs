@@ -45,6 +45,7 @@ impl TestServer {
             statistics: true,
             audit: Default::default(),
             backup_key_file: None,
+            extension_directory: None,
             lock_timeout: Duration::from_secs(10),
             synchronous_commit: true,
             max_connections: 100,

@@ -3,7 +3,7 @@
 //! Invariant: a `pg_node_tree` for an expression holds its SQL text.
 
 use super::registry::{Registry, Rows, scalar_functions, set_functions, single_column};
-use crate::catalog::{self, TypeId};
+use crate::catalog::TypeId;
 use crate::syntax::{Keyword, KeywordCategory, format_expression, parse_expression};
 use crate::types::{Array, Datum, Snapshot};
 use atoll_model::{Error, ErrorKind, Result};
@@ -27,7 +27,6 @@ pub(super) fn register(registry: &mut Registry) {
     }
     set_functions! { registry, call;
         "_pg_expandarray" (array: &Array) => expand(array.clone());
-        "pg_available_extensions" () => available_extensions();
         "pg_snapshot_xip" (snapshot: &Snapshot) => running_ids(snapshot);
         "pg_get_keywords" () => keywords();
         "pg_options_to_table" (options: &Array) => split_options(options.clone());
@@ -47,13 +46,6 @@ fn xid_bound(bound: i64) -> Result<i64> {
 fn running_ids(snapshot: &Snapshot) -> Rows {
     let ids: Vec<i64> = snapshot.running().iter().map(|id| id.cast_signed()).collect();
     single_column(ids.into_iter())
-}
-
-fn available_extensions() -> Rows {
-    Box::new(
-        catalog::available_extensions()
-            .map(|own| Ok([own.name, own.version, own.description].map(Datum::from).to_vec())),
-    )
 }
 
 /// Removes redundant parentheses if `pretty` is true. Lists and partition bounds stay as they are.

@@ -165,6 +165,7 @@ impl Folder {
         config.data = self.0.join(&config.data);
         config.password_file = config.password_file.map(|file| self.0.join(file));
         config.backup_key_file = config.backup_key_file.map(|file| self.0.join(file));
+        config.extension_directory = config.extension_directory.map(|directory| self.0.join(directory));
         let ports = config.http_addr.all().iter().chain([&config.sql_addr]).map(|address| address.port());
         if ports.into_iter().any(|port| port == 0) {
             return Err(invalid(

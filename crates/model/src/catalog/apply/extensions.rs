@@ -1,10 +1,13 @@
 //! Creates extensions and collations, and checks where collations are used.
 //!
-//! Invariant: fragmentation keys compare bytewise, so their collations must agree with that.
+//! Invariants:
+//! - No membership outlives its object or its extension.
+//! - Fragmentation keys compare bytewise, so their collations must agree with that.
 
+use super::errors::unexpected_object;
 use crate::{
-    Catalog, Collation, CollationRef, ColumnId, Error, ErrorKind, Extension, Fragmentation, RelationId, RelationName,
-    Result, SqlType, Table, Tag,
+    Catalog, Collation, CollationRef, ColumnId, Error, ErrorKind, Extension, ExtensionMember, ExtensionVersion,
+    Fragmentation, ObjectId, RelationId, RelationName, Result, SqlType, Table, Tag,
 };
 use std::sync::Arc;
 
@@ -13,8 +16,48 @@ pub(super) fn create_extension(catalog: &mut Catalog, name: &RelationName) -> Re
         return Err(Error::new(ErrorKind::DuplicateObject, format!("extension \"{name}\" already exists")));
     }
     let id = RelationId(catalog.fresh_id()?);
-    catalog.extensions.insert(id, Arc::new(Extension { id, name: name.clone() }));
+    catalog.extensions.insert(id, Arc::new(Extension { id, name: name.clone(), version: None }));
     Ok(())
+}
+
+pub(super) fn set_version(catalog: &mut Catalog, id: RelationId, version: &ExtensionVersion) -> Result<()> {
+    let extension = catalog.extensions.get_mut(&id).ok_or_else(|| unexpected_object(&ObjectId::Extension(id)))?;
+    Arc::make_mut(extension).version = Some(version.clone());
+    Ok(())
+}
+
+pub(super) fn set_members(catalog: &mut Catalog, members: &[(RelationId, Option<ExtensionMember>)]) -> Result<()> {
+    for (id, member) in members {
+        let Some(member) = member else {
+            catalog.extension_members.remove(id);
+            continue;
+        };
+        if !catalog.extensions.contains_key(&member.extension) || catalog.objects().member(*id).is_none() {
+            return Err(Error::new(ErrorKind::UndefinedObject, "the extension or its member has been dropped"));
+        }
+        catalog.extension_members.insert(*id, Arc::new(member.clone()));
+    }
+    Ok(())
+}
+
+/// Removes the memberships of dropped objects, and those in dropped extensions.
+pub(super) fn remove_orphaned_members(catalog: &mut Catalog, checked: &Catalog) {
+    if catalog.extension_members.is_empty() {
+        return;
+    }
+    let mut changed: Vec<RelationId> = catalog.relations_changed_since(checked).into_iter().collect();
+    changed.extend(checked.schemas.added_since(&catalog.schemas).map(|(id, _)| RelationId(id.0)));
+    for (_, table) in checked.tables.updated_since(&catalog.tables) {
+        changed.extend(table.fragments.iter().map(|fragment| RelationId(fragment.oid())));
+    }
+    changed.retain(|id| catalog.extension_members.contains_key(id) && catalog.objects().member(*id).is_none());
+    if checked.extensions.added_since(&catalog.extensions).next().is_some() {
+        let members = catalog.extension_members.iter();
+        changed.extend(members.filter(|(_, own)| !catalog.extensions.contains_key(&own.extension)).map(|(id, _)| *id));
+    }
+    for id in &changed {
+        catalog.extension_members.remove(id);
+    }
 }
 
 pub(super) fn create_collation(catalog: &mut Catalog, new: &Collation) -> Result<()> {

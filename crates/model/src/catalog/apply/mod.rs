@@ -113,6 +113,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     publications::normalize(&mut next, catalog)?;
     auxiliaries::normalize(&mut next)?;
     comments::remove_orphaned_comments(&mut next, checked);
+    extensions::remove_orphaned_members(&mut next, checked);
     namespaces::check_namespaces(&next, checked)?;
     rules::normalize(&mut next, checked)?;
     privileges::remove_orphaned_access(&mut next, checked);

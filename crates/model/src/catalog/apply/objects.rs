@@ -2,7 +2,7 @@
 
 use super::errors::unexpected_object;
 use super::tables::rebuild;
-use super::{comments, rename, sequences};
+use super::{comments, extensions, rename, sequences};
 use crate::{Catalog, NewSequence, ObjectCommand, ObjectId, Result, Sequence};
 
 pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectCommand) -> Result<()> {
@@ -37,6 +37,8 @@ pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectComman
         ObjectCommand::BeginRebuild { table, staging, layout } => {
             rebuild::begin_rebuild(catalog, table, staging, layout)
         }
+        ObjectCommand::SetExtensionVersion(id, version) => extensions::set_version(catalog, *id, version),
+        ObjectCommand::SetExtensionMembers(members) => extensions::set_members(catalog, members),
         ObjectCommand::FinishRebuild { table, staging } => rebuild::finish_rebuild(catalog, table, staging),
     }
 }

@@ -35,6 +35,7 @@ fn renumber_sequence(catalog: &mut Catalog, sequence: &Sequence) -> Result<()> {
     move_entry(&mut catalog.access.owners, old, new);
     move_entry(&mut catalog.access.lists, old, new);
     move_entry(&mut catalog.comments, old, new);
+    move_entry(&mut catalog.extension_members, old, new);
 
     // Copy only the objects that refer to the sequence. A copied table counts as changed, so it stays locked until
     // the commit.

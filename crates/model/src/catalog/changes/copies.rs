@@ -63,6 +63,7 @@ impl Catalog {
             part.access.lists.remove(id);
             part.access.columns.remove(id);
         }
+        part.extension_members.retain(|_, member| !removed.contains(&member.extension));
         part.annotations.comments.retain(|(object, _)| match object {
             ObjectId::Schema(schema) => keeps_schema(*schema),
             _ => object.root().is_none_or(|id| !removed.contains(&id)),
@@ -89,7 +90,7 @@ impl Catalog {
             ($($part:ident),*) => { $(share_equal(&mut self.$part, &previous.$part);)* };
         }
         share!(schemas, tables, views, sequences, types, routines, extensions, collations);
-        share!(endpoints, consumers, materialized, publications, auxiliaries);
+        share!(endpoints, consumers, materialized, publications, auxiliaries, extension_members);
         self
     }
 

@@ -84,6 +84,7 @@ compared_maps! {
     publications: RelationId,
     table_publishing: RelationId,
     auxiliaries: RelationId,
+    extension_members: RelationId,
     roles: String,
     allocations: RelationId,
     comments: RelationId,

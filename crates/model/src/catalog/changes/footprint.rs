@@ -69,7 +69,7 @@ impl Footprint {
         let mut footprint = Footprint { scope: scope_of(before, after), ..Footprint::default() };
         let mut defined = changed_ids!(databases, schemas, tables, views, sequences, types, routines);
         defined.extend(changed_ids!(extensions, collations, materialized, cache_ttls, triggers, row_security));
-        defined.extend(changed_ids!(publications, table_publishing, auxiliaries));
+        defined.extend(changed_ids!(publications, table_publishing, auxiliaries, extension_members));
         defined.extend(changed_ids!(
             view_options,
             allocations,
@@ -222,6 +222,10 @@ impl Footprint {
             None => components(after, id),
         };
         used.extend(after.annotations.properties_of(id).of_type);
+        used.extend(after.extensions.get(&id).into_iter().flat_map(|extension| extension.requires()));
+        if !before.extension_members.contains_key(&id) {
+            used.extend(after.extension_members.get(&id).map(|member| member.extension));
+        }
         used.extend(after.auxiliaries.get(&id).into_iter().flat_map(|object| object.requirements()));
         used.extend(after.sequences.get(&id).and_then(|sequence| sequence.owned_by).map(|(table, _)| table));
         if let Some(view) = after.materialized.get(&id).filter(|_| !before.materialized.contains_key(&id)) {
@@ -278,7 +282,8 @@ fn scope_of(before: &Catalog, after: &Catalog) -> DdlScope {
         || after.roles.changes_since(&before.roles).any(|(.., new)| new.is_none())
         || after.sites.changes_since(&before.sites).any(|(.., new)| new.is_none())
         || after.schemas.changes_since(&before.schemas).any(|(_, old, new)| old.is_some() && new.is_some())
-        || after.extensions.changes_since(&before.extensions).any(|(_, old, _)| old.is_some())
+        || (after.extensions.changes_since(&before.extensions))
+            .any(|(_, old, new)| old.is_some_and(|old| new.is_none_or(|new| new.name != old.name)))
         || after.collations.changes_since(&before.collations).any(|(_, old, _)| old.is_some())
     {
         DdlScope::Catalog

@@ -67,7 +67,8 @@ impl Catalog {
         all_parts! {
             maps: routines sites services repositories databases schemas tables views sequences types extensions
             collations endpoints topics changefeeds consumers materialized cache_ttls triggers row_security view_options
-            roles allocations comments names global_index_states publications table_publishing auxiliaries;
+            roles allocations comments names global_index_states publications table_publishing auxiliaries
+            extension_members;
             others: version next_id cluster_settings session_defaults change_log unlogged unchecked_tables annotations
             access records_identities host_rules
         }

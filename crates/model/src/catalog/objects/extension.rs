@@ -1,11 +1,10 @@
-//! Installed extensions and user-defined collations.
+//! Installed extensions and their members.
 //!
-//! Invariant: an extension is installed at most once in each database. Its types and functions are not in the catalog,
-//! because they are built into the `sql` crate.
+//! Invariant: an extension is installed at most once in each database. The catalog has the objects that its scripts
+//! have created, but not those that are built into the `sql` crate.
 
-use crate::{PersistentMap, RelationId, RelationName};
+use crate::{AccessEntry, ColumnId, RelationId, RelationName};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// The extensions whose most used functions exist in `public` without CREATE EXTENSION.
 pub const PRELOADED_EXTENSIONS: [&str; 2] = ["pgcrypto", "uuid-ossp"];
@@ -17,101 +16,57 @@ pub struct Extension {
     pub id: RelationId,
     /// The name, with the schema that holds the extension's objects.
     pub name: RelationName,
+    /// The installed version, unless the extension consists only of built-in objects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<ExtensionVersion>,
 }
 
-/// A user-defined collation.
+impl Extension {
+    /// Returns the extensions that this one requires.
+    pub fn requires(&self) -> &[RelationId] {
+        self.version.as_ref().map(|version| version.requires.as_slice()).unwrap_or_default()
+    }
+}
+
+/// What the catalog keeps from the control file of an installed version. The files are not needed afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Collation {
-    /// The collation's ID.
-    pub id: RelationId,
-    /// The collation's name.
-    pub name: RelationName,
-    /// True if the provider is ICU. Otherwise strings are compared bytewise.
-    pub icu: bool,
-    /// True if the provider is `builtin`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub builtin: bool,
-    /// The locale, as it was written.
-    pub locale: String,
-    /// True if only identical strings are equal.
-    pub deterministic: bool,
+pub struct ExtensionVersion {
+    /// The name of the version.
+    pub name: String,
+    /// True if the extension can move to another schema.
+    pub relocatable: bool,
+    /// The extensions that it requires.
+    pub requires: Vec<RelationId>,
+    /// Those of them that must stay in their schemas.
+    pub no_relocate: Vec<RelationId>,
 }
 
-impl Collation {
-    /// Returns the provider.
-    pub fn provider(&self) -> CollationProvider {
-        match (self.icu, self.builtin) {
-            (true, _) => CollationProvider::Icu,
-            (_, true) => CollationProvider::Builtin,
-            _ => CollationProvider::Libc,
-        }
-    }
-}
-
-/// The source of a collation's rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CollationProvider {
-    /// PostgreSQL's own locales, which compare bytewise.
-    Builtin,
-    /// ICU.
-    Icu,
-    /// The locales of the C library that compare bytewise.
-    Libc,
-}
-
-impl CollationProvider {
-    /// Returns the name in CREATE COLLATION.
-    pub fn name(self) -> &'static str {
-        match self {
-            CollationProvider::Builtin => "builtin",
-            CollationProvider::Icu => "icu",
-            CollationProvider::Libc => "libc",
-        }
-    }
-}
-
-/// The collation of a column or an index key.
+/// The membership of an object in an extension.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CollationRef {
-    /// A collation in `pg_catalog`, such as `C` or `de-x-icu`.
-    BuiltIn(String),
-    /// A user-defined collation.
-    Defined(RelationId),
+pub struct ExtensionMember {
+    /// The extension.
+    pub extension: RelationId,
+    /// Present for a table or sequence whose contents a dump includes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<ConfigurationTable>,
+    /// The access lists that the extension's scripts have set, each with its column unless it is that of the object.
+    /// They name roles by their [keys](crate::Role::key), and those roles may have been dropped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub initial_privileges: Vec<(Option<ColumnId>, Vec<AccessEntry>)>,
 }
 
-impl CollationRef {
-    /// The object ID, the name and the locale of each collation that PostgreSQL 16 to 18 have added to `pg_catalog`.
-    pub const NEWER: [(u32, &str, &str); 3] =
-        [(811, "pg_c_utf8", "C.UTF-8"), (963, "unicode", "und"), (6411, "pg_unicode_fast", "PG_UNICODE_FAST")];
-
-    pub(crate) fn needs_format_12(&self) -> bool {
-        matches!(self, CollationRef::BuiltIn(name) if CollationRef::NEWER.iter().any(|newer| newer.1 == name))
+impl ExtensionMember {
+    /// Returns a membership without further properties.
+    pub fn of(extension: RelationId) -> Self {
+        ExtensionMember { extension, configuration: None, initial_privileges: Vec::new() }
     }
 }
 
-collection! {
-    /// The user-defined collations of all schemas.
-    Collations(PersistentMap<RelationId, Arc<Collation>>)
-}
-
-impl Collations {
-    /// Looks up a user-defined collation by name.
-    pub fn named(&self, name: &RelationName) -> Option<&Arc<Collation>> {
-        self.values().find(|collation| collation.name == *name)
-    }
-
-    /// Returns true if only identical strings are equal in a collation. `None` stands for the default.
-    pub fn is_deterministic(&self, collation: Option<&CollationRef>) -> bool {
-        let Some(CollationRef::Defined(id)) = collation else { return true };
-        self.get(id).is_none_or(|collation| collation.deterministic)
-    }
-
-    /// Returns true unless an ICU collation is given.
-    pub(crate) fn is_bytewise(&self, collation: Option<&CollationRef>) -> bool {
-        match collation {
-            None => true,
-            Some(CollationRef::BuiltIn(name)) => !name.ends_with("-x-icu") && name != "unicode",
-            Some(CollationRef::Defined(id)) => self.get(id).is_none_or(|collation| !collation.icu),
-        }
-    }
+/// The result of `pg_extension_config_dump`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigurationTable {
+    /// Orders the configuration tables of an extension.
+    pub position: u32,
+    /// The WHERE clause that selects the rows to dump. It is empty for all rows.
+    pub condition: String,
 }

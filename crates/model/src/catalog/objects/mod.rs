@@ -35,6 +35,7 @@ macro_rules! collection {
 pub(super) mod access;
 mod auxiliary;
 mod cluster;
+mod collation;
 mod extension;
 mod large_objects;
 pub(super) mod limits;
@@ -60,7 +61,8 @@ mod user_type;
 pub use access::*;
 pub use auxiliary::*;
 pub use cluster::*;
-pub use extension::{Collation, CollationProvider, CollationRef, Collations, Extension, PRELOADED_EXTENSIONS};
+pub use collation::*;
+pub use extension::*;
 pub use large_objects::{large_object_table, large_object_tables};
 pub(crate) use limits::MAX_FRAGMENTS;
 pub use materialized::{MaterializedView, RefreshSettings};

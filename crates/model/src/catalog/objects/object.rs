@@ -4,7 +4,8 @@
 //! relation are identified by name, so renaming a part changes its ID.
 
 use crate::{
-    ColumnId, DatabaseId, NewColumn, NewIndex, NewSequence, RelationId, RelationName, SchemaId, TableProperties,
+    ColumnId, DatabaseId, ExtensionMember, ExtensionVersion, NewColumn, NewIndex, NewSequence, RelationId,
+    RelationName, SchemaId, TableProperties,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -147,6 +148,10 @@ pub enum ObjectCommand {
         /// The comment.
         text: String,
     },
+    /// Records the installed version of an extension.
+    SetExtensionVersion(RelationId, ExtensionVersion),
+    /// Adds objects to extensions, or removes them. Each has its [member ID](crate::Objects::member_id).
+    SetExtensionMembers(Vec<(RelationId, Option<ExtensionMember>)>),
 }
 
 /// The layout of a table after a rebuild.

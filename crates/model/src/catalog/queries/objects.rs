@@ -1,7 +1,10 @@
 //! Finds and describes objects without knowing their kind.
 
 use crate::catalog::objects::object::comment_keys;
-use crate::{Column, ColumnId, DatabaseId, ObjectId, RelationId, RelationName, SchemaId, Securable, TypeKind, TypeRef};
+use crate::{
+    Column, ColumnId, DatabaseId, ExtensionMember, ObjectId, RelationId, RelationName, SchemaId, Securable, TypeKind,
+    TypeRef,
+};
 use std::collections::BTreeMap;
 
 queries! {
@@ -52,6 +55,53 @@ impl<'a> Objects<'a> {
             ObjectId::Publication(id) => self.catalog.publications.contains_key(id),
             ObjectId::PublicationMember(table, id) => self.catalog.publishing().member(*table, *id).is_some(),
         }
+    }
+
+    /// Returns the ID under which an object can belong to an extension. It is the OID that the system catalogs show.
+    pub fn member_id(self, object: &ObjectId) -> Option<RelationId> {
+        match object {
+            ObjectId::Schema(id) => Some(RelationId(id.0)),
+            ObjectId::Fragment(table, name) => {
+                let fragment = self.catalog.tables.get(table)?.fragments.iter().find(|own| own.name == *name)?;
+                Some(RelationId(fragment.oid()))
+            }
+            ObjectId::Relation(id) if self.catalog.endpoints.contains_key(id) => None,
+            ObjectId::Relation(id)
+            | ObjectId::Type(id)
+            | ObjectId::Routine(id)
+            | ObjectId::Collation(id)
+            | ObjectId::Auxiliary(id) => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// Returns the existing object with a [member ID](Objects::member_id).
+    pub fn member(self, id: RelationId) -> Option<ObjectId> {
+        let catalog = self.catalog;
+        Some(match id {
+            _ if catalog.routines.contains_key(&id) => ObjectId::Routine(id),
+            _ if catalog.types.contains_key(&id) => ObjectId::Type(id),
+            _ if catalog.collations.contains_key(&id) => ObjectId::Collation(id),
+            _ if catalog.auxiliaries.contains_key(&id) => ObjectId::Auxiliary(id),
+            _ if catalog.schemas.contains_key(&SchemaId(id.0)) => ObjectId::Schema(SchemaId(id.0)),
+            _ if catalog.tables.contains_key(&id) || catalog.views.contains_key(&id) => ObjectId::Relation(id),
+            _ if catalog.sequences.contains_key(&id) => ObjectId::Relation(id),
+            _ => {
+                let (table, position) = catalog.placement().fragment_by_oid(id.0)?;
+                ObjectId::Fragment(table.id, table.fragments[position].name.clone())
+            }
+        })
+    }
+
+    /// Returns the membership of an object in an extension, if it has one.
+    pub fn membership(self, object: &ObjectId) -> Option<&'a ExtensionMember> {
+        self.catalog.extension_members.get(&self.member_id(object)?).map(|member| &**member)
+    }
+
+    /// Returns the members of an extension with their member IDs, in the order of their creation.
+    pub fn members_of(self, extension: RelationId) -> Vec<(RelationId, &'a ExtensionMember)> {
+        let members = self.catalog.extension_members.iter().filter(|(_, member)| member.extension == extension);
+        members.map(|(id, member)| (*id, &**member)).collect()
     }
 
     /// Returns the visible columns of a table, view or composite type.

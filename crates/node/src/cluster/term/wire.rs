@@ -315,7 +315,7 @@ pub(crate) enum DirectoryRequest {
 }
 
 /// A request for a node's [`LocalMonitor`](atoll_ports::monitor::LocalMonitor).
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum MonitorRequest {
     /// Lists the session with this process ID, or all. Response: `Vec<SessionInfo>`.
     Sessions(Option<i32>),
@@ -347,6 +347,10 @@ pub(crate) enum MonitorRequest {
     Work,
     /// Response: `BTreeMap<i32, ClientCertificate>`.
     Certificates,
+    /// Lists the files of this extension, or of all. Response: `Result<Vec<ExtensionFiles>>`.
+    ExtensionFiles(Option<String>),
+    /// Response: `Vec<u8>`.
+    ExtensionScript { extension: String, versions: String },
 }
 
 impl NodeRequest {
@@ -370,6 +374,7 @@ impl NodeRequest {
             NodeRequest::Monitor(MonitorRequest::Senders) => 13,
             NodeRequest::Monitor(MonitorRequest::Waits | MonitorRequest::RoleUsage | MonitorRequest::Work) => 14,
             NodeRequest::Monitor(MonitorRequest::LongCalls | MonitorRequest::Certificates) => 14,
+            NodeRequest::Monitor(MonitorRequest::ExtensionFiles(_) | MonitorRequest::ExtensionScript { .. }) => 14,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,

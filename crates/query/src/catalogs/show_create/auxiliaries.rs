@@ -8,10 +8,15 @@ use atoll_model::{Auxiliary, AuxiliaryKind, DictionaryTemplate};
 use atoll_sql::functions::token_types;
 use atoll_sql::syntax::{build, quote_identifier};
 
+/// Returns the objects that belong to no extension.
+fn independent<'a>(cx: &Context<'a>) -> Vec<&'a Auxiliary> {
+    auxiliaries::all(cx.reader).filter(|object| !cx.catalog.extension_members().contains_key(&object.id)).collect()
+}
+
 /// Returns the statements for the dictionaries, and then for the configurations that use them.
 pub(super) fn text_search(cx: &Context<'_>) -> Vec<String> {
-    let mut all: Vec<String> = auxiliaries::all(cx.reader).filter_map(|object| dictionary(cx, object)).collect();
-    for object in auxiliaries::all(cx.reader) {
+    let mut all: Vec<String> = independent(cx).into_iter().filter_map(|object| dictionary(cx, object)).collect();
+    for object in independent(cx) {
         let Some(mappings) = object.mappings() else { continue };
         let name = auxiliaries::name(cx.reader, object);
         all.push(format!("CREATE TEXT SEARCH CONFIGURATION {name} (PARSER = pg_catalog.\"default\")"));
@@ -41,7 +46,7 @@ fn dictionary(cx: &Context<'_>, object: &Auxiliary) -> Option<String> {
 
 pub(super) fn statistics(cx: &Context<'_>) -> Vec<String> {
     let mut all = vec![];
-    for object in auxiliaries::all(cx.reader) {
+    for object in independent(cx) {
         all.extend(extended_statistics::definition(cx.reader, object));
         if let Some(own) = object.statistics().filter(|own| own.target >= 0) {
             all.push(format!(
@@ -57,7 +62,7 @@ pub(super) fn statistics(cx: &Context<'_>) -> Vec<String> {
 /// Returns the statements for event triggers. They must run last, so that no other statement fires a trigger.
 pub(super) fn event_triggers(cx: &Context<'_>) -> Vec<String> {
     let mut all = vec![];
-    for object in auxiliaries::all(cx.reader) {
+    for object in independent(cx) {
         let Some(trigger) = object.event_trigger() else { continue };
         let Some(function) = cx.reader.defined_function(trigger.function.0) else { continue };
         let name = quote_identifier(&object.name);

@@ -1,5 +1,6 @@
 //! `atoll.definitions`: the statements that recreate the current database without its rows. SHOW CREATE and
-//! `atoll dump` read it.
+//! `atoll dump` read it. The relations that belong to extensions have negative positions, because only SHOW CREATE
+//! needs their statements.
 //!
 //! Invariants:
 //! - The statements run in their order with the reader's search path, unless definitions refer to each other in a
@@ -27,14 +28,31 @@ use atoll_sql::syntax::quote_identifier;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn tables() -> Vec<Declaration> {
-    vec![declare! { definitions(cx) for (position, (relation, statement)) in (1..).zip(script(cx)) =>
+    vec![declare! { definitions(cx) for (position, (relation, statement)) in numbered(cx) =>
         position: int8 = position, relation: oid = relation.map(|id| id.0), statement: text = statement,
     }]
 }
 
-/// Returns the statements, each after the relation that it defines.
-fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
-    let order = creation_order(cx);
+/// A statement, after the relation that it defines.
+type Entry = (Option<RelationId>, String);
+
+fn numbered(cx: &Context<'_>) -> Vec<(i64, Entry)> {
+    let (members, order): (Vec<RelationId>, Vec<RelationId>) =
+        creation_order(cx).into_iter().partition(|id| is_member(cx, *id));
+    let mut of_members = vec![];
+    for id in members.into_iter().filter(|id| cx.catalog.relation_name(*id).is_some()) {
+        of_members.extend(create(cx, id));
+        of_members.extend(relations::complete(cx, id).into_iter().map(|statement| (Some(id), statement)));
+    }
+    let first = -(of_members.len() as i64);
+    list((first..).zip(of_members).chain((1_i64..).zip(script(cx, order))))
+}
+
+fn is_member(cx: &Context<'_>, id: RelationId) -> bool {
+    cx.catalog.extension_members().contains_key(&id)
+}
+
+fn script(cx: &Context<'_>, order: Vec<RelationId>) -> Vec<Entry> {
     let mut script = list(prerequisites(cx).into_iter().map(|statement| (None, statement)));
     for id in &order {
         script.extend(create(cx, *id));
@@ -57,7 +75,7 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
 }
 
 /// Returns the statements that create a type, a routine or a relation, and give it its owner.
-fn create(cx: &Context<'_>, id: RelationId) -> Vec<(Option<RelationId>, String)> {
+fn create(cx: &Context<'_>, id: RelationId) -> Vec<Entry> {
     let (object, relation, statements) = if let Some(ty) = cx.catalog.types().get(&id) {
         (ObjectId::Type(id), None, objects::user_type(cx, ty))
     } else if let Some(routine) = cx.catalog.routines().get(&id) {
@@ -86,23 +104,29 @@ fn prerequisites(cx: &Context<'_>) -> Vec<String> {
     let schemas = catalog
         .schemas()
         .in_database(reader.path.database())
-        .filter(|own| own.temporary.is_none() && own.name != PUBLIC_SCHEMA);
+        .filter(|own| own.temporary.is_none() && own.name != PUBLIC_SCHEMA && !is_member(cx, RelationId(own.id.0)));
     all.extend(schemas.map(|schema| format!("CREATE SCHEMA {}", quote_identifier(&schema.name))));
-    for extension in catalog.extensions().values().filter(|extension| reader.contains(&extension.name)) {
+    let extensions = catalog.extensions().values().filter(|extension| reader.contains(&extension.name));
+    let needs: BTreeMap<RelationId, Vec<RelationId>> =
+        extensions.map(|own| (own.id, own.requires().to_vec())).collect();
+    for extension in ordered(&needs).iter().filter_map(|id| catalog.extensions().get(id)) {
         let name = quote_identifier(&extension.name);
         let schema = quote_identifier(cx.schema(&extension.name));
         all.push(format!("CREATE EXTENSION IF NOT EXISTS {name} SCHEMA {schema}"));
     }
-    all.extend(
-        catalog.collations().values().filter(|own| reader.contains(&own.name)).map(|own| objects::collation(cx, own)),
-    );
+    let collations = catalog.collations().values().filter(|own| reader.contains(&own.name) && !is_member(cx, own.id));
+    all.extend(collations.map(|own| objects::collation(cx, own)));
     all.extend(auxiliaries::text_search(cx));
     all
 }
 
 /// Returns the sequences, types, routines, tables and views, each after those that it needs.
 fn creation_order(cx: &Context<'_>) -> Vec<RelationId> {
-    let needs = requirements(cx);
+    ordered(&requirements(cx))
+}
+
+/// Returns the keys, each after those that it needs.
+fn ordered(needs: &BTreeMap<RelationId, Vec<RelationId>>) -> Vec<RelationId> {
     let mut order = vec![];
     let mut seen = BTreeSet::new();
     let mut pending = list(needs.keys().rev().map(|id| (*id, false)));

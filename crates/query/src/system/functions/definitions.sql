@@ -14,12 +14,10 @@ FROM pg_catalog.pg_prepared_statements
 --: pg_prepared_xact
 SELECT transaction, gid, prepared, r.oid, d.oid
 FROM pg_prepared_xacts LEFT JOIN pg_roles r ON rolname = owner LEFT JOIN pg_database d ON datname = database
+--: pg_available_extensions
+SELECT name, default_version, comment FROM pg_available_extensions
 --: pg_available_extension_versions
 SELECT name, version, superuser, trusted, relocatable, schema, requires, comment FROM pg_available_extension_versions
---: pg_extension_update_paths
-SELECT a.version, b.version, NULL::text
-FROM pg_available_extension_versions a JOIN pg_available_extension_versions b USING (name)
-WHERE name = $1 AND a.version <> b.version
 --: pg_tablespace_databases
 SELECT oid FROM pg_database WHERE dattablespace = $1
 --: pg_sequence_parameters

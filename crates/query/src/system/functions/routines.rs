@@ -55,9 +55,14 @@ pub fn uses_large_objects(function: &Function) -> bool {
     function.implementation.starts_with("be_lo") && !matches!(function.name, "lo_import" | "lo_export")
 }
 
+/// Returns true for the functions that read the files of extensions, or that their scripts call.
+pub fn concerns_extensions(function: &Function) -> bool {
+    matches!(function.implementation, "pg_extension_config_dump" | "pg_extension_update_paths")
+}
+
 /// Returns true if a built-in function runs statements.
 pub fn is_routine(function: &Function) -> bool {
-    uses_large_objects(function) || DEFINITIONS.contains_key(&function.oid)
+    uses_large_objects(function) || concerns_extensions(function) || DEFINITIONS.contains_key(&function.oid)
 }
 
 #[cfg(test)]

@@ -4,14 +4,15 @@
 //! owner, so the caller checks privileges only on the objects that the statement names.
 
 use super::dependents;
+use super::extension_members::extension_of;
 use crate::ddl::object::{self, describe};
 use crate::ddl::ownership;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::rebuild;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, Result, TableChange,
-    TypeChange, TypeCommand,
+    Catalog, CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, RelationId, Result,
+    TableChange, TypeChange, TypeCommand,
 };
 use atoll_ports::session::Notice;
 use atoll_sql::syntax::tree::ObjectKind;
@@ -45,6 +46,11 @@ impl Closure {
                     automatic.insert(dependent.clone());
                 }
                 pending.push((dependent, object.clone()));
+            }
+            // A member goes only with its whole extension, and messages name the extension instead.
+            if let Some(extension) = protecting_extension(binder, &object) {
+                automatic.insert(object.clone());
+                pending.push((ObjectId::Extension(extension), cause.clone()));
             }
             found.push((object, cause));
         }
@@ -93,6 +99,23 @@ impl Closure {
     }
 }
 
+/// Returns the extension that an object belongs to, unless the statement is part of that extension's script.
+fn protecting_extension(binder: &Binder<'_>, object: &ObjectId) -> Option<RelationId> {
+    extension_of(binder.catalog, object).filter(|extension| binder.script_of != Some(*extension))
+}
+
+/// Rejects a statement that names a member but not its extension.
+fn check_no_members(binder: &Binder<'_>, objects: &[ObjectId]) -> Result<()> {
+    for object in objects {
+        let extension = protecting_extension(binder, object).map(ObjectId::Extension);
+        let Some(extension) = extension.filter(|extension| !objects.contains(extension)) else { continue };
+        let extension = describe(binder, &extension);
+        let message = format!("cannot drop {} because {extension} requires it", describe(binder, object));
+        return Err(Error::new(ErrorKind::DependentObjects, message).hint(format!("You can drop {extension} instead.")));
+    }
+    Ok(())
+}
+
 /// Drops objects and all their dependents, without a notice.
 pub(crate) fn drop_cascade(binder: &Binder<'_>, objects: &[ObjectId], bound: &mut BoundDdl) -> Result<()> {
     Closure::of(binder, objects).append_steps(binder, bound)
@@ -105,6 +128,7 @@ pub(crate) fn drop_with_dependents(
     cascade: bool,
     bound: &mut BoundDdl,
 ) -> Result<()> {
+    check_no_members(binder, objects)?;
     let closure = Closure::of(binder, objects);
     closure.check_keeps_partition_keys(binder.catalog)?;
     let cascades = || closure.list(|object, _| format!("drop cascades to {}", describe(binder, object)));
@@ -122,6 +146,8 @@ pub(crate) fn drop_with_dependents(
 
 /// Drops what belongs to a fragment and its subpartitions, but not the fragments. Other dependents are an error.
 pub(crate) fn drop_members(binder: &Binder<'_>, fragment: ObjectId, bound: &mut BoundDdl) -> Result<()> {
+    // The fragment continues to exist as a table, and stays in its extension.
+    let binder = &Binder { script_of: extension_of(binder.catalog, &fragment).or(binder.script_of), ..*binder };
     let targets = [fragment];
     let mut closure = Closure::of(binder, &targets);
     if !closure.cascaded.is_empty() {

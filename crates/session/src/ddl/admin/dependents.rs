@@ -2,13 +2,14 @@
 //!
 //! Invariant: dependencies are derived from the catalog when they are needed, so they are never out of date.
 
+use super::extension_members;
 use crate::ddl::{Binder, ownership};
 use atoll_model::{
     Auxiliary, Catalog, CollationRef, Column, ColumnId, DictionaryTemplate, ForeignKey, IndexKey, NamedObject,
     ObjectId, RelationId, RelationName, SchemaId, Table, Tag, Trigger, TriggerFunction, TypeKind, TypeRef,
 };
 use atoll_query::references;
-use atoll_sql::catalog::extension_of;
+use atoll_sql::catalog::{extension_named, extension_of};
 use atoll_sql::syntax::parse_type;
 use atoll_sql::types::UNACCENT;
 
@@ -44,11 +45,15 @@ pub(crate) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
         }),
         ObjectId::Extension(id) => {
             let all = catalog.tables().keys().chain(catalog.types().keys()).chain(catalog.routines().keys());
-            type_users(catalog, &Vec::from_iter(all.copied()), |ty, user| {
+            let mut found = type_users(catalog, &Vec::from_iter(all.copied()), |ty, user| {
                 let database = catalog.schemas().database_of(user.schema());
                 let installed = extension_of(ty.oid).and_then(|extension| catalog.extension(database, extension.name));
                 installed.is_some_and(|extension| extension.id == *id)
-            })
+            });
+            let requiring = catalog.extensions().values().filter(|other| other.requires().contains(id));
+            found.extend(requiring.map(|other| ObjectId::Extension(other.id)));
+            found.extend(extension_members::members(catalog, *id));
+            found
         }
         _ => vec![],
     };
@@ -156,7 +161,7 @@ fn index_users(catalog: &Catalog, object: &ObjectId) -> Vec<ObjectId> {
         }
         (_, "pg_trgm") => key.operator_class.as_ref().is_some_and(|class| class.ends_with("_trgm_ops")),
         (_, "btree_gist") => method == "gist" && matches!(key.operator.as_deref(), Some("=" | "<>")),
-        (_, name) => method == name,
+        (_, name) => method == name && extension_named(name).is_some(),
     };
     let database = catalog.schemas().database_of(name.schema());
     let tables =

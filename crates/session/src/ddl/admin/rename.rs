@@ -2,14 +2,15 @@
 //!
 //! Invariant: stored SQL texts refer to the same objects afterwards, because they are rewritten in the same statement.
 
+use super::extension_members;
 use super::roles::role_name;
 use crate::ddl::clauses::only::PartitionedTable;
 use crate::ddl::names::wrong_kind;
 use crate::ddl::table_parts::typed;
-use crate::ddl::{Binder, BoundDdl, object, ownership};
+use crate::ddl::{Binder, BoundDdl, CatalogPreview, object, ownership};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, Privileges, RelationName, Result,
-    SYSTEM_SCHEMA, Securable, TypeChange, TypeCommand,
+    SYSTEM_SCHEMA, SchemaId, Securable, TypeChange, TypeCommand,
 };
 use atoll_query::references;
 use atoll_sql::syntax::tree::{AlterObject, ObjectAction, ObjectKind, ObjectName, RoleName};
@@ -95,9 +96,21 @@ pub(crate) fn rename(binder: &Binder<'_>, object: &ObjectId, to: &str, bound: &m
 }
 
 fn set_schema(binder: &Binder<'_>, object: &ObjectId, schema: &str, bound: &mut BoundDdl) -> Result<()> {
-    let catalog = binder.catalog;
     let schema = binder.schema_named(schema)?;
     binder.check_create(schema)?;
+    let members = match object {
+        ObjectId::Extension(id) => extension_members::to_relocate(binder, *id, schema)?,
+        _ => vec![],
+    };
+    let mut preview = CatalogPreview::new(binder, bound);
+    for moved in std::iter::once(object).chain(&members) {
+        move_object(&preview.after(bound)?, moved, schema, bound)?;
+    }
+    Ok(())
+}
+
+fn move_object(binder: &Binder<'_>, object: &ObjectId, schema: SchemaId, bound: &mut BoundDdl) -> Result<()> {
+    let catalog = binder.catalog;
     let id = match (object, object.root()) {
         (ObjectId::Index(_, name), _) => {
             return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change schema of index \"{name}\""))

@@ -4,9 +4,9 @@
 
 use super::ids::CopiedIds;
 use crate::{
-    AggregateDefinition, Auxiliary, AuxiliaryDefinition, DatabaseId, NamedObject, Policy, Publication, Routine,
-    RoutineBody, RowSecurity, Sequence, SupportFunction, TablePublishing, Trigger, TriggerFunction, TypeKind, UserType,
-    View,
+    AggregateDefinition, Auxiliary, AuxiliaryDefinition, DatabaseId, Extension, ExtensionVersion, NamedObject, Policy,
+    Publication, Routine, RoutineBody, RowSecurity, Sequence, SupportFunction, TablePublishing, Trigger,
+    TriggerFunction, TypeKind, UserType, View,
 };
 use std::sync::Arc;
 
@@ -118,4 +118,13 @@ pub(super) fn named_object(ids: &CopiedIds, old: NamedObject) -> Option<NamedObj
         NamedObject::Sequence(id) => ids.copy_of(id).map(NamedObject::Sequence),
         NamedObject::Endpoint(_) => None,
     }
+}
+
+pub(super) fn extension(ids: &CopiedIds, old: &Extension) -> Extension {
+    let version = old.version.as_ref().map(|version| ExtensionVersion {
+        requires: ids.relations(&version.requires),
+        no_relocate: ids.relations(&version.no_relocate),
+        ..version.clone()
+    });
+    Extension { id: ids.relation(old.id), name: ids.name(&old.name), version }
 }

@@ -16,8 +16,8 @@ use super::publications::MAX_PUBLICATIONS;
 use super::roles;
 use crate::catalog::objects::limits::{self, MAX_ACCESS_ENTRIES, MAX_RELATIONS};
 use crate::{
-    AccessControl, Annotations, Catalog, Collation, DatabaseId, DefaultPrivileges, Error, Extension, MaterializedView,
-    PUBLIC_SCHEMA, Result, Schema, SchemaId, Securable, TableProperties,
+    AccessControl, Annotations, Catalog, Collation, DatabaseId, DefaultPrivileges, Error, ExtensionMember,
+    MaterializedView, PUBLIC_SCHEMA, RelationId, Result, Schema, SchemaId, Securable, TableProperties,
 };
 use std::sync::Arc;
 
@@ -74,6 +74,7 @@ fn copy_objects(catalog: &mut Catalog, source: &Catalog, ids: &CopiedIds, databa
         types,
         routines,
         extensions,
+        extension_members,
         collations,
         triggers,
         row_security,
@@ -108,7 +109,13 @@ fn copy_objects(catalog: &mut Catalog, source: &Catalog, ids: &CopiedIds, databa
     copy_map!(sequences, old => Arc::new(definitions::sequence(ids, old)));
     copy_map!(types, old => Arc::new(definitions::user_type(ids, old)));
     copy_map!(routines, old => Arc::new(definitions::routine(ids, old)));
-    copy_map!(extensions, old => Arc::new(Extension { id: ids.relation(old.id), name: ids.name(&old.name) }));
+    copy_map!(extensions, old => Arc::new(definitions::extension(ids, old)));
+    for (id, old) in extension_members.iter() {
+        if let Some(extension) = ids.copy_of(old.extension) {
+            let member = ExtensionMember { extension, ..ExtensionMember::clone(old) };
+            catalog.extension_members.insert(RelationId(ids.oid(id.0)), Arc::new(member));
+        }
+    }
     copy_map!(collations, old => {
         Arc::new(Collation { id: ids.relation(old.id), name: ids.name(&old.name), ..Collation::clone(old) })
     });

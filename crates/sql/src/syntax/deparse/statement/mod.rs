@@ -132,6 +132,9 @@ impl Display for Statement {
                 write!(f, "ALTER EXTENSION {} UPDATE", Quoted(name))?;
                 write_string(f, " TO ", version)
             }
+            Statement::ExtensionMember { extension, object, is_added } => {
+                write!(f, "ALTER EXTENSION {} {} {object}", Quoted(extension), if *is_added { "ADD" } else { "DROP" })
+            }
             Statement::CreateCollation { name, if_not_exists, options } => {
                 write!(f, "CREATE COLLATION{} {name} ({})", when(*if_not_exists, IF_NOT_EXISTS), Commas(options))
             }

@@ -112,6 +112,12 @@ fn alter_other(p: &mut Parser, kind: ObjectKind) -> Result<Statement> {
         (O::Database, ObjectName::Plain(database)) => {
             Ok(Statement::AlterDatabase { name: database.name, action: definition::database_action(p)? })
         }
+        (O::Extension, ObjectName::Plain(extension)) if p.at(Keyword::Add) || p.at(Keyword::Drop) => {
+            let is_added = p.at(Keyword::Add);
+            p.advance();
+            let object = Box::new(object::droppable_object(p)?);
+            Ok(Statement::ExtensionMember { extension: extension.name, object, is_added })
+        }
         (O::Extension, ObjectName::Plain(extension)) => {
             p.expect(Keyword::Update)?;
             Ok(Statement::UpdateExtension {

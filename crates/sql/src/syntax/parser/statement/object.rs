@@ -86,6 +86,12 @@ pub(super) fn object_name(p: &mut Parser, kind: ObjectKind) -> Result<ObjectName
     })
 }
 
+/// Parses the kind and the name of an object, as in DROP.
+pub(super) fn droppable_object(p: &mut Parser) -> Result<Object> {
+    let kind = words::among(p, DROPPABLE)?;
+    Ok(Object { kind, name: object_name(p, kind)? })
+}
+
 pub(super) fn drop_objects(p: &mut Parser) -> Result<Statement> {
     p.advance();
     if p.eat(Keyword::Role) || p.eat(Keyword::User) || p.eat(Keyword::Group) {

@@ -70,7 +70,6 @@ fn other_statements_are_named() {
         ("create trusted procedural language l", "CREATE LANGUAGE"),
         ("CREATE USER MAPPING FOR a SERVER s", "CREATE USER MAPPING"),
         ("ALTER OPERATOR FAMILY f USING btree OWNER TO a", "ALTER OPERATOR FAMILY"),
-        ("ALTER EXTENSION e ADD TABLE t", "ALTER EXTENSION ... ADD"),
         ("ALTER TABLE ALL IN TABLESPACE a SET TABLESPACE b", "ALTER TABLE ALL IN TABLESPACE"),
         ("ALTER SYSTEM SET a = 1", "ALTER SYSTEM"),
         ("DROP RULE a ON b", "DROP RULE"),

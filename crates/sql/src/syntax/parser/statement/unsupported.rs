@@ -67,13 +67,6 @@ pub(super) fn command(p: &Parser) -> Option<&'static str> {
     if let Some(command) = OTHER_COMMANDS.iter().copied().find(|command| words::at(p, command)) {
         return Some(command);
     }
-    if words::at(p, "ALTER EXTENSION") {
-        return match p.keyword_nth(3)? {
-            Keyword::Add => Some("ALTER EXTENSION ... ADD"),
-            Keyword::Drop => Some("ALTER EXTENSION ... DROP"),
-            _ => None,
-        };
-    }
     if p.at(Keyword::Load) || p.at(Keyword::Security) {
         return None;
     }

@@ -210,6 +210,12 @@ pub enum Statement {
         name: Name,
         version: Option<SmolStr>,
     },
+    /// ALTER EXTENSION … ADD or DROP
+    ExtensionMember {
+        extension: Name,
+        object: Box<Object>,
+        is_added: bool,
+    },
     /// `FROM other` is stored as the option `from`.
     CreateCollation {
         name: QualifiedName,

@@ -188,7 +188,7 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
         "backend batch chunked_write computed conflicts flush recursions",
         "a statement evaluates its parts and index expressions as statements",
     ),
-    ("session/routines", "plpgsql self sql_function statements", "a routine's statements call routines"),
+    ("session/routines", "plpgsql script self sql_function statements", "a routine's statements call routines"),
     ("session/routines/plpgsql", "control loops", "the interpreter descends the statements"),
     (
         "sql/algebra",

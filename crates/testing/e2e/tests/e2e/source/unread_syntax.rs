@@ -68,7 +68,6 @@ const UNREAD: &[(&str, &[&str])] = &[
     ),
     ("Every sequence survives a crash.", &["SequenceOption::Logged", "SequenceOption::Logged.0"]),
     ("Nothing can depend on the constraint of a domain.", &["DomainAction::DropConstraint.cascade"]),
-    ("No extension requires another.", &["CreateExtension.cascade"]),
 ];
 
 /// A field of a struct, a variant, or a field of a variant. The fields of a tuple are named by their numbers.

@@ -7,7 +7,7 @@ use atoll_sql::syntax::tree::{
 };
 
 /// Converts SELECT INTO to CREATE TABLE AS, also within EXPLAIN. Returns other statements unchanged.
-pub(super) fn desugar(statement: Statement) -> Statement {
+pub(crate) fn desugar(statement: Statement) -> Statement {
     if let Statement::Explain { options, statement } = statement {
         return Statement::Explain { options, statement: Box::new(desugar(*statement)) };
     }
