@@ -8,22 +8,61 @@
 //! Test: `interrupted_copy_keeps_only_what_its_checkpoint_covers`.
 
 use super::{Member, blocking, mismatch_error};
-use atoll_model::{FragmentId, Result, probes};
+use atoll_model::{Result, probes};
 use atoll_ports::group::{Applied, Blob, CopiedPiece, CopyRange, Fence, FragmentOutline, PIECE_BYTES};
 use atoll_storage::kv::Priority;
 use atoll_storage::rows::key_prefix;
 use atoll_storage::{Txn, TxnOptions};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a donor looks for a snapshot with exact sizes, and the interval between its attempts.
+pub(super) const OUTLINE_TIMEOUT: Duration = Duration::from_secs(1);
+const OUTLINE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The state of a donor at the start of a copy.
+struct Outline {
+    applied: Applied,
+    fragments: Vec<FragmentOutline>,
+    /// False if the sizes include commits after `applied`.
+    is_exact: bool,
+}
 
 impl Member {
-    /// Returns the position and the fragments of a donor. Blocks the calling thread.
-    pub(super) fn outline(&self, fence: Fence) -> Result<(Applied, Vec<FragmentOutline>)> {
+    /// Returns the position and the fragments of a donor.
+    ///
+    /// The blank member adds the entries after the position to these sizes, so they must not include any of them. That
+    /// may never be so on a busy leader. After `limit`, the few commits that it has not applied yet are counted twice.
+    pub(super) async fn outline(
+        self: &Arc<Self>,
+        fence: Fence,
+        limit: Duration,
+    ) -> Result<(Applied, Vec<FragmentOutline>)> {
+        let deadline = Instant::now() + limit;
+        loop {
+            let member = self.clone();
+            let outline = blocking(move || member.read_outline(fence)).await?;
+            if outline.is_exact || Instant::now() >= deadline {
+                return Ok((outline.applied, outline.fragments));
+            }
+            sleep(OUTLINE_INTERVAL).await;
+        }
+    }
+
+    /// Blocks the calling thread.
+    fn read_outline(&self, fence: Fence) -> Result<Outline> {
         let (txn, applied) = self.donor_snapshot(fence)?;
-        let describe = |(id, definition): (FragmentId, String)| {
+        let view = txn.view(&self.keys.space);
+        // A marker stands for a commit that is ahead of the position.
+        let mut is_exact = self.keys.markers(&txn)?.is_empty();
+        let mut fragments = vec![];
+        for (id, definition) in self.keys.definitions(&txn)? {
             let size = self.store.fragment_size(&self.keys.space, id.0);
-            FragmentOutline { id, definition, rows: size.rows, bytes: size.bytes }
-        };
-        Ok((applied, self.keys.definitions(&txn)?.into_iter().map(describe).collect()))
+            is_exact &= size.last_commit <= view.complete_through();
+            fragments.push(FragmentOutline { id, definition, rows: size.rows, bytes: size.bytes });
+        }
+        Ok(Outline { applied, fragments, is_exact })
     }
 
     /// Reads the first piece of a range. Blocks the calling thread.

@@ -69,7 +69,7 @@ impl Members {
                 Ok(LogResponse::LastLost(member.store.log().unsure(member.id).unwrap_or_default().last_lost))
             }
             LogRequest::Outline(fence) => {
-                let (applied, fragments) = blocking(move || member.outline(fence)).await?;
+                let (applied, fragments) = member.outline(fence, super::copy::OUTLINE_TIMEOUT).await?;
                 Ok(LogResponse::Outline(applied, fragments))
             }
             LogRequest::Copy(fence, range) => {

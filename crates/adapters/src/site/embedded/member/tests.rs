@@ -4,7 +4,8 @@ use super::*;
 use crate::site::embedded::EmbeddedEngine;
 use atoll_model::{CommitTime, FragmentId, ParticipantId, SiteId};
 use atoll_ports::group::{
-    CommitMarker, CopyRange, LogEntry, LogHeader, LogRequest, LogResponse, LoggedCommit, PhysicalRequest, Pieces,
+    CommitMarker, CopyRange, FragmentOutline, LogEntry, LogHeader, LogRequest, LogResponse, LoggedCommit,
+    PhysicalRequest, Pieces,
 };
 use atoll_ports::site::{BranchOptions, PreparedName};
 use atoll_storage::StoreOptions;
@@ -279,8 +280,9 @@ async fn interrupted_copy_keeps_only_what_its_checkpoint_covers() -> TestResult 
         source.copy(FENCE, range).map(|copied| LogCommand::Stage(copied.piece))
     };
     donor.apply(1).await?;
-    let (start, fragments) = source.outline(FENCE)?;
-    assert_eq!(error_kind(source.outline(Fence { session: 2, ..FENCE })), Some(ErrorKind::SiteUnavailable));
+    let (start, fragments) = source.outline(FENCE, Duration::ZERO).await?;
+    let fenced = source.outline(Fence { session: 2, ..FENCE }, Duration::ZERO).await;
+    assert_eq!(error_kind(fenced), Some(ErrorKind::SiteUnavailable));
 
     let fixture = Fixture::open(dir.path())?;
     let member = fixture.0.members.member(ID)?;
@@ -310,6 +312,27 @@ async fn interrupted_copy_keeps_only_what_its_checkpoint_covers() -> TestResult 
     fixture.run(LogCommand::Invalidate).await?;
     assert!(member.keys.copy_checkpoint(&member.begin())?.is_some());
     assert_eq!(member.copy_checkpoint()?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn outline_waits_until_its_sizes_belong_to_its_position() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let leader = Fixture::create(dir.path()).await?;
+    let member = leader.0.members.member(ID)?;
+    leader.append(1, leader.insert_batches(1, ID.site)?).await?;
+    leader.marked_insert(1).await?.commit().await?;
+    let summary = |(applied, fragments): (Applied, Vec<FragmentOutline>)| (applied.index, fragments[0].rows);
+    // A copy from this outline would count the row twice.
+    assert_eq!(summary(member.outline(FENCE, Duration::ZERO).await?), (0, 1));
+
+    let apply = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        leader.apply(1).await
+    };
+    let (outline, applied) = futures::future::join(member.outline(FENCE, Duration::from_secs(60)), apply).await;
+    assert_eq!(applied?, (vec![1], 1));
+    assert_eq!(summary(outline?), (1, 1));
     Ok(())
 }
 
