@@ -202,6 +202,8 @@ pub enum GroupCommand {
         /// False if the rebuild continues.
         is_cancelled: bool,
     },
+    /// Like `Rebuild`, but responds as soon as the rebuild has started. Release 0.5.0 lacks this command.
+    StartRebuild(SiteId),
 }
 
 #[cfg(test)]

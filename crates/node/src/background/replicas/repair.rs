@@ -114,7 +114,7 @@ async fn rebuild(
         catalog.sites().is_group(**replica_site) && catalog.sites().storage_sites(**replica_site).contains(&site)
     };
     if let Some(group) = fragment.replicas.iter().find(has_member) {
-        return manager.node.sites.hosts.rebuild_member(*group, site).await;
+        return manager.node.sites.hosts.rebuild_member(*group, site, wait).await;
     }
     if catalog.sites().is_group(site) {
         let message = format!("site \"{}\" is a replica group", catalog.sites().name_of(site));

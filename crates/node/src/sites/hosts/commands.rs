@@ -11,6 +11,7 @@ use super::{GroupHosts, assigner, placement};
 use crate::cluster::term::{NodeRequest, term_ended, wire};
 use crate::sites::groups::{self, Urgency, cannot_lead, not_hosted};
 use atoll_model::{Error, NodeId, Result, SiteId};
+use atoll_ports::cluster::Release;
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Introspection as _, Site as _};
@@ -84,7 +85,8 @@ async fn execute_on(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, command: Gr
         GroupCommand::Status => encode(&site.settled_info().await?),
         GroupCommand::Waits => encode(&site.waits().await?),
         GroupCommand::Elect(policy) => encode(&Box::pin(group.elect(&hosts, policy.as_deref())).await?),
-        GroupCommand::Rebuild(member) => encode(&Box::pin(groups::rebuild_member(site, member)).await?),
+        GroupCommand::Rebuild(member) => encode(&Box::pin(groups::rebuild_member(site, member, true)).await?),
+        GroupCommand::StartRebuild(member) => encode(&Box::pin(groups::rebuild_member(site, member, false)).await?),
         GroupCommand::CommitWithout(node) => encode(&Box::pin(groups::commit_without(site, node)).await?),
         GroupCommand::CancelRebuild { member, is_cancelled } => {
             encode(&Box::pin(groups::cancel_rebuild(site, member, is_cancelled)).await?)
@@ -216,9 +218,11 @@ impl GroupHosts {
         run(self, group, GroupCommand::Elect(policy.map(str::to_owned))).await
     }
 
-    /// Calls [`groups::rebuild_member`] on the group's host.
-    pub(crate) async fn rebuild_member(self: &Arc<Self>, group: SiteId, member: SiteId) -> Result<()> {
-        run(self, group, GroupCommand::Rebuild(member)).await
+    /// Calls [`groups::rebuild_member`] on the group's host. It always waits while a node runs release 0.5.0.
+    pub(crate) async fn rebuild_member(self: &Arc<Self>, group: SiteId, member: SiteId, wait: bool) -> Result<()> {
+        let waits = wait || !self.context()?.role.all_nodes_run(Release::V0_6);
+        let command = if waits { GroupCommand::Rebuild(member) } else { GroupCommand::StartRebuild(member) };
+        run(self, group, command).await
     }
 
     /// Calls [`groups::cancel_rebuild`] on the group's host.

@@ -128,13 +128,14 @@ pub(crate) async fn cancel_rebuild(site: &GroupSite, member: SiteId, is_cancelle
     })
 }
 
-/// Rebuilds a member from another one, and waits until it is a voter again.
+/// Rebuilds a member from another one. With `wait`, it returns when the member is a voter again. Otherwise it returns
+/// when the member is blank, so that a later driver would continue the rebuild.
 ///
 /// # Errors
 /// - `UndefinedObject` if the site is not a member.
 /// - `NotInPrerequisiteState` if the member is down, or the group has no quorum without it.
 /// - `SiteUnavailable` if the rebuild was interrupted.
-pub(crate) async fn rebuild_member(site: &GroupSite, member: SiteId) -> Result<()> {
+pub(crate) async fn rebuild_member(site: &GroupSite, member: SiteId, wait: bool) -> Result<()> {
     let catalog = site.supervised().catalog();
     let group = site.id();
     let group_name = catalog.sites().name_of(group);
@@ -161,6 +162,7 @@ pub(crate) async fn rebuild_member(site: &GroupSite, member: SiteId) -> Result<(
         let member_state = &state.members[&member];
         match (state.log.progress(member), &member_state.problem) {
             (Some(progress), _) if progress.votes() && !progress.diverged => Some(Ok(())),
+            (Some(_), _) if !wait && member_state.is_blank => Some(Ok(())),
             // The member being copied from applied DDL during the copy. The driver restarts the rebuild automatically.
             (Some(_), Some(error)) if error.kind() == ErrorKind::SerializationFailure => None,
             (Some(progress), Some(error)) if !progress.follows() && !progress.is_rebuilding() => {

@@ -97,6 +97,8 @@ pub(crate) struct MemberState {
     pub(crate) is_unreadable: bool,
     /// True if an operator has cancelled the member's rebuild, and it may not start again yet.
     pub(crate) is_rebuild_cancelled: bool,
+    /// True from when a rebuild has marked the member as blank until the member follows the log.
+    pub(crate) is_blank: bool,
     /// Time at which the last successful probe was sent.
     pub(crate) last_probe_sent: Option<Instant>,
     /// Time by which the next probe is later than the group's failure timeout requires.
@@ -502,6 +504,7 @@ impl MemberState {
             damage: None,
             is_unreadable: false,
             is_rebuild_cancelled: false,
+            is_blank: false,
             last_probe_sent: None,
             probe_delay: Duration::ZERO,
             latency: None,

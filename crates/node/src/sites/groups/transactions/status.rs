@@ -106,6 +106,8 @@ fn member_info(state: &DriverState, member_state: &MemberState, is_leader: bool)
         },
         problem: match &member_state.problem {
             _ if progress.lacks_data() => Some("its data is lost or stale, and it must be rebuilt".to_owned()),
+            // The error is that of an earlier attempt, or the reason for the rebuild.
+            _ if progress.is_rebuilding() => member_state.damage.as_ref().map(error_text),
             _ if progress.is_unsure() => Some(format!("it {}, and must catch up", describe_unsure(&progress))),
             problem => problem.as_ref().or(member_state.damage.as_ref()).map(error_text),
         },

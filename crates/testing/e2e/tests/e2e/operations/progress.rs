@@ -78,6 +78,32 @@ fn work_of_other_nodes_is_listed_and_cancelled() -> TestResult {
 }
 
 #[test]
+fn member_is_rebuilt_without_waiting_and_shows_no_earlier_error() -> TestResult {
+    let cluster = Cluster::start(3);
+    let mut admin = connect(cluster.node(1));
+    create_table(&mut admin);
+    await_query_result(&mut admin, "SELECT count(*) FROM atoll.under_replicated", &["0"]);
+    let replica = rows(&mut admin, "SELECT fragment, site FROM atoll.replicas WHERE table_name LIKE '%T t%'").remove(0);
+    let (fragment, group) = replica.split_once(',').ok_or("expected two columns")?;
+    let members = format!("FROM atoll.group_members WHERE group_name = '{group}'");
+    await_query_result(&mut admin, &format!("SELECT count(*) {members} AND role = 'follower'"), &["2"]);
+    let member = rows(&mut admin, &format!("SELECT min(member) {members} AND role = 'follower'")).remove(0);
+    let state = format!("SELECT role, problem IS NULL {members} AND member = '{member}'");
+
+    // The copy takes half a minute, and the test does not wait for its end.
+    run(&mut admin, "INSERT INTO \"T t\" SELECT -g, repeat(md5(g::text), 50) FROM generate_series(1, 16000) g");
+    run(&mut admin, "ALTER CLUSTER SET copy_rate_limit = '1MB'");
+    run(&mut admin, &format!("REBUILD FRAGMENT \"{fragment}\" AT {member} WITH (wait = false)"));
+    assert_eq!(rows(&mut admin, &state), ["rebuilding,t"]);
+
+    assert_eq!(rows(&mut admin, &format!("SELECT atoll.cancel_rebuild('{group}', '{member}')")), ["t"]);
+    await_query_result(&mut admin, &state, &["down,f"]);
+    assert_eq!(rows(&mut admin, &format!("SELECT atoll.resume_rebuild('{group}', '{member}')")), ["t"]);
+    await_query_result(&mut admin, &state, &["rebuilding,t"]);
+    Ok(())
+}
+
+#[test]
 fn index_build_and_backup_are_listed_and_cancelled() -> TestResult {
     let directory = tempfile::tempdir()?;
     let atoll = Atoll::start();

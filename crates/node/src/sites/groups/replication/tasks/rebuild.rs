@@ -88,6 +88,7 @@ async fn copy_member(driver: &Driver, member: &Member, history: &History) -> Res
             progress.set_phase("removing old rows");
             erase(driver, member).await?;
         }
+        driver.update_state(|state| state.member_mut(member.id()).is_blank = true);
         let copy = async {
             match &transfer {
                 Some(transfer) => transfer.run(resumed, &progress).await,

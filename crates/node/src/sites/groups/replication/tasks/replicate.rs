@@ -110,6 +110,7 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Tas
                 }
                 member_state.damage = None;
                 member_state.is_unreadable = false;
+                member_state.is_blank = false;
                 (member_state.session, member_state.up_since) = (driver.stopped.child_token(), Some(Instant::now()));
             }
         });
