@@ -1,7 +1,8 @@
 //! Builds the commit of a large transaction at all its participants, before the commit itself begins.
 //!
-//! A commit holds up others: the change log waits for its stamp, DDL for its catalog lock, and readers for its prepared
-//! branches, until the slowest participant has voted. The build holds up nobody, has no timeout, and can be cancelled.
+//! A commit blocks other work until the slowest participant has voted: the change log waits for its stamp, DDL for its
+//! catalog lock, and readers for its prepared branches. The build blocks none of them, has no timeout, and can be
+//! cancelled.
 //!
 //! Invariant: the build follows the transaction's last statement and its deferred checks.
 

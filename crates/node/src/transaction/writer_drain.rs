@@ -1,9 +1,9 @@
 //! Locks tables exclusively, without making their writers wait for a long transaction.
 //!
 //! A request for an exclusive lock blocks new writers until it is granted, and in a cluster it cannot be withdrawn. It
-//! is therefore made only once the tables have no writers. The transaction first waits, blocking nobody, until only
-//! short writers remain. It then stops new ones at [brief](Gate::is_brief) gates. If the others do not end in time, it
-//! opens the gates and starts again.
+//! is therefore made only once the tables have no writers. The transaction first waits until only short writers
+//! remain, and admits new ones meanwhile. It then stops new ones at [brief](Gate::is_brief) gates. If the others do not
+//! end in time, it opens the gates and starts again.
 //!
 //! Invariants:
 //! - Only progress depends on the gates and on the list of writers. The table lock alone excludes writers.
@@ -157,7 +157,7 @@ impl Locker<'_> {
 
     /// Returns closed gates once the tables have no other writers.
     async fn drain(&self, tables: &[RelationId], writers: &mut Writers) -> Result<Vec<GateGuard>> {
-        // The first attempt waits for nobody, because the ages of the writers are not known yet.
+        // The first attempt does not wait, because the ages of the writers are not known yet.
         let mut hold = Duration::ZERO;
         loop {
             if let Some(gates) = self.try_drain(tables, hold, writers).await? {

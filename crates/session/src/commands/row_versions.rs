@@ -72,7 +72,6 @@ pub(crate) async fn add_separately(cx: &StatementContext, table: RelationId, loc
     txn.begin_statement().await?;
     let cx = StatementContext::new(SessionView { txn: txn.clone(), ..(*cx.view).clone() });
     if without_versions(&cx, table).is_some() {
-        txn.wait_for_writers(table).await?;
         apply(&cx, table).await?;
     }
     txn.commit().await.map(drop)

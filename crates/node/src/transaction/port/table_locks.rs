@@ -68,10 +68,6 @@ impl TableLocks for Txn {
         self.require_own_node()?;
         self.locker().exclude_readers(relation, no_wait).await
     }
-
-    async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
-        self.locker().wait_for_writers(table).await
-    }
 }
 
 impl Txn {

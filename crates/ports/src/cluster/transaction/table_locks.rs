@@ -67,10 +67,4 @@ pub trait TableLocks: Send + Sync {
     /// # Errors
     /// `LockTimeout` or `Deadlock`.
     async fn exclude_readers(&self, relation: RelationId, no_wait: bool) -> Result<()>;
-
-    /// Waits for the transactions that have locked a table on the nodes of a cluster, without making new ones wait.
-    ///
-    /// # Errors
-    /// `LockTimeout`.
-    async fn wait_for_writers(&self, table: RelationId) -> Result<()>;
 }

@@ -95,7 +95,7 @@ pub(super) struct LockSet {
 impl LockSet {
     /// Adds locks on ascending keys, at `level` or else at the current one. Returns the growth of the buffer in bytes.
     ///
-    /// This does not search the runs, so an owner never reads its own files to lock a key that nobody else wants.
+    /// This does not search the runs, so an owner never reads its own files to lock an uncontended key.
     pub(super) fn add(&self, keys: &[&[u8]], mode: LockMode, level: Option<Level>) -> usize {
         let mut layers = self.layers.lock();
         let mut log = self.held.lock();
