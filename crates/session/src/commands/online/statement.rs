@@ -41,6 +41,8 @@ pub(in crate::commands) async fn prepare(
     change.check_privileges(cx)?;
     let mut bound = steps::bind_with(cx, text, &|binder| change.bind_switch(binder, &completed)).await?;
     if let Some(fill) = column_work(&completed.declared) {
+        // The table must not stay locked while a later step waits for the writers of another one.
+        cx.txn.lock_changed_tables(bound.steps.iter().filter_map(DdlStep::command).cloned().collect()).await?;
         Box::pin(fill.finish(cx, table.id, &mut bound.steps)).await?;
     }
     Ok(Some(bound))
