@@ -104,6 +104,9 @@ pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
     let pass = |action: &TableAction| table.map_or(Pass::Other, |table| Pass::of(table, action, &alter.actions));
     let mut actions: Vec<&TableAction> = actions.iter().collect();
     actions.sort_by_key(|action| pass(action));
+    if let Some(table) = table.filter(|table| object == ObjectId::Relation(table.id)) {
+        alter_constraint::keep_unchanged_key(binder, table, &mut actions);
+    }
     let mut preview = CatalogPreview::new(binder, &bound);
     for group in actions.chunk_by(|a, b| pass(a) == Pass::ChangeType && pass(b) == Pass::ChangeType) {
         if let (Some(table), [action]) = (table, group) {

@@ -3,6 +3,7 @@
 //! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
 use super::{alter_column, alter_options, partition_member};
+use crate::ddl::admin::dependents;
 use crate::ddl::clauses::not_null;
 use crate::ddl::clauses::validation;
 use crate::ddl::steps::CatalogPreview;
@@ -15,7 +16,9 @@ use atoll_model::{
     Value, choose_name,
 };
 use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{ColumnAction, Constraint, ConstraintAttributes, ConstraintKind};
+use atoll_sql::syntax::tree::{
+    ColumnAction, Constraint, ConstraintAttributes, ConstraintKind, IndexParameters, TableAction,
+};
 
 /// Looks up a constraint.
 pub(super) fn find(table: &Table, name: &str) -> Result<ObjectId> {
@@ -27,6 +30,41 @@ pub(super) fn find(table: &Table, name: &str) -> Result<ObjectId> {
 
 fn constraint_error(kind: ErrorKind, table: &Table, name: &str, problem: &str) -> Error {
     Error::new(kind, format!("constraint \"{name}\" of relation \"{}\" {problem}", table.name))
+}
+
+/// Removes the actions that drop the primary key and add the same one again. Migration tools put them around a change of
+/// its type, which may need no rewrite by itself. `actions` must be in the order in which they run.
+pub(super) fn keep_unchanged_key(binder: &Binder<'_>, table: &Table, actions: &mut Vec<&TableAction>) {
+    let Some(key_name) = table.primary_key.as_deref() else { return };
+    let is_drop =
+        |action: &TableAction| matches!(action, TableAction::DropConstraint { name, .. } if name.as_str() == key_name);
+    let is_addition = |action: &TableAction| {
+        let TableAction::AddConstraint(syntax) = action else { return false };
+        let ConstraintKind::PrimaryKey(key) = &syntax.kind else { return false };
+        syntax.name.as_deref() == Some(key_name)
+            && syntax.attributes == ConstraintAttributes::default()
+            && key.columns.iter().map(|name| name.as_str()).eq(table.column_names(&table.key))
+            && !key.without_overlaps
+            && key.index == IndexParameters::default()
+    };
+    let is_independent = |action: &TableAction| match action {
+        TableAction::AlterColumn { action, .. } => {
+            matches!(**action, ColumnAction::SetType { .. } | ColumnAction::SetDefault(_) | ColumnAction::DropDefault)
+        }
+        _ => false,
+    };
+    let others: Vec<&TableAction> = actions.iter().copied().filter(|action| is_independent(action)).collect();
+    let object = ObjectId::Constraint(table.id, key_name.to_owned());
+    // The drop would also affect the foreign keys and the comment.
+    if !others.is_empty()
+        && actions.len() == others.len() + 2
+        && actions.iter().copied().any(is_drop)
+        && actions.iter().copied().any(is_addition)
+        && dependents::of(binder, &object).is_empty()
+        && binder.catalog.objects().comment_on(&object).is_none()
+    {
+        *actions = others;
+    }
 }
 
 /// Binds a constraint of a table, or of only one `fragment`. It is part of the definition of `column` if that is given.
