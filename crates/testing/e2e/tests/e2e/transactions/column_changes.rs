@@ -140,17 +140,6 @@ fn works_in_a_standalone_server() -> io::Result<()> {
 }
 
 #[test]
-fn rows_are_stored_by_a_new_key_unless_blocking_is_forbidden() {
-    let atoll = Atoll::start();
-    let mut client = connect(&atoll);
-    run(&mut client, "CREATE TABLE t AS SELECT generate_series(1, 9) AS id; SET atoll.online_ddl_threshold = 0");
-    for change in ["ADD PRIMARY KEY (id)", "ALTER id TYPE text"] {
-        run(&mut client, &format!("ALTER TABLE t {change}"));
-        assert_eq!(client.notices(), ["statement blocks writes to large table \"t\""], "{change}");
-    }
-}
-
-#[test]
 fn works_across_nodes() -> io::Result<()> {
     let cluster = Cluster::start(3);
     run(&mut connect(cluster.node(1)), GATE);

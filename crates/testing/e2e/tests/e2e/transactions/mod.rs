@@ -7,6 +7,7 @@ mod concurrent_ddl;
 mod implicit_blocks;
 mod index_builds;
 pub(crate) mod isolation;
+mod key_changes;
 mod large_changes;
 mod large_constraints;
 mod list_append;

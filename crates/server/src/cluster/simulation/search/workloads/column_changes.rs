@@ -1,4 +1,4 @@
-//! Widens, converts and adds columns through the online path, while other clients write rows.
+//! Widens, converts and adds columns and keys through the online path, while other clients write rows.
 //!
 //! The table always has the same keys, and writers give `v` and `w` the same number. Both include the limits of the
 //! narrow integer types, whose key codes a widening changes.
@@ -36,15 +36,23 @@ const CHANGES: [&str; 12] = [
     "DROP IF EXISTS copy, DROP IF EXISTS token, DROP IF EXISTS number",
 ];
 
+/// Each leaves a primary key or a unique constraint on `id`.
+const KEY_CHANGES: [&str; 4] = [
+    "ALTER id TYPE numeric",
+    "ALTER id TYPE smallint",
+    "DROP CONSTRAINT IF EXISTS by_id, DROP CONSTRAINT IF EXISTS only_id, ADD CONSTRAINT by_id PRIMARY KEY (id)",
+    "DROP CONSTRAINT IF EXISTS by_id, DROP CONSTRAINT IF EXISTS only_id, ADD CONSTRAINT only_id UNIQUE (id)",
+];
+
 struct ColumnChanges {
     placement: Placement,
-    /// True if the key may get a type that is not an integer.
+    /// True if the rows may be copied under another key.
     converts_key: bool,
 }
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
     let placement = Placement::draw(shape, rng);
-    Some(Box::new(ColumnChanges { placement, converts_key: rng.chance(300) }))
+    Some(Box::new(ColumnChanges { placement, converts_key: rng.chance(600) }))
 }
 
 #[dyn_async]
@@ -58,7 +66,7 @@ impl Workload for ColumnChanges {
     }
 
     async fn set_up(&self, cx: &mut Context) -> Verdict {
-        let columns = "id smallint PRIMARY KEY, v smallint NOT NULL, w smallint, note text";
+        let columns = "id smallint CONSTRAINT by_id PRIMARY KEY, v smallint NOT NULL, w smallint, note text";
         let statements = [
             format!("CREATE TABLE {TABLE} ({columns}) {}", self.placement.clause("id")),
             format!("CREATE INDEX ON {TABLE} (v, w)"),
@@ -88,6 +96,7 @@ impl Workload for ColumnChanges {
             return Err(Failure::Pending(format!("{TABLE} has hidden parts")));
         }
         let has_debris = table.shadows.is_some()
+            || table.rekey().is_some()
             || table.indexes.iter().any(|index| index.invalid)
             || table.columns.iter().any(|column| column.hidden && !table.key.contains(&column.id));
         ensure(!has_debris, || format!("a change of columns has left debris in {table:?}"))
@@ -97,11 +106,8 @@ impl Workload for ColumnChanges {
 impl ColumnChanges {
     async fn alter(&self, cx: &mut Context) -> Verdict {
         cx.client.query("SET atoll.online_ddl_threshold = 0; SET lock_timeout = '4s'").await?;
-        let converts_key = self.converts_key && cx.rng.chance(100);
-        // Only then is a key converted without a rewrite.
-        let blocking = if converts_key { "error" } else { "warn" };
-        cx.client.query(&format!("SET atoll.blocking_ddl = '{blocking}'")).await?;
-        let change = if converts_key { "ALTER id TYPE numeric" } else { one_of(&mut cx.rng, &CHANGES) };
+        let converts_key = self.converts_key && cx.rng.chance(400);
+        let change = if converts_key { one_of(&mut cx.rng, &KEY_CHANGES) } else { one_of(&mut cx.rng, &CHANGES) };
         let statement = format!("ALTER TABLE {TABLE} {change}");
         let statements = match cx.rng.below(10) {
             0 => format!("SET LOCAL statement_timeout = {}; {statement}", cx.rng.between(1, 300)),
@@ -155,7 +161,7 @@ async fn inspect(cx: &mut Context) -> Verdict {
     Ok(())
 }
 
-/// A table with a stale replica cannot be altered, and a statement may refuse to block writers.
+/// A table with a stale replica cannot be altered.
 fn excuse(error: Error) -> Failure {
     if error.kind() == ErrorKind::NotInPrerequisiteState { Failure::Pending(error.to_string()) } else { error.into() }
 }

@@ -1,4 +1,4 @@
-//! Tests of the restores of tables that have lost or gained partitions since their backup.
+//! Tests of the restores of tables that have lost or gained partitions, or got a new key, since their backup.
 
 use super::{Vault, await_archive, now};
 use atoll_e2e::server::Atoll;
@@ -34,10 +34,43 @@ fn log_describes_all_changes_of_partitions() {
          ALTER TABLE a ADD m int DEFAULT 3; ALTER TABLE t ATTACH PARTITION a FOR VALUES FROM (0) TO (10); COMMIT",
         "ALTER TABLE t DETACH PARTITION b; ALTER TABLE b DROP k; INSERT INTO t VALUES (-2, 1); DROP TABLE a",
     ];
-    let states = steps.map(|step| {
+    check_restores(client, &vault, &steps);
+}
+
+#[test]
+fn log_describes_keys_that_change_while_writers_continue() {
+    let original = Atoll::start();
+    let vault = Vault::new();
+    let client = &mut connect(&original);
+    run(
+        client,
+        "CREATE TABLE a (k int, n int, body text); CREATE INDEX ON a ((n + 1));
+         INSERT INTO a SELECT g % 10, g, repeat(md5(g::text), 1000) FROM generate_series(0, 14) g;
+         CREATE TABLE t (k int, n int) PARTITION BY RANGE (k); CREATE TABLE rest PARTITION OF t DEFAULT;
+         CREATE TABLE b PARTITION OF t FOR VALUES FROM (0) TO (10);
+         INSERT INTO t SELECT g, g FROM generate_series(5, 15) g",
+    );
+    vault.start_log(client);
+    run(client, "SET atoll.online_ddl_threshold = 0");
+    let steps = [
+        "UPDATE a SET n = -n; DELETE FROM a WHERE n < -9; ALTER TABLE a ADD PRIMARY KEY (k);
+         UPDATE a SET n = 1 WHERE k < 3; UPDATE a SET k = 20 WHERE k = 5",
+        "BEGIN; ALTER TABLE a ALTER k TYPE text USING 'k' || k, ADD m int DEFAULT 3; DELETE FROM a WHERE k = 'k1'; COMMIT;
+         ALTER TABLE t DETACH PARTITION b; INSERT INTO t VALUES (5, 0); ALTER TABLE t ADD PRIMARY KEY (k, n)",
+        "ALTER TABLE a DROP k; UPDATE a SET n = n + 1; TRUNCATE rest; INSERT INTO t VALUES (1, 1);
+         ALTER TABLE b ADD PRIMARY KEY (k, n); UPDATE b SET n = 0 WHERE k = 6;
+         DELETE FROM t; ALTER TABLE t ATTACH PARTITION b FOR VALUES FROM (0) TO (10)",
+    ];
+    check_restores(client, &vault, &steps);
+}
+
+/// Runs each step, and then restores the state after it.
+fn check_restores(client: &mut Client, vault: &Vault, steps: &[&str]) {
+    let mut states = vec![];
+    for step in steps {
         step.split(';').for_each(|sql| run(client, sql));
-        (state(client), now(client))
-    });
+        states.push((state(client), now(client)));
+    }
     await_archive(client);
     for (expected, time) in &states {
         let target = Atoll::start();
