@@ -57,8 +57,13 @@ impl SessionAudit {
     /// Hides the values of the client's statement and of those within it, if a text that runs there has a secret.
     pub(crate) fn note_text(&self, text: &str) {
         if atoll_sql::syntax::is_confidential(text) {
-            self.progress.lock().is_confidential = true;
+            self.hide_values();
         }
+    }
+
+    /// Hides the values of the client's statement and of those within it.
+    pub(crate) fn hide_values(&self) {
+        self.progress.lock().is_confidential = true;
     }
 
     /// Returns true if a record says that the transaction has changed something.

@@ -166,7 +166,8 @@ impl StatementContext {
     pub(crate) fn authorize<'p>(&self, plan: &'p Arc<RowPlan>) -> Result<AuthorizedPlan<'p>> {
         let authorized = row::authorize(plan, Principal::Role(self));
         if !plan.accesses().is_empty() && self.settings().audit().is_on() {
-            let level = if self.view.routine_depth == 0 { AuditLevel::Client } else { AuditLevel::Routine };
+            let is_client = self.view.routine_depth == 0 && self.view.session.process_id >= 0;
+            let level = if is_client { AuditLevel::Client } else { AuditLevel::Routine };
             audit::note_plan(&self.view.session, self.settings(), level, plan, authorized.is_ok())?;
         }
         authorized

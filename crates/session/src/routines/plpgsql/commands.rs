@@ -31,11 +31,13 @@ async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Res
         values.push(i.evaluate(parameter).await?);
     }
     if i.frame.cx.settings().audit().is_on() {
-        // The text may not parse, and the client's statement may have passed its secret as an argument.
+        // The client's statement may have passed the secret of this text as an argument.
         i.frame.cx.view.session.audit.note_text(&text);
     }
+    // A misspelled keyword can keep a secret from being recognized.
+    let parsed = syntax::parse(&text).inspect_err(|_| i.frame.cx.view.session.audit.hide_values())?;
     let mut last = Output::default();
-    for Parsed { statement, .. } in &syntax::parse(&text)? {
+    for Parsed { statement, .. } in &parsed {
         let slot = &PlanSlot::default();
         let control = i.frame.control.take();
         let source = Source {

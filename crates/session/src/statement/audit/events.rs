@@ -87,7 +87,7 @@ pub(crate) fn record_syntax_error(session: &SessionState, settings: &Settings, t
     if settings.audit().covers(class, AuditLevel::Client) {
         session.audit.next_statement();
         // The message quotes a word of the text.
-        session.audit.progress.lock().is_confidential = true;
+        session.audit.hide_values();
         let text = format!("{keywords} …");
         Event { class, command: "UNKNOWN", object: None, text: Some(text.trim_start()) }.record(
             session,

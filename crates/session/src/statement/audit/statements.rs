@@ -15,7 +15,7 @@ use crate::statement::execute;
 use crate::statement::named::PreparedSource;
 use crate::statement::state::SessionState;
 use crate::statement::view::SessionView;
-use atoll_model::{Catalog, Error, Result, SqlType, Value};
+use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::session::Execution;
 use atoll_query::row::{RowPlan, UsedObject};
 use atoll_sql::syntax::tree::{Statement, TransactionControl};
@@ -232,10 +232,16 @@ impl<'a> AuditedStatement<'a> {
         if error.is_none() {
             note_change(&self.session, class);
         }
-        Some(self.record(class, is_object_audit, &plans))
+        Some(self.record(class, is_object_audit, &plans, error))
     }
 
-    fn record(&self, class: AuditClass, is_object_audit: bool, plans: &[Arc<RowPlan>]) -> Record {
+    fn record(
+        &self,
+        class: AuditClass,
+        is_object_audit: bool,
+        plans: &[Arc<RowPlan>],
+        error: Option<&Error>,
+    ) -> Record {
         let mut objects: Vec<&UsedObject> = self.objects.iter().collect();
         for plan in plans {
             // A statement has several plans if it was bound again.
@@ -247,13 +253,19 @@ impl<'a> AuditedStatement<'a> {
             }
         }
         let is_nested = self.source.level == AuditLevel::Routine;
-        let deparsed = is_nested.then(|| self.source.statement.to_string());
+        let mut own_text = is_nested.then(|| self.source.statement.to_string());
+        // Nothing tells the secrets of a body that does not parse from its other words.
+        let has_body = matches!(self.source.statement, Statement::Do { .. } | Statement::CreateFunction(_));
+        if has_body && error.is_some_and(|error| error.kind() == ErrorKind::Syntax) {
+            self.session.audit.hide_values();
+            own_text = Some(format!("{} …", command_of(self.source.statement)));
+        }
         let prepared = self.prepared.as_ref().map(|prepared| prepared.statement.to_string());
         let command = command_of(executed(self.source.statement, self.prepared.as_deref()));
         let content = Content {
             is_object_audit,
             objects: &objects,
-            text: Some(deparsed.as_deref().unwrap_or(self.source.text)),
+            text: Some(own_text.as_deref().unwrap_or(self.source.text)),
             prepared: prepared.as_deref(),
             parameters: self.source.parameters,
             parameter_types: self.source.parameter_types,
