@@ -93,6 +93,9 @@ fn define(
         None => add_columns(binder, &mut table, create)?,
     }
     store_object_names(binder, &mut table, create, &options, conversions)?;
+    if table.numbered_like.is_none() && create.kind == ObjectKind::Table && create.partition_by.is_none() {
+        table.numbered_like = like::likely_parent(binder, &table);
+    }
     // With options of its own, PARTITION BY HASH only distributes a table.
     if create
         .partition_by

@@ -18,6 +18,33 @@ pub(crate) fn includes(options: &[(LikeOption, bool)], wanted: LikeOption) -> bo
     last.is_some_and(|(_, including)| *including)
 }
 
+/// Returns the partitioned table to which a new table will probably be attached, because it has the same columns.
+/// Numbering the new table like that one spares ATTACH a copy of its rows.
+pub(crate) fn likely_parent(binder: &Binder<'_>, new: &NewTable) -> Option<RelationName> {
+    let catalog = binder.catalog;
+    let schema = new.name.schema();
+    if !binder.is_upgraded || new.columns.is_empty() || catalog.schemas().is_temporary(schema) {
+        return None;
+    }
+    let is_equal = |other: &Column| new.columns.iter().any(|own| own.name == other.name && own.ty == other.ty);
+    let shared_prefix = |other: &Table| {
+        other.name.as_str().bytes().zip(new.name.as_str().bytes()).take_while(|(own, other)| own == other).count()
+    };
+    let mut best: Option<&Table> = None;
+    for table in catalog.tables().values() {
+        if table.name.schema() == schema
+            && !table.fragmentation.columns().is_empty()
+            && column::visible(table).count() == new.columns.len()
+            && column::visible(table).all(is_equal)
+            && catalog.placement().has_declared_fragments(table)
+            && best.is_none_or(|best| shared_prefix(best) < shared_prefix(table))
+        {
+            best = Some(&**table);
+        }
+    }
+    best.map(|table| table.name.clone())
+}
+
 /// Adds the columns of a table, fragment or view to a new table, and whatever else `options` include.
 pub(crate) fn copy_definition(
     binder: &Binder<'_>,

@@ -82,6 +82,25 @@ fn fragments_change_their_owner() {
 }
 
 #[test]
+fn table_with_the_same_columns_is_attached_without_a_copy() {
+    let atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, EVENTS);
+    for columns in
+        ["id int PRIMARY KEY, kind text, n int, state text", "state text, n int, kind text, id int PRIMARY KEY"]
+    {
+        run(client, &format!("CREATE TABLE old ({columns}); ALTER TABLE old ALTER state SET DEFAULT 'open'"));
+        run(client, "CREATE INDEX gone ON old (state); DROP INDEX gone; CREATE INDEX own ON old (kind, n)");
+        run(client, &format!("CREATE UNIQUE INDEX ON old (n, id); {LOAD}"));
+        let loaded = fragments(client, "old");
+        run(client, ATTACH);
+        assert_has_fragments(client, "events", &loaded);
+        assert_has_rows(client, "events");
+        run(client, "DROP TABLE old");
+    }
+}
+
+#[test]
 fn spread_table_keeps_its_fragments_as_a_partition() {
     let cluster = Cluster::start_spread(3);
     check_fragments_change_owner(cluster.node(1), cluster.node(2), "");
@@ -133,14 +152,14 @@ fn past_reads_see_the_partitions_of_their_time() {
 fn writers_continue_while_an_attached_table_is_prepared() -> TestResult {
     let atoll = Atoll::start();
     let client = &mut connect(&atoll);
+    run(client, "CREATE TABLE old (state text DEFAULT 'open', n int, kind text, id int PRIMARY KEY)");
     run(client, EVENTS);
-    // The copy that this order of columns needs, and the index, evaluate the function.
+    // The older table has other numbers for its columns. Its copy and the index evaluate the function.
     run(
         client,
         "CREATE FUNCTION gate(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
              AS 'BEGIN IF n = 50 THEN PERFORM pg_advisory_xact_lock(1); END IF; RETURN n; END';
-         CREATE INDEX ON events (gate(n));
-         CREATE TABLE old (state text DEFAULT 'open', n int, kind text, id int PRIMARY KEY)",
+         CREATE INDEX ON events (gate(n))",
     );
     run(client, LOAD);
     run(client, "SELECT pg_advisory_lock(1)");
