@@ -8,13 +8,15 @@
 //!
 //! Invariant: a process that is far from its limit keeps both.
 
-/// The room that huge pages need in addition. They waste about half of it in a node that writes to several groups.
-const HUGE_PAGE_MARGIN_BYTES: usize = 256 << 20;
+/// The memory that huge pages and the allocator's large pages waste in a node that writes to several groups.
+const WASTE_BYTES: usize = 256 << 20;
 
 /// Adapts the allocator to a process that has `resident` of its `total` bytes. Returns true if memory is scarce.
 pub fn adapt(resident: usize, total: usize) -> bool {
+    let saves_memory = !has_room_for_waste(resident, total);
+    atoll_allocator::avoid_large_pages(saves_memory);
     #[cfg(target_os = "linux")]
-    disable_huge_pages(!has_room_for_huge_pages(resident, total));
+    disable_huge_pages(saves_memory);
     let is_scarce = resident > total / 2;
     if is_scarce {
         free_unused_pages();
@@ -22,9 +24,8 @@ pub fn adapt(resident: usize, total: usize) -> bool {
     is_scarce
 }
 
-#[cfg_attr(not(any(target_os = "linux", test)), expect(dead_code, reason = "only Linux has transparent huge pages"))]
-fn has_room_for_huge_pages(resident: usize, total: usize) -> bool {
-    resident + HUGE_PAGE_MARGIN_BYTES < total / 2
+fn has_room_for_waste(resident: usize, total: usize) -> bool {
+    resident + WASTE_BYTES < total / 2
 }
 
 #[expect(unsafe_code, reason = "mimalloc has no safe wrapper for this function")]
@@ -50,8 +51,8 @@ mod tests {
 
     #[test]
     fn smallest_budget_never_gets_huge_pages() {
-        assert!(!has_room_for_huge_pages(0, 512 << 20));
-        assert!(!has_room_for_huge_pages(300 << 20, 1 << 30));
-        assert!(has_room_for_huge_pages(3 << 30, 8 << 30));
+        assert!(!has_room_for_waste(0, 512 << 20));
+        assert!(!has_room_for_waste(300 << 20, 1 << 30));
+        assert!(has_room_for_waste(3 << 30, 8 << 30));
     }
 }

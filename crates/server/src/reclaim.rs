@@ -60,9 +60,8 @@ fn count(memory: &mut Reservation, outcome: Result<atoll_model::Result<u64>, Joi
     gauge!("atoll_memory_reserved_bytes").set(BUDGET.reserved() as f64);
 }
 
-/// Makes the allocator free unused memory if the process is large. Returns the bytes by which it remains too large.
-fn free_unused() -> u64 {
+/// Makes the allocator free unused memory if the process is large. Returns the bytes by which it may still grow.
+fn free_unused() -> i64 {
     let is_scarce = allocator::adapt(resident_bytes().unwrap_or(0), BUDGET.total());
-    let resident = is_scarce.then(resident_bytes).flatten().unwrap_or(0);
-    resident.saturating_sub(BUDGET.limit()) as u64
+    is_scarce.then(resident_bytes).flatten().map_or(i64::MAX, |resident| BUDGET.limit() as i64 - resident as i64)
 }

@@ -7,7 +7,7 @@ use super::chunk::Chunk;
 use atoll_model::Result;
 use atoll_model::memory::BUDGET;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// The approximate memory of an entry apart from its chunk, in bytes.
 const ENTRY_BYTES: usize = 256;
@@ -19,6 +19,8 @@ type ChunkKey = (u64, u64);
 pub struct ColumnCache {
     chunks: moka::sync::Cache<ChunkKey, Arc<Chunk>>,
     next_segment: AtomicU64,
+    /// The bytes that may be added until the process is measured again. A scan can fill the cache faster than that.
+    room: AtomicI64,
 }
 
 impl ColumnCache {
@@ -28,7 +30,7 @@ impl ColumnCache {
             .max_capacity(capacity)
             .weigher(|_, chunk: &Arc<Chunk>| u32::try_from(chunk.memory_bytes + ENTRY_BYTES).unwrap_or(u32::MAX))
             .build();
-        Arc::new(ColumnCache { chunks, next_segment: AtomicU64::new(0) })
+        Arc::new(ColumnCache { chunks, next_segment: AtomicU64::new(0), room: AtomicI64::new(i64::MAX) })
     }
 
     /// Returns the memory of the cached chunks in bytes.
@@ -37,8 +39,11 @@ impl ColumnCache {
         self.chunks.weighted_size()
     }
 
-    /// Evicts at least `bytes`, and whatever else does not fit into the node's unreserved memory.
-    pub(crate) fn shrink(&self, bytes: u64) {
+    /// Lets the cache grow by `room` bytes, or evicts that many if they are negative. Also evicts whatever does not fit
+    /// into the node's unreserved memory.
+    pub(crate) fn set_room(&self, room: i64) {
+        self.room.store(room, Ordering::Relaxed);
+        let bytes = room.min(0).unsigned_abs();
         let mut excess = bytes.max(self.chunks.weighted_size().saturating_sub(BUDGET.available() as u64));
         if excess == 0 {
             return;
@@ -62,7 +67,10 @@ impl ColumnCache {
             return Ok(chunk);
         }
         let chunk = Arc::new(load()?);
-        if self.chunks.weighted_size() < BUDGET.available() as u64 {
+        let take = |room: i64| Some(room.saturating_sub_unsigned(chunk.memory_bytes as u64)).filter(|rest| *rest >= 0);
+        if self.chunks.weighted_size() < BUDGET.available() as u64
+            && self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        {
             self.chunks.insert(key, chunk.clone());
         }
         Ok(chunk)

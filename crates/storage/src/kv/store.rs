@@ -77,7 +77,7 @@ pub struct Store {
     /// A random number that distinguishes this opening from those of the store's copies.
     opening_id: u64,
     committer: Mutex<Option<JoinHandle<()>>>,
-    shrink_cache: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
+    shrink_cache: OnceLock<Box<dyn Fn(i64) + Send + Sync>>,
     pub(super) purge_locks: PurgeLocks,
     cleaner: Cleaner,
     log: NodeLog,
@@ -366,14 +366,15 @@ impl Store {
         if is_free { Ok(()) } else { Err(super::commit::disk_full_error(&self.shared, needed)) }
     }
 
-    /// Frees the memtables that no snapshot reads, and at least `excess` bytes of the column cache. Returns the size of
-    /// the remaining memtables and of the other caches. Blocks the calling thread, but waits for no commit.
+    /// Frees the memtables that no snapshot reads, and lets the column cache grow by `room` bytes until the next call.
+    /// If that is negative, the cache shrinks. Returns the size of the remaining memtables and of the other caches.
+    /// Blocks the calling thread, but waits for no commit.
     ///
     /// # Errors
     /// `Io`.
-    pub fn measure_memory(&self, excess: u64) -> Result<u64> {
+    pub fn measure_memory(&self, room: i64) -> Result<u64> {
         if let Some(shrink_cache) = self.shrink_cache.get() {
-            shrink_cache(excess);
+            shrink_cache(room);
         }
         memtables::measure(&self.shared)
     }
@@ -383,9 +384,9 @@ impl Store {
     ///
     /// # Errors
     /// `Io`, or the error with which the store rejects writes.
-    pub fn trim_memory(&self, excess: u64) -> Result<u64> {
+    pub fn trim_memory(&self, room: i64) -> Result<u64> {
         if let Some(shrink_cache) = self.shrink_cache.get() {
-            shrink_cache(excess);
+            shrink_cache(room);
         }
         // The engine reports no changes of its files, so the inventory relies on this periodic call.
         self.shared.inventory.update(&self.shared.db, &self.shared.journal);
@@ -399,7 +400,7 @@ impl Store {
     }
 
     /// Sets the function with which [`Store::trim_memory`] shrinks the column cache.
-    pub(crate) fn on_trim(&self, shrink_cache: impl Fn(u64) + Send + Sync + 'static) {
+    pub(crate) fn on_trim(&self, shrink_cache: impl Fn(i64) + Send + Sync + 'static) {
         self.shrink_cache.get_or_init(|| Box::new(shrink_cache));
     }
 

@@ -88,7 +88,7 @@ impl Directory {
             }
         }
         let blocks = directory.blocks.clone();
-        store.on_trim(move |excess| blocks.shrink(excess));
+        store.on_trim(move |room| blocks.set_room(room));
         let scheduler = directory.scheduler.clone();
         directory.tracker.on_abandon(move || scheduler.request_sweep());
         directory

@@ -47,6 +47,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "atoll-server",
         &[
+            "atoll-allocator",
             "atoll-macros",
             "atoll-model",
             "atoll-ports",
