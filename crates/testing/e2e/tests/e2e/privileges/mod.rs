@@ -3,6 +3,7 @@
 mod audit;
 mod boundaries;
 mod databases;
+mod host_rules;
 mod interfaces;
 mod large_objects;
 mod maintenance;
