@@ -133,7 +133,7 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
         requires_tls: config.tls.required,
         trusted_proxies: config.trusted_proxies.clone(),
         trusts_local_superusers: config.trust_local_superusers,
-        providers: Arc::new(Providers::default()),
+        providers: Arc::new(Providers::new(connection_limit(config))),
         node_id: config.node_id,
         limits: Limits {
             max_connections: connection_limit(config),

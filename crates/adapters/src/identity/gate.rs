@@ -1,64 +1,120 @@
-//! Limits the logins that wait for one provider.
+//! Limits the logins that wait for providers.
 //!
-//! Each of them holds one of the server's connections, of which 128 are set aside for logins. A responsive provider
-//! has a queue, so that a pool can open its connections at once. A slow provider has none.
+//! Each such login holds a connection, and the server has only 128 more connections than sessions. A provider has a few
+//! places of its own, which no other can take. While it keeps answering, its logins can also borrow shared places and
+//! queue for a place, so that pools can open their connections at once. A slow provider has only its own places.
+//!
+//! Invariant: three providers that hang together leave places among those 128 connections, and the queue takes no more
+//! than half of the connections that are meant for sessions.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use atoll_ports::identity::Denial;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until};
 
-const MAX_RUNNING: usize = 32;
-const MAX_QUEUED: usize = 64;
-/// The longest wait in the queue. A provider that needs more time for a login is slow, until one is quicker.
+const OWN_PLACES: usize = 16;
+const SHARED_PLACES: usize = 72;
+/// A provider is slow if it needs more time for a login, or if it completes none for this long.
 const PROMPT_ANSWER: Duration = Duration::from_secs(2);
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(5);
 
+/// The capacity that all providers share.
+pub(super) struct SharedCapacity {
+    places: Semaphore,
+    queue: Semaphore,
+}
+
+/// The places of one provider.
 pub(super) struct Gate {
-    running: Semaphore,
-    queued: Semaphore,
-    is_slow: AtomicBool,
+    own: Semaphore,
+    shared: Arc<SharedCapacity>,
+    health: Mutex<Health>,
+}
+
+#[derive(Clone, Copy)]
+enum Health {
+    /// The provider has completed a login at this time, or was idle until then.
+    Responsive(Instant),
+    /// Its last login was slow.
+    Slow,
 }
 
 /// The right to wait for the provider.
 pub(super) struct Admission<'a> {
     gate: &'a Gate,
     start: Instant,
-    _permit: SemaphorePermit<'a>,
+    _place: SemaphorePermit<'a>,
+}
+
+impl SharedCapacity {
+    /// Returns the capacity for a server that permits `max_sessions`.
+    pub(super) fn new(max_sessions: usize) -> Arc<SharedCapacity> {
+        let queue = Semaphore::new((max_sessions / 2).min(Semaphore::MAX_PERMITS));
+        Arc::new(SharedCapacity { places: Semaphore::new(SHARED_PLACES), queue })
+    }
 }
 
 impl Gate {
-    pub(super) fn new() -> Gate {
-        Gate { running: Semaphore::new(MAX_RUNNING), queued: Semaphore::new(MAX_QUEUED), is_slow: false.into() }
+    pub(super) fn new(shared: Arc<SharedCapacity>) -> Gate {
+        Gate { own: Semaphore::new(OWN_PLACES), shared, health: Mutex::new(Health::Responsive(Instant::now())) }
     }
 
-    /// Admits a login, or denies it within [`PROMPT_ANSWER`].
+    /// Admits a login, or denies it within [`MAX_QUEUE_TIME`].
     pub(super) async fn enter(&self) -> Result<Admission<'_>, Denial> {
-        let permit = match self.running.try_acquire() {
-            Ok(permit) => Some(permit),
-            Err(_) if self.is_slow.load(Ordering::Relaxed) => None,
-            Err(_) => self.wait_in_queue().await,
+        self.restart_if_idle();
+        let place = match self.own.try_acquire() {
+            Ok(place) => Some(place),
+            Err(_) => self.borrow_or_queue().await,
         };
-        let permit =
-            permit.ok_or_else(|| Denial::Unavailable("too many logins are waiting for the provider".into()))?;
-        Ok(Admission { gate: self, start: Instant::now(), _permit: permit })
+        let place = place.ok_or_else(|| Denial::Unavailable("too many logins are waiting for the provider".into()))?;
+        Ok(Admission { gate: self, start: Instant::now(), _place: place })
     }
 
-    async fn wait_in_queue(&self) -> Option<SemaphorePermit<'_>> {
-        let _place = self.queued.try_acquire().ok()?;
-        let permit = timeout(PROMPT_ANSWER, self.running.acquire()).await;
-        if permit.is_err() {
-            self.is_slow.store(true, Ordering::Relaxed);
+    fn restart_if_idle(&self) {
+        let mut health = self.health.lock();
+        if self.own.available_permits() == OWN_PLACES && matches!(*health, Health::Responsive(_)) {
+            *health = Health::Responsive(Instant::now());
         }
-        permit.ok()?.ok()
+    }
+
+    /// Returns the time at which the provider will count as slow, or `None` if it already does.
+    fn responsive_until(&self) -> Option<Instant> {
+        let health = *self.health.lock();
+        match health {
+            Health::Responsive(time) => Some(time + PROMPT_ANSWER).filter(|end| Instant::now() < *end),
+            Health::Slow => None,
+        }
+    }
+
+    async fn borrow_or_queue(&self) -> Option<SemaphorePermit<'_>> {
+        self.responsive_until()?;
+        if let Ok(place) = self.shared.places.try_acquire() {
+            return Some(place);
+        }
+        let _queued = self.shared.queue.try_acquire().ok()?;
+        let deadline = Instant::now() + MAX_QUEUE_TIME;
+        let give_up = async {
+            while let Some(end) = self.responsive_until().filter(|_| Instant::now() < deadline) {
+                sleep_until(end.min(deadline)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            place = self.own.acquire() => place.ok(),
+            place = self.shared.places.acquire() => place.ok(),
+            () = give_up => None,
+        }
     }
 }
 
 impl Admission<'_> {
     /// Records how long the provider took. A login that is cancelled says nothing about the provider.
     pub(super) fn finish(self) {
-        self.gate.is_slow.store(self.start.elapsed() > PROMPT_ANSWER, Ordering::Relaxed);
+        let is_prompt = self.start.elapsed() <= PROMPT_ANSWER;
+        *self.gate.health.lock() = if is_prompt { Health::Responsive(Instant::now()) } else { Health::Slow };
     }
 }
 
@@ -69,11 +125,16 @@ mod tests {
 
     use super::*;
 
-    /// Starts logins that each take `latency`. Returns the time after which each of the denied ones was denied.
-    async fn denials(gate: &Gate, logins: usize, latency: Duration) -> Vec<Duration> {
+    const QUEUE: usize = 200;
+    const BURST: usize = OWN_PLACES + SHARED_PLACES + QUEUE;
+    const QUICK: Duration = Duration::from_secs(1);
+    const HUNG: Duration = Duration::from_secs(5);
+
+    /// Starts logins that each take `latency`. Returns the seconds after which each of the denied ones was denied.
+    async fn denials(gate: &Gate, logins: usize, latency: Duration) -> Vec<u64> {
         let start = Instant::now();
         let log_in = |_| async move {
-            let Ok(admission) = gate.enter().await else { return Some(start.elapsed()) };
+            let Ok(admission) = gate.enter().await else { return Some(start.elapsed().as_secs()) };
             sleep(latency).await;
             admission.finish();
             None
@@ -82,15 +143,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_responsive_provider_has_a_queue() {
-        let gate = Gate::new();
-        let burst = MAX_RUNNING + MAX_QUEUED;
-        let quick = Duration::from_millis(100);
-        let hung = Duration::from_secs(5);
-        assert_eq!(denials(&gate, burst + 1, quick).await, [Duration::ZERO]);
-        assert_eq!(denials(&gate, burst, hung).await, [PROMPT_ANSWER; MAX_QUEUED]);
-        assert_eq!(denials(&gate, burst, hung).await, [Duration::ZERO; MAX_QUEUED]);
-        assert!(denials(&gate, 1, quick).await.is_empty());
-        assert!(denials(&gate, burst, quick).await.is_empty());
+    async fn only_a_responsive_provider_gets_more_than_its_own_places() {
+        let gate = Gate::new(SharedCapacity::new(2 * QUEUE));
+        sleep(HUNG).await;
+        assert_eq!(denials(&gate, BURST + 1, QUICK).await, [0]);
+        assert_eq!(denials(&gate, BURST, HUNG).await, [PROMPT_ANSWER.as_secs(); QUEUE]);
+        assert_eq!(denials(&gate, BURST, HUNG).await, [0; BURST - OWN_PLACES]);
+        assert_eq!(denials(&gate, 1, QUICK).await.len(), 0);
+        assert_eq!(denials(&gate, BURST, QUICK).await.len(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hung_provider_leaves_the_places_of_others() {
+        let shared = SharedCapacity::new(0);
+        let hung = Gate::new(shared.clone());
+        let healthy = Gate::new(shared);
+        let meanwhile = async {
+            sleep(QUICK).await;
+            denials(&healthy, OWN_PLACES + 1, QUICK).await
+        };
+        let (denied, others) = tokio::join!(denials(&hung, BURST, HUNG), meanwhile);
+        assert_eq!(denied, [0; QUEUE]);
+        assert_eq!(others, [0]);
     }
 }

@@ -1,7 +1,7 @@
 //! The clients of identity providers: LDAP directories and OpenID providers.
 //!
-//! Invariants: providers share no permit and no lock that is held during I/O, so one cannot delay the logins of
-//! another. No denial quotes a password or a token.
+//! Invariants: no lock is held during I/O, and each provider has places for logins that no other can take. No denial
+//! quotes a password or a token.
 
 mod gate;
 mod ldap;
@@ -9,32 +9,48 @@ mod openid;
 mod registry;
 mod trust;
 
+use std::sync::Arc;
+
 use atoll_macros::dyn_async;
 use atoll_model::identity::{GROUP_PREFIX, LdapOptions, OAuthOptions};
 use atoll_ports::identity::{Denial, Identity, IdentityProviders};
 
+use gate::{Gate, SharedCapacity};
 use ldap::{Directory, DirectoryAddress};
 use openid::{Issuer, IssuerAddress};
 use registry::Registry;
 
 /// The state of all providers that host rules have used. It can serve several runtimes.
-#[derive(Default)]
 pub struct Providers {
     directories: Registry<DirectoryAddress, Directory>,
     issuers: Registry<IssuerAddress, Issuer>,
+    capacity: Arc<SharedCapacity>,
+}
+
+impl Providers {
+    /// Creates the clients for a server that permits `max_sessions`.
+    pub fn new(max_sessions: usize) -> Providers {
+        let capacity = SharedCapacity::new(max_sessions);
+        Providers { directories: Registry::default(), issuers: Registry::default(), capacity }
+    }
+
+    fn new_gate(&self) -> Gate {
+        Gate::new(self.capacity.clone())
+    }
 }
 
 #[dyn_async]
 impl IdentityProviders for Providers {
     async fn verify_password(&self, options: &LdapOptions, user: &str, password: &str) -> Result<Identity, Denial> {
         check_name(user)?;
-        let directory = self.directories.get(DirectoryAddress::of(options), Directory::new);
+        let directory =
+            self.directories.get(DirectoryAddress::of(options), |address| Directory::new(address, self.new_gate()));
         let groups = directory.log_in(options, user, password).await?;
         Ok(Identity { name: user.to_owned(), groups, expires: None })
     }
 
     async fn verify_token(&self, options: &OAuthOptions, token: &str) -> Result<Identity, Denial> {
-        let issuer = self.issuers.get(IssuerAddress::of(options), Issuer::new);
+        let issuer = self.issuers.get(IssuerAddress::of(options), |address| Issuer::new(address, self.new_gate()));
         let identity = issuer.verify(options, token).await?;
         check_name(&identity.name)?;
         Ok(identity)

@@ -20,7 +20,7 @@ impl<K, V> Default for Registry<K, V> {
 
 impl<K: Clone + Eq + Hash, V> Registry<K, V> {
     /// Returns the provider at `address`, and creates it if it is new.
-    pub(super) fn get(&self, address: K, create: fn(K) -> V) -> Arc<V> {
+    pub(super) fn get(&self, address: K, create: impl FnOnce(K) -> V) -> Arc<V> {
         let mut providers = self.0.lock();
         if let Some(provider) = providers.get(&address) {
             return provider.clone();

@@ -20,7 +20,7 @@ use login::Login;
 /// The time in which one server must complete a login.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time after which a login tries no further server.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(12);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// What distinguishes one directory from another.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -47,9 +47,9 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn new(address: DirectoryAddress) -> Directory {
+    pub(super) fn new(address: DirectoryAddress, gate: Gate) -> Directory {
         let trust = Trust::new(address.ca_file.as_deref());
-        Directory { address, trust, gate: Gate::new(), preferred: AtomicUsize::new(0) }
+        Directory { address, trust, gate, preferred: AtomicUsize::new(0) }
     }
 
     /// Checks a user's password, and returns the user's groups.

@@ -60,8 +60,8 @@ enum Lookup {
 }
 
 impl KeyCache {
-    pub(super) fn new(source: Box<dyn KeySource>) -> KeyCache {
-        KeyCache { source, gate: Gate::new(), state: Mutex::default() }
+    pub(super) fn new(source: Box<dyn KeySource>, gate: Gate) -> KeyCache {
+        KeyCache { source, gate, state: Mutex::default() }
     }
 
     /// Returns current keys among which is that of `signer`.
@@ -155,6 +155,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::identity::gate::SharedCapacity;
 
     const LATENCY: Duration = Duration::from_millis(100);
 
@@ -177,7 +178,8 @@ mod tests {
 
     fn start() -> (Arc<Mutex<Provider>>, Arc<KeyCache>) {
         let provider = Arc::new(Mutex::new(Provider { key_id: Some("old"), requests: 0 }));
-        (provider.clone(), Arc::new(KeyCache::new(Box::new(provider))))
+        let cache = KeyCache::new(Box::new(provider.clone()), Gate::new(SharedCapacity::new(0)));
+        (provider, Arc::new(cache))
     }
 
     async fn find(cache: &Arc<KeyCache>, key_id: &str) -> Result<(), Denial> {

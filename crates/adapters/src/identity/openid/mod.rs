@@ -11,6 +11,7 @@ use atoll_model::clock;
 use atoll_model::identity::OAuthOptions;
 use atoll_ports::identity::{Denial, Identity};
 
+use super::gate::Gate;
 use discovery::Discovery;
 use key_cache::KeyCache;
 use token::UnverifiedToken;
@@ -36,9 +37,9 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
-    pub(super) fn new(address: IssuerAddress) -> Issuer {
+    pub(super) fn new(address: IssuerAddress, gate: Gate) -> Issuer {
         let discovery = Discovery::new(address.issuer, address.discovery_path, address.ca_file.as_deref());
-        Issuer { keys: Arc::new(KeyCache::new(Box::new(discovery))) }
+        Issuer { keys: Arc::new(KeyCache::new(Box::new(discovery), gate)) }
     }
 
     /// Returns the user for whom a valid token was issued.
