@@ -10,9 +10,12 @@ const UNWRITTEN: usize = usize::MAX;
 /// The fragment position in the ID of a row from the batch executor, which does not know its fragment.
 const UNPLACED: usize = usize::MAX - 1;
 
+/// The size of most IDs. A buffer would otherwise grow several times.
+const USUAL_ID_BYTES: usize = 48;
+
 /// Returns the ID of the row with `key` in the fragment at `position`.
 pub(crate) fn encode(position: usize, key: &[Value]) -> Result<RowId> {
-    let bytes = postcard::to_extend(&(position, key), Vec::new());
+    let bytes = postcard::to_extend(&(position, key), Vec::with_capacity(USUAL_ID_BYTES));
     bytes.map(RowId::from).map_err(|error| Error::internal(format!("could not encode a row ID: {error}")))
 }
 
@@ -62,9 +65,14 @@ pub(crate) async fn locate(id: &RowId, table: &Arc<Table>, txn: &dyn Transaction
 /// Like [`locate`], but returns the position 0 for a row whose fragment only a lookup of its parent could tell.
 /// Otherwise it stores the position in the ID, so that the row is placed only once.
 pub(crate) fn lock_order(id: &mut RowId, table: &Table) -> Result<(usize, Vec<Value>)> {
-    let (position, values) = decode(id)?;
+    let (position, mut values) = decode(id)?;
     if position != UNPLACED {
         return Ok((position, values));
+    }
+    if table.fragments.len() == 1 {
+        values.truncate(table.key.len());
+        *id = encode(0, &values)?;
+        return Ok((0, values));
     }
     let row = identified_row(table, values);
     let key = table.key_of(&row);

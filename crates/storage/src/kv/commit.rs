@@ -265,7 +265,7 @@ impl Committer {
             }
             fill_gaps(&request.writes, *timestamp);
             if let Some(ingestion) = request.writes.ingestion() {
-                shared.snapshots.invalidate(ingestion.fragments(), *timestamp);
+                shared.snapshots.record_ingestion(ingestion.fragments(), *timestamp);
             }
             shared.snapshots.row_cache.apply(&request.writes, *timestamp);
             shared.snapshots.range_cache.apply(&request.writes, *timestamp);

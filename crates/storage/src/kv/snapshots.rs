@@ -1,5 +1,6 @@
 //! The snapshots that the committer publishes, and the caches that they share.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use atoll_model::Result;
@@ -32,6 +33,8 @@ pub(crate) struct Snapshots {
     taken: Arc<Mutex<Vec<Taken>>>,
     pub(super) row_cache: Arc<RowCache>,
     pub(super) range_cache: Arc<RangeCache>,
+    /// The timestamp of the last commit whose values store an earlier one.
+    last_ingestion: AtomicU64,
 }
 
 impl Snapshots {
@@ -40,6 +43,7 @@ impl Snapshots {
             taken: Arc::default(),
             row_cache: Arc::new(RowCache::new(row_cache::capacity(cache_bytes))),
             range_cache: Arc::new(RangeCache::new(range_cache::capacity(cache_bytes))),
+            last_ingestion: AtomicU64::new(0),
         }
     }
 
@@ -49,8 +53,15 @@ impl Snapshots {
         self.range_cache.clear(timestamp);
     }
 
-    /// Removes some fragments from the row and range caches, because any of their keys may have changed at `timestamp`.
-    pub(super) fn invalidate(&self, fragments: FragmentRanges, timestamp: u64) {
+    /// Returns true if the values of all published commits after `timestamp` store the timestamps of those commits.
+    pub(super) fn has_exact_timestamps_after(&self, timestamp: u64) -> bool {
+        self.last_ingestion.load(Ordering::SeqCst) <= timestamp
+    }
+
+    /// Records an ingestion before it is published. Any key of its fragments may have changed at `timestamp`, so they
+    /// leave the row and range caches.
+    pub(super) fn record_ingestion(&self, fragments: FragmentRanges, timestamp: u64) {
+        self.last_ingestion.fetch_max(timestamp, Ordering::SeqCst);
         self.range_cache.invalidate(&fragments, timestamp);
         self.row_cache.invalidate(&Arc::new(fragments), timestamp);
     }

@@ -121,7 +121,10 @@ impl Txn {
             let past = Past::find(&self.shared.undo, &view.snapshot, space, fragment, at)?;
             past.map_or(Baseline::Latest, Baseline::Past)
         } else if snapshot.timestamp < view.timestamp() {
-            Baseline::Snapshot(Lookups::new(View { snapshot, ..view.committed() }, INDEX_PREFIX_LEN))
+            let is_exact = self.shared.snapshots.has_exact_timestamps_after(snapshot.timestamp);
+            let unchanged_through = is_exact.then_some(snapshot.timestamp);
+            let lookups = Lookups::new(View { snapshot, ..view.committed() }, INDEX_PREFIX_LEN);
+            Baseline::Snapshot { lookups, unchanged_through }
         } else {
             Baseline::Latest
         };
@@ -134,7 +137,11 @@ enum Baseline {
     /// Nothing has changed.
     Latest,
     Past(Past),
-    Snapshot(Lookups),
+    Snapshot {
+        lookups: Lookups,
+        /// If present, a value with at most this timestamp is that of the snapshot.
+        unchanged_through: Option<u64>,
+    },
 }
 
 /// Reads locked keys like [`Txn::read_locked`] in `ReadCommitted`, but with scans if they are adjacent.
@@ -159,12 +166,53 @@ impl LockedReads {
             (None, None) => false,
         };
         let current = latest.as_ref().map(StoredValue::bytes);
+        let timestamp = latest.as_ref().and_then(StoredValue::timestamp);
         let changed = match &mut self.baseline {
             _ if is_own => false,
             Baseline::Latest => false,
             Baseline::Past(past) => past.has_changed(key, current)?,
-            Baseline::Snapshot(lookups) => lookups.get(key.to_vec())?.as_ref().map(StoredValue::bytes) != current,
+            Baseline::Snapshot { unchanged_through, .. } if timestamp.is_some() && timestamp <= *unchanged_through => {
+                false
+            }
+            Baseline::Snapshot { lookups, .. } => {
+                lookups.get(key.to_vec())?.as_ref().map(StoredValue::bytes) != current
+            }
         };
         Ok((latest, changed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+
+    #[tokio::test]
+    async fn locked_reads_notice_values_that_were_built_before_the_snapshot() -> Result<(), Box<dyn std::error::Error>>
+    {
+        let dir = tempfile::tempdir()?;
+        let options = StoreOptions { bulk_keys: 10, disk_reserve: 0, ..StoreOptions::default() };
+        let store = Store::open(dir.path(), options)?;
+        store.allow_ingested_changes();
+        let space = store.space("main")?;
+        let begin_writing = |mut keys: std::ops::Range<u8>| {
+            let txn = store.begin(TxnOptions::default());
+            keys.try_for_each(|key| txn.put(&space, &[key], b"value")).map(|()| txn)
+        };
+        begin_writing(1..31)?.commit().await?;
+        let large = begin_writing(1..21)?;
+        large.build().await?;
+        begin_writing(29..30)?.commit().await?;
+        let reader = store.begin(TxnOptions::default());
+        let changed_keys = || -> atoll_model::Result<Vec<u8>> {
+            let mut reads = reader.locked_reads(&space, None)?;
+            (1..31)
+                .filter_map(|key: u8| reads.read(&[key]).map(|(_, changed)| changed.then_some(key)).transpose())
+                .collect()
+        };
+        begin_writing(30..31)?.commit().await?;
+        assert_eq!(changed_keys()?, [30]);
+        large.commit().await?;
+        assert_eq!(changed_keys()?, Vec::from_iter((1..21).chain([30])));
+        Ok(())
     }
 }
