@@ -353,8 +353,16 @@ impl SortedMap {
         {
             return (self.last, Err(page.slots.len()));
         }
-        let page_index = self.page_of(key);
+        let page_index = self.page_near_last(key).unwrap_or_else(|| self.page_of(key));
         (page_index, self.pages.get(page_index).map_or(Err(0), |directory_entry| directory_entry.page.find(key)))
+    }
+
+    /// Returns the page of a key if it is the most recently written one or the next, as for a sorted batch of changes.
+    fn page_near_last(&self, key: &[u8]) -> Option<usize> {
+        let nearby = self.pages.get(self.last..)?.iter().take(3);
+        let passed = nearby.take_while(|directory_entry| directory_entry.fence_key.as_ref() <= key).count();
+        // The fence of the first page is no lower bound, so it can be above that of the second.
+        (self.last > 0 && (1..3).contains(&passed)).then(|| self.last + passed - 1)
     }
 
     fn page_of(&self, key: &[u8]) -> usize {
