@@ -54,7 +54,7 @@ def changes(atoll):
 
     atoll.launch()
     assert atoll.login("atoll") != "ok"
-    atoll.start("--trust-local-superusers")
+    atoll.start("--unlock-superusers")
     assert atoll.login("ann") != "ok"
     atoll.admin.execute("ALTER CLUSTER RESET host_rules")
     assert atoll.login("ann") == "ok"

@@ -35,8 +35,8 @@ pub struct ServeArgs {
     #[arg(long, env = "ATOLL_TRUSTED_PROXIES", value_name = "RANGE", value_delimiter = ',')]
     trusted_proxies: Option<Vec<String>>,
     /// Let superusers log in from loopback addresses without credentials, to repair the host rules [default: false]
-    #[arg(long, env = "ATOLL_TRUST_LOCAL_SUPERUSERS", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    trust_local_superusers: Option<bool>,
+    #[arg(long, env = "ATOLL_UNLOCK_SUPERUSERS", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    unlock_superusers: Option<bool>,
     /// Set the password of user atoll from this file, if no role has a password yet
     #[arg(long, env = "ATOLL_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -210,7 +210,7 @@ impl ServeArgs {
         set(&mut c.http_addr, self.http_addr);
         set(&mut c.cors_origins, self.cors_origins.as_deref().map(parse_origins).transpose()?);
         set(&mut c.trusted_proxies, self.trusted_proxies.as_deref().map(parse_proxies).transpose()?);
-        set(&mut c.trust_local_superusers, self.trust_local_superusers);
+        set(&mut c.unlock_superusers, self.unlock_superusers);
         set(&mut c.password_file, self.password_file.map(Some));
         set(&mut c.backup_key_file, self.backup_key_file.map(Some));
         set(&mut c.extension_directory, self.extension_directory.map(Some));

@@ -29,7 +29,7 @@ pub struct FrontConfig {
     /// The addresses whose connections begin with a PROXY header.
     pub trusted_proxies: Vec<AddressRange>,
     /// True if superusers log in from loopback addresses without credentials, whatever the host rules say.
-    pub trusts_local_superusers: bool,
+    pub unlocks_superusers: bool,
     /// The clients for directories and OpenID providers.
     pub providers: Arc<dyn IdentityProviders>,
     /// This node's ID, if it is part of a cluster.
@@ -60,7 +60,7 @@ impl Default for FrontConfig {
             tls: None,
             requires_tls: false,
             trusted_proxies: vec![],
-            trusts_local_superusers: false,
+            unlocks_superusers: false,
             providers: Arc::new(NoProviders),
             node_id: None,
             limits: Limits::default(),

@@ -132,7 +132,7 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
         tls: tls(config)?,
         requires_tls: config.tls.required,
         trusted_proxies: config.trusted_proxies.clone(),
-        trusts_local_superusers: config.trust_local_superusers,
+        unlocks_superusers: config.unlock_superusers,
         providers: Arc::new(Providers::new(connection_limit(config))),
         node_id: config.node_id,
         limits: Limits {

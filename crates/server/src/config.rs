@@ -33,7 +33,7 @@ pub struct ServeConfig {
     /// The load balancers whose connections begin with a PROXY header.
     pub trusted_proxies: Vec<AddressRange>,
     /// If true, superusers log in from loopback addresses without credentials, whatever the host rules say.
-    pub trust_local_superusers: bool,
+    pub unlock_superusers: bool,
     /// A file whose first line is the initial password of the user `atoll`. Used only if no role has a password yet.
     pub password_file: Option<PathBuf>,
     /// A file with the keys for encrypted backup repositories.
@@ -242,7 +242,7 @@ impl Default for ServeConfig {
             http_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 8080)).into(),
             cors_origins: vec![],
             trusted_proxies: vec![],
-            trust_local_superusers: false,
+            unlock_superusers: false,
             password_file: None,
             backup_key_file: None,
             extension_directory: None,

@@ -27,7 +27,7 @@ struct ParsedTexts {
 pub(crate) struct Gate {
     /// The role of an HTTP request that names none.
     default_user: String,
-    trusts_local_superusers: bool,
+    unlocks_superusers: bool,
     providers: Arc<dyn IdentityProviders>,
     latest: Mutex<ParsedTexts>,
     passwords: Passwords,
@@ -36,12 +36,12 @@ pub(crate) struct Gate {
 
 impl Gate {
     pub(crate) fn new(config: &FrontConfig, secret: [u8; 32]) -> Gate {
-        if config.trusts_local_superusers {
-            tracing::warn!("trust_local_superusers is on, so any local process can log in as a superuser");
+        if config.unlocks_superusers {
+            tracing::warn!("unlock_superusers is on, so any local process can log in as a superuser");
         }
         Gate {
             default_user: config.default_user.clone(),
-            trusts_local_superusers: config.trusts_local_superusers,
+            unlocks_superusers: config.unlocks_superusers,
             providers: config.providers.clone(),
             latest: Mutex::new(ParsedTexts { texts: None, policy: Arc::default() }),
             passwords: Passwords::new(secret),
@@ -82,7 +82,7 @@ impl Gate {
 
     /// Admits a local superuser whatever the rules say, if the node was started for that.
     fn recovery_login(&self, attempt: &Attempt<'_>) -> Option<Login> {
-        if !(self.trusts_local_superusers && attempt.client.is_local() && attempt.may_trust_address) {
+        if !(self.unlocks_superusers && attempt.client.is_local() && attempt.may_trust_address) {
             return None;
         }
         let catalog = attempt.database.catalog();
@@ -91,7 +91,7 @@ impl Gate {
             role: role.name.clone(),
             connection: attempt.client.connection().clone(),
             verifier: None,
-            grounds: Grounds { method: "trust_local_superusers", ..Grounds::default() },
+            grounds: Grounds { method: "unlock_superusers", ..Grounds::default() },
         })
     }
 
