@@ -106,6 +106,9 @@ def revocation(atoll):
     for name in ["expired", "revoked", "foreign", "for_servers", "self_made"]:
         assert atoll.http_login(certificate=name) == 401, name
 
+    url = f"postgres://ann@127.0.0.1:{atoll.port}/atoll?sslmode=require&sslcert=ann.pem&sslkey=ann.key"
+    assert "ann" in subprocess.check_output([atoll.program, "sql", "-c", "SELECT current_user", url], text=True)
+
     def expect_refusal(user, reason):
         wait_until(lambda: reason in atoll.login(user, certificate=user), reason)
 

@@ -10,6 +10,7 @@ mod clients;
 mod der;
 mod login;
 mod names;
+mod own_certificate;
 mod parameters;
 mod provider;
 mod revocation;
@@ -20,6 +21,7 @@ pub use binding::channel_binding;
 pub use clients::ClientAuthorities;
 pub use login::{Credentials, Login, LoginError};
 pub use names::CertificateNames;
+pub use own_certificate::ClientFiles;
 pub use provider::{install_provider, provider};
 pub use server::server_config;
 

@@ -46,6 +46,7 @@ pub struct Target {
     pub(super) address: Address,
     pub(super) password: Option<Vec<u8>>,
     tls: tls::Options,
+    client_files: Option<tls::ClientFiles>,
     /// Overrides the `DateStyle` of the server and of the connection string.
     pub(super) date_style: Option<&'static str>,
     /// True for connections to a WAL sender.
@@ -85,7 +86,8 @@ impl Target {
     /// Like [`Self::parse`], with another default port.
     pub fn parse_with_port(url: &str, default_port: u16) -> Result<Self, ClientError> {
         let to_error = |reason: String| ClientError::Url { url: hide_password(url), reason };
-        let (tls, rest) = tls::Options::take(url).map_err(to_error)?;
+        let (client_files, rest) = tls::ClientFiles::take(url).map_err(to_error)?;
+        let (tls, rest) = tls::Options::take(&rest).map_err(to_error)?;
         let mut config: tokio_postgres::Config =
             rest.parse().map_err(|e: tokio_postgres::Error| to_error(cause(&e)))?;
         if config.get_user().is_none() {
@@ -113,7 +115,7 @@ impl Target {
             .get_password()
             .map(<[u8]>::to_vec)
             .or_else(|| std::env::var_os("PGPASSWORD").map(|p| p.into_encoded_bytes()));
-        Ok(Self { config, address, password, tls, date_style: None, is_replication: false })
+        Ok(Self { config, address, password, tls, client_files, date_style: None, is_replication: false })
     }
 
     /// Makes every connection start with this `DateStyle`.
@@ -170,6 +172,7 @@ impl Target {
         };
         let mut query = vec![format!("sslmode={mode}")];
         query.extend(self.tls.root.as_ref().map(|root| format!("sslrootcert={root}")));
+        query.extend(self.client_files.as_ref().map(|own| format!("sslcert={}&sslkey={}", own.certificate, own.key)));
         query.extend(self.config.get_options().map(|options| format!("options={}", escape(options.as_bytes()))));
         match self.config.get_channel_binding() {
             ChannelBinding::Require => query.push("channel_binding=require".into()),
@@ -220,7 +223,10 @@ impl Target {
         if !encrypts {
             return Ok((Box::new(stream), None));
         }
-        let config = self.tls.postgres_config().map_err(io::Error::other)?;
+        let mut config = self.tls.postgres_config().map_err(io::Error::other)?;
+        if let Some(files) = &self.client_files {
+            files.add_to(&mut config).map_err(io::Error::other)?;
+        }
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
