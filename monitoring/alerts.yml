@@ -103,7 +103,7 @@ groups:
         expr: sum by (instance, reason) (increase(atoll_connections_refused_total[5m])) > 0
         annotations:
           summary: "{{ $labels.instance }} is rejecting connections: {{ $labels.reason }}"
-          description: "too_many: raise limits.connections, or use a connection pooler. password: a client is using an outdated password or guessing passwords."
+          description: "too_many: raise limits.connections, or use a connection pooler. password: a client is using an outdated password or guessing passwords. For any refused login, the log has the address and the cause."
       - alert: AtollConsumerBehind
         expr: atoll_consumer_lag_seconds > 300
         for: 5m
