@@ -137,6 +137,9 @@ install_dependencies() {
 
 install_long_tier_dependencies() {
     has sysbench || apt_install sysbench
+    if [[ -e /usr/lib/postgresql/15/bin/initdb && ! -e /usr/share/postgresql/15/extension/pgtap.control ]]; then
+        apt_install postgresql-15-partman postgresql-15-pgtap
+    fi
     install_postgres18
     conda_install "$ATOLL_TEST_MYSQL9" mysql9 mysql-server=9 mysql-client=9
     conda_install "$ATOLL_TEST_MINIO" minio minio-server

@@ -5,6 +5,7 @@ pub(crate) mod check;
 mod command_line;
 mod demo;
 mod dumps;
+mod extensions;
 mod file_encodings;
 mod hostile_dumps;
 mod load;
