@@ -22,7 +22,7 @@ pub(super) async fn record(cx: &StatementContext, before: &Catalog, steps: &[Ddl
     let mut changes = inherited_memberships(before, &after);
     if let Some(extension) = script {
         // The transaction may have switched to a catalog that has the new objects of others.
-        let committed = cx.txn.latest_catalog();
+        let committed = cx.shared.cluster.catalog();
         let created = new_objects(before, &after).into_iter().filter(|id| committed.objects().member(*id).is_none());
         changes.extend(created.map(|id| (id, Some(ExtensionMember::of(extension)))));
         if matches!(tag, "GRANT" | "REVOKE") {
