@@ -11,6 +11,9 @@ pub const PARENTS: &str = "ddl_parents";
 /// The beginning of the names of all columns, constraints and objects that come and go.
 pub const PREFIX: &str = "ddl_part_";
 
+/// The extension that the functions belong to. It has a script, which runs with the first of them.
+const EXTENSION: &str = "earthdistance";
+
 /// The most parts at a time, which bounds the cost of an inspection.
 const MAX_PARTS: usize = 6;
 
@@ -82,7 +85,10 @@ impl Part {
         let name = &self.name;
         match self.kind {
             Kind::Table | Kind::View | Kind::MaterializedView => Some(format!("(SELECT sum(v)::bigint FROM {name})")),
-            Kind::Function => Some(format!("{name}()")),
+            Kind::Function => Some(format!(
+                "(SELECT count(*) * {name}() FROM pg_depend
+                  WHERE classid = 'pg_proc'::regclass AND objid = '{name}'::regproc AND deptype = 'e')"
+            )),
             Kind::Column | Kind::Check | Kind::Unique | Kind::ForeignKey | Kind::Index => None,
         }
     }
@@ -149,6 +155,8 @@ impl Part {
         let target = format!("{} {}", self.kind.keyword(), self.name);
         if self.kind.belongs_to_table() {
             format!("ALTER TABLE {ROWS} DROP {target}")
+        } else if self.kind == Kind::Function {
+            format!("ALTER EXTENSION {EXTENSION} DROP {target}; DROP {target}")
         } else {
             format!("DROP {target}")
         }
@@ -169,7 +177,11 @@ impl Schema {
         let name = self.draw_free_name(rng);
         if position >= self.parts.len() {
             let part = Part { kind: one_of(rng, kinds), name, value };
-            let statements = part.create(rng);
+            let mut statements = part.create(rng);
+            if part.kind == Kind::Function {
+                statements.push(format!("CREATE EXTENSION IF NOT EXISTS {EXTENSION} CASCADE"));
+                statements.push(format!("ALTER EXTENSION {EXTENSION} ADD FUNCTION {}", part.name));
+            }
             self.parts.push(part);
             return statements;
         }
