@@ -213,7 +213,10 @@ impl TargetFiller<'_> {
                 "The old fragments have {} rows, and the new ones have {}.",
                 source_digest.rows, target_digest.rows
             ))
-            .hint("The fragments were modified outside Atoll. The old fragments remain in service.")
+            .hint(
+                "A site has lost rows that were already copied, or was modified outside Atoll. The old fragments \
+                 remain in service, so you can repeat the change.",
+            )
             .table(&table.name))
     }
 

@@ -125,7 +125,11 @@ const FRAGMENT_NAMES_SQL: &str = "SELECT name FROM atoll.fragments WHERE table_n
 
 /// Starts a split of `items_0` that blocks on a locked row, and runs a scenario meanwhile. Returns the split's SQLSTATE
 /// if it fails.
-fn with_blocked_split(mut splitter: Client, mut blocker: Client, scenario: impl FnOnce(&mut Client)) -> Option<String> {
+fn with_blocked_split(
+    splitter: &mut Client,
+    mut blocker: Client,
+    scenario: impl FnOnce(&mut Client),
+) -> Option<String> {
     // Inserting a child row locks the parent row without locking the parent table.
     run(&mut blocker, "CREATE TABLE IF NOT EXISTS pins (item int REFERENCES items)");
     let locked_id = "SELECT min(id) FROM items WHERE atoll.locate('items', id::text) = 'items_0'";
@@ -146,7 +150,7 @@ fn split_does_not_block_writers_yields_to_ddl_and_survives_crash() {
     let (mut atoll, mut client) = with_sites(&["a", "b"]);
     twins::create(&mut client, &by_hash("sites = 'a, b'"), "k");
     for sql in ["CANCEL MOVE OF FRAGMENT notes_0", "CREATE INDEX ON notes (item)"] {
-        let sqlstate = with_blocked_split(connect(&atoll), connect(&atoll), |_| {
+        let sqlstate = with_blocked_split(&mut connect(&atoll), connect(&atoll), |_| {
             assert_eq!(expect_sql_error(&mut client, "SPLIT FRAGMENT items_1").0, "55000");
             run(&mut client, sql);
         });
@@ -154,7 +158,7 @@ fn split_does_not_block_writers_yields_to_ddl_and_survives_crash() {
         assert_eq!(rows(&mut client, FRAGMENT_NAMES_SQL), ["notes_0", "notes_1"]);
         await_query_result(&mut client, IN_PROGRESS_SQL, &[]);
     }
-    let sqlstate = with_blocked_split(connect(&atoll), connect(&atoll), |_| {
+    let sqlstate = with_blocked_split(&mut connect(&atoll), connect(&atoll), |_| {
         // Modify both rows that have been copied to the target fragments and rows that have not.
         for twin in ["", "_twin"] {
             run(&mut client, &format!("UPDATE items{twin} SET k = 39 - k WHERE id > 300"));
@@ -189,12 +193,14 @@ fn externally_modified_target_fragment_fails_the_split() {
     let member = host.create_member();
     run(&mut client, &host.create_site("p", &member));
     twins::create(&mut client, &by_hash("sites = 'p'"), "k");
-    let sqlstate = with_blocked_split(connect(&atoll), connect(&atoll), |_| {
+    let sqlstate = with_blocked_split(&mut client, connect(&atoll), |_| {
         let target = "SELECT oid::regclass FROM pg_class WHERE obj_description(oid, 'pg_class') LIKE '% items_2 of %'";
         let target = host.query_directly(&member.database, target).concat();
         host.query_directly(&member.database, &format!("INSERT INTO {target} VALUES (-1, 0, -1, 0)"));
     });
     assert_eq!(sqlstate.as_deref(), Some("XX001"));
+    // The check cannot tell this from a target that has lost the rows before a checkpoint.
+    assert!(client.detail_and_hint().contains("lost rows that were already copied"), "{}", client.detail_and_hint());
     assert_eq!(rows(&mut client, FRAGMENT_NAMES_SQL), ["notes_0", "notes_1"]);
     audit(&mut client);
 }
@@ -209,7 +215,7 @@ fn split_is_aborted_when_only_its_target_site_is_down() -> std::io::Result<()> {
     let key_at_a =
         rows(&mut client, "SELECT min(k) FROM items WHERE atoll.locate('items', id::text) = 'items_0'").concat();
     let mut kill_result = Ok(());
-    let sqlstate = with_blocked_split(connect(&atoll), connect(&atoll), |_| kill_result = host.kill());
+    let sqlstate = with_blocked_split(&mut connect(&atoll), connect(&atoll), |_| kill_result = host.kill());
     assert_eq!(sqlstate.as_deref(), Some("08006"));
     assert_eq!(rows(&mut client, "SELECT state FROM atoll.moves"), ["failed"]);
     run(&mut client, &format!("UPDATE items SET n = 1 WHERE k = {key_at_a}"));
@@ -223,7 +229,7 @@ fn split_survives_coordinator_crash_on_three_nodes() -> std::io::Result<()> {
     let other = coordinator % 3 + 1;
     let mut client = connect(cluster.node(other));
     twins::create(&mut client, &by_hash("replicas = 2"), "k");
-    let sqlstate = with_blocked_split(connect(cluster.node(other)), connect(cluster.node(other)), |_| {
+    let sqlstate = with_blocked_split(&mut connect(cluster.node(other)), connect(cluster.node(other)), |_| {
         cluster.kill(coordinator);
         cluster.restart(coordinator).expect("the node should restart");
     });
