@@ -23,6 +23,9 @@ use std::ops::Range;
 /// The number of steps of a rewrite: its beginning, the copy and its end.
 const REWRITE_STEPS: usize = 3;
 
+/// The backfill evaluates expressions over the visible columns only.
+const SYSTEM_COLUMNS: [&str; 6] = ["tableoid", "ctid", "xmin", "xmax", "cmin", "cmax"];
+
 /// What a statement prepares for its columns.
 #[derive(Default, PartialEq)]
 pub(super) struct ColumnPlan {
@@ -194,6 +197,9 @@ impl Planner<'_> {
         };
         if let ShadowSource::Written(expr) | ShadowSource::Stored(expr) = &source {
             let text = expr.to_string();
+            if SYSTEM_COLUMNS.iter().any(|name| mentions(&text, name)) {
+                return None;
+            }
             let inputs = self.unchanged_inputs(before, |name| mentions_column(before, &text, name))?;
             self.add_inputs(inputs);
         }

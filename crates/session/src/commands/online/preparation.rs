@@ -76,13 +76,18 @@ pub(super) fn can_delegate(cx: &StatementContext, table: &Arc<Table>, mut footpr
 }
 
 /// Returns true if an expression may have another result in a side transaction, because it calls a routine. That may
-/// read what the statement's transaction has written, or call a routine that it has replaced.
+/// read what the statement's transaction has written, or call a routine that it has replaced. The expression may also
+/// use a sequence that this transaction has created or restarted.
 pub(super) fn depends_on_own_changes(cx: &StatementContext, expression: &str) -> bool {
     if !cx.txn.has_writes() {
         return false;
     }
     let own = cx.txn.latest_catalog();
     let committed = cx.shared.cluster.catalog();
+    let uses_sequences = ["nextval", "currval", "setval"].iter().any(|name| mentions(expression, name));
+    if uses_sequences && own.sequences().changes_since(committed.sequences()).next().is_some() {
+        return true;
+    }
     let has_replaced_routine = own.routines().changes_since(committed.routines()).any(|(_, old, _)| old.is_some());
     own.routines().values().any(|routine| {
         (has_replaced_routine || routine.volatility != Volatility::Immutable)
