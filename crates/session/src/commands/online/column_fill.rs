@@ -104,8 +104,9 @@ impl ColumnWork {
             if let Some(order) = order {
                 reindex::set_order(cx, id, order, true).await?;
             }
-            // The backfill computes its hidden columns, and thereby adds the entries.
-            if !index.hidden.is_empty() {
+            // The backfill adds the entries that cannot be sorted and merged, when it computes the hidden columns.
+            let is_replicated = table.fragments.iter().any(|fragment| fragment.all_replicas().count() > 1);
+            if !index.hidden.is_empty() || (index.unique && is_replicated) {
                 reindex::alter(cx, id, TableChange::AdvanceIndex(index.id)).await?;
             }
             parts.push(PreparedPart::Index(index.id));
@@ -130,12 +131,24 @@ impl ColumnWork {
         delay_point("shadow columns: after the first pass").await;
         for (index, _) in &shadows_of(table)?.indexes {
             if table.index(*index).is_some_and(|index| !index.is_ready()) {
-                let progress = index_progress::start(cx, IndexCommand::Create, Some(&**table));
-                Target { table: table.id, index: *index }.fill(cx, &progress).await?;
+                self.build_index(cx, Target { table: table.id, index: *index }, &progress).await?;
             }
         }
         drop(progress);
         self.catch_up(cx, table.id).await
+    }
+
+    /// Builds an index on plain columns, after the first pass.
+    async fn build_index(&self, cx: &StatementContext, target: Target, progress: &Progress) -> Result<()> {
+        target.advance(cx, false).await?;
+        let table = reindex::current_table(&cx.view.session.committed_catalog(), target.table)?;
+        // The table has gained a replica, so all rows are pending. Only the backfill can complete them.
+        if table.index(target.index).is_some_and(|index| !index.hidden.is_empty()) {
+            probes::rare("shadow columns: an index needs another pass");
+            return self.pass(cx, table.id, Rows::All, progress).await.map(drop);
+        }
+        let progress = index_progress::start(cx, IndexCommand::Create, Some(&*table));
+        target.fill(cx, &progress).await
     }
 
     /// Fills the outdated rows until few remain, in side transactions.

@@ -152,9 +152,17 @@ fn works_in_a_standalone_server() -> io::Result<()> {
 fn works_across_nodes() {
     let cluster = Cluster::start(3);
     failures_leave_the_old_table(cluster.node(2), cluster.node(3));
+    let mut client = connect_online(cluster.node(2));
+    // The entries of a unique index are not merged in sorted order if a fragment has several replicas.
+    run(&mut client, "CREATE TABLE copies (a int PRIMARY KEY) WITH (replication = 'all', replicas = 2)");
+    run(&mut client, "INSERT INTO copies SELECT generate_series(1, 9)");
+    assert_eq!(expect_sql_error(&mut client, "ALTER TABLE copies ALTER a TYPE text USING a / 2").0, "23505");
+    run(&mut client, "ALTER TABLE copies ALTER a TYPE text");
+    run(&mut client, "ALTER TABLE copies ADD token uuid UNIQUE DEFAULT gen_random_uuid()");
+    assert_eq!(verify_findings(&mut client, "VERIFY TABLE copies"), [""; 0]);
+
     cluster.set_default_layout("spread");
     results_equal_those_of_a_rewrite(cluster.node(2), cluster.node(3));
-    let mut client = connect_online(cluster.node(2));
     run(&mut client, "ALTER TABLE t ADD PRIMARY KEY (a)");
     run(&mut client, "CREATE TABLE stored_with_t (a int REFERENCES t) WITH (colocate_with = 't', colocate_on = 'a')");
 }
