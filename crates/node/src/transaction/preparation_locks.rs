@@ -16,7 +16,9 @@ impl Locker<'_> {
             return Err(guest.decline());
         }
         self.node.role.check_majority()?;
-        self.acquire(ddl_lock_id(&DdlLock::Name(table.0, "\0preparation".to_owned())), lock).await
+        self.acquire(ddl_lock_id(&DdlLock::Name(table.0, "\0preparation".to_owned())), lock).await?;
+        // A lock that the transaction already had has ended with its term.
+        self.node.role.confirm_term().await
     }
 
     /// See [`atoll_ports::cluster::SchemaChanges::can_delegate`].

@@ -5,7 +5,7 @@
 
 use crate::commands::{locks, phase};
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, Footprint, RelationId, Result, probes};
+use atoll_model::{Catalog, Footprint, RelationId, Result, Table, probes};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::task::delay_point;
 use std::time::Duration;
@@ -63,6 +63,12 @@ pub(crate) async fn discard_if_abandoned(cx: &StatementContext, table: RelationI
 /// Returns true if a table has the preparation with this ID.
 pub(super) fn exists(catalog: &Catalog, table: RelationId, id: u64) -> bool {
     catalog.tables().get(&table).is_some_and(|table| table.has_preparation(id))
+}
+
+/// Returns true if the session has begun the preparation of a table. A statement whose node has left the cluster's term
+/// has lost its lock, and can find the preparation of another one.
+pub(super) fn is_own(cx: &StatementContext, table: &Table) -> bool {
+    cx.view.session.preparations.lock().iter().any(|(own, id)| *own == table.id && table.has_preparation(*id))
 }
 
 async fn discard(cx: &StatementContext, table: RelationId, id: u64) -> Result<()> {

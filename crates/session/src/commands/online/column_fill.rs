@@ -6,6 +6,7 @@
 //! Invariant: the first pass reaches every row that is not outdated. Such a row has kept its key since the columns were
 //! declared, and can only have moved to a fragment with a higher ID.
 
+use super::cleanup;
 use super::column_plan::{ColumnPlan, Publication};
 use super::index_build::{Target, index_expressions, publish_index};
 use crate::commands::{data_steps, index_progress, phase, reindex};
@@ -272,7 +273,9 @@ impl ColumnWork {
     }
 
     fn start(&self, cx: &StatementContext, table: &Table) -> Result<ShadowFill<'_>> {
-        shadows_of(table)?;
+        if !cleanup::is_own(cx, table) {
+            return Err(discarded_error(table));
+        }
         let owner = cx.restricted_to(cx.catalog().security().owner_of(table.id));
         let plan = RowPlan::empty(&cx.definitions(), cx.identity())?;
         let plan = row::authorize(&plan, Principal::Server)?;
@@ -341,10 +344,12 @@ impl ColumnWork {
 }
 
 fn shadows_of(table: &Table) -> Result<&Shadows> {
-    table.shadows.as_deref().ok_or_else(|| {
-        let message = format!("another statement has discarded the new columns of table \"{}\"", table.name);
-        Error::new(ErrorKind::UndefinedColumn, message)
-    })
+    table.shadows.as_deref().ok_or_else(|| discarded_error(table))
+}
+
+fn discarded_error(table: &Table) -> Error {
+    let message = format!("another statement has discarded the new columns of table \"{}\"", table.name);
+    Error::new(ErrorKind::UndefinedColumn, message)
 }
 
 impl Publication {

@@ -114,8 +114,9 @@ pub(super) async fn run<S: Stages>(
     stages: &S,
 ) -> Result<Option<Completed<S::Declared>>> {
     check_locked_tables(cx, table).await?;
-    cx.txn.lock_preparation(table, TableLock::Exclusive).await?;
     for _ in 0..MAX_ATTEMPTS {
+        // A later attempt must not discard the parts of a statement that has got the lock since this one lost it.
+        cx.txn.lock_preparation(table, TableLock::Exclusive).await?;
         let (time, random) = uuids::next().as_u64_pair();
         let id = time ^ random;
         cx.view.session.preparations.lock().push((table, id));

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the targets are created only after the hidden indexes are complete.
 
+use super::cleanup;
 use super::column_fill::ColumnWork;
 use crate::commands::{index_progress, locks, phase, reindex};
 use crate::ddl::{self, DdlStep};
@@ -57,7 +58,7 @@ pub(super) async fn copy(
 async fn begin(cx: &StatementContext, id: RelationId, first_step: &FirstStep<'_>) -> Result<Option<Arc<Table>>> {
     locks::lock_relations(cx, &[id]).await?;
     let table = reindex::current_table(&cx.catalog(), id)?;
-    if table.preparation.is_none() {
+    if !cleanup::is_own(cx, &table) {
         return Ok(None);
     }
     let Some(step) = first_step(cx)? else { return Ok(None) };
