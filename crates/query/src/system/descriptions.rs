@@ -12,16 +12,16 @@ use atoll_sql::catalog::TypeId;
 pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> {
     let catalog = reader.catalog;
     let oid = Some(address.oid).filter(|oid| *oid != 0)?;
-    let routine_types = || {
-        let routine = catalog.routines().get(&RelationId(oid))?;
-        Some((routine, routine.parameters.iter().map(|own| reader.plain_type(own.ty)).collect::<Vec<_>>()))
-    };
     Some(match address.class {
         class::RELATION if address.column == 0 => relation(reader, oid)?,
         class::TYPE => format!("type {}", lookup::name(reader, TypeId::REGTYPE, oid)?),
         class::ROUTINE => format!("function {}", lookup::name(reader, TypeId::REGPROCEDURE, oid)?),
-        class::OPERATOR => routine_types().map(|(own, types)| format!("operator {}({})", own.name, types.join(",")))?,
-        class::CAST => format!("cast from {}", routine_types()?.1.join(" to ")),
+        class::OPERATOR => format!("operator {}", lookup::name(reader, TypeId::REGOPERATOR, oid)?),
+        class::CAST => {
+            let parameters = &catalog.routines().get(&RelationId(oid))?.parameters;
+            let types: Vec<_> = parameters.iter().map(|own| reader.plain_type(own.ty)).collect();
+            format!("cast from {}", types.join(" to "))
+        }
         class::SCHEMA => format!("schema {}", lookup::schema_name(catalog, oid)?),
         class::COLLATION => format!("collation {}", lookup::collation_name(reader, oid)?),
         class::CONFIGURATION => format!("text search configuration {}", lookup::name(reader, TypeId::REGCONFIG, oid)?),

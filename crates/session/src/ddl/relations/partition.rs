@@ -106,7 +106,9 @@ pub(super) fn attach(
             bound.object(ObjectCommand::DisownSequence(sequence.name.clone()));
         }
     }
-    let filled = preview.after(bound)?;
+    // The table continues to exist as a partition, and stays in its extension.
+    let script_of = catalog.objects().membership(&object).map(|member| member.extension).or(binder.script_of);
+    let filled = Binder { script_of, ..preview.after(bound)? };
     bound
         .replacing(|bound| cascade::drop_with_dependents(&filled, std::slice::from_ref(&object), false, bound))
         .map_err(|error| with_dependents("attach", &name, error))?;

@@ -21,7 +21,9 @@ pub(super) fn create(catalog: &mut Catalog, plan: &RestorePlan, schema: SchemaId
         }
         new_ids.insert(fragment.id, FragmentId(catalog.fresh_id()?));
     }
-    let keeps_oids = plan.scope == RestoreScope::Cluster && partition_oids::are_needed(&plan.source.tables);
+    // An extension lists its partitions by their OIDs.
+    let keeps_oids = plan.scope == RestoreScope::Cluster
+        && (partition_oids::are_needed(&plan.source.tables) || !plan.source.extension_members.is_empty());
     let renumber = |id: &mut FragmentId| *id = new_ids.get(id).copied().unwrap_or(*id);
     for source in plan.tables() {
         limits::check("tables", catalog.tables.len(), limits::MAX_RELATIONS)?;

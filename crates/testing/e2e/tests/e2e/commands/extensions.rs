@@ -204,11 +204,13 @@ fn searches_for_nearby_places_read_few_rows() {
         "CREATE TABLE places AS SELECT i / 50 - 25.0::float8 AS lat, i % 50 - 25.0::float8 AS lng
          FROM generate_series(0, 2499) i",
     );
+    run(&mut client, "ALTER TABLE places ADD spot earth GENERATED ALWAYS AS (ll_to_earth(lat, lng)) STORED");
     run(&mut client, "CREATE INDEX ON places USING gist (ll_to_earth(lat, lng))");
+    run(&mut client, "CREATE INDEX ON places USING gist (spot)");
     run(&mut client, "ANALYZE places");
     for (rest, limit) in [
         ("WHERE earth_box(ll_to_earth(0.1, 0.1), 50000) @> ll_to_earth(lat, lng)", 10),
-        ("ORDER BY ll_to_earth(lat, lng) <-> ll_to_earth(0.1, 0.1) LIMIT 1", 500),
+        ("ORDER BY spot <-> ll_to_earth(0.1, 0.1) LIMIT 1", 500),
     ] {
         let query = format!("SELECT lat, lng FROM places {rest}");
         assert_eq!(rows(&mut client, &query), ["0,0"]);
