@@ -15,7 +15,8 @@ use std::sync::Arc;
 
 /// The size in bytes after which a batch ends with its transaction.
 const TARGET_BATCH_BYTES: usize = 1 << 20;
-/// The size in bytes after which a batch ends within a transaction.
+/// The size in bytes after which a batch can no longer hold a whole transaction. Publishing takes many times the size
+/// of a batch in memory, so such a transaction is split into batches of [`TARGET_BATCH_BYTES`].
 const MAX_BATCH_BYTES: usize = 8 << 20;
 /// The approximate size of an event without its rows.
 const EVENT_BYTES: usize = 256;
@@ -109,15 +110,19 @@ impl FeedReader {
     pub async fn next_batch(&mut self, archived: Stamp) -> Result<Vec<ChangeEvent>> {
         let max_bytes = probes::threshold("changefeed: most bytes of a batch", 2048, MAX_BATCH_BYTES);
         let target_bytes = probes::threshold("changefeed: usual bytes of a batch", 2048, TARGET_BATCH_BYTES);
+        let is_split = self.position.offset > 0;
+        let mut limit = if is_split { target_bytes.min(max_bytes) } else { max_bytes };
         let mut events = vec![];
+        let mut events_within_target = 0;
         let mut bytes = 0;
         let mut transactions = 0;
-        while bytes < max_bytes {
+        while bytes < limit {
             if let Some(event) = self.unit.pending.pop_front() {
                 if event.number < self.position.offset {
                     probes::rare("changefeed: a reader resumes within a transaction or snapshot");
                 } else {
                     costly_invariant!(event.number == self.position.offset, "a changefeed skips no event");
+                    events_within_target += usize::from(bytes < target_bytes);
                     bytes +=
                         EVENT_BYTES + event.before.iter().chain(&event.after).flatten().map(Value::size).sum::<usize>();
                     self.position.offset = event.number + 1;
@@ -134,11 +139,20 @@ impl FeedReader {
                     Step::End
                 }
             };
-            transactions += usize::from(step == Step::Boundary);
+            if step == Step::Boundary {
+                transactions += 1;
+                limit = max_bytes;
+            }
             let is_full = bytes >= target_bytes || transactions >= MAX_BATCH_TRANSACTIONS;
             if step == Step::End || (step == Step::Boundary && is_full) {
-                break;
+                return Ok(events);
             }
+        }
+        // A batch ends at the first boundary after its target size, so these events belong to the current transaction.
+        for event in events.drain(events_within_target..).rev() {
+            costly_invariant!(event.stamp == self.unit.stamp, "a changefeed postpones no finished transaction");
+            self.position.offset = event.number;
+            self.unit.pending.push_front(event);
         }
         Ok(events)
     }

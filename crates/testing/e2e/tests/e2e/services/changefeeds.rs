@@ -147,6 +147,33 @@ fn later_ddl_of_a_transaction_does_not_alter_its_events() {
     take_events(&mut client, &["d|{k:2}|{k:2}", "t", "r|{n:5}"]);
 }
 
+#[test]
+fn transaction_that_is_too_large_to_commit_together_is_published_in_small_batches() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, v text); CREATE CHANGEFEED f FOR t INTO changes;
+         ALTER CHANGEFEED f PAUSE;
+         INSERT INTO t SELECT k, repeat('x', 10000) FROM generate_series(1, 1000) k;
+         INSERT INTO t SELECT k, repeat('x', 10000) FROM generate_series(1001, 1300) k;
+         ALTER CHANGEFEED f RESUME",
+    );
+    catch_up(&mut client);
+    let keys: Vec<String> = (1..=1300).map(|key| key.to_string()).collect();
+    assert_eq!(rows(&mut client, "SELECT key->>'k' FROM changes ORDER BY event_id"), keys);
+
+    // The events of a batch have the time of its transaction.
+    let largest_batch = |condition: &str| {
+        format!(
+            "SELECT count(*) FROM changes WHERE (key->>'k')::int {condition} GROUP BY event_at ORDER BY 1 DESC LIMIT 1"
+        )
+    };
+    let events: usize = rows(&mut client, &largest_batch("<= 1000"))[0].parse().expect("should be a count");
+    assert!(events < 110, "a batch has {events} events of 10 kB");
+    assert_eq!(rows(&mut client, &largest_batch("> 1000")), ["300"], "the next transaction should commit together");
+}
+
 fn read_first_partition(servers: &str, topic: &str) -> rdkafka::error::KafkaResult<BaseConsumer> {
     // An automatic commit would make `poll` return early.
     let consumer: BaseConsumer = ClientConfig::new()
