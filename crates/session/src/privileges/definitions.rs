@@ -4,7 +4,7 @@
 //! Invariant: all catalog commands of a DDL statement are checked before the first one is applied. The match on
 //! commands is exhaustive, so a new kind of command does not compile until it has a privilege rule here.
 
-use super::{check_administrator, roles};
+use super::{audit_roles, check_administrator, roles};
 use crate::ddl::{Binder, DdlStep, check_schema_create, endpoint_name};
 use atoll_model::{
     BLOBS_TABLE, BOOTSTRAP_ROLE, Catalog, CatalogCommand, Grant, GrantObject, NamedObject, NewColumn, NewForeignKey,
@@ -88,6 +88,7 @@ pub(crate) fn check_steps(steps: &[DdlStep], catalog: &Catalog, identity: &Ident
     for command in commands(steps) {
         roles::check_not_removing_own_role(command, identity)?;
         check_command(command, catalog, role)?;
+        audit_roles::check_command(command, catalog)?;
     }
     for step in steps {
         if let DdlStep::Restart { sequence, .. } = step {

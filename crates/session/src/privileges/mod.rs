@@ -3,6 +3,7 @@
 //!
 //! Invariant: DDL is checked per catalog command ([`definitions`]), or by the binder that resolves the command's object.
 
+mod audit_roles;
 mod definitions;
 mod roles;
 

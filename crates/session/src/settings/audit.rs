@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The read-only setting with the classes of the server's configuration. A shipped call carries it to its host.
 pub(super) const SERVER_CLASSES: &str = "atoll.audit_log";
 pub(super) const CLASSES: &str = "pgaudit.log";
-pub(super) const ROLE: &str = "pgaudit.role";
+pub(crate) const ROLE: &str = "pgaudit.role";
 const CONNECTIONS: &str = "log_connections";
 const DISCONNECTIONS: &str = "log_disconnections";
 const STATEMENTS: &str = "log_statement";
@@ -88,7 +88,7 @@ impl AuditClasses {
 
     /// Returns the classes that apply to a user in a database before a session exists.
     pub(crate) fn at_login(server_classes: &str, catalog: &Catalog, user: &str, database: &str) -> Self {
-        let database = catalog.databases().named(database).map(|database| database.id);
+        let database = catalog.databases().named(catalog.requested_database(database)).map(|database| database.id);
         let stored = |name: &str| {
             let defaults = catalog.session_defaults().iter().filter(|default| {
                 default.name == name

@@ -17,6 +17,7 @@ mod units;
 mod unlisted;
 mod values;
 
+pub(crate) use audit::ROLE as AUDIT_ROLE_SETTING;
 pub use audit::check_audit_classes;
 pub(crate) use audit::{AuditClass, AuditClasses, AuditLevel, AuditPolicy, is_audit_setting, is_fixed_at_start};
 pub(crate) use builtin::{BLOCKING_DDL, ONLINE_DDL_THRESHOLD};

@@ -109,3 +109,40 @@ fn settings_shape_the_records() {
     let shown: Vec<_> = found.iter().map(|record| (&record["rows"], record.get("statement"))).collect();
     assert_eq!(shown, [(&json!(2), None); 2]);
 }
+
+#[test]
+fn only_a_superuser_detaches_the_audit_role_from_its_privileges() {
+    let setup = "
+        CREATE TABLE t (id int PRIMARY KEY);
+        CREATE ROLE readers;
+        GRANT SELECT ON t TO readers;
+        CREATE ROLE team IN ROLE readers;
+        CREATE ROLE auditor IN ROLE team;
+        CREATE ROLE ann LOGIN CREATEROLE IN ROLE auditor;
+        ALTER ROLE ALL SET \"PGAUDIT.ROLE\" = auditor";
+    let (audited, mut records) = Audited::start("none", setup);
+    let ann = &mut audited.login("ann");
+    for sql in [
+        "ALTER ROLE auditor RENAME TO other",
+        "DROP ROLE auditor",
+        "DROP ROLE team",
+        "DROP OWNED BY auditor",
+        "DROP OWNED BY readers",
+        "REASSIGN OWNED BY auditor TO ann",
+        "REVOKE team FROM auditor",
+        "REVOKE readers FROM team",
+        "REVOKE INHERIT OPTION FOR team FROM auditor",
+        "GRANT team TO auditor WITH INHERIT FALSE",
+        "ALTER GROUP team DROP USER auditor",
+        "ALTER ROLE auditor NOINHERIT",
+    ] {
+        let (sqlstate, message) = expect_sql_error(ann, sql);
+        assert!(sqlstate == "42501" && message.contains("must be superuser"), "{sql}: {sqlstate} {message}");
+    }
+    run(ann, "ALTER ROLE team RENAME TO crew");
+    run(ann, "CREATE ROLE bob IN ROLE readers");
+    run(ann, "DROP ROLE bob");
+    records.take();
+    records.check(ann, "TABLE t", &[READ]);
+    run(&mut connect(&audited.server), "ALTER ROLE auditor RENAME TO other");
+}
