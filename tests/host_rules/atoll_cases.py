@@ -1,10 +1,13 @@
 """The cases that concern only Atoll: changes through SQL, HTTP, reloads, proxies and the slowing of failures."""
 import concurrent.futures
+import hashlib
 import json
 import os
 import pathlib
 import subprocess
 import time
+
+import psycopg
 
 from authority import openssl, publish, revocation_list
 from servers import TLS, basic, is_listening, setting, sqlstate_of, wait_until
@@ -49,6 +52,11 @@ def changes(atoll):
     admin.execute("ALTER ROLE root LOGIN")
     with atoll.connect("root", certificate="ann") as root:
         assert sqlstate_of(root, "ALTER CLUSTER RESET user_maps") == "55000"
+        try:
+            root.execute(setting("user_maps", "roots bob root"))
+            raise AssertionError("the map locks the session out")
+        except psycopg.Error as error:
+            assert "does not map the certificate" in str(error), error
         root.execute(setting("host_rules", "hostssl all root all cert map=roots"))
     assert atoll.login("atoll", dbname="postgres") != "ok"
 
@@ -88,11 +96,27 @@ def http_routes(atoll):
     assert atoll.http_login({**basic("ann"), "Host": "db.example"}, source="127.0.0.5") == 401
     for route in ["GET /health", "GET /ready", "GET /console/"]:
         assert atoll.request(route, source="127.0.0.2")[0] == 200, route
+    for source, sees_endpoints in [("127.0.0.2", False), ("127.0.0.4", True)]:
+        status, document = atoll.request("GET /openapi.json", ann, source=source)
+        assert (status, "/one" in json.loads(document)["paths"]) == (200, sees_endpoints), source
 
     # `postgres` is another name of the default database.
     atoll.set_rules("host atoll ann all reject\nhost all ann all trust")
     assert "rejects connection" in atoll.login("ann", dbname="postgres")
     assert atoll.http_login(ann, database="postgres") == 401
+
+
+def recorded_methods(atoll):
+    atoll.start()
+    admin = atoll.admin
+    admin.execute("CREATE ROLE ann LOGIN PASSWORD 'pw'; ALTER ROLE ann SET log_connections = on")
+    assert atoll.login("ann", password="pw") == "ok"
+    atoll.await_log('"method":"scram-sha-256"', '"outcome":"ok"')
+    assert atoll.login("ann", password="wrong") != "ok"
+    atoll.await_log('"method":"scram-sha-256"', '"outcome":"denied"')
+    admin.execute(f"ALTER ROLE ann PASSWORD 'md5{hashlib.md5(b'pwann').hexdigest()}'")
+    assert atoll.login("ann", password="pw") == "ok"
+    atoll.await_log('"method":"md5"', '"outcome":"ok"')
 
 
 def revocation(atoll):

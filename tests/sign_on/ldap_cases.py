@@ -89,6 +89,14 @@ def groups(atoll, ports):
             assert atoll.password("ann", "wrong-secret") is None
             assert atoll.password("bob", "ann-secret") is None
         assert atoll.password(ODD, "odd-secret") == "analyst"
+        method = f"ldap {ldaps(directory)} {SIMPLE} ldapgroupattribute=memberOf map=staff"
+        for rules, reason in [
+            ([f"host all ann all {method}"], "which this rule does not select"),
+            (["host all analyst all reject", f"host all all all {method}"], "which the earlier line 2 selects"),
+        ]:
+            atoll.set_rules(*rules)
+            assert atoll.password("ann", "ann-secret") is None
+            atoll.assert_logged(reason)
 
 
 def foreign_servers(atoll, ports):

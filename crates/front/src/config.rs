@@ -1,5 +1,6 @@
 //! The configuration of the listeners.
 
+use crate::audit::{NoAudit, RequestAudit};
 use crate::origin::CorsOrigin;
 use crate::proxy::AddressRange;
 use atoll_ports::identity::{IdentityProviders, NoProviders};
@@ -32,6 +33,8 @@ pub struct FrontConfig {
     pub unlocks_superusers: bool,
     /// The clients for directories and OpenID providers.
     pub providers: Arc<dyn IdentityProviders>,
+    /// The audit log, for requests that run no SQL.
+    pub audit: Arc<dyn RequestAudit>,
     /// This node's ID, if it is part of a cluster.
     pub node_id: Option<u16>,
     /// The resource limits.
@@ -62,6 +65,7 @@ impl Default for FrontConfig {
             trusted_proxies: vec![],
             unlocks_superusers: false,
             providers: Arc::new(NoProviders),
+            audit: Arc::new(NoAudit),
             node_id: None,
             limits: Limits::default(),
             mock_secret: None,

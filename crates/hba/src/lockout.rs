@@ -39,7 +39,11 @@ impl Policy {
         let obstacle = match &rule.method {
             Method::Reject | Method::Peer => "rejects it",
             _ if !self.accepts_certificate(catalog, rule, proofs.certificate.as_deref(), role)? => {
-                "requires a certificate that this session has not presented"
+                if proofs.certificate.is_some() {
+                    "does not map the certificate of this session to the role"
+                } else {
+                    "requires a certificate that this session has not presented"
+                }
             }
             Method::Trust | Method::Certificate => return Ok(()),
             method if stored.is_some_and(|stored| method.can_check(stored)) => return Ok(()),
@@ -49,8 +53,13 @@ impl Policy {
                     let Identity { name, groups, .. } = identity;
                     // The client of a directory sends its own name, and cannot choose its role.
                     let gets_role = if matches!(method, Method::Ldap(_)) {
-                        self.select(catalog, origin, database, name, None)?.is_some_and(|own| own.line == rule.line)
-                            && self.choose_role(catalog, origin, database, rule, name, groups)?.as_deref() == Some(role)
+                        if self.select(catalog, origin, database, name, None)?.is_none_or(|own| own.line != rule.line) {
+                            let line = rule.line;
+                            return Err(lockout(format!(
+                                "Line {line} matches {login}, but is not the rule for the directory's user \"{name}\"."
+                            )));
+                        }
+                        self.choose_role(catalog, origin, database, rule, name, groups)?.as_deref() == Some(role)
                     } else {
                         self.permits(catalog, rule, name, groups, role)?
                     };

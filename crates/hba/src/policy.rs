@@ -149,13 +149,10 @@ impl Policy {
     }
 
     /// Returns the role of the user's name if it is permitted, and then those that the map names. They need not exist.
-    pub(crate) fn candidates(
-        &self,
-        catalog: &Catalog,
-        rule: &Rule,
-        name: &str,
-        groups: &[String],
-    ) -> Result<Vec<String>> {
+    ///
+    /// # Errors
+    /// 54000 if a regular expression takes too long.
+    pub fn candidates(&self, catalog: &Catalog, rule: &Rule, name: &str, groups: &[String]) -> Result<Vec<String>> {
         let mut roles = Vec::new();
         if self.permits(catalog, rule, name, groups, name)? {
             roles.push(name.to_owned());

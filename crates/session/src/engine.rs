@@ -94,6 +94,7 @@ impl SqlEngine {
     /// Records that an authenticated client has not got a session.
     fn record_failed_start(&self, startup: &Startup, error: &Error) {
         let Some(login) = login_of(startup) else { return };
+        let login = Login { reason: Some("the client has authenticated, but its session could not start"), ..login };
         if startup.settings.iter().any(|(name, _)| is_audit_setting(name)) {
             self.shared.audit().write_login(&login, Some(error));
         } else {

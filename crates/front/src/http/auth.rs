@@ -58,6 +58,7 @@ impl Authenticator {
             user: user.as_deref(),
             database_name,
             may_trust_address: names_no_domain(headers, uri),
+            is_monitoring: matches!(uri.path(), "/status" | "/metrics"),
         };
         let login = self.gate.admit(&attempt, answer).await;
         login.map_err(

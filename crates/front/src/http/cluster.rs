@@ -8,10 +8,12 @@ use super::error::HttpError;
 use super::groups::{self, LeaderElection, MemberMetrics, Metric};
 use super::process::{Election, NodeMetrics, Process};
 use super::{body, idempotency};
+use crate::audit::{RequestAudit, RequestedElection};
 use crate::client::Client;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::cluster::NodeInfo;
 use atoll_ports::session::{Database, Startup};
+use atoll_ports::task;
 use axum::Json;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -30,16 +32,18 @@ const MAX_EXPORTED_NODES: usize = 1000;
 pub(super) struct ElectionHandlerState {
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) process: Arc<dyn Process>,
+    pub(super) audit: Arc<dyn RequestAudit>,
 }
 
 impl ElectionHandlerState {
+    /// Logs a superuser in, and returns its name.
     async fn check_superuser(
         &self,
         database: &dyn Database,
         client: &Client,
         headers: &HeaderMap,
         uri: &Uri,
-    ) -> Result<()> {
+    ) -> Result<String> {
         let login = self.authenticator.login(database, client, headers, uri).await?;
         let startup = Startup {
             user: login.role.clone(),
@@ -50,7 +54,7 @@ impl ElectionHandlerState {
         };
         let settings = database.connect(startup).await?.reported_settings();
         if settings.iter().any(|(name, value)| name == "is_superuser" && value == "on") {
-            return Ok(());
+            return Ok(login.role);
         }
         let error = Error::new(ErrorKind::InsufficientPrivilege, "must be superuser to start an election");
         database.record_denied_request(&login.role, client.address, "POST /elect-leader", &error);
@@ -102,16 +106,29 @@ pub(super) async fn elect(
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
 ) -> Result<Json<Elected>, HttpError> {
-    elections.check_superuser(&*database, &client, request.headers(), request.uri()).await?;
+    let user = elections.check_superuser(&*database, &client, request.headers(), request.uri()).await?;
     idempotency::reject(request.headers())?;
     let ElectionRequest { group, policy } = body::optional(request).await?;
-    let process = &*elections.process;
+    let catalog = database.catalog();
+    elections.audit.check_election(&catalog, &user)?;
+    let address = client.address;
+    // In a task of its own, the election gets its record even if the client hangs up.
+    let recorded = task::spawn(async move {
+        let election = RequestedElection { user: &user, address, group: group.as_deref(), policy: policy.as_deref() };
+        let result = hold_election(&*elections.process, election.group, election.policy).await;
+        elections.audit.record_election(&catalog, election, result.as_ref().err().map(|failure| &failure.error));
+        result
+    });
+    recorded.await.map_err(task::TaskError::into_error)?.map(Json)
+}
+
+async fn hold_election(process: &dyn Process, group: Option<&str>, policy: Option<&str>) -> Result<Elected, HttpError> {
     if group.is_none() && !process.nodes().is_empty() {
-        return Ok(Json(Elected::Coordinator(process.elect(policy.as_deref()).await?)));
+        return Ok(Elected::Coordinator(process.elect(policy).await?));
     }
-    let group = groups::resolve_group(process, group.as_deref()).await?.name;
-    let election = process.elect_leader(&group, policy.as_deref()).await?;
-    Ok(Json(Elected::Leader(LeaderElection::new(group, election))))
+    let group = groups::resolve_group(process, group).await?.name;
+    let election = process.elect_leader(&group, policy).await?;
+    Ok(Elected::Leader(LeaderElection::new(group, election)))
 }
 
 /// A request for timestamps.

@@ -34,7 +34,7 @@ pub(super) struct ErrorAnswer {
 /// An error and the HTTP status to send it with.
 pub(super) struct HttpError {
     pub(super) status: StatusCode,
-    error: Error,
+    pub(super) error: Error,
 }
 
 impl HttpError {

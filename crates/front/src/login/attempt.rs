@@ -18,6 +18,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) database_name: &'a str,
     /// False if a web page may have made the client's browser connect, so that its address proves nothing.
     pub(crate) may_trust_address: bool,
+    /// True if the request only reads the node's status or metrics. They must be able to show that the audit log fails.
+    pub(crate) is_monitoring: bool,
 }
 
 /// What the wire protocol must ask of a client.

@@ -6,6 +6,7 @@ use super::refusal::{Cause, Decision, Refusal, invalid_token};
 use super::report;
 use super::screening::Screening;
 use super::throttle::Throttle;
+use crate::audit::RequestAudit;
 use crate::config::FrontConfig;
 use atoll_hba::{Method, Policy, Rule};
 use atoll_model::identity::LdapOptions;
@@ -29,6 +30,7 @@ pub(crate) struct Gate {
     default_user: String,
     unlocks_superusers: bool,
     providers: Arc<dyn IdentityProviders>,
+    audit: Arc<dyn RequestAudit>,
     latest: Mutex<ParsedTexts>,
     passwords: Passwords,
     throttle: Throttle,
@@ -43,6 +45,7 @@ impl Gate {
             default_user: config.default_user.clone(),
             unlocks_superusers: config.unlocks_superusers,
             providers: config.providers.clone(),
+            audit: config.audit.clone(),
             latest: Mutex::new(ParsedTexts { texts: None, policy: Arc::default() }),
             passwords: Passwords::new(secret),
             throttle: Throttle::default(),
@@ -77,7 +80,7 @@ impl Gate {
             Some(login) => Ok(login),
             None => self.decide_in_turn(attempt, answer).await,
         };
-        report::record(attempt, decision)
+        report::record(attempt, decision, &*self.audit)
     }
 
     /// Admits a local superuser whatever the rules say, if the node was started for that.
@@ -148,9 +151,10 @@ impl Gate {
         let fallback = Method::Password;
         let method = if matches!(rule.method, Method::Trust) { &fallback } else { &rule.method };
         let is_trusted = matches!(rule.method, Method::Trust) && attempt.may_trust_address;
-        match (method, answer) {
+        let used_method = password_method(attempt.protocol, method, stored.as_ref(), &answer);
+        let mut decision = match (method, answer) {
             (Method::Certificate, _) => screening.finish(rule, user, None),
-            (_, Answer::Nothing | Answer::Password(_)) if is_trusted => screening.finish(rule, user, None),
+            (_, Answer::Nothing | Answer::Password(_)) if is_trusted => return screening.finish(rule, user, None),
             (_, Answer::Nothing) => Err(Refusal::anonymous()),
             (Method::Ldap(options), Answer::Password(password)) => {
                 self.admit_directory_user(&screening, rule, options, user, &password).await
@@ -170,13 +174,22 @@ impl Gate {
             (Method::Scram | Method::Md5 | Method::Password, Answer::Password(password)) => {
                 let reason = password_failure(method, stored.as_ref());
                 let usable = stored.filter(|stored| method.can_check(stored) && !password.is_empty());
-                let Some(verifier) = self.passwords.check(user, usable, password).await? else {
-                    return Err(Refusal::failed(rule, user, reason));
-                };
-                Ok(Login { verifier: Some(verifier), ..screening.finish(rule, user, None)? })
+                match self.passwords.check(user, usable, password).await? {
+                    Some(verifier) => {
+                        screening.finish(rule, user, None).map(|login| Login { verifier: Some(verifier), ..login })
+                    }
+                    None => Err(Refusal::failed(rule, user, reason)),
+                }
             }
             _ => Err(Refusal::failed(rule, user, "the rule requires another kind of credentials")),
+        };
+        if let Some(used_method) = used_method {
+            match &mut decision {
+                Ok(login) => login.grounds.method = used_method,
+                Err(refusal) => refusal.grounds.method = used_method,
+            }
         }
+        decision
     }
 
     /// Checks the password of a directory's user, whose role can have another name.
@@ -207,7 +220,7 @@ impl Gate {
             let reason = match self.providers.verify_token(options, token).await {
                 Ok(identity) => match screening.choose_role(rule, &identity.name, &identity.groups)? {
                     Some(role) => return screening.finish(rule, &role, Some(identity)),
-                    None => format!("the identity \"{}\" maps to no role of this rule", identity.name),
+                    None => screening.explain_missing_role(rule, &identity)?,
                 },
                 Err(Denial::Rejected(reason)) => reason,
                 Err(Denial::Unavailable(reason)) => {
@@ -219,6 +232,25 @@ impl Gate {
         }
         let reason = if reasons.is_empty() { "no rule accepts tokens".to_owned() } else { reasons.join("; ") };
         Err(Refusal::new(cause, invalid_token(), reason, None))
+    }
+}
+
+/// Names the way in which a client has presented its role's password, which the rule's method only limits.
+fn password_method(
+    protocol: Protocol,
+    method: &Method,
+    stored: Option<&Credentials>,
+    answer: &Answer,
+) -> Option<&'static str> {
+    if !matches!(method, Method::Scram | Method::Md5 | Method::Password) {
+        return None;
+    }
+    match (answer, method, stored) {
+        (Answer::Nothing | Answer::Token(_), ..) => None,
+        (Answer::Password(_), ..) => Some(Method::Password.name()),
+        (Answer::Proof(_), ..) if protocol == Protocol::Http => Some("token"),
+        (Answer::Proof(_), Method::Md5, Some(Credentials::Md5(_))) => Some(Method::Md5.name()),
+        (Answer::Proof(_), ..) => Some(Method::Scram.name()),
     }
 }
 

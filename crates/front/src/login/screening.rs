@@ -69,6 +69,23 @@ impl<'a> Screening<'a> {
         Ok(self.policy.choose_role(&self.catalog, self.origin, self.database(), rule, name, groups)?)
     }
 
+    /// Says why [`Screening::choose_role`] has found no role, for the log.
+    pub(super) fn explain_missing_role(&self, rule: &Rule, identity: &Identity) -> Decision<String> {
+        let Identity { name, groups, .. } = identity;
+        let Some(role) = self.policy.candidates(&self.catalog, rule, name, groups)?.into_iter().next() else {
+            return Ok(format!("the identity \"{name}\" maps to no role"));
+        };
+        let obstacle = if self.can_log_in(&role) {
+            match self.policy.select(&self.catalog, self.origin, self.database(), &role, None)? {
+                Some(first) if first.line < rule.line => format!("which the earlier line {} selects", first.line),
+                _ => "which this rule does not select".to_owned(),
+            }
+        } else {
+            "which does not exist or has NOLOGIN".to_owned()
+        };
+        Ok(format!("the identity \"{name}\" maps to the role \"{role}\", {obstacle}"))
+    }
+
     /// Returns the first role that a `cert` rule gives the client.
     pub(super) fn role_of_certificate(&self) -> Decision<Option<String>> {
         let Some(certificate) = &self.certificate else { return Ok(None) };
@@ -96,10 +113,16 @@ impl<'a> Screening<'a> {
                 format!("the certificate for \"{name}\" does not map to the role"),
             ));
         }
-        if let Some(Identity { name, groups, .. }) = &identity
-            && !self.policy.permits(&self.catalog, rule, name, groups, role)?
+        if let Some(identity) = &identity
+            && !self.policy.permits(&self.catalog, rule, &identity.name, &identity.groups, role)?
         {
-            return Err(Refusal::failed(rule, role, format!("the identity \"{name}\" does not map to the role")));
+            // The client of a directory has not chosen the role.
+            let reason = if matches!(rule.method, Method::Ldap(_)) {
+                self.explain_missing_role(rule, identity)?
+            } else {
+                format!("the identity \"{}\" does not map to the role", identity.name)
+            };
+            return Err(Refusal::failed(rule, role, reason));
         }
         // A stored password has shown that the role can log in.
         if !matches!(rule.method, Method::Scram | Method::Md5 | Method::Password) && !self.can_log_in(role) {

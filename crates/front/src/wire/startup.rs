@@ -200,6 +200,7 @@ async fn negotiate(
         user: Some(startup.user.as_str()),
         database_name: &startup.database,
         may_trust_address: true,
+        is_monitoring: false,
     };
     let login = Box::pin(authenticate(channel, &attempt, server, binding)).await?;
     startup.user = login.role;

@@ -121,7 +121,7 @@ impl Queue {
         }
     }
 
-    fn count(&self, outcome: &'static str, records: usize) {
+    pub(super) fn count(&self, outcome: &'static str, records: usize) {
         counter!("atoll_audit_records_total", "destination" => self.name, "outcome" => outcome)
             .increment(records as u64);
     }

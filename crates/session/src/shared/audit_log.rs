@@ -132,25 +132,70 @@ impl AuditLog {
     ) {
         let database = catalog.databases().name_of(DatabaseId::DEFAULT);
         if self.classes_for(catalog, user, database).contains(AuditClass::Denied) {
-            let mut line = self.line(AuditClass::Denied, request);
-            line.text("user", user);
-            line.text("role", user);
-            line.text("database", database);
-            line.client(address, Protocol::Http);
+            let mut line = self.request_line(AuditClass::Denied, request, catalog, user, address);
             line.text("error", error.message());
             self.write(line, Some(error));
         }
+    }
+
+    /// Returns true if a login would be refused now, because its record cannot be written.
+    pub fn refuses_login(&self, catalog: &Catalog, user: &str, database: &str) -> bool {
+        self.refuses_work() && self.classes_for(catalog, user, database).contains(AuditClass::Login)
+    }
+
+    /// Checks that a user may start an election, as far as its record is concerned.
+    ///
+    /// # Errors
+    /// `Io` if the election needs a record that cannot be written.
+    pub fn check_election(&self, catalog: &Catalog, user: &str) -> Result<()> {
+        if self.records_elections(catalog, user) { self.check() } else { Ok(()) }
+    }
+
+    fn records_elections(&self, catalog: &Catalog, user: &str) -> bool {
+        self.classes_for(catalog, user, catalog.databases().name_of(DatabaseId::DEFAULT)).contains(AuditClass::Ddl)
+    }
+
+    /// Records an election that an HTTP client has started, with the group and the policy of its request.
+    pub fn record_election(
+        &self,
+        catalog: &Catalog,
+        user: &str,
+        address: SocketAddr,
+        group: Option<&str>,
+        policy: Option<&str>,
+        error: Option<&Error>,
+    ) {
+        if self.records_elections(catalog, user) {
+            let mut line = self.request_line(AuditClass::Ddl, "POST /elect-leader", catalog, user, address);
+            line.object("group", group);
+            line.optional_text("policy", policy);
+            line.optional_text("error", error.map(Error::message));
+            self.write(line, error);
+        }
+    }
+
+    /// Begins the record of an HTTP request that has no session.
+    fn request_line(
+        &self,
+        class: AuditClass,
+        request: &str,
+        catalog: &Catalog,
+        user: &str,
+        address: SocketAddr,
+    ) -> AuditLine {
+        let mut line = self.line(class, request);
+        line.text("user", user);
+        line.text("role", user);
+        line.text("database", catalog.databases().name_of(DatabaseId::DEFAULT));
+        line.client(address, Protocol::Http);
+        line
     }
 
     /// Records a backup that no statement has started.
     pub(crate) fn record_scheduled_backup(&self, catalog: &Catalog, repository: &str, error: Option<&Error>) {
         if self.classes_for(catalog, "", "").contains(AuditClass::Backup) {
             let mut line = self.line(AuditClass::Backup, "BACKUP");
-            line.list("objects", [repository], |item, name| {
-                item.0.push_str("{\"type\":\"repository\"");
-                item.text("name", name);
-                item.0.push('}');
-            });
+            line.object("repository", Some(repository));
             self.write(line, error);
         }
     }
@@ -220,6 +265,15 @@ impl AuditLine {
         _ = write!(self.0, ",\"address\":\"{}\"", address.ip().to_canonical());
         self.number("port", address.port().into());
         self.text("protocol", protocol.name());
+    }
+
+    /// Adds `objects`, with at most one item.
+    fn object(&mut self, kind: &'static str, name: Option<&str>) {
+        self.list("objects", name, |item, name| {
+            item.0.extend(["{\"type\":\"", kind, "\""]);
+            item.text("name", name);
+            item.0.push('}');
+        });
     }
 
     /// Adds an array. `write` appends one item.

@@ -61,6 +61,11 @@ fn rules_apply_to_every_http_route_and_to_earlier_tokens() -> io::Result<()> {
 }
 
 #[test]
+fn the_audit_log_names_the_exchange_that_was_used() -> io::Result<()> {
+    run_case("atoll_cases.recorded_methods", None)
+}
+
+#[test]
 fn revocation_lists_are_reloaded() -> io::Result<()> {
     run_case("atoll_cases.revocation", None)
 }

@@ -1,6 +1,7 @@
 //! Where records go, and what happens if they cannot be written.
 
 use super::{Audited, wait_for};
+use atoll_e2e::http;
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -47,11 +48,41 @@ fn work_that_cannot_be_recorded_is_refused_until_the_log_recovers() -> io::Resul
         assert_eq!(expect_sql_error(client, sql).0, "58030", "{sql}");
     }
     assert_eq!(rows(client, "SELECT count(*) FROM t"), ["0"]);
+    let election = http::request(server.http_address(), &["POST /elect-leader"], b"")?;
+    assert!(election.text().contains("58030"), "{}", election.text());
+    assert_eq!(http::request(server.http_address(), &["GET /ready"], b"")?.status, 200, "logins need no record");
     fs::remove_dir(&path)?;
     wait_for(|| client.query("INSERT INTO t VALUES (2)").ok());
     server.terminate()?;
     let text = fs::read_to_string(&path)?;
     assert!(["CREATE TABLE t", "VALUES (2)", "\"STOP\""].iter().all(|part| text.contains(part)), "{text}");
+    Ok(())
+}
+
+#[test]
+fn a_node_that_refuses_logins_can_be_monitored_and_is_not_ready() -> io::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("audit.log");
+    let mut server = Atoll::start();
+    server.restart_with(vec![
+        ("ATOLL_AUDIT_FILE", path.display().to_string()),
+        ("ATOLL_AUDIT_ON_FAILURE", "refuse".to_owned()),
+    ])?;
+    run(&mut connect(&server), "ALTER CLUSTER SET host_rules = 'host all all all trust'");
+    // No write may create the file again while it is being replaced.
+    wait_for(|| fs::read_to_string(&path).ok().filter(|text| text.contains("LOGOUT") && text.contains("host_rules")));
+    wait_for(|| block(&path).ok());
+    wait_for(|| (server.metric(FAILING) == 1.0).then_some(()));
+    let status = |request: &str| http::request(server.http_address(), &[request], b"").map(|response| response.status);
+    let lost = || server.metric("atoll_audit_records_total{destination=\"file\",outcome=\"lost\"}");
+    let lost_before = lost();
+    assert_eq!(status("GET /status")?, 200);
+    assert_eq!(lost(), lost_before + 2.0);
+    assert_eq!(status("GET /timestamp")?, 500);
+    assert_eq!(status("GET /ready")?, 503);
+    assert_eq!(status("GET /health")?, 200);
+    fs::remove_dir(&path)?;
+    wait_for(|| status("GET /ready").ok().filter(|status| *status == 200));
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! The classes of records, their fields, and the secrets that they must not have.
 
-use super::{Audited, summary, wait_for};
+use super::{Audited, Records, summary, wait_for};
+use atoll_e2e::cluster::Cluster;
 use atoll_e2e::http;
 use atoll_e2e::server::Server as _;
 use atoll_e2e::sql_helpers::{connect, run};
@@ -97,6 +98,47 @@ fn logins_and_their_failures_are_recorded() -> io::Result<()> {
     // bob, without a password
     assert_eq!(http::request(address, &["GET /one", "Authorization: Basic Ym9iOg=="], b"")?.status, 403);
     assert_eq!(records.summaries(), ["denied GET /one denied"]);
+    Ok(())
+}
+
+#[test]
+fn a_login_has_the_method_that_was_used() -> io::Result<()> {
+    let (audited, mut records) = Audited::start("login", "CREATE ROLE ann LOGIN PASSWORD 'pw'; CREATE ROLE bob LOGIN");
+    let mut logins = || {
+        let describe = |record: &serde_json::Value| format!("{} {}", record["outcome"], record["method"]);
+        records.take().iter().map(describe).collect::<Vec<_>>()
+    };
+    let address = audited.server.http_address();
+    // ann:pw
+    let response = http::request(address, &["POST /tokens", "Authorization: Basic YW5uOnB3"], b"")?;
+    let token = response.field("token").expect("the response should have a token");
+    http::request(address, &["GET /openapi.json", &format!("Authorization: Bearer {token}")], b"")?;
+    assert_eq!(logins(), [r#""ok" "password""#, r#""ok" "token""#]);
+    let parameters = [("user", "bob"), ("database", "atoll"), ("replication", "database")];
+    assert!(Client::open(audited.server.address(), &parameters).is_err());
+    assert_eq!(logins(), [r#""ok" "trust""#, r#""denied" null"#]);
+    Ok(())
+}
+
+#[test]
+fn elections_are_recorded() -> io::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let path = |id: usize| directory.path().join(id.to_string());
+    let cluster = Cluster::start_with(3, &|node| {
+        vec![("ATOLL_AUDIT_FILE", path(node.id).display().to_string()), ("ATOLL_AUDIT_LOG", "ddl".to_owned())]
+    });
+    cluster.wait_for_default_groups()?;
+    let mut records = Records::new(cluster.node(1), path(1));
+    let elect = |body: &[u8]| {
+        http::request(cluster.node(1).http_address(), &["POST /elect-leader", "Content-Type: application/json"], body)
+    };
+    assert_eq!(elect(br#"{"group": "missing"}"#)?.status, 404);
+    assert_eq!(records.summaries(), ["ddl POST /elect-leader error missing"]);
+    let body = br#"{"group": "default_1", "policy": "member:node2"}"#;
+    wait_for(|| elect(body).ok().filter(|response| response.status == 200));
+    let record = records.take().pop().expect("the election should be recorded");
+    assert_eq!(summary(&record), "ddl POST /elect-leader ok default_1");
+    assert_eq!((&record["user"], &record["policy"]), (&json!("atoll"), &json!("member:node2")));
     Ok(())
 }
 
