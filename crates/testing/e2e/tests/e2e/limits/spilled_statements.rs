@@ -120,7 +120,7 @@ fn triggers_agree_with_postgresql() {
 #[test]
 fn routines_and_new_tables_agree_with_postgresql() {
     compare(
-        "CREATE MATERIALIZED VIEW kept AS SELECT * FROM t WITH NO DATA;
+        "CREATE MATERIALIZED VIEW kept AS SELECT *, name || name AS doubled FROM t WITH NO DATA;
          CREATE UNIQUE INDEX ON kept (id);
          CREATE FUNCTION bumped() RETURNS SETOF t LANGUAGE sql AS 'UPDATE t SET v = v + 1 RETURNING *';
          CREATE FUNCTION twice() RETURNS SETOF t LANGUAGE plpgsql
@@ -195,18 +195,24 @@ fn rows_that_change_during_a_statement_are_checked_again() {
     }
 }
 
-/// Each attempt of the update is the first to match a row, which is gone by the time that it can be locked. Only in a
-/// table without a key is it certain that the row has not got another one.
+/// Each attempt of the update is the first to match a row, which is gone by the time that it can be locked. A MERGE
+/// cannot be limited to the rows that it has matched before.
 #[test]
 fn large_update_ends_although_rows_keep_coming_and_going() {
+    const UPDATE: &str = "UPDATE t SET v = v + 1";
+    const MERGE: &str = "MERGE INTO t USING (VALUES (1)) s (n) ON true WHEN MATCHED THEN UPDATE SET v = v + n";
     let atoll = start();
-    for (key, attempts, expected) in [("", 3, "UPDATE 10000"), ("PRIMARY KEY", 11, "40001")] {
+    for (key, sql, attempts, expected) in [
+        ("", UPDATE, 3, "UPDATE 10000"),
+        ("PRIMARY KEY", UPDATE, 3, "UPDATE 10000"),
+        ("PRIMARY KEY", MERGE, 11, "40001"),
+    ] {
         let [mut large, mut first, mut second, mut observer] = [(); 4].map(|()| connect(&atoll));
         run(&mut first, &format!("DROP TABLE IF EXISTS t; CREATE TABLE t (id int {key}, v int)"));
         run(&mut first, "INSERT INTO t SELECT generate_series(1, 10001), 0");
         run(&mut first, "BEGIN; DELETE FROM t WHERE id = 10001");
         thread::scope(|scope| {
-            let update = scope.spawn(|| outcome(&mut large, "UPDATE t SET v = v + 1").0);
+            let update = scope.spawn(|| outcome(&mut large, sql).0);
             for id in 10_002..10_002 + attempts {
                 let pid = rows(&mut first, "SELECT pg_backend_pid()").concat();
                 let blocked =
