@@ -27,6 +27,15 @@ pub(super) fn record(attempt: &Attempt<'_>, decision: Decision<Login>, log: &dyn
     }
 }
 
+impl Login {
+    /// Records that the session of this login cannot start.
+    pub(crate) fn record_failure(&self, attempt: &Attempt<'_>, error: &Error) {
+        let event = event(attempt, &self.role, &self.grounds, Some(error.message()));
+        // The session fails either way.
+        let _ = attempt.database.record_login(&event, Some(error));
+    }
+}
+
 fn record_refusal(attempt: &Attempt<'_>, refusal: Refusal) -> Error {
     let Refusal { cause, error, reason, grounds } = refusal;
     let label = match cause {

@@ -203,9 +203,10 @@ async fn negotiate(
         is_monitoring: false,
     };
     let login = Box::pin(authenticate(channel, &attempt, server, binding)).await?;
-    startup.user = login.role;
     // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
-    let permit = server.session_permit(database, &startup.user).map_err(Stop::Fatal)?;
+    let permit = server.session_permit(database, &login.role);
+    let permit = permit.inspect_err(|error| login.record_failure(&attempt, error)).map_err(Stop::Fatal)?;
+    startup.user = login.role;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
     startup.client = Some(login.connection);

@@ -3,7 +3,7 @@
 use super::{Audited, Records, summary, wait_for};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::http;
-use atoll_e2e::server::Server as _;
+use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{connect, run};
 use atoll_e2e::wire::Client;
 use serde_json::json;
@@ -183,4 +183,20 @@ fn no_record_has_a_secret() {
     client.execute("SELECT $1::text, $2::text, $3::text", &[Some("a"), None, Some("x://a:hunter2@h")]).expect("a row");
     let parameters: Vec<_> = records.take().iter().filter_map(|record| record.get("parameters").cloned()).collect();
     assert_eq!(parameters, [json!(["…", "…"]), json!(["a", null, "…"])]);
+}
+
+#[test]
+fn a_login_beyond_the_connection_limit_is_recorded_as_failed() -> io::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("audit.log");
+    let mut server = Atoll::start();
+    run(&mut connect(&server), "CREATE ROLE ann LOGIN");
+    let settings = vec![("ATOLL_AUDIT_FILE", path.display().to_string()), ("ATOLL_LIMITS_CONNECTIONS", "1".to_owned())];
+    server.restart_with(settings).expect("the server should start");
+    let mut records = Records::new(&server, path);
+    let attempts = [(); 2].map(|()| Client::connect(server.address(), "ann", "atoll"));
+    assert!(attempts[1].is_err());
+    let last = records.take().into_iter().rfind(|record| record["user"] == "ann");
+    assert_eq!(last.map(|record| record["sqlstate"].clone()), Some(json!("53300")));
+    Ok(())
 }
