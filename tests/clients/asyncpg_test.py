@@ -16,7 +16,7 @@ async def main(url: str) -> None:
         CREATE TABLE ap_types (id int PRIMARY KEY, b boolean, i2 smallint, i8 bigint, f4 real, f8 float8, n numeric(12,3),
             t text, v varchar(20), y bytea, d date, ti time, ts timestamp, tz timestamptz, u uuid, j json, jb jsonb)
     """)
-    utc = dt.timezone.utc
+    utc = dt.UTC
     rows = [
         (1, True, 7, 2**60, 0.5, -1.25, decimal.Decimal("1234.500"), "gr\u00f6\u00dfe", "v", b"\x00\x01", dt.date(2024, 2, 29),
          dt.time(1, 2, 3, 4), dt.datetime(2024, 1, 2, 3, 4, 5, 6), dt.datetime(2024, 1, 2, tzinfo=utc), uuid.UUID(int=5),

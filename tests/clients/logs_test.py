@@ -14,7 +14,9 @@ import tempfile
 import threading
 
 from google.protobuf.json_format import Parse
-from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import (
+    ExportLogsServiceRequest,
+)
 from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO
 
 
@@ -92,7 +94,7 @@ def failed_start(status, warnings):
 def json_log(flags, variables):
     command = [sys.argv[1], "serve", "--sql-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0", "--log-format", "json"]
     variables = {**variables, "ATOLL_TEST_DEFECTS": os.environ.get("ATOLL_TEST_DEFECTS", os.devnull)}
-    server = subprocess.run(command + flags, env=variables, stderr=subprocess.PIPE, timeout=120)
+    server = subprocess.run(command + flags, check=False, env=variables, stderr=subprocess.PIPE, timeout=120)
     assert server.returncode != 0
     return [json.loads(line) for line in server.stderr.splitlines()]
 

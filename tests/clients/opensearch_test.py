@@ -86,6 +86,6 @@ with tempfile.TemporaryDirectory() as home, opensearch(Path(home)) as process:
     assert "data=plain" in ready_entries("mapped", ["plain"])[0]["message"]
 
     with tempfile.NamedTemporaryFile() as file:
-        assert subprocess.run(serve("new", file.name)).returncode == 1
+        assert subprocess.run(serve("new", file.name), check=False).returncode == 1
     assert [entry["log"]["level"] for entry in search("new", "cannot")] == ["ERROR"]
     print("ok")

@@ -20,7 +20,7 @@ conn.execute("""
     CREATE TABLE py_types (id int PRIMARY KEY, b boolean, i2 smallint, i8 bigint, f8 float8, n numeric(12,3), t text,
         y bytea, d date, ts timestamp, tz timestamptz, u uuid, j jsonb, ia int[], ta text[])
 """)
-utc = dt.timezone.utc
+utc = dt.UTC
 rows = [
     (1, True, -5, 2**62, 1.25, decimal.Decimal("12345.678"), "it's\n\u6f22 \U0001f980", b"\x00\xff\\", dt.date(2024, 2, 29),
      dt.datetime(2024, 2, 29, 12, 34, 56, 789012), dt.datetime(2024, 2, 29, 12, 0, tzinfo=utc),

@@ -9,7 +9,6 @@ import tomllib
 from pathlib import Path
 
 import yaml
-
 from sandbox import PATH, REPOSITORY
 
 PROGRAMS = Path(os.environ.get("ATOLL_TEST_HELM", ""))
@@ -58,7 +57,8 @@ chart = directory / f"atoll-{version}.tgz"
 
 def helm(values, *arguments):
     command = ["helm", *arguments, chart, "--values=-", "--kube-version=1.31.0"]
-    return subprocess.run(command, input=json.dumps(values), env=environment, capture_output=True, text=True)
+    text = json.dumps(values)
+    return subprocess.run(command, check=False, input=text, env=environment, capture_output=True, text=True)
 
 
 def render(values):

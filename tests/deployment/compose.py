@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-
 from containers import Container, Image, atoll_image, with_anonymous_volumes
 from sandbox import REPOSITORY, Mount, Sandbox
 

@@ -3,7 +3,6 @@
 import shutil
 
 import yaml
-
 from compose import FILE, Compose
 from sandbox import REPOSITORY, check_prometheus, enter, wait_for
 

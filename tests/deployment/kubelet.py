@@ -36,7 +36,7 @@ def spawn(work: Callable[[], None]) -> None:
     def run() -> None:
         try:
             work()
-        except Exception:
+        except Exception:  # noqa: BLE001 (any failure of this thread must end the test)
             traceback.print_exc()
             os._exit(1)
 

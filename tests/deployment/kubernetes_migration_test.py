@@ -3,7 +3,6 @@
 from pathlib import Path
 
 import yaml
-
 from release import IMAGE, Release, Writer, manual
 from sandbox import enter, wait_for
 

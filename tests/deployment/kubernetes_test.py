@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import yaml
-
 from kubelet import unverified_tls
 from release import IMAGE, NAMESPACE, ZONES, Release, Writer, manual
 from sandbox import enter, wait_for

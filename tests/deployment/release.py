@@ -15,7 +15,6 @@ from typing import Any
 
 import psycopg
 import yaml
-
 from control_plane import ControlPlane
 from kubelet import Kubelet, spawn
 from sandbox import REPOSITORY, CommandFailed, Sandbox, wait_for
@@ -53,6 +52,7 @@ class Release:
         environment = {**self.api.environment, "PATH": f"{self.directory}/bin:{self.api.environment['PATH']}"}
         result = subprocess.run(
             ["bash", "-e", "-o", "pipefail", "-c", script],
+            check=False,
             cwd=self.directory,
             env=environment,
             stdin=subprocess.DEVNULL,

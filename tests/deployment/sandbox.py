@@ -95,7 +95,9 @@ class Host:
     ) -> str:
         """Runs a program to its end and returns its output. Raises `CommandFailed` if it fails."""
         line = self.command(arguments, environment, user)
-        result = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        result = subprocess.run(
+            line, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        )
         if result.returncode != 0:
             raise CommandFailed(f"{self.name}: {shlex.join(arguments)}\n{result.stdout}{result.stderr}")
         return result.stdout.strip()
@@ -163,7 +165,7 @@ def enter() -> Iterator[Sandbox]:
     The script's arguments are the `atoll` program and an empty directory. Logs are printed if the test fails.
     """
     if os.getpid() != 1:
-        if subprocess.run([*UNSHARE, "true"], capture_output=True).returncode != 0:
+        if subprocess.run([*UNSHARE, "true"], check=False, capture_output=True).returncode != 0:
             print("MISSING: permission to create namespaces")
             sys.exit(0)
         os.execvp(UNSHARE[0], [*UNSHARE, sys.executable, "-B", "-u", *sys.argv])

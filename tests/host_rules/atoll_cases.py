@@ -8,7 +8,6 @@ import subprocess
 import time
 
 import psycopg
-
 from authority import openssl, publish, revocation_list
 from servers import TLS, basic, is_listening, setting, sqlstate_of, wait_until
 
