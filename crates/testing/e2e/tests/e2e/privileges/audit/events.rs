@@ -191,12 +191,15 @@ fn a_login_beyond_the_connection_limit_is_recorded_as_failed() -> io::Result<()>
     let path = directory.path().join("audit.log");
     let mut server = Atoll::start();
     run(&mut connect(&server), "CREATE ROLE ann LOGIN");
-    let settings = vec![("ATOLL_AUDIT_FILE", path.display().to_string()), ("ATOLL_LIMITS_CONNECTIONS", "1".to_owned())];
+    // The connection that waits for the server to start may still count, so the limit leaves room for it.
+    let settings = vec![("ATOLL_AUDIT_FILE", path.display().to_string()), ("ATOLL_LIMITS_CONNECTIONS", "4".to_owned())];
     server.restart_with(settings).expect("the server should start");
     let mut records = Records::new(&server, path);
-    let attempts = [(); 2].map(|()| Client::connect(server.address(), "ann", "atoll"));
-    assert!(attempts[1].is_err());
-    let last = records.take().into_iter().rfind(|record| record["user"] == "ann");
-    assert_eq!(last.map(|record| record["sqlstate"].clone()), Some(json!("53300")));
+    let attempts = [(); 6].map(|()| Client::connect(server.address(), "ann", "atoll"));
+    let refused = attempts.iter().filter(|attempt| attempt.is_err()).count();
+    assert!(refused >= 3, "{refused} of six logins were refused");
+    let failures = records.take().into_iter().filter(|record| record["sqlstate"] == "53300");
+    let users: Vec<_> = failures.map(|record| record["user"].clone()).collect();
+    assert_eq!(users, vec![json!("ann"); refused]);
     Ok(())
 }
