@@ -2,7 +2,7 @@
 //!
 //! A transaction passes the [gates](crate::concurrency::reader_gates) of a partition and of those above it before it
 //! locks or writes a row there. TRUNCATE closes one gate until its transaction ends, and only shares the table lock.
-//! To block nobody while it waits for a long writer, it first closes a *marker*, at which writers do not wait.
+//! While it waits for a long writer, it has only closed a *marker*, at which other writers do not wait.
 //!
 //! A guest declines at a closed gate, and its caller takes over the gates that it has passed. Until then the caller
 //! holds the table's *call gate*, which TRUNCATE closes while it looks for writers.

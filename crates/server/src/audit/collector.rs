@@ -16,7 +16,7 @@ const MAX_REQUEST_ENTRIES: usize = 500;
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
 /// Long enough for a collector to restart.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LABELS: [&str; 7] = ["class", "command", "user", "role", "database", "address", "outcome"];
 
@@ -62,8 +62,8 @@ impl Destination for CollectorDestination {
         "collector"
     }
 
-    fn patience(&self) -> Duration {
-        PATIENCE
+    fn retry_timeout(&self) -> Duration {
+        RETRY_TIMEOUT
     }
 
     fn write(&mut self, lines: &str) -> Result<Written, String> {

@@ -102,7 +102,7 @@ impl Destination for FileDestination {
         "file"
     }
 
-    fn patience(&self) -> Duration {
+    fn retry_timeout(&self) -> Duration {
         Duration::ZERO
     }
 
@@ -122,7 +122,7 @@ impl Destination for StandardError {
         "stderr"
     }
 
-    fn patience(&self) -> Duration {
+    fn retry_timeout(&self) -> Duration {
         Duration::ZERO
     }
 

@@ -32,7 +32,7 @@ pub(super) trait Destination: Send {
     fn name(&self) -> &'static str;
 
     /// Returns how long failed writes are repeated before their records count as lost.
-    fn patience(&self) -> Duration;
+    fn retry_timeout(&self) -> Duration;
 
     /// Writes at least the first line. After an error, the next call has the same text unless it was
     /// [given up](Destination::give_up).
@@ -193,7 +193,7 @@ impl Writer {
                         self.queue.set_failing(true);
                     }
                     let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-                    if self.on_failure == AuditFailure::Count && failing_for >= self.destination.patience() {
+                    if self.on_failure == AuditFailure::Count && failing_for >= self.destination.retry_timeout() {
                         self.destination.give_up();
                         return self.queue.count("lost", count_lines(lines));
                     }
@@ -220,7 +220,7 @@ mod tests {
             "test"
         }
 
-        fn patience(&self) -> Duration {
+        fn retry_timeout(&self) -> Duration {
             Duration::ZERO
         }
 
