@@ -58,6 +58,12 @@ pub struct ServeArgs {
     /// This node's failure domain, such as a rack; replicas and voters are spread over the zones
     #[arg(long, env = "ATOLL_ZONE", value_name = "NAME")]
     zone: Option<String>,
+    /// This node's region; replicas and voters are spread over the regions, and tables can be kept in one
+    #[arg(long, env = "ATOLL_REGION", value_name = "NAME")]
+    region: Option<String>,
+    /// Only vote and store no rows, as the third place of a cluster with two regions
+    #[arg(long, env = "ATOLL_WITNESS", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    witness: Option<bool>,
     /// When founding a cluster, the replication of tables without options: quorum or none [default: quorum]
     #[arg(long, env = "ATOLL_DEFAULT_REPLICATION", value_name = "MODE")]
     default_replication: Option<atoll_model::DefaultReplication>,
@@ -219,6 +225,8 @@ impl ServeArgs {
         c.join = split_join_list(c.join);
         set(&mut c.spare, self.spare);
         set(&mut c.zone, self.zone.map(Some));
+        set(&mut c.region, self.region.map(Some));
+        set(&mut c.witness, self.witness);
         set(&mut c.default_replication, self.default_replication);
         if self.cluster_addr.is_some() && c.node_id.is_none() {
             return Err(ConfigError::Invalid(

@@ -83,6 +83,10 @@ pub struct NodeInfo {
     pub holds_timestamp_lease: bool,
     /// The node's failure domain, if it has one.
     pub zone: Option<String>,
+    /// The node's region, if it has one.
+    pub region: Option<String>,
+    /// True if the node only votes, and stores no rows.
+    pub is_witness: bool,
     /// The number of catalog log entries that the node has yet to receive, as last reported by the leader. `None` if it
     /// cannot reach the leader.
     pub lag: Option<u64>,

@@ -49,6 +49,10 @@ pub struct ServeConfig {
     pub spare: bool,
     /// This node's failure domain, such as a rack or an availability zone.
     pub zone: Option<String>,
+    /// This node's region: a group of zones that are close to each other.
+    pub region: Option<String>,
+    /// If true, this node only votes, and stores no rows.
+    pub witness: bool,
     /// The replication of tables without placement options, in a cluster that this node founds.
     pub default_replication: DefaultReplication,
     /// Settings for communication between nodes.
@@ -250,6 +254,8 @@ impl Default for ServeConfig {
             join: vec![],
             spare: false,
             zone: None,
+            region: None,
+            witness: false,
             default_replication: DefaultReplication::Quorum,
             cluster: ClusterConfig::default(),
             lock_timeout: Span::seconds(30),
@@ -392,6 +398,18 @@ impl ServeConfig {
                 return invalid("zone must consist of 1 to 63 letters, digits, hyphens, underscores and periods");
             }
         }
+        if self.region.is_some() && self.node_id.is_none() {
+            return invalid("region requires node_id, because a standalone server has no other nodes");
+        }
+        if self.region.as_deref().is_some_and(|region| !atoll_model::is_region_name(region)) {
+            return invalid(
+                "region must consist of 1 to 63 lower-case letters, digits, hyphens and underscores, and begin with a \
+                 letter",
+            );
+        }
+        if self.witness && (self.region.is_none() || (self.join.is_empty() && !self.spare)) {
+            return invalid("witness requires region, and either join or spare");
+        }
         if self.spare && !self.join.is_empty() {
             return invalid("join and spare cannot be used together");
         }
@@ -458,6 +476,7 @@ mod tests {
         all.audit.log = Some("ddl".into());
         all.node_id = Some(1);
         all.zone = Some("z".into());
+        all.region = Some("r".into());
         all.password_file = Some("p".into());
         all.backup_key_file = Some("k".into());
         all.extension_directory = Some("e".into());

@@ -48,6 +48,8 @@ impl Process for ClusterProcess {
             is_voter: true,
             holds_timestamp_lease: false,
             zone: None,
+            region: None,
+            is_witness: false,
             lag: None,
             round_trip,
             uptime: Duration::from_secs(7),

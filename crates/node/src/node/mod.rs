@@ -488,6 +488,10 @@ impl Cluster for Node {
         self.context.sites.nodes()
     }
 
+    fn regions(&self) -> Arc<atoll_model::Regions> {
+        self.context.sites.regions()
+    }
+
     fn data_directory(&self) -> Option<DataDirectory> {
         self.context.sites.ownership.directory()
     }

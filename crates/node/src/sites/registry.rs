@@ -12,7 +12,7 @@ use atoll_macros::dyn_async;
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
     Catalog, CatalogCommand, ClusterId, Error, ErrorKind, FragmentId, NewFragmentation, NewTable, NodeId, ReadBalance,
-    Replication, Result, Site as Definition, SiteEngine, SiteId, Table,
+    Regions, Replication, Result, Site as Definition, SiteEngine, SiteId, Table,
 };
 use atoll_ports::cluster::{NodeInfo, SiteInfo};
 use atoll_ports::join::join_all;
@@ -24,8 +24,8 @@ use atoll_ports::site::{
 use atoll_ports::statistics::{SegmentUsage, TableEstimate, TableStatistics};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// Timeout for an external database to terminate a failed node's transactions. All other nodes wait for this.
@@ -93,6 +93,12 @@ pub trait Environment: Send + Sync {
     /// Returns this node's view of the cluster's nodes. Empty on a standalone server.
     fn nodes(&self) -> Vec<NodeInfo> {
         vec![]
+    }
+
+    /// Returns the regions of the cluster's nodes. Empty on a standalone server.
+    fn regions(&self) -> Arc<Regions> {
+        static NO_REGIONS: LazyLock<Arc<Regions>> = LazyLock::new(Arc::default);
+        NO_REGIONS.clone()
     }
 
     /// Returns the connection to the other nodes that run transactions on the same sites, or `None` if there are none.
@@ -223,6 +229,11 @@ impl Sites {
     /// Returns the nodes of the cluster.
     pub(crate) fn nodes(&self) -> Vec<NodeInfo> {
         self.environment.nodes()
+    }
+
+    /// Returns the regions of the nodes. This is cheap enough for every statement.
+    pub(crate) fn regions(&self) -> Arc<Regions> {
+        self.environment.regions()
     }
 
     /// Fills in the placement that a command leaves unspecified. In a cluster, a new embedded site is placed on the
@@ -502,6 +513,10 @@ impl TableSites for Sites {
 }
 
 impl HostSites for Sites {
+    fn regions(&self) -> Arc<Regions> {
+        self.environment.regions()
+    }
+
     fn open_remote_group(&self, group: SiteId, host: NodeId) -> Result<Arc<dyn Site>> {
         self.environment.open_remote_group(group, host, self.incarnation.load(Ordering::Relaxed))
     }

@@ -21,6 +21,7 @@
 //! | `commit`, `retry` | retry a transaction's writes until their outcome is known |
 //! | `members`, `invitation` | add and remove nodes |
 //! | `topology` | the zones of the nodes, and the choice of voters |
+//! | `regions` | the regions of the nodes |
 //! | `resets` | the record of damaged nodes |
 //! | `leases` | the leases that the voters grant to nodes |
 //! | `quorum` | confirms the leader for a read |
@@ -51,6 +52,7 @@ mod options;
 mod peer;
 mod quorum;
 mod record;
+mod regions;
 mod registry;
 mod replica;
 mod resets;
@@ -68,6 +70,7 @@ mod writes;
 
 pub use members::{Member, check_cluster};
 pub use options::Options;
+pub use regions::record_region;
 pub use registry::Registry;
 pub use resets::LedgerChange;
 pub use stored::{NewestValues, StoredState};
@@ -92,7 +95,7 @@ use message::{ConsensusRequest, LeaderReply, LeaderRequest};
 use network::Network;
 use openraft::BasicNode;
 use openraft::error::RaftError;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use peer::{Peer, stopped, unavailable};
 use replica::Replica;
 use std::collections::BTreeMap;
@@ -109,6 +112,7 @@ const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// This node's Raft replica of the cluster state.
 pub struct Consensus {
+    me: NodeId,
     peer: Peer,
     log: Log,
     disk: Disk,
@@ -119,6 +123,7 @@ pub struct Consensus {
     invitation: Mutex<Option<oneshot::Sender<Vec<String>>>>,
     /// The decoded ledger of resets, and the applied index at which it was read.
     resets: Mutex<(u64, Arc<Ledger>)>,
+    regions: RwLock<regions::RegionCache>,
 }
 
 impl Consensus {
@@ -179,6 +184,7 @@ impl Consensus {
         spawn_essential(maintenance::run(peer.clone(), log.clone()));
         let writes = WriteQueue::start(peer.clone());
         Ok(Arc::new(Consensus {
+            me: options.me,
             peer,
             log,
             disk,
@@ -187,6 +193,7 @@ impl Consensus {
             members,
             invitation: Mutex::default(),
             resets: Mutex::default(),
+            regions: RwLock::default(),
         }))
     }
 

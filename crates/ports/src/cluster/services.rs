@@ -58,6 +58,9 @@ pub trait Cluster: Send + Sync {
     /// Returns the nodes of the cluster, for `atoll.nodes`. Empty on a standalone server.
     fn nodes(&self) -> Vec<NodeInfo>;
 
+    /// Returns the regions of the nodes. This is cheap, and sends no message.
+    fn regions(&self) -> Arc<atoll_model::Regions>;
+
     /// Returns the identity of this server's data directory, if known.
     fn data_directory(&self) -> Option<DataDirectory>;
 

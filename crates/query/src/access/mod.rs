@@ -263,6 +263,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn reset_statement_stats(&self) -> Result<()>;
     /// Returns the ID that the cluster got when it was created.
     fn cluster_id(&self) -> atoll_model::ClusterId;
+    /// Returns the regions of the nodes.
+    fn regions(&self) -> Arc<atoll_model::Regions>;
     /// Returns the row of `atoll.cache`.
     fn cache(&self) -> Row;
     /// Implements `atoll.clear_cache()`.

@@ -10,7 +10,8 @@ pub(super) fn table() -> Declaration {
     define(
         "nodes",
         "node:int8 address:text state:text is_coordinator:bool epoch:int8 is_leader:bool lag:int8 round_trip_us:int8 \
-         uptime_s:int8 crashes:int8 is_this:bool zone:text is_voter:bool holds_timestamp_lease:bool",
+         uptime_s:int8 crashes:int8 is_this:bool zone:text is_voter:bool holds_timestamp_lease:bool region:text \
+         is_witness:bool",
         |s| {
             let micros = |time: Duration| number(time.as_micros().try_into().unwrap_or(u64::MAX));
             let row = |x: NodeInfo| {
@@ -29,6 +30,8 @@ pub(super) fn table() -> Declaration {
                     x.zone.map_or(Value::Null, t),
                     b(x.is_voter),
                     b(x.holds_timestamp_lease),
+                    x.region.map_or(Value::Null, t),
+                    b(x.is_witness),
                 ]
             };
             s.cluster.nodes().into_iter().map(row).collect()

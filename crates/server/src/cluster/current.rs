@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, CatalogVersion, FragmentId, RelationId};
+use atoll_model::{Catalog, CatalogVersion, FragmentId, Regions, RelationId};
 use atoll_node::Node;
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::cluster::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
@@ -63,6 +63,10 @@ impl Cluster for CurrentNode {
 
     fn nodes(&self) -> Vec<NodeInfo> {
         self.0.load().nodes()
+    }
+
+    fn regions(&self) -> Arc<Regions> {
+        self.0.load().regions()
     }
 
     fn data_directory(&self) -> Option<DataDirectory> {

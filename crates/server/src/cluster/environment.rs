@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use atoll_adapters::site::Owner;
 use atoll_adapters::site::remote::{Caller, ProbeTiming, RemoteNode, SiteHost as _, Target};
-use atoll_model::{NodeId, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_model::{NodeId, Regions, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_node::{Environment, Links, Replicator};
 use atoll_peers::consensus::Registry;
 use atoll_peers::membership::State;
@@ -120,6 +120,10 @@ impl Environment for ClusterEnvironment {
         self.links.terms.nodes()
     }
 
+    fn regions(&self) -> Arc<Regions> {
+        self.links.terms.consensus.regions()
+    }
+
     fn replicator(&self) -> Option<Arc<Replicator>> {
         Some(self.links.terms.replicator.clone())
     }
@@ -138,6 +142,7 @@ impl TermManager {
         let has_listened = views.iter().any(|view| view.node == self.me && view.uptime >= DISCOVERY_TIME);
         let unheard_state = if has_listened { NodeInfo::DOWN } else { "unknown" };
         let lease_holder = self.timestamps.lease_holder();
+        let regions = self.consensus.regions();
         let to_node_info = |member: atoll_peers::consensus::Member| {
             let view = views.iter().find(|view| view.node == member.node);
             NodeInfo {
@@ -152,6 +157,8 @@ impl TermManager {
                 is_voter: member.voter,
                 holds_timestamp_lease: lease_holder == Some(member.node),
                 zone: self.consensus.zone(member.node),
+                region: regions.of(member.node).map(str::to_owned),
+                is_witness: regions.is_witness(member.node),
                 lag: member.lag,
                 round_trip: view.and_then(|view| view.round_trip),
                 uptime: view.map(|view| view.uptime).unwrap_or_default(),

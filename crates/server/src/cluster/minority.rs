@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use atoll_front::Availability;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, FragmentId, NodeId, Result, Site as Definition, SiteEngine, Timestamp};
+use atoll_model::{Error, ErrorKind, FragmentId, NodeId, Regions, Result, Site as Definition, SiteEngine, Timestamp};
 use atoll_node::cluster::minority::{self, MinorityState};
 use atoll_node::{ElectedCoordinator, Environment, Links, Node, Replicator};
 use atoll_peers::coordinator::Role;
@@ -191,6 +191,10 @@ impl Environment for MinorityEnvironment {
 
     fn nodes(&self) -> Vec<NodeInfo> {
         self.links.terms.nodes()
+    }
+
+    fn regions(&self) -> Arc<Regions> {
+        self.links.terms.consensus.regions()
     }
 
     fn replicator(&self) -> Option<Arc<Replicator>> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::remote::SiteServer;
 use atoll_front::{Availability, Unavailable};
-use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId, NodeRegion, Result, SiteId};
 use atoll_node::{Peers, Replicator};
 use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::{self, Consensus, StoredState};
@@ -153,6 +153,8 @@ impl Startup {
         let directory = DataDirectory::new(&self.config.data);
         let identity_updates = healing::keep_identity(directory, self.me, cluster, &consensus).await;
         consensus::record_zone(&consensus, self.me, self.config.zone.clone()).await;
+        let region = self.config.region.clone().map(|name| NodeRegion { name, is_witness: self.config.witness });
+        consensus::record_region(&consensus, region).await;
         let terms = self.start_components(cluster, consensus).await?;
         self.process.terms.get_or_init(|| terms.clone());
         report_started(started);

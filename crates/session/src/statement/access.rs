@@ -339,6 +339,10 @@ impl SessionAccess for SessionView {
         self.shared().cluster.backups().cluster()
     }
 
+    fn regions(&self) -> Arc<atoll_model::Regions> {
+        self.shared().cluster.regions()
+    }
+
     fn cache(&self) -> Row {
         self.shared().result_cache.stats_row()
     }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use atoll_model::{Catalog, NodeId, Result, SiteId};
+use atoll_model::{Catalog, NodeId, Regions, Result, SiteId};
 use atoll_ports::cpu::CpuCounters;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -17,6 +17,9 @@ use crate::sites::groups::DriverContext;
 
 /// The node's sites, as needed to route requests.
 pub(crate) trait HostSites: Send + Sync {
+    /// Returns the regions of the nodes.
+    fn regions(&self) -> Arc<Regions>;
+
     /// Returns a client for a group on another node.
     fn open_remote_group(&self, group: SiteId, host: NodeId) -> Result<Arc<dyn Site>>;
 

@@ -16,6 +16,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
         "pg_control_system" => control_system,
         "pg_reload_conf" => reload,
+        "gateway_region" => |cx, _| Ok(cx.session.regions().local().into()),
         "pg_collation_actual_version" => collation_version,
         "pg_database_collation_actual_version" => database_collation_version,
         _ => return None,

@@ -37,6 +37,13 @@ pub(super) async fn change(
         }
         None => settings = ClusterSettings { drained_nodes: settings.drained_nodes, ..ClusterSettings::NEW_CLUSTER },
     }
+    if let Some(region) = &settings.primary_region
+        && settings.primary_region != txn.catalog().cluster_settings().primary_region
+        && !cluster.regions().contains(region)
+    {
+        return Err(Error::new(ErrorKind::UndefinedObject, format!("region \"{region}\" does not exist"))
+            .hint("Start a node with --region. The view atoll.nodes shows the region of each node."));
+    }
     let changes_default = settings.default_replication != previous_default;
     txn.apply(CatalogCommand::SetClusterSettings(settings)).await?;
     txn.commit().await?;

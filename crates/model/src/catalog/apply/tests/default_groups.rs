@@ -202,13 +202,14 @@ fn settings_accept_their_own_text_and_reject_invalid_values() -> Result<()> {
         split_threshold: None,
         copy_rate_limit: None,
         drained_nodes: [NodeId(2), NodeId(5)].into(),
+        primary_region: Some("eu-west".to_owned()),
         ..ClusterSettings::default()
     };
     let mut settings = ClusterSettings::default();
     for expected in [unusual, ClusterSettings::NEW_CLUSTER, ClusterSettings::default()] {
         for setting in ClusterSetting::ALL {
             setting.set(&mut settings, &setting.get(&expected))?;
-            for invalid in ["-1", "many", "1,,2"] {
+            for invalid in ["-1", "very many", "1,,2"] {
                 assert!(setting.set(&mut settings, invalid).is_err(), "{} = {invalid}", setting.name);
             }
         }

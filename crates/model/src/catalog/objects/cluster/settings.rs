@@ -4,7 +4,7 @@
 //! `ALTER CLUSTER` turns that on.
 
 use super::repository::{parse_duration, parse_size};
-use crate::{Error, ErrorKind, GroupOptions, NodeId, Result};
+use crate::{Error, ErrorKind, GroupOptions, NodeId, Result, is_region_name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -105,6 +105,9 @@ pub struct ClusterSettings {
     /// applies to a standalone server.
     #[serde(skip_serializing_if = "is_unset_copy_limit")]
     pub copy_rate_limit: Option<u64>,
+    /// The region of the coordinator and of the default groups' leaders, while it has running nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary_region: Option<String>,
 }
 
 /// The bounds on old row versions. They also apply to a standalone server.
@@ -141,6 +144,7 @@ impl ClusterSettings {
         slot_disk_limit: 8 << 30,
         split_threshold: Some(8 << 30),
         copy_rate_limit: Some(64 << 20),
+        primary_region: None,
     };
 
     /// Returns true if a setting about the placement of data has been stored.
@@ -182,7 +186,9 @@ impl ClusterSettings {
     }
 
     pub(crate) fn need_format_13(&self) -> bool {
-        !is_unset_split_threshold(&self.split_threshold) || !is_unset_copy_limit(&self.copy_rate_limit)
+        !is_unset_split_threshold(&self.split_threshold)
+            || !is_unset_copy_limit(&self.copy_rate_limit)
+            || self.primary_region.is_some()
     }
 }
 
@@ -236,7 +242,7 @@ pub struct ClusterSetting {
 
 impl ClusterSetting {
     /// All settings.
-    pub const ALL: [ClusterSetting; 14] = [
+    pub const ALL: [ClusterSetting; 15] = [
         ClusterSetting {
             name: "default_replication",
             description: "The replication of new tables without placement options.",
@@ -352,6 +358,17 @@ impl ClusterSetting {
             parse: |settings, text| {
                 let rate = || parse_size(text).filter(|bytes| *bytes >= MIN_COPY_RATE);
                 settings.copy_rate_limit = if text == "off" { None } else { Some(rate()?) };
+                Some(())
+            },
+        },
+        ClusterSetting {
+            name: "primary_region",
+            description: "The region of the coordinator and of the leaders of default tables.",
+            valid_values: "the name of a region, or ''",
+            format: |settings| settings.primary_region.clone().unwrap_or_default(),
+            parse: |settings, text| {
+                let name = || is_region_name(text).then(|| text.to_owned());
+                settings.primary_region = if text.is_empty() { None } else { Some(name()?) };
                 Some(())
             },
         },
