@@ -46,6 +46,9 @@ pub struct BranchOptions {
     /// branch fills it in.
     #[serde(skip)]
     pub origin: u32,
+    /// True if the transaction may write on a standby, because it repeats or reverses the changes of a log.
+    #[serde(skip)]
+    pub is_replay: bool,
 }
 
 impl BranchOptions {
@@ -62,6 +65,7 @@ impl Default for BranchOptions {
             synchronous_commit: true,
             read_consistency: ReadConsistency::default(),
             origin: 0,
+            is_replay: false,
         }
     }
 }

@@ -439,6 +439,8 @@ pub enum CatalogCommand {
         /// The database that has just been created.
         copy: DatabaseId,
     },
+    /// Changes between the roles of primary and standby.
+    Standby(crate::StandbyChange),
 }
 
 /// Makes the fragments of one relation those of another, for ATTACH PARTITION and DETACH PARTITION. The caller must

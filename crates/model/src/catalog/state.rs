@@ -36,7 +36,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 ///   values of more settings.
 /// - 13 adds the column orders of partitions, the limits of roles, `split_threshold` and `copy_rate_limit`, widened
 ///   columns, the hidden parts of online schema changes, skipped numbers, the shards of partitions, host rules,
-///   `cube`, and the versions and members of extensions.
+///   standbys, `cube`, and the versions and members of extensions.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 13;
@@ -172,6 +172,9 @@ catalog! {
     /// The change log, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     change_log: Option<Arc<ChangeLog>>,
+    /// The cluster's state as a standby, or `None` if it is a primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    standby: Option<Arc<crate::Standby>>,
     /// Roles by name.
     roles: Roles,
     /// The host rules and the user name maps, if either is set.
@@ -222,6 +225,22 @@ impl Catalog {
     /// Returns true if host rules decide who may log in.
     pub fn has_host_rules(&self) -> bool {
         self.host_rules.as_ref().is_some_and(|texts| texts.rules.is_some())
+    }
+
+    /// Returns true if the cluster is not a primary. It then rejects writes, and runs no jobs that write.
+    pub fn is_standby(&self) -> bool {
+        self.standby.is_some()
+    }
+
+    /// Returns true if the cluster applies the log of another one.
+    pub fn is_following(&self) -> bool {
+        self.standby.as_ref().is_some_and(|standby| standby.phase.follows())
+    }
+
+    /// Returns the repository that a standby shares with its primary.
+    pub fn standby_repository(&self) -> Option<&Arc<crate::Repository>> {
+        let standby = self.standby.as_ref()?;
+        self.repositories.values().find(|repository| repository.id == standby.repository)
     }
 
     /// Looks up a table by name.

@@ -5,6 +5,7 @@
 pub(crate) mod access;
 mod job;
 mod run;
+pub(crate) mod standby;
 mod state;
 pub(crate) mod views;
 

@@ -124,6 +124,7 @@ pub(crate) fn of_operation(operation: &ClusterOperation) -> Option<&'static str>
         | Op::SetSetting(..)
         | Op::ResetSetting(_)
         | Op::Verify(_)
+        | Op::Standby(_)
         | Op::Backup(..) => None,
     }
 }

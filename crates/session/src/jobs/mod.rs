@@ -65,11 +65,20 @@ impl RunningJobs {
         self.tasks.entry(id).or_insert_with_key(|id| task::spawn(supervisor::supervise(id.clone(), start)));
     }
 
-    /// Starts the jobs that this node should run. Each job returns when it is no longer needed.
-    fn start_missing(&mut self, catalog: &Catalog, subscribed: &[(RelationId, String)], is_coordinator: bool) {
+    /// Starts the jobs that run on a standby too. Each job returns when it is no longer needed.
+    fn start_common(&mut self, _catalog: &Catalog, _is_coordinator: bool) {
         self.tasks.retain(|_, task| !task.is_finished());
         self.ensure("temporary schemas".into(), temporary::run);
         self.ensure("archiving".into(), change_log::run);
+    }
+
+    /// Starts the jobs of a primary's coordinator, or cancels them on a standby.
+    fn start_missing(&mut self, catalog: &Catalog, subscribed: &[(RelationId, String)], is_coordinator: bool) {
+        self.tasks.retain(|_, task| !task.is_finished());
+        if catalog.is_standby() {
+            self.tasks.values().for_each(Task::abort);
+            return self.tasks.clear();
+        }
         if !is_coordinator {
             return;
         }
@@ -125,6 +134,7 @@ pub(crate) fn start(engine: &Arc<EngineShared>) {
 
 async fn schedule(engine: Weak<EngineShared>) {
     let mut running = RunningJobs { engine: engine.clone(), tasks: BTreeMap::new() };
+    let mut common = RunningJobs { engine: engine.clone(), tasks: BTreeMap::new() };
     let mut previous_catalog = Arc::new(Catalog::initial());
     let mut catalog_version = None;
     let mut subscribed = vec![];
@@ -151,6 +161,7 @@ async fn schedule(engine: Weak<EngineShared>) {
             if let Ok(services) = engine.external.services() {
                 services.retain(&catalog.services().values().map(|site| &**site).collect::<Vec<_>>());
             }
+            common.start_common(&catalog, engine.cluster.is_cluster_coordinator());
             running.start_missing(&catalog, &subscribed, engine.cluster.is_cluster_coordinator());
         }
         ticks::pause(POLL_INTERVAL).await;

@@ -652,7 +652,14 @@ impl Settings {
     pub(crate) fn transaction_options(&self) -> BranchOptions {
         let ParsedSettings { isolation, read_only, lock_timeout, synchronous_commit, read_consistency, .. } =
             self.parsed;
-        BranchOptions { isolation, read_only, lock_timeout, synchronous_commit, read_consistency, origin: 0 }
+        BranchOptions {
+            isolation,
+            read_only,
+            lock_timeout,
+            synchronous_commit,
+            read_consistency,
+            ..BranchOptions::default()
+        }
     }
 
     /// Returns the consistency of multi-site reads in new transactions.

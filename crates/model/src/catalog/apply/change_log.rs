@@ -20,11 +20,11 @@ const STREAM_REPLICAS: usize = 3;
 
 /// Makes the change log match the repositories, sites and tables.
 pub(super) fn update(catalog: &mut Catalog) -> Result<()> {
-    let repository = catalog.repositories.logged().map(|repository| repository.id);
+    let repository = catalog.repositories.logged().filter(|_| !catalog.is_following()).map(|repository| repository.id);
     let mut log = match catalog.change_log.take().map(Arc::unwrap_or_clone) {
         Some(log) if !log.streamed.is_empty() && log.repository != repository => {
             let later_archive = if repository.is_some() { Some(RelationId(catalog.fresh_id()?)) } else { None };
-            ChangeLog { repository, later_archive, ..log }
+            ChangeLog { repository, later_archive, parent: None, ..log }
         }
         Some(log) if !log.streamed.is_empty() => log,
         _ if repository.is_none() => return Ok(()),

@@ -32,6 +32,7 @@ mod routines;
 mod rules;
 mod sequences;
 mod services;
+mod standby;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -138,6 +139,7 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
         CatalogCommand::AlterSite { name, changes } => sites::alter_site(catalog, name, changes),
         CatalogCommand::DropSite { name } => sites::drop_site(catalog, name),
         CatalogCommand::Repository(change) => repositories::apply(catalog, change),
+        CatalogCommand::Standby(change) => standby::apply(catalog, change),
         CatalogCommand::CreateTable(new) => create::create_table(catalog, new),
         CatalogCommand::CreateFragment { table, fragment } => fragments::create_fragment(catalog, table, fragment),
         CatalogCommand::DropFragment { name } => remove::drop_fragment(catalog, name),

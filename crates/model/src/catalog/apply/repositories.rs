@@ -32,14 +32,26 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RepositoryChange) -> Result<
                 return Err(Error::new(ErrorKind::InvalidParameterValue, message)
                     .hint("Create another repository at a new location."));
             }
+            // The log of a demoted or fenced primary has commits that may be nowhere else.
+            if !new.is_logged() && old.is_logged() && !catalog.is_following() {
+                check_not_shared(catalog, old)?;
+            }
             catalog.repositories.put(new)
         }
         RepositoryChange::Drop { name } => {
-            catalog.repositories.require(name)?;
+            check_not_shared(catalog, catalog.repositories.require(name)?)?;
             catalog.repositories.remove(name);
             Ok(())
         }
     }
+}
+
+fn check_not_shared(catalog: &Catalog, repository: &Repository) -> Result<()> {
+    if catalog.standby.as_ref().is_none_or(|standby| standby.repository != repository.id) {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::ObjectInUse, format!("this standby needs repository \"{}\"", repository.name))
+        .hint("To make the cluster independent, run PROMOTE WITH (detach) first."))
 }
 
 fn with_changes(mut repository: Repository, changes: &[OptionChange]) -> Result<Repository> {

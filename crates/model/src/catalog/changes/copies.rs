@@ -12,7 +12,8 @@ impl Catalog {
     /// servers.
     #[must_use]
     pub fn without_secrets(&self) -> Catalog {
-        let mut catalog = Catalog { repositories: Repositories::default(), host_rules: None, ..self.clone() };
+        let mut catalog =
+            Catalog { repositories: Repositories::default(), host_rules: None, standby: None, ..self.clone() };
         for site in catalog.sites.values_mut().chain(catalog.services.values_mut()) {
             if !matches!(site.engine, SiteEngine::Embedded | SiteEngine::Quorum) {
                 Arc::make_mut(site).options.clear();

@@ -276,7 +276,7 @@ fn scope_of(before: &Catalog, after: &Catalog) -> DdlScope {
     }
     // Operators and casts are not found by their names.
     let mut routines = after.routines.changes_since(&before.routines).filter_map(|(_, old, new)| new.or(old));
-    if differ!(services, repositories, host_rules, session_defaults, change_log, access.defaults)
+    if differ!(services, repositories, host_rules, session_defaults, change_log, standby, access.defaults)
         || differ!(endpoints, topics, consumers, changefeeds, publications, records_identities, auxiliaries)
         || routines.any(|routine| !routine.kind.is_callable())
         || after.roles.changes_since(&before.roles).any(|(.., new)| new.is_none())

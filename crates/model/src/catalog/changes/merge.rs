@@ -70,13 +70,14 @@ impl Catalog {
             roles allocations comments names global_index_states publications table_publishing auxiliaries
             extension_members;
             others: version next_id cluster_settings session_defaults change_log unlogged unchecked_tables annotations
-            access records_identities host_rules
+            access records_identities host_rules standby
         }
         merge_maps!(annotations.parameters, annotations.properties);
         merge_maps!(access.owners, access.lists, access.columns, access.members);
         merge_value(&mut merged.cluster_settings, &base.cluster_settings, cluster_settings)?;
         merge_value(&mut merged.session_defaults, &base.session_defaults, session_defaults)?;
         merge_value(&mut merged.host_rules, &base.host_rules, host_rules)?;
+        merge_value(&mut merged.standby, &base.standby, standby)?;
         merge_value(&mut merged.change_log, &base.change_log, change_log)?;
         merge_value(&mut merged.records_identities, &base.records_identities, records_identities)?;
         merge_value(&mut merged.access.schema, &base.access.schema, &access.schema)?;

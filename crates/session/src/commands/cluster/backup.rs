@@ -156,7 +156,7 @@ impl Request {
 }
 
 /// Removes a Boolean option and returns its last value.
-fn take_flag(options: &mut Vec<(Name, String)>, name: &str) -> Result<Option<bool>> {
+pub(super) fn take_flag(options: &mut Vec<(Name, String)>, name: &str) -> Result<Option<bool>> {
     let invalid = |_| Error::invalid_value(format!("option \"{name}\" requires a Boolean value"));
     let last = options.extract_if(.., |option| option.0 == name).last();
     last.map(|(_, value)| text::parse_bool(&value).map_err(invalid)).transpose()

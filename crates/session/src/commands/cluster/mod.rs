@@ -12,6 +12,7 @@ mod restore;
 mod settings;
 mod splits;
 mod spread;
+mod standby;
 mod verify;
 
 use crate::privileges;
@@ -48,6 +49,7 @@ pub(crate) fn resolves_tables(cx: &ClusterContext<'_>, operation: &ClusterOperat
             | Op::Rebalance { .. }
             | Op::ResetFragmentStatistics
             | Op::Backup(..)
+            | Op::Standby(_)
     );
     !names_no_table && check_not_in_block(cx, operation, "").is_ok()
 }
@@ -68,7 +70,7 @@ pub(crate) async fn run(
     let (command, action) = describe(operation);
     // A layout change requires the table's owner instead.
     if !matches!(operation, Op::ChangeLayout(_) | Op::CancelLayoutChange(_)) {
-        if matches!(operation, Op::Backup(..)) {
+        if matches!(operation, Op::Backup(..) | Op::Standby(_)) {
             privileges::check_superuser(&catalog, &cx.identity.current_user, action)?;
         }
         privileges::check_administrator(&catalog, &cx.identity.current_user, action)?;
@@ -151,6 +153,7 @@ async fn run_alone(
         Op::SplitHotFragments(table) => return splits::split_hot(cx, table.as_ref()).await,
         Op::ResetFragmentStatistics => cluster.splitter().reset_loads().await?,
         Op::Backup(action, location) => return Box::pin(backup::run(cx, action, location, notices)).await,
+        Op::Standby(action) => Box::pin(standby::run(cx, action)).await?,
         Op::Verify(tables) => return verify::start(cx, &catalog, tables),
     }
     Ok(Execution::Done { tag: command, rows: None })
@@ -181,6 +184,7 @@ fn describe(operation: &ClusterOperation) -> (&'static str, &'static str) {
         // VERIFY changes nothing, but it reveals row keys and blocks DDL.
         Op::Verify(_) => ("VERIFY", "verify tables"),
         Op::Backup(action, _) => backup::describe(action),
+        Op::Standby(action) => standby::describe(action),
     }
 }
 

@@ -145,7 +145,7 @@ fn cluster_id(text: &str) -> Result<ClusterId> {
     })
 }
 
-fn log_end(cx: &ClusterContext<'_>, time: &str) -> Result<LogEnd> {
+pub(super) fn log_end(cx: &ClusterContext<'_>, time: &str) -> Result<LogEnd> {
     if time.eq_ignore_ascii_case("latest") {
         return Ok(LogEnd::Latest);
     }

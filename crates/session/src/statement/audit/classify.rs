@@ -6,7 +6,7 @@ use crate::ddl;
 use crate::settings::{AuditClass, is_audit_setting};
 use atoll_sql::syntax::tree::{
     BackupAction, ClusterOperation, CopyRelation, DatabaseAction, Dml, FunctionOption, ObjectKind, Phrase, Setting,
-    SettingChange, Statement, TransactionControl,
+    SettingChange, StandbyAction, Statement, TransactionControl,
 };
 use std::borrow::Cow;
 
@@ -83,7 +83,7 @@ pub(super) fn class_of(statement: &Statement) -> AuditClass {
         | S::AlterDefaultPrivileges { .. } => AuditClass::Role,
         S::AlterObject(alter) if alter.object.kind == ObjectKind::Role => AuditClass::Role,
         S::ClusterOperation(operation) => match **operation {
-            ClusterOperation::Backup(..) => AuditClass::Backup,
+            ClusterOperation::Backup(..) | ClusterOperation::Standby(_) => AuditClass::Backup,
             ClusterOperation::SetSetting(..) | ClusterOperation::ResetSetting(_) => AuditClass::Config,
             ClusterOperation::Verify(_) | ClusterOperation::ResetFragmentStatistics => AuditClass::Misc,
             _ => AuditClass::Ddl,
@@ -131,6 +131,11 @@ pub(super) fn command_of(statement: &Statement) -> Cow<'static, str> {
             BackupAction::List => "SHOW BACKUPS",
             BackupAction::Verify { .. } => "VERIFY BACKUP",
             BackupAction::Restore(_) => "RESTORE",
+        },
+        S::ClusterOperation(operation) if let ClusterOperation::Standby(action) = &**operation => match action {
+            StandbyAction::Start { .. } => "START STANDBY",
+            StandbyAction::Promote { .. } => "PROMOTE",
+            StandbyAction::Demote(_) => "DEMOTE",
         },
         S::Unsupported { command, .. } => command,
         _ => return ddl::tags::of(statement).unwrap_or_else(|| first_keywords(&statement.to_string())).into(),

@@ -100,6 +100,9 @@ impl List<'_> {
             ClusterOperation::SetSetting(name, _) | ClusterOperation::ResetSetting(Some(name)) => {
                 self.add_plain("setting", name);
             }
+            ClusterOperation::Standby(atoll_sql::syntax::tree::StandbyAction::Start { repository, .. }) => {
+                self.add_plain("repository", repository);
+            }
             ClusterOperation::Backup(action, location) => {
                 if let BackupLocation::Repository(name) = location {
                     self.add_plain("repository", name);

@@ -50,6 +50,7 @@ fn copy_objects(catalog: &mut Catalog, source: &Catalog, ids: &CopiedIds, databa
         repositories: _,
         databases: _,
         change_log: _,
+        standby: _,
         roles: _,
         host_rules: _,
         records_identities: _,

@@ -45,7 +45,7 @@ pub(super) fn prepare(
 }
 
 /// Checks that a catalog has no database objects, apart from the schema `staging`.
-pub(super) fn check_empty(catalog: &Catalog, staging: Option<SchemaId>) -> Result<()> {
+pub(in crate::catalog::apply) fn check_empty(catalog: &Catalog, staging: Option<SchemaId>) -> Result<()> {
     let databases = catalog.databases.keys().copied().filter(|id| *id != DatabaseId::DEFAULT);
     let schemas = catalog.schemas.keys().copied().filter(|id| *id != SchemaId::PUBLIC && Some(*id) != staging);
     let members = (catalog.tables.keys().chain(catalog.views.keys()).chain(catalog.sequences.keys()))
@@ -75,10 +75,12 @@ pub(super) fn install(catalog: &mut Catalog, source: &Catalog, tables: Vec<Table
     } = catalog.clone();
     let cluster_settings = catalog.cluster_settings.clone();
     let host_rules = catalog.host_rules.clone();
+    let standby = catalog.standby.clone();
     let tables = tables.into_iter().map(|table| (table.id, Arc::new(table))).collect::<PersistentMap<_, _>>().into();
     *catalog = Catalog { version, next_id, sites, services, repositories, change_log, tables, ..source.clone() };
     catalog.cluster_settings = cluster_settings;
     catalog.host_rules = host_rules;
+    catalog.standby = standby;
     catalog.roles.extend(roles.iter().map(|(name, role)| (name.clone(), role.clone())));
     for (role, members) in access.members {
         for (member, membership) in members {

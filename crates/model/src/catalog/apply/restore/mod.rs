@@ -8,6 +8,7 @@ mod sites;
 mod staging;
 mod table;
 
+pub(super) use cluster::check_empty;
 pub use sites::SiteMapping;
 
 use crate::catalog::apply::change_log;

@@ -1,6 +1,6 @@
 //! The change log's part of the catalog.
 
-use crate::{DatabaseId, FragmentId, RelationId, SiteId};
+use crate::{DatabaseId, FragmentId, LogPosition, RelationId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -32,11 +32,30 @@ pub struct ChangeLog {
     /// The tables whose changes go to the change stream.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub streamed: StreamScope,
+    /// The log that the archive continues, if it began with a promotion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<LogParent>,
+}
+
+/// The point at which a promoted standby has left the log of its primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogParent {
+    /// The last position that the standby has applied.
+    pub position: LogPosition,
+    /// The generation of the claim under which it was promoted.
+    pub generation: u64,
 }
 
 impl ChangeLog {
     pub(crate) fn new(id: RelationId, repository: Option<RelationId>) -> ChangeLog {
-        ChangeLog { id, repository, later_archive: None, outboxes: BTreeMap::new(), streamed: StreamScope::new() }
+        ChangeLog {
+            id,
+            repository,
+            later_archive: None,
+            outboxes: BTreeMap::new(),
+            streamed: StreamScope::new(),
+            parent: None,
+        }
     }
 
     /// Returns an ID that changes whenever a repository starts to archive the log, or `None` if none does.

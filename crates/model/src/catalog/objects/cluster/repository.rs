@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The options that only a named repository has.
-const POLICY_OPTIONS: [&str; 4] = ["every", "keep", "log", "max_log"];
+const POLICY_OPTIONS: [&str; 6] = ["every", "keep", "log", "max_log", "fence", "standby_keep"];
 const BUCKET_OPTIONS: [&str; 8] =
     ["access_key", "secret_key", "session_token", "metadata_endpoint", "prefix", "region", "url_style", "timeout"];
 
 const DEFAULT_PREFIX: &str = "atoll-backups";
 const DEFAULT_MAX_LOG: u64 = 10 << 30;
+const DEFAULT_STANDBY_KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A location for backups, with its schedule and retention.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -118,6 +119,20 @@ impl Repository {
         self.option("max_log").and_then(parse_size).unwrap_or(DEFAULT_MAX_LOG)
     }
 
+    /// Returns true if the primary may commit only while it can confirm that no standby has been promoted.
+    pub fn has_strict_fence(&self) -> bool {
+        self.is_logged() && self.option("fence") == Some("strict")
+    }
+
+    /// Returns how much longer than [`keep`](Repository::keep) the log is retained for a standby that needs it.
+    pub fn standby_keep(&self) -> Duration {
+        self.option("standby_keep").and_then(parse_duration).unwrap_or(DEFAULT_STANDBY_KEEP)
+    }
+
+    pub(crate) fn needs_format_13(&self) -> bool {
+        self.option("fence").or(self.option("standby_keep")).is_some()
+    }
+
     fn option(&self, name: &str) -> Option<&str> {
         self.options.get(name).map(String::as_str)
     }
@@ -137,7 +152,10 @@ impl Repository {
                     return Err(invalid(format!("unrecognized repository option \"{name}\""))
                         .detail(format!("Valid options for this URL are: {}.", valid.join(", "))));
                 }
-                "every" | "keep" if parse_duration(value).is_none() => "an interval of at least 1 second",
+                "fence" if !matches!(value.as_str(), "strict" | "lenient") => "'strict' or 'lenient'",
+                "every" | "keep" | "standby_keep" if parse_duration(value).is_none() => {
+                    "an interval of at least 1 second"
+                }
                 "log" | "encrypted" if text::parse_bool(value).is_err() => "a Boolean value",
                 "max_log" if parse_size(value).is_none() => "a size such as '10GB'",
                 _ => continue,

@@ -1,10 +1,10 @@
-//! Atoll's statements about repositories, backups and restores.
+//! Atoll's statements about repositories, backups, restores and standbys.
 //!
 //! Invariant: the value of an option is always written as a string.
 
 use super::phrases::{IF_EXISTS, IF_NOT_EXISTS, when, write_parenthesized, write_string};
 use crate::syntax::deparse::{Commas, Quoted, quote_literal, write_optional};
-use crate::syntax::tree::{BackupAction, BackupLocation, Name, RepositoryAction};
+use crate::syntax::tree::{BackupAction, BackupLocation, Name, RepositoryAction, StandbyAction};
 use std::fmt::{self, Display, Formatter};
 
 pub(super) fn write_repository(f: &mut Formatter<'_>, name: &str, action: &RepositoryAction) -> fmt::Result {
@@ -39,6 +39,24 @@ pub(super) fn write_operation(f: &mut Formatter<'_>, action: &BackupAction, loca
             write!(f, " FROM {location}")?;
             write_optional(f, " AS OF ", restore.as_of.as_deref().map(quote_literal))?;
             write_options(f, &restore.options)
+        }
+    }
+}
+
+pub(super) fn write_standby(f: &mut Formatter<'_>, action: &StandbyAction) -> fmt::Result {
+    match action {
+        StandbyAction::Start { repository, options } => {
+            write!(f, "START STANDBY FROM {}", Quoted(repository))?;
+            write_options(f, options)
+        }
+        StandbyAction::Promote { as_of, options } => {
+            f.write_str("PROMOTE")?;
+            write_optional(f, " AS OF ", as_of.as_deref().map(quote_literal))?;
+            write_options(f, options)
+        }
+        StandbyAction::Demote(options) => {
+            f.write_str("DEMOTE")?;
+            write_options(f, options)
         }
     }
 }

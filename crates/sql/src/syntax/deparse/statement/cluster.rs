@@ -49,6 +49,7 @@ impl Display for ClusterOperation {
             }
             Self::UnsaltKey { table, key } => write!(f, "ALTER TABLE {table} UNSALT KEY ({})", Commas(key)),
             Self::Backup(action, location) => super::backup::write_operation(f, action, location),
+            Self::Standby(action) => super::backup::write_standby(f, action),
             Self::ResetFragmentStatistics => f.write_str("RESET FRAGMENT STATISTICS"),
             Self::SetSetting(name, value) => write!(f, "ALTER CLUSTER SET {} = {}", Quoted(name), quote_literal(value)),
             Self::ResetSetting(Some(name)) => write!(f, "ALTER CLUSTER RESET {}", Quoted(name)),

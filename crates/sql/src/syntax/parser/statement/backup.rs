@@ -1,4 +1,4 @@
-//! Atoll's statements about repositories, backups and restores.
+//! Atoll's statements about repositories, backups, restores and standbys.
 //!
 //! Invariant: no valid statement of PostgreSQL is taken for one of these. `SHOW backups` still shows a setting.
 
@@ -6,7 +6,8 @@ use super::{Rule, option, words};
 use crate::syntax::Keyword;
 use crate::syntax::parser::Parser;
 use crate::syntax::tree::{
-    BackupAction, BackupLocation, ClusterOperation, Name, OptionValue, RepositoryAction, Restore, Secret, Statement,
+    BackupAction, BackupLocation, ClusterOperation, Name, OptionValue, RepositoryAction, Restore, Secret,
+    StandbyAction, Statement,
 };
 use atoll_model::Result;
 
@@ -18,6 +19,8 @@ pub(super) fn select_rule(p: &Parser) -> Option<Rule> {
         None if p.at_word("BACKUP") => backup,
         None if p.at_word("RESTORE") => restore,
         None if words::at(p, "VERIFY BACKUP") => verify,
+        Some(Keyword::Start) if p.at_word_nth(1, "STANDBY") => standby,
+        None if p.at_word("PROMOTE") || p.at_word("DEMOTE") => standby,
         _ => return None,
     };
     Some(rule)
@@ -62,6 +65,19 @@ fn restore(p: &mut Parser) -> Result<Statement> {
     let as_of = words::after(p, "AS OF", Parser::string)?.map(String::from);
     let restore = Restore { table, new_name, as_of, options: options(p)? };
     Ok(operation(BackupAction::Restore(Box::new(restore)), location))
+}
+
+fn standby(p: &mut Parser) -> Result<Statement> {
+    let action = if p.eat_word("PROMOTE") {
+        let as_of = words::after(p, "AS OF", Parser::string)?.map(String::from);
+        StandbyAction::Promote { as_of, options: options(p)? }
+    } else if p.eat_word("DEMOTE") {
+        StandbyAction::Demote(options(p)?)
+    } else {
+        words::expect(p, "START STANDBY FROM")?;
+        StandbyAction::Start { repository: p.col_label()?, options: options(p)? }
+    };
+    Ok(Statement::ClusterOperation(Box::new(ClusterOperation::Standby(action))))
 }
 
 fn operation(action: BackupAction, location: BackupLocation) -> Statement {

@@ -1,4 +1,4 @@
-//! Atoll's statements about repositories, backups and restores.
+//! Atoll's statements about repositories, backups, restores and standbys.
 //!
 //! Invariant: URLs and credentials are [`Secret`]s.
 
@@ -41,4 +41,15 @@ pub struct Restore {
     pub as_of: Option<String>,
     /// An option without a value has the value `true`.
     pub options: Vec<(Name, String)>,
+}
+
+/// The statements that change between the roles of primary and standby.
+#[derive(Clone, PartialEq, Debug)]
+pub enum StandbyAction {
+    /// `START STANDBY FROM repository [WITH (name = value, …)]`
+    Start { repository: Name, options: Vec<(Name, String)> },
+    /// `PROMOTE [AS OF 'time'] [WITH (name = value, …)]`
+    Promote { as_of: Option<String>, options: Vec<(Name, String)> },
+    /// `DEMOTE [WITH (name = value, …)]`
+    Demote(Vec<(Name, String)>),
 }

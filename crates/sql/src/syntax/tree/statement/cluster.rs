@@ -77,6 +77,7 @@ pub enum ClusterOperation {
     /// `VERIFY TABLE table, …`. The list is empty for `VERIFY [ALL]`.
     Verify(Vec<QualifiedName>),
     Backup(super::BackupAction, super::BackupLocation),
+    Standby(super::StandbyAction),
 }
 
 /// `fragment [OF table]`

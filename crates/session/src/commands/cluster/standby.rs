@@ -1,0 +1,78 @@
+//! START STANDBY, PROMOTE and DEMOTE.
+
+use super::backup::take_flag;
+use super::context::ClusterContext;
+use super::restore::log_end;
+use crate::backups::standby::{await_demotion, await_promotion, change};
+use atoll_backup::log::LogEnd;
+use atoll_model::{Error, PromotionTarget, Result, SiteMapping, StandbyChange, StandbyOptions, StandbyPhase};
+use atoll_sql::syntax::tree::{Name, StandbyAction};
+
+/// Returns the command tag, and the action that a permission error reports.
+pub(super) fn describe(action: &StandbyAction) -> (&'static str, &'static str) {
+    match action {
+        StandbyAction::Start { .. } => ("START STANDBY", "start a standby"),
+        StandbyAction::Promote { .. } => ("PROMOTE", "promote a standby"),
+        StandbyAction::Demote(_) => ("DEMOTE", "demote a primary"),
+    }
+}
+
+pub(super) async fn run(cx: &ClusterContext<'_>, action: &StandbyAction) -> Result<()> {
+    match action {
+        StandbyAction::Start { repository, options } => start(cx, repository, options).await,
+        StandbyAction::Promote { as_of, options } => promote(cx, as_of.as_deref(), options.clone()).await,
+        StandbyAction::Demote(options) => demote(cx, options.clone()).await,
+    }
+}
+
+async fn start(cx: &ClusterContext<'_>, name: &str, given: &[(Name, String)]) -> Result<()> {
+    let options = options(given, "START STANDBY")?;
+    let catalog = cx.shared.cluster.catalog();
+    cx.shared.check_repository(catalog.repositories().require(name)?).await?;
+    if catalog.standby().as_ref().is_some_and(|standby| matches!(standby.phase, StandbyPhase::Fenced(_))) {
+        return rejoin();
+    }
+    change(cx.shared, StandbyChange::Start { repository: name.to_owned(), options }).await
+}
+
+fn rejoin() -> Result<()> {
+    Err(Error::unsupported("a fenced primary cannot become a standby").hint("Start the standby on a new cluster."))
+}
+
+async fn promote(cx: &ClusterContext<'_>, as_of: Option<&str>, mut given: Vec<(Name, String)>) -> Result<()> {
+    let wait = take_flag(&mut given, "wait")?.unwrap_or(true);
+    let is_detached = take_flag(&mut given, "detach")?.unwrap_or(false);
+    if let Some((name, _)) = given.first() {
+        return Err(unrecognized("PROMOTE", name));
+    }
+    let target = match as_of.map(|time| log_end(cx, time)).transpose()? {
+        Some(LogEnd::Time(time)) => PromotionTarget::Time(time),
+        None if is_detached => PromotionTarget::Applied,
+        _ => PromotionTarget::Latest,
+    };
+    change(cx.shared, StandbyChange::BeginPromotion { target, is_detached }).await?;
+    if wait { await_promotion(cx.shared).await } else { Ok(()) }
+}
+
+async fn demote(cx: &ClusterContext<'_>, mut given: Vec<(Name, String)>) -> Result<()> {
+    let wait = take_flag(&mut given, "wait")?.unwrap_or(true);
+    let options = options(&given, "DEMOTE")?;
+    change(cx.shared, StandbyChange::Demote(options)).await?;
+    if wait { await_demotion(cx.shared).await } else { Ok(()) }
+}
+
+fn options(given: &[(Name, String)], command: &str) -> Result<StandbyOptions> {
+    let mut options = StandbyOptions::default();
+    for (name, value) in given {
+        match name.as_str() {
+            "delay" => options.delay = StandbyOptions::parse_delay(value)?,
+            "sites" => options.sites = Some(SiteMapping::parse(value).map(|_| value.clone())?),
+            _ => return Err(unrecognized(command, name)),
+        }
+    }
+    Ok(options)
+}
+
+fn unrecognized(command: &str, option: &str) -> Error {
+    Error::invalid_value(format!("unrecognized {command} option \"{option}\""))
+}
