@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Replica {
     /// The replica's site.
     pub site: SiteId,
-    /// The replica's fragment.
+    /// The ID under which the site [stores](Table::stored_id) the replica's fragment.
     pub fragment: FragmentId,
     /// The table definition from the transaction's catalog.
     pub table: Arc<Table>,
@@ -24,6 +24,7 @@ pub struct Replica {
 impl Replica {
     /// Returns a replica whose rows are read with all their values.
     pub fn new(site: SiteId, fragment: FragmentId, table: Arc<Table>) -> Replica {
+        let fragment = table.stored_id(fragment, site);
         Replica { site, fragment, table, needed: ColumnMask::ALL, projection: ColumnMask::ALL }
     }
 

@@ -93,7 +93,8 @@ table_options! {
     replicas: u32 = REPLICA_COUNT, [Table], LAYOUT, "2";
     /// The replication protocol. The options of a leaderless table are in the fields below, and not in this value.
     replication: Replication =
-        [Replication::All, Replication::Quorum, Replication::Leaderless(Box::default())].map(|own| (own.name(), own)),
+        [Replication::All, Replication::Quorum, Replication::Leaderless(Box::default()), Replication::Global]
+            .map(|own| (own.name(), own)),
         [Table, Partition], LAYOUT, "'quorum'";
     /// The commit quorum of the replica groups that are created for the table.
     quorum: String = TEXT, [Table], LAYOUT, "'cabinet'" with QUORUM;
@@ -162,7 +163,7 @@ impl TableOptions {
             sloppy_quorum: leaderless.map(|options| options.sloppy_quorum),
             conflict: leaderless.map(|options| options.conflict),
             topology: leaderless.map(|options| options.topology.clone()),
-            on_replica_down: on_replica_down.filter(|policy| *policy != OnReplicaDown::default()),
+            on_replica_down: on_replica_down.filter(|policy| *policy != table.replication.default_on_replica_down()),
             read_balance: (table.read_balance != ReadBalance::default()).then_some(table.read_balance),
             auto_split: table.repartitioning.auto.then_some(true),
             cache_ttl: catalog.cache_ttls().get(&table.id).copied().map(Some),
@@ -180,6 +181,9 @@ impl TableOptions {
             layout.colocate_with = catalog.tables().get(parent).map(|parent| parent.name.as_str().to_owned());
             layout.colocate_on = table.position(*column).map(|position| table.columns[position].name.clone());
             return layout;
+        }
+        if table.is_global() {
+            return TableOptions { replication: Some(Replication::Global), ..layout };
         }
         if catalog.placement().is_unspread(table) {
             return layout;
@@ -200,7 +204,7 @@ impl TableOptions {
         layout.replication = match table.replication {
             // Without `fragments`, the option asks for one fragment with a replica on each site.
             Replication::All => (!is_fragmented).then_some(Replication::All),
-            Replication::Quorum => Some(Replication::Quorum),
+            Replication::Quorum | Replication::Global => Some(table.replication.clone()),
             Replication::Leaderless(_) => Some(Replication::Leaderless(Box::default())),
         };
         layout
@@ -229,7 +233,7 @@ impl TableOptions {
             other => other.unwrap_or(Replication::All),
         };
         table.group = self.group_options();
-        table.on_replica_down = self.on_replica_down.unwrap_or_default();
+        table.on_replica_down = self.on_replica_down.unwrap_or(table.replication.default_on_replica_down());
         table.read_balance = self.read_balance.unwrap_or_default();
         table.auto_split = self.auto_split.unwrap_or_default();
         table.cache_ttl = self.cache_ttl.flatten();

@@ -153,11 +153,12 @@ impl BackupSource for BackupService {
             if replica.table.leaderless().is_some() {
                 node.replicator()?.check_not_stale((replica.fragment, replica.site))?;
             }
-            estimated_rows += node.sites.statistics(&replica.table, replica.fragment).rows;
+            let fragment = replica.table.fragment_id(replica.fragment);
+            estimated_rows += node.sites.statistics(&replica.table, fragment).rows;
             if is_external(&catalog, replica.site) {
                 state.external_tables.insert(replica.table.id, replica.table.clone());
             }
-            state.unread.insert(replica.fragment, (replica.site, branch));
+            state.unread.insert(fragment, (replica.site, branch));
         }
         let taken_at = log.map_or(opened_at, |position| position.stamp.time);
         let moment = BackupMoment { cluster: self.cluster(), taken_at, catalog, sequences, log, pause };

@@ -81,8 +81,11 @@ impl Sweep {
                     if owner.is_some_and(was_dropped) {
                         continue;
                     }
-                    let sites = fragment.all_replicas().flat_map(|site| catalog.sites().storage_sites(site));
-                    parts.extend(sites.map(|site| (site, fragment.id, part)));
+                    for replica in fragment.all_replicas() {
+                        let stored_id = table.stored_id(fragment.id, replica);
+                        let sites = catalog.sites().storage_sites(replica);
+                        parts.extend(sites.into_iter().map(|site| (site, stored_id, part)));
+                    }
                 }
             }
         }

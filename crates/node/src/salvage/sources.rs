@@ -194,7 +194,7 @@ impl<'a> Sources<'a> {
             let members = self.groups.get(&id).map_or(&[][..], Vec::as_slice);
             for (member, found) in members {
                 let site = self.sites[member].clone();
-                let image = found.image_of(fragment.id, table);
+                let image = found.image_of(table.stored_id(fragment.id, id), table);
                 let (epoch, index) = found.end;
                 let roster = self.metadata.rosters.get(&id);
                 let is_behind = found.end < members[0].1.end || roster.is_some_and(|r| r.is_ahead_of(epoch, index));

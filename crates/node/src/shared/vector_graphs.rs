@@ -22,9 +22,10 @@ pub(super) fn declare(node: &NodeContext, catalog: &Catalog) {
     let mut replicas = Vec::new();
     for table in catalog.tables().values().filter(|table| has_graphs(table)) {
         for fragment in &table.fragments {
-            let sites = fragment.all_replicas().flat_map(|site| catalog.sites().storage_sites(site));
-            let replica = |site| Replica::new(site, fragment.id, table.clone());
-            replicas.extend(sites.filter(is_local).map(replica));
+            for owner in fragment.all_replicas() {
+                let replica = |site| Replica::new(site, table.stored_id(fragment.id, owner), table.clone());
+                replicas.extend(catalog.sites().storage_sites(owner).into_iter().filter(is_local).map(replica));
+            }
         }
     }
     if let Err(error) = store.keep_graphs(&replicas) {

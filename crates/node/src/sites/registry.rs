@@ -551,21 +551,24 @@ impl MemberSites for Sites {
 #[dyn_async]
 impl SiteInfo for Sites {
     fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics {
+        let fragment = table.fragment_id(fragment);
+        let size_at = |open: &OpenSite| open.site.statistics(table.stored_id(fragment, open.site.id()));
         let replicas = table.fragments.iter().find(|f| f.id == fragment).into_iter().flat_map(|f| &f.replicas);
         let mut sites = replicas.filter_map(|site| self.get(*site).ok());
         let Some(first) = sites.next() else { return FragmentStatistics::default() };
-        let statistics = first.site.statistics(fragment);
+        let statistics = size_at(&first);
         if statistics.rows > 0 && !first.site.is_down() {
             return statistics;
         }
         // The size at a site that is down or has not reported yet is unknown. Versions are comparable only at one site.
-        let mut others = sites.filter(|open| !open.site.is_down()).map(|open| open.site.statistics(fragment));
+        let mut others = sites.filter(|open| !open.site.is_down()).map(|open| size_at(&open));
         let size = others.find(|other| other.rows > 0).unwrap_or(statistics);
         FragmentStatistics { change_version: statistics.change_version, ..size }
     }
 
     async fn current_size(&self, table: &Table, fragment: FragmentId) -> Option<FragmentStatistics> {
         for site in &table.fragments[table.fragment_position(fragment)?].replicas {
+            let fragment = table.stored_id(fragment, *site);
             if let Ok(open) = self.get(*site)
                 && !open.site.is_down()
                 && matches!(tokio::time::timeout(SIZE_TIMEOUT, open.site.refresh_size(fragment)).await, Ok(Ok(())))

@@ -33,7 +33,7 @@ impl<'a> Route<'a> {
         let Fragment { replicas, joining, lost, .. } = table.fragments.get(fragment_index)?;
         let backfill_targets = match table.replication {
             // A replica group counts as one replica, because its site handles the quorum.
-            Replication::All | Replication::Quorum => joining,
+            Replication::All | Replication::Quorum | Replication::Global => joining,
             // Joining replicas catch up through replication. Rows are written to one replica (see
             // `Route::restrict_to`), and DDL is applied to all.
             Replication::Leaderless(_) => &NO_REPLICAS,

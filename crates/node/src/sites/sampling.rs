@@ -18,8 +18,10 @@ pub(crate) type FragmentSites = Vec<Vec<Arc<dyn Site>>>;
 
 /// Samples the fragments of a table, or evenly spaced ones if there are many.
 pub(super) async fn collect(table: Arc<Table>, sites: FragmentSites, effort: SampleEffort) -> Result<TableStatistics> {
-    let has_rows =
-        |position: &usize| sites[*position].iter().any(|site| site.statistics(table.fragments[*position].id).rows > 0);
+    let has_rows = |position: &usize| {
+        let fragment = table.fragments[*position].id;
+        sites[*position].iter().any(|site| site.statistics(table.stored_id(fragment, site.id())).rows > 0)
+    };
     let mut candidates: Vec<usize> = (0..sites.len()).collect();
     // Most partitions of a table can be empty.
     if candidates.len() > MAX_SAMPLED_FRAGMENTS && candidates.iter().any(has_rows) {
@@ -63,10 +65,10 @@ pub(super) fn refresh_sizes(tasks: &TaskScope, table: &Table, sites: FragmentSit
         |site: &Arc<dyn Site>| site.round_trip() != Some(Duration::ZERO) && site.external_database().is_none();
     let first_sites = sites.into_iter().map(|sites| sites.into_iter().next().filter(is_on_other_node));
     let replicas = first_sites.zip(table.fragments.iter()).filter_map(|(site, fragment)| Some((site?, fragment.id)));
-    let replicas: Vec<_> = replicas.collect();
+    let replicas: Vec<_> = replicas.map(|(site, fragment)| (table.stored_id(fragment, site.id()), site)).collect();
     if !replicas.is_empty() {
         tasks.spawn(async move {
-            for (site, fragment) in replicas {
+            for (fragment, site) in replicas {
                 // The next refresh tries again.
                 if timeout(SIZE_TIMEOUT, site.refresh_size(fragment)).await.is_err() {
                     break;

@@ -64,7 +64,7 @@ struct Layout {
 
 impl Layout {
     fn replicas(&self) -> Vec<Purge> {
-        self.table.fragments.iter().flat_map(|own| own.replicas.iter().map(move |site| (*site, own.id))).collect()
+        self.table.fragments.iter().flat_map(|own| replicas_of(&self.table, own)).collect()
     }
 
     /// Returns the current definition of the table with this layout, unless a column that places rows is gone.
@@ -79,6 +79,10 @@ impl Layout {
             ..current.clone()
         })
     }
+}
+
+fn replicas_of(table: &Table, fragment: &Fragment) -> Vec<Purge> {
+    fragment.replicas.iter().map(|site| (*site, table.stored_id(fragment.id, *site))).collect()
 }
 
 fn key(table: RelationId, version: CatalogVersion) -> Vec<u8> {
@@ -171,7 +175,7 @@ pub(crate) async fn expire(node: &NodeContext) -> Result<BTreeSet<Purge>> {
         let table = &layout.table;
         replaced_contents += usize::from(layout.cause == Cause::NewRows);
         let is_surplus = |own: &&Fragment| {
-            own.replicas.iter().any(|site| dropped.contains(&(*site, own.id)) && !kept.contains(&(*site, own.id)))
+            replicas_of(table, own).iter().any(|replica| dropped.contains(replica) && !kept.contains(replica))
         };
         let bytes: u64 =
             table.fragments.iter().filter(is_surplus).map(|own| node.sites.statistics(table, own.id).bytes).sum();

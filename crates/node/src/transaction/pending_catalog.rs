@@ -179,7 +179,7 @@ impl CatalogOverlay {
             let new = next.tables().get(id);
             let is_gone = |f: &Fragment| committed.into_iter().chain(new).all(|t| t.fragment_position(f.id).is_none());
             for fragment in table.fragments.iter().filter(|f| is_gone(f) && f.adopted.is_empty()) {
-                self.discarded.extend(fragment.all_replicas().map(|site| (site, fragment.id)));
+                self.discarded.extend(fragment.all_replicas().map(|site| (site, table.stored_id(fragment.id, site))));
             }
         }
     }
@@ -316,7 +316,8 @@ fn replicas_of(catalog: &Catalog, table: &Table) -> Vec<Purge> {
     let mut replicas = vec![];
     for fragment in table.fragments.iter().chain(table.target_fragments()) {
         let is_purged = |site: &SiteId| !fragment.adopted.contains_key(site) || catalog.sites().is_group(*site);
-        replicas.extend(fragment.all_replicas().filter(is_purged).map(|site| (site, fragment.id)));
+        replicas
+            .extend(fragment.all_replicas().filter(is_purged).map(|site| (site, table.stored_id(fragment.id, site))));
     }
     replicas
 }

@@ -158,7 +158,7 @@ impl Reader<'_> {
         &self,
         table: &Arc<Table>,
         site: SiteId,
-        scan: RangeScan,
+        mut scan: RangeScan,
         needed: ColumnMask,
     ) -> Result<RowStream> {
         self.check_index(table, scan.index)?;
@@ -175,7 +175,8 @@ impl Reader<'_> {
             replica = Some(chosen.needing(needed));
         }
         let Some(replica) = replica else { return Ok(stream::empty().boxed()) };
-        for sequence in &scan.sequences {
+        for sequence in &mut scan.sequences {
+            sequence.fragment = table.stored_id(sequence.fragment, site);
             self.node.meters.count_ranges(table, sequence.position as usize, scan.index, &sequence.ranges);
         }
         let open = self.node.sites.get(site)?;
@@ -202,7 +203,7 @@ impl Reader<'_> {
             .sources
             .iter()
             .flat_map(|source| source.fragments().map(|id| (&source.replica.table, id)))
-            .filter_map(|(table, id)| Some((table.clone(), table.fragments.iter().position(|f| f.id == id)?)))
+            .filter_map(|(table, id)| Some((table.clone(), table.fragment_position(id)?)))
             .collect();
         for (table, fragment_index) in &fragments {
             table.check_not_lost(&table.fragments[*fragment_index])?;

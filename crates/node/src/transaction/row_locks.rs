@@ -71,12 +71,13 @@ impl RowLocker<'_> {
         locked: &mut [LockedRow],
     ) -> Result<()> {
         let mut participants = vec![self.node.sites.participant(first.site)?];
+        let fragment = first.table.fragment_id(first.fragment);
         let mut replicas = vec![];
         for site in others {
             let participant = self.node.sites.participant(*site)?;
             if !participants.contains(&participant) {
                 participants.push(participant);
-                replicas.push(Replica::new(*site, first.fragment, first.table.clone()).needing(ColumnMask::NONE));
+                replicas.push(Replica::new(*site, fragment, first.table.clone()).needing(ColumnMask::NONE));
             }
         }
         let mut do_replicas_differ = false;

@@ -21,6 +21,10 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
     // Drivers do not need `repartitioning`, and it would expose the bounds of past and ongoing splits.
     let repartitioning = RepartitionState::default();
     let mut stripped = Table { indexes: vec![], checks: vec![], foreign_keys: vec![], repartitioning, ..table.clone() };
+    // Older drivers do not know global tables.
+    if table.is_global() {
+        stripped.replication = atoll_model::Replication::All;
+    }
     // Older drivers cannot read a map with subpartitions.
     if table.has_subpartitions()
         || table

@@ -21,7 +21,10 @@ async fn rows(s: Context<'_>) -> Vec<Row> {
     let responses = join_all(requests).await;
     let mut names = HashMap::new();
     for table in s.catalog.tables().values() {
-        names.extend(table.fragments.iter().map(|fragment| (fragment.id, (&table.name, &fragment.name))));
+        for fragment in &table.fragments {
+            let stored_ids = fragment.all_replicas().map(|site| table.stored_id(fragment.id, site));
+            names.extend(stored_ids.map(|id| (id, (&table.name, &fragment.name))));
+        }
     }
     let mut rows = vec![];
     for (site, replicas) in s.catalog.sites().values().zip(responses) {

@@ -100,11 +100,11 @@ pub fn partition_key(table: &Table, fragment: Option<usize>) -> Option<String> {
 }
 
 /// Returns a table's effective replication mode. The mode is `quorum` if all serving replicas are stored on replica
-/// groups, regardless of the mode that the table declares.
+/// groups, unless the table is global.
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
     let is_stored_on_groups = sites.peek().is_some() && sites.all(|site| catalog.sites().is_group(*site));
-    if is_stored_on_groups { Replication::Quorum } else { table.replication.clone() }
+    if is_stored_on_groups && !table.is_global() { Replication::Quorum } else { table.replication.clone() }
 }
 
 /// Formats a fragment's bounds as `FOR VALUES …`. With `hide_values`, each value is replaced by a placeholder.

@@ -48,7 +48,7 @@ pub use restore::SiteMapping;
 pub use tables::{check_bounds, check_can_rebuild, check_mergeable};
 
 use crate::{Auxiliary, Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
-use placement::{groups, layout, losses, repartition, replica_moves, sites};
+use placement::{global_tables, groups, layout, losses, repartition, replica_moves, sites};
 use services::{blobs, changefeeds, endpoints, topics};
 use tables::{
     alter, create, fragments, global_indexes, indexes, key_comparison, leaderless, materialized, partition_oids,
@@ -98,6 +98,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
         repartition::abort_invalidated_repartitions(&mut next, catalog);
     }
     layout::reconcile(&mut next, catalog, command)?;
+    global_tables::reconcile(&mut next, catalog, command)?;
     partition_oids::preserve(&mut next, catalog);
     partition_oids::check(&next, catalog)?;
     losses::check_lost_unchanged(&next, catalog, command)?;

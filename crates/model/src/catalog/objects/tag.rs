@@ -61,6 +61,8 @@ pub enum Tag {
     Preparing,
     /// The table is leaderless.
     Leaderless,
+    /// The table is global.
+    Global,
     /// The table stores `xmin`.
     Versioned,
     /// A column of the table has an ICU collation or a user-defined one.

@@ -20,6 +20,7 @@ macro_rules! queries {
 
 mod families;
 mod global_indexes;
+mod global_tables;
 mod logging;
 mod lookups;
 mod objects;
@@ -33,6 +34,7 @@ mod texts;
 
 pub use families::{Families, Family, FamilyId, FamilyMember, Realignment};
 pub use global_indexes::GlobalIndexes;
+pub use global_tables::GlobalTables;
 pub use logging::Logging;
 pub use lookups::Tags;
 pub use objects::Objects;

@@ -66,7 +66,7 @@ impl<'a> Placement<'a> {
                 [1, default_replicas].contains(&new.replicas)
                     && self.catalog.sites.default_groups().count() >= default_replicas as usize
             }
-            Replication::Leaderless(_) => false,
+            Replication::Leaderless(_) | Replication::Global => false,
         };
         self.catalog.cluster_settings.default_replication == DefaultReplication::Quorum
             && accepts_default
@@ -148,7 +148,7 @@ impl<'a> Placement<'a> {
             "{}{scheme}, {} ({}), on {}",
             count(stored.len(), "fragment"),
             count(stored.iter().map(Vec::len).min().unwrap_or(0), "replica"),
-            if is_on_groups { Replication::Quorum.name() } else { table.replication.name() },
+            if is_on_groups && !table.is_global() { Replication::Quorum.name() } else { table.replication.name() },
             Vec::from_iter(sites).join(", ")
         )
     }

@@ -117,6 +117,8 @@ fn add_placement(catalog: &Catalog, table: &Table, tags: &mut BTreeSet<Tag>) {
     }
     tags.extend(table.numbered_like.map(Tag::NumberedLike));
     tags.extend(table.leaderless().map(|_| Tag::Leaderless));
+    tags.extend(table.is_global().then_some(Tag::Global));
+    tags.extend(table.repartitioning.copies.iter().map(|copy| Tag::Fragment(copy.stored_id)));
     let database = catalog.schemas.database_of(table.name.schema());
     tags.extend(site_before_spreading(catalog, table).map(|site| Tag::Unspread(database, site)));
 }
@@ -133,6 +135,7 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     newest(&[
         (13, !table.column_orders.is_empty() || !table.skipped.is_empty() || table.has_shards()),
         (13, table.columns.iter().any(|column| column.widened_from.is_some() || column.is_backfilled)),
+        (13, !repartitioning.copies.is_empty()),
         (13, table.shadows.is_some() || table.numbered_like.is_some()),
         (13, table.indexes.iter().any(|index| index.removals.is_some())),
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),

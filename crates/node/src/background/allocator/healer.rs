@@ -76,7 +76,10 @@ impl Healer {
         }
         self.settled = None;
         let snapshot = ClusterSnapshot::take(allocator, catalog.cluster_settings().auto_rebalance).await?;
-        let has_changed = snapshot.change_members(node).await;
+        let has_changed = match snapshot.change_members(node).await {
+            Ok(false) => super::global_tables::follow_groups(node).await,
+            outcome => outcome,
+        };
         if matches!(has_changed, Ok(true)) {
             return Ok(Duration::ZERO);
         }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Decisions, without I/O | [`topology`], [`group_plan`], [`move_plan`] |
 //! | Their inputs and catalog commands | [`default_groups`], [`units`], [`families`] |
-//! | The coordinator's background task | [`healer`] |
+//! | The coordinator's background task | [`healer`], [`global_tables`] |
 //! | Statements | [`moves`], [`rebalance`], [`drain`], [`evacuate`] |
 //!
 //! There is no durable state besides the catalog and the rosters. IDs order fragments and sites by age, and automatic
@@ -17,6 +17,7 @@ mod default_groups;
 mod drain;
 mod evacuate;
 mod families;
+mod global_tables;
 mod group_plan;
 mod healer;
 mod move_plan;

@@ -228,8 +228,9 @@ impl SiteQueryExec {
     /// Returns the names of the fragments that the query reads.
     pub(crate) fn fragments(&self) -> Vec<String> {
         let names = |source: &Source| -> Vec<String> {
-            let fragments = &source.replica.table.fragments;
-            source.fragments().filter_map(|id| Some(fragments.iter().find(|f| f.id == id)?.name.clone())).collect()
+            let table = &source.replica.table;
+            let name = |id| Some(table.fragments[table.fragment_position(id)?].name.clone());
+            source.fragments().filter_map(name).collect()
         };
         self.request.query.sources.iter().flat_map(names).collect()
     }

@@ -142,6 +142,7 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) ->
             Some(scheme)
         }
         (None, Some(Partitioning::None)) => Some(NewFragmentation::Replicated),
+        (None, None) if request.replication == Some(Replication::Global) => Some(NewFragmentation::Replicated),
         (None, None) => (detaches && is_derived).then_some(NewFragmentation::Default),
     };
     if is_internal(table) && request != (LayoutRequest { on_default_groups: true, ..LayoutRequest::default() }) {

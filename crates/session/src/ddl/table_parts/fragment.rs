@@ -94,6 +94,7 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
             .hint("Omit the option from the fragment."));
     }
     match (&options.replication, is_stored_on_groups || table.replication == Replication::Quorum) {
+        (Some(Replication::Global), _) => Err(invalid("a partition cannot have replication = 'global'")),
         (Some(Replication::All), true) => {
             Err(invalid("fragment stored on a replica group must use quorum replication")
                 .hint("Omit the \"replication\" option."))

@@ -20,6 +20,9 @@ pub(crate) fn apply_placement(
     catalog: &Catalog,
 ) -> Result<()> {
     catalog.placement().sites_named(options.sites())?;
+    if options.replication == Some(Replication::Global) {
+        check_global(options)?;
+    }
     table.fragmentation = match (&options.colocate_with, partition_by) {
         (Some(_), Some(_)) => return Err(invalid("cannot specify both colocate_with and PARTITION BY")),
         (Some(parent), None) => colocation(table, parent, options, catalog)?,
@@ -59,6 +62,16 @@ pub(crate) fn apply_placement(
     table.may_start_unspread =
         uses_default_placement && options.fragments.is_none() && !table.has_explicit_replication && !table.auto_split;
     Ok(())
+}
+
+/// Rejects the options that would place the rows of a global table.
+fn check_global(options: &TableOptions) -> Result<()> {
+    let is_placing = |name: &str| {
+        matches!(name, "sites" | "fragments" | "replicas" | "colocate_with" | "region" | "region_column" | "survive")
+    };
+    let Some(option) = options.given().find(|option| is_placing(option.name)) else { return Ok(()) };
+    Err(invalid(format!("cannot specify option \"{}\" with replication = 'global'", option.name))
+        .detail("A global table has one fragment, with a copy in every default replica group."))
 }
 
 fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &Catalog) -> Result<NewFragmentation> {

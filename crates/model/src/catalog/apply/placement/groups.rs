@@ -38,7 +38,8 @@ pub(crate) fn check_groups(catalog: &Catalog, before: &Catalog, checked: &Catalo
     let group_members: BTreeMap<SiteId, Vec<SiteId>> =
         catalog.sites.groups().map(|g| (g.id, catalog.sites.storage_sites(g.id))).collect();
     let checked_tables = if catalog.sites == checked.sites { checked.tables.clone() } else { Tables::default() };
-    for (_, table) in catalog.tables.updated_since(&checked_tables) {
+    // Each copy of a global table is stored under an ID of its own.
+    for (_, table) in catalog.tables.updated_since(&checked_tables).filter(|(_, table)| !table.is_global()) {
         for fragment in &table.fragments {
             let non_group_site = fragment.all_replicas().find(|site| !group_members.contains_key(site));
             if let (Replication::Quorum, Some(site)) = (&table.replication, non_group_site) {
@@ -112,7 +113,7 @@ impl GroupAllocator {
             !specified_sites.is_empty() && specified_sites.iter().all(|site| self.catalog.sites.is_group(*site));
         let is_placed = all_sites_are_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });
         let needs_new_groups = match table.replication {
-            Replication::All | Replication::Leaderless(_) => false,
+            Replication::All | Replication::Leaderless(_) | Replication::Global => false,
             Replication::Quorum => !is_placed && !self.catalog.placement().places_on_default_groups(table),
         };
         if !needs_new_groups {

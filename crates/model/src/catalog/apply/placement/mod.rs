@@ -1,5 +1,6 @@
 //! The commands that change sites, and the placement of existing tables.
 
+pub(super) mod global_tables;
 pub(super) mod groups;
 pub(super) mod layout;
 pub(super) mod losses;

@@ -91,6 +91,10 @@ impl<'a> Placer<'a> {
         let mut table = source.clone();
         let name = self.source.display_name(&source.name);
         (table.repartitioning.in_progress, table.repartitioning.replica_change) = (None, None);
+        table.repartitioning.copies.clear();
+        if table.is_global() {
+            return Ok(self.place_global(table, &name, warnings));
+        }
         for fragment in &mut table.fragments {
             let pending = fragment.joining.iter().chain(&fragment.stale_replicas);
             let additional = pending.filter(|(_, replica)| replica.replaces.is_none()).map(|(site, _)| site);
@@ -120,6 +124,22 @@ impl<'a> Placer<'a> {
         }
         self.adapt_leaderless(&mut table);
         Ok((table, allocation))
+    }
+
+    /// Gives a global table a copy in each default group of the target, or else a replica on each of its hosts.
+    fn place_global(&self, mut table: Table, name: &str, warnings: &mut BTreeSet<String>) -> (Table, Allocation) {
+        let target = &self.target.catalog;
+        let groups = target.global_tables().groups().ok();
+        if groups.is_none() {
+            warnings.insert(format!("table \"{name}\" has replication = 'all' because there is no default group"));
+            table.replication = Replication::All;
+        }
+        let sites = groups.unwrap_or_else(|| hosts(target));
+        for fragment in &mut table.fragments {
+            fragment.replicas.clone_from(&sites);
+            (fragment.joining, fragment.stale_replicas, fragment.lost) = Default::default();
+        }
+        (table, Allocation::new(vec![], 1))
     }
 
     fn allocation(&mut self, table: &Table) -> Allocation {

@@ -59,8 +59,13 @@ pub(super) fn fragment_table(
             }
         }
         NewFragmentation::Replicated => {
-            let sites =
-                if allocation.sites.is_empty() { catalog.sites.default_sites_for_unfragmented(table) } else { sites };
+            let sites = if table.is_global() {
+                catalog.global_tables().groups()?
+            } else if allocation.sites.is_empty() {
+                catalog.sites.default_sites_for_unfragmented(table)
+            } else {
+                sites
+            };
             let adopted =
                 adopt::resolve_adoption(catalog, table, new.adopted.as_deref(), &sites, !new.foreign_keys.is_empty())?;
             let fragment = Fragment {
@@ -151,6 +156,10 @@ fn derive(catalog: &mut Catalog, table: &mut Table, new: &NewTable, parent: &Rel
             .hint("A derived table uses its parent's sites. Omit \"sites\" and \"replicas\"."));
     }
     let parent = catalog.table_named(parent)?;
+    if parent.is_global() {
+        return Err(Error::unsupported(format!("cannot co-locate with global table \"{}\"", parent.name))
+            .hint("Use a foreign key. A global table has a copy beside the rows of every default table."));
+    }
     if parent.has_subpartitions() {
         let message = format!("cannot co-locate with table \"{}\", which has subpartitions", parent.name);
         return Err(Error::unsupported(message));

@@ -179,6 +179,8 @@ pub enum Replication {
     Quorum,
     /// Any replica accepts writes and propagates them to the others.
     Leaderless(Box<LeaderlessOptions>),
+    /// Read one, write all, with a replica in every default group.
+    Global,
 }
 
 impl Replication {
@@ -188,6 +190,7 @@ impl Replication {
             Replication::All => "all",
             Replication::Quorum => "quorum",
             Replication::Leaderless(_) => "leaderless",
+            Replication::Global => "global",
         }
     }
 }

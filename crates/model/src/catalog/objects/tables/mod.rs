@@ -9,6 +9,7 @@ mod exclusion;
 mod fragment;
 mod fragments;
 pub(crate) mod global_index;
+mod global_table;
 mod hidden_parts;
 mod index;
 mod index_definition;
@@ -45,7 +46,7 @@ pub use partition_bounds::PartitionBounds;
 pub use preparation::{Preparation, PreparationStep, PreparedPart, Shadows};
 pub use rekey::{ColumnSource, Rekey, RekeyProjection, RekeyStep};
 pub use repartition::{RepartitionOp, RepartitionStep};
-pub use repartition_state::{Repartition, RepartitionState};
+pub use repartition_state::{Repartition, RepartitionState, StoredCopy};
 pub use shadows::ShadowTracker;
 pub use table::{
     CHANGE_STREAM_TABLE, Column, ColumnOrder, Generated, Index, OUTBOX_NAME, ROW_ID_COLUMN, SkippedNumbers, Table,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::fragment::{ReplicaChange, TargetLayout};
-use crate::{FragmentBounds, FragmentId, Fragments};
+use crate::{FragmentBounds, FragmentId, Fragments, SiteId};
 
 /// The repartitioning state of a table. For co-located tables, the `auto` and `by_load` of the root table apply.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -24,6 +24,20 @@ pub struct RepartitionState {
     /// The replica change in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica_change: Option<Box<ReplicaChange>>,
+    /// The copies of a global table, including those of a target fragment.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<StoredCopy>,
+}
+
+/// A replica of a [global table](crate::Table::is_global).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredCopy {
+    /// The fragment.
+    pub fragment: FragmentId,
+    /// The replica group.
+    pub site: SiteId,
+    /// The ID under which the group stores the fragment.
+    pub stored_id: FragmentId,
 }
 
 impl RepartitionState {

@@ -297,8 +297,9 @@ impl Table {
         }
     }
 
-    /// Returns the position of a fragment.
+    /// Returns the position of a fragment, given its ID or a [stored ID](Table::stored_id).
     pub fn fragment_position(&self, fragment: FragmentId) -> Option<usize> {
+        let fragment = self.fragment_id(fragment);
         self.fragments.iter().position(|f| f.id == fragment)
     }
 
@@ -401,14 +402,14 @@ impl Table {
     pub fn leaderless(&self) -> Option<&LeaderlessOptions> {
         match &self.replication {
             Replication::Leaderless(options) => Some(options),
-            Replication::All | Replication::Quorum => None,
+            Replication::All | Replication::Quorum | Replication::Global => None,
         }
     }
 
     pub(crate) fn leaderless_mut(&mut self) -> Option<&mut LeaderlessOptions> {
         match &mut self.replication {
             Replication::Leaderless(options) => Some(options),
-            Replication::All | Replication::Quorum => None,
+            Replication::All | Replication::Quorum | Replication::Global => None,
         }
     }
 

@@ -173,7 +173,8 @@ fn allocated_replicas(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, 
             if fragment.all_replicas().any(|site| site == group) {
                 let target = table.rekey().map(|rekey| &rekey.target);
                 let definition = target.filter(|own| own.fragment_position(fragment.id).is_some()).unwrap_or(table);
-                replicas.insert(fragment.id, Replica::new(group, fragment.id, definition.clone()));
+                let replica = Replica::new(group, fragment.id, definition.clone());
+                replicas.insert(replica.fragment, replica);
             }
         }
     }

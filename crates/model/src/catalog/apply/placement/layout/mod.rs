@@ -61,6 +61,8 @@ fn begin(catalog: &mut Catalog, table: &Table, request: &LayoutRequest) -> Resul
 /// and a site cannot store a fragment for two replica groups.
 fn needs_new_fragments(sites: &Sites, table: &Table, layout: &TargetLayout, targets: &[Fragment]) -> bool {
     let conflict = match &layout.replication {
+        Replication::Global => return !table.is_global(),
+        _ if table.is_global() => return true,
         Replication::Leaderless(options) => Some(options.conflict),
         Replication::All | Replication::Quorum => None,
     };

@@ -24,6 +24,12 @@ pub(crate) fn plan(
     request: &LayoutRequest,
 ) -> Result<(TargetLayout, Vec<Fragment>)> {
     check_can_change(catalog, table)?;
+    if request.replication == Some(Replication::Global) {
+        return plan_global(catalog, table, request);
+    }
+    if table.is_global() {
+        return plan_leaving_global(catalog, groups, table, request);
+    }
     if let Some(chosen) = &request.plan {
         return plan_chosen(catalog, table, chosen);
     }
@@ -70,7 +76,7 @@ pub(crate) fn plan(
     allocation.family = (request.spread == Some(SpreadCause::Automatic)).then_some(table.id);
     let on_replica_down = match allocator.replication {
         Replication::All => table.on_replica_down,
-        Replication::Quorum | Replication::Leaderless(_) => OnReplicaDown::Refuse,
+        Replication::Quorum | Replication::Leaderless(_) | Replication::Global => OnReplicaDown::Refuse,
     };
     let layout = TargetLayout {
         fragmentation: target.fragmentation,
@@ -83,6 +89,59 @@ pub(crate) fn plan(
         blocks_writers: table.leaderless().is_some(),
     };
     Ok((layout, fragments))
+}
+
+/// Plans a copy in each default group. The copies of a table that is already global stay where they are.
+fn plan_global(catalog: &Catalog, table: &Table, request: &LayoutRequest) -> Result<(TargetLayout, Vec<Fragment>)> {
+    let plain = LayoutRequest {
+        fragmentation: request.fragmentation.clone().filter(|scheme| *scheme == NewFragmentation::Replicated),
+        replication: request.replication.clone(),
+        on_replica_down: request.on_replica_down,
+        down_sites: request.down_sites.clone(),
+        ..LayoutRequest::default()
+    };
+    if *request != plain {
+        return Err(invalid("cannot specify a layout with replication = 'global'")
+            .detail("A global table has one fragment, with a copy in every default replica group."));
+    }
+    let keeps_bounds = table.fragmentation == Fragmentation::None;
+    if !keeps_bounds {
+        catalog.placement().check_may_be_split(table)?;
+    }
+    let name = table.fragments.first().filter(|_| keeps_bounds).map_or(table.name.as_str(), |only| only.name.as_str());
+    let copies = catalog.global_tables().groups()?;
+    let current = table.is_global().then_some(table.on_replica_down);
+    let layout = TargetLayout {
+        fragmentation: Fragmentation::None,
+        replication: Replication::Global,
+        on_replica_down: request.on_replica_down.or(current).unwrap_or(Replication::Global.default_on_replica_down()),
+        allocation: Allocation::new(vec![], 1),
+        is_declared: false,
+        keeps_bounds,
+        blocks_writers: table.leaderless().is_some(),
+    };
+    Ok((layout, vec![Fragment::serving(FragmentId(0), name.to_owned(), FragmentBounds::All, copies)]))
+}
+
+/// Plans another layout for a global table, as if it were a default table with one fragment.
+fn plan_leaving_global(
+    catalog: &Catalog,
+    groups: &mut GroupAllocator,
+    table: &Table,
+    request: &LayoutRequest,
+) -> Result<(TargetLayout, Vec<Fragment>)> {
+    let mut plain = Table { replication: Replication::All, on_replica_down: OnReplicaDown::Refuse, ..table.clone() };
+    let mut home = catalog.placement().groups_for_new_fragments()?;
+    home.truncate(1);
+    for fragment in &mut plain.fragments {
+        *fragment = Fragment::serving(fragment.id, fragment.name.clone(), fragment.bounds.clone(), home.clone());
+    }
+    let is_default = request.sites.is_empty()
+        && request.group.is_empty()
+        && request.replicas.is_none()
+        && matches!(request.replication, None | Some(Replication::Quorum));
+    let request = LayoutRequest { on_default_groups: request.on_default_groups || is_default, ..request.clone() };
+    plan(catalog, groups, &plain, &request)
 }
 
 /// Plans the layout that Atoll has chosen, unless a concurrent change has ruled it out.

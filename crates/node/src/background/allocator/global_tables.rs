@@ -1,0 +1,52 @@
+//! Gives global tables a copy in each new default group, and removes their copies from the groups that are retiring.
+//!
+//! Invariant: copies change only through a replica change, which drops none before the remaining ones serve.
+
+use super::change_catalog;
+use crate::shared::context::NodeContext;
+use atoll_model::{Catalog, CatalogCommand, LayoutRequest, LayoutStep, Replication, Result, SiteId, Table, Tag};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Starts the next change of a global table's copies. Returns false if there is none.
+///
+/// # Errors
+/// The last error, if no change can start.
+pub(super) async fn follow_groups(node: &Arc<NodeContext>) -> Result<bool> {
+    let catalog = node.catalog.latest();
+    let outdated: Vec<_> = catalog
+        .tags()
+        .tables(Tag::Global)
+        .filter(|table| next_command(&catalog, table).is_some())
+        .map(|table| table.id)
+        .collect();
+    let mut outcome = Ok(false);
+    for id in outdated {
+        let plan = |latest: &Catalog| {
+            let table = latest.tables().get(&id).filter(|table| table.is_global());
+            Ok(Vec::from_iter(table.and_then(|table| next_command(latest, table))))
+        };
+        match change_catalog(node, plan).await {
+            Ok(()) => return Ok(true),
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+fn next_command(catalog: &Catalog, table: &Table) -> Option<CatalogCommand> {
+    let wanted: BTreeSet<SiteId> = catalog.global_tables().groups().ok()?.into_iter().collect();
+    let fragment = table.fragments.first().filter(|fragment| !fragment.lost)?;
+    let step = if let Some(change) = &table.repartitioning.replica_change {
+        // The change would wait forever for a copy in a group that is gone for good.
+        change.sites.iter().flatten().any(|site| !wanted.contains(site)).then_some(LayoutStep::Cancel)?
+    } else {
+        let is_idle = table.change_id().is_none() && !table.has_unfinished_parts();
+        if !is_idle || fragment.all_replicas().collect::<BTreeSet<_>>() == wanted {
+            return None;
+        }
+        let request = LayoutRequest { replication: Some(Replication::Global), ..LayoutRequest::default() };
+        LayoutStep::Begin(Box::new(request))
+    };
+    Some(CatalogCommand::Layout { table: table.name.clone(), step })
+}
