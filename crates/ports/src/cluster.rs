@@ -16,9 +16,9 @@ pub use snapshot::{SnapshotAt, SnapshotId, SnapshotIds};
 pub use transaction::{
     CatalogAccess, CommitControl, CopiedRows, DeferredConstraints, FoundRow, FragmentKeys, FragmentRef,
     FragmentVersion, KeyLock, LocalReplicas, OnConflict, OnlyStatement, Publishing, ReadPlacement, ReadTracking,
-    RowLocks, RowReads, RowWrites, Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl,
+    RowLocks, RowReads, RowWrites, Savepoints, SchemaChanges, SharedLock, SiteUpdate, SnapshotControl, Staleness,
     StatementShipping, TableLock, TableLocks, Transaction, TransactionActivity, TransactionIds, TransactionSettings,
-    UniqueLookup, WriteMode,
+    UniqueLookup, UsedRegions, WriteMode,
 };
 
 use crate::branch_options::Isolation;
@@ -191,7 +191,7 @@ pub struct ReplicaAccess {
     pub site: SiteId,
     /// True if the statement wrote to it.
     pub writes: bool,
-    /// True if the site is a replica group, and the statement chose to read this node's member instead of the leader.
+    /// True if the site is a replica group, and the statement chose to read a member near this node instead of the leader.
     pub is_at_follower: bool,
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: a replica that serves both in a transaction's catalog and in [`Snapshot::later_catalog`] has every commit
 //! of the snapshot. A change of layout reaches all nodes before any writer uses it.
 
+use crate::coordinator::LedgerTime;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use atoll_model::{CatalogVersion, CommitTime, NodeId, RelationId, Table};
 use parking_lot::Mutex;
@@ -14,6 +15,9 @@ use tokio::time::Instant;
 
 /// Time after which another node's hold expires unless it is renewed.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time for which recent snapshots are taken after a reader has asked for one.
+const DEMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A snapshot of all embedded data.
 #[derive(Clone)]
@@ -38,6 +42,8 @@ pub(crate) enum Origin {
     Store,
     /// Another transaction has exported it.
     Imported,
+    /// The node has requested it for the readers that accept a [recent](RecentSnapshot) one.
+    Recent,
     /// AS OF SYSTEM TIME. The catalog is newer than the snapshot.
     Past(Arc<DefinitionTimes>),
 }
@@ -75,6 +81,26 @@ pub(crate) struct ExportedSnapshot {
     pub(crate) catalog: Arc<IndexedCatalog>,
 }
 
+/// A snapshot for the readers that accept some staleness.
+pub(crate) struct RecentSnapshot {
+    pub(crate) snapshot: Snapshot,
+    /// A time before the request for its timestamp.
+    pub(crate) requested: LedgerTime,
+}
+
+/// How often readers need a recent snapshot, and when one last needed it that often.
+struct Demand {
+    interval: Duration,
+    requested_at: Instant,
+}
+
+/// A node's recent snapshot. A task renews it for as long as there is a demand.
+#[derive(Default)]
+struct Recent {
+    snapshot: Option<Arc<RecentSnapshot>>,
+    demand: Option<Demand>,
+}
+
 /// A part of a table that DDL can create anew.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub(crate) enum TablePart {
@@ -94,9 +120,42 @@ pub(crate) struct SnapshotRegistry {
     holds: Mutex<HashMap<NodeId, (CommitTime, Instant)>>,
     /// The stored times for one version of the catalog.
     pub(crate) definition_times: Mutex<Option<(CatalogVersion, Arc<DefinitionTimes>)>>,
+    recent: Mutex<Recent>,
 }
 
 impl SnapshotRegistry {
+    pub(crate) fn recent(&self) -> Option<Arc<RecentSnapshot>> {
+        self.recent.lock().snapshot.clone()
+    }
+
+    pub(crate) fn offer_recent(&self, snapshot: RecentSnapshot) {
+        self.recent.lock().snapshot = Some(Arc::new(snapshot));
+    }
+
+    /// Asks for a recent snapshot at each interval. Returns true if the caller must start the task that takes them.
+    pub(crate) fn request_recent(&self, interval: Duration) -> bool {
+        let mut recent = self.recent.lock();
+        let is_first = recent.demand.is_none();
+        // A stricter demand lasts until shortly before it would end the task.
+        let is_stricter =
+            |known: &Demand| known.interval < interval && known.requested_at.elapsed() < DEMAND_TIMEOUT / 2;
+        if !recent.demand.as_ref().is_some_and(is_stricter) {
+            recent.demand = Some(Demand { interval, requested_at: Instant::now() });
+        }
+        is_first
+    }
+
+    /// Returns the interval until the next recent snapshot, or `None` if the task that takes them must end.
+    pub(crate) fn continue_recent(&self) -> Option<Duration> {
+        let mut recent = self.recent.lock();
+        let demand = recent.demand.as_ref().filter(|demand| demand.requested_at.elapsed() < DEMAND_TIMEOUT);
+        let interval = demand.map(|demand| demand.interval);
+        if interval.is_none() {
+            *recent = Recent::default();
+        }
+        interval
+    }
+
     /// Records another node's oldest open snapshot.
     pub(crate) fn hold_for(&self, node: NodeId, oldest: Option<CommitTime>) {
         let mut holds = self.holds.lock();

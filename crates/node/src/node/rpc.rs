@@ -70,6 +70,9 @@ impl RpcHandler for Node {
             NodeRequest::DrainCommits => wire::encode(epoch, &change_log::drain_local(node).await?),
             NodeRequest::UncapturedWriters(log) => wire::encode(epoch, &change_log::has_uncaptured_writers(node, log)),
             NodeRequest::Hosts(request) => Box::pin(hosts::respond(&node.sites.hosts, epoch, request)).await,
+            NodeRequest::Member(group, request) => {
+                Box::pin(node.sites.hosts.respond_as_member(epoch, group, request)).await
+            }
             NodeRequest::Moves => wire::encode(epoch, &self.views.local_moves()),
             NodeRequest::Rebalance { leaving: drained_node, remove, wait } => {
                 wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { drained_node, remove, wait }).await?)

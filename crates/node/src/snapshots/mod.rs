@@ -5,6 +5,7 @@
 //! | `definitions` | the times from which tables and indexes can be read |
 //! | `export` | passes a snapshot to a transaction on any node |
 //! | `layouts` | keeps the replicas that moves, splits and TRUNCATE have replaced |
+//! | `recent` | keeps a snapshot for readers that accept some staleness |
 //! | `retention` | tells the store which row versions to keep |
 //! | `start` | the time from which commits have timestamps |
 //!
@@ -13,6 +14,7 @@
 pub(crate) mod definitions;
 pub(crate) mod export;
 pub(crate) mod layouts;
+pub(crate) mod recent;
 pub(crate) mod retention;
 mod start;
 mod take;

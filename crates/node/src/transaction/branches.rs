@@ -420,8 +420,7 @@ impl Branches<'_> {
             Isolation::RepeatableRead => read_only,
             Isolation::Serializable => false,
         };
-        read_consistency == ReadConsistency::Follower
-            && only_reads()
+        ((read_consistency == ReadConsistency::Follower && only_reads()) || self.snapshot_state.has_recent())
             && !self.branch_set.requires_leader_reads.load(Ordering::Relaxed)
     }
 
@@ -432,12 +431,10 @@ impl Branches<'_> {
         options.read_only &= self.catalog.private_objects.get().is_none() || site.engine() != SiteEngine::Embedded;
         let is_past = || self.snapshot_state.current().is_some_and(|current| matches!(current.origin, Origin::Past(_)));
         match options.read_consistency {
-            _ if site.engine() == SiteEngine::Quorum && is_past() => {
+            _ if site.engine() == SiteEngine::Quorum && (is_past() || self.reads_at_followers()) => {
                 BranchOptions { read_consistency: ReadConsistency::Follower, ..options }
             }
-            ReadConsistency::Follower if !self.reads_at_followers() || site.engine() != SiteEngine::Quorum => {
-                BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }
-            }
+            ReadConsistency::Follower => BranchOptions { read_consistency: ReadConsistency::Cluster, ..options },
             _ => options,
         }
     }

@@ -77,6 +77,7 @@ pub(super) fn can_lend(txn: &Txn) -> bool {
         && txn.snapshot_state.catalog.get().is_none()
         && txn.snapshot_state.current().is_none_or(|snapshot| !snapshot.is_adopted())
         && txn.options.read_consistency == ReadConsistency::Cluster
+        && !txn.snapshot_state.has_recent()
 }
 
 async fn send(

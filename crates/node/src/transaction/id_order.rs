@@ -282,7 +282,11 @@ fn check_commit_times(node: &NodeContext, catalog: &Catalog, database: DatabaseI
 /// Returns true if a node that may have committed after the snapshot can no longer say so.
 fn has_member_left_since(txn: &Txn, at: CommitTime) -> bool {
     let Some(term) = &txn.node.role.term else { return false };
-    if !txn.snapshot_state.current().is_some_and(|snapshot| matches!(snapshot.origin, Origin::Imported)) {
+    if !txn
+        .snapshot_state
+        .current()
+        .is_some_and(|snapshot| matches!(snapshot.origin, Origin::Imported | Origin::Recent))
+    {
         return term.has_member_left_since(txn.started_at);
     }
     let age = Duration::from_micros(txn.node.role.cluster_time().saturating_sub(at.micros));

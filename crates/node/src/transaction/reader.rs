@@ -334,7 +334,8 @@ impl Reader<'_> {
     pub(super) fn record_read(&self, fragment: &FragmentRef) {
         if let Some(site) = self.choose_replica(&fragment.table, fragment.position) {
             let fragment = fragment.table.fragments[fragment.position].id;
-            let is_at_follower = self.snapshots.snapshot_state.local_branch(site).is_some();
+            let is_at_follower = self.snapshots.snapshot_state.local_branch(site).is_some()
+                || (self.branches.reads_at_followers() && self.node.sites.hosts.has_follower(site));
             self.usage.record(ReplicaAccess { fragment, site, writes: false, is_at_follower });
         }
         self.usage.record_fragment(fragment);

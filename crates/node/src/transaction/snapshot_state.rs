@@ -9,7 +9,7 @@ use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
 
 use super::snapshot_catalog::SnapshotCatalog;
-use crate::concurrency::snapshot_registry::{ExportedSnapshot, Snapshot};
+use crate::concurrency::snapshot_registry::{ExportedSnapshot, RecentSnapshot, Snapshot};
 use crate::coordinator::LedgerTime;
 
 /// A transaction's snapshots of embedded data.
@@ -81,6 +81,8 @@ pub(super) struct SnapshotState {
     pub(super) catalog: OnceLock<SnapshotCatalog>,
     /// The branches on this node's members of replica groups, which serve the reads of the current statement.
     pub(super) local_branches: RareMutex<Vec<(SiteId, Arc<dyn Branch>)>>,
+    /// The snapshot that the reader accepts instead of a new one.
+    pub(super) recent: RareMutex<Option<Arc<RecentSnapshot>>>,
     /// Held while snapshots are opened, so that concurrent scans open them only once.
     pub(super) opening: tokio::sync::Mutex<()>,
 }
@@ -104,6 +106,15 @@ impl SnapshotState {
     pub(super) fn local_branch(&self, group: SiteId) -> Option<Arc<dyn Branch>> {
         self.local_branches
             .if_used(|branches| branches.iter().find(|(own, _)| *own == group).map(|(_, branch)| branch.clone()))?
+    }
+
+    pub(super) fn has_recent(&self) -> bool {
+        self.recent.is_used_and(Option::is_some)
+    }
+
+    /// Makes the next timestamp a new one.
+    pub(super) fn refuse_recent(&self) {
+        self.recent.if_used(Option::take);
     }
 
     /// Discards a timestamp at which nothing has been read.

@@ -191,6 +191,8 @@ impl Snapshots<'_> {
     /// Opens the first snapshots, of which some have no timestamp.
     async fn open_together(&self, participants: &[ParticipantId]) -> Result<()> {
         let coordinator = &self.node.coordinator;
+        // An external database can only be read at the present.
+        self.snapshot_state.refuse_recent();
         if !self.is_per_statement() {
             self.snapshot_state.discard_timestamp();
             self.snapshot_state.snapshot_set.lock().since = None;

@@ -10,8 +10,10 @@ use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::prepared_registry::is_held;
 use crate::snapshots;
 use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, SiteId, Tag, probes};
-use atoll_ports::cluster::{CatalogAccess as _, ReadPlacement as _, SnapshotAt, SnapshotId, TransactionActivity as _};
-use atoll_ports::site::{Branch, Isolation, ParticipantId};
+use atoll_ports::cluster::{
+    CatalogAccess as _, ReadPlacement as _, SnapshotAt, SnapshotId, Staleness, TransactionActivity as _,
+};
+use atoll_ports::site::{Branch, Isolation, ParticipantId, ReadConsistency};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,8 +61,28 @@ impl Branches<'_> {
             return Ok(current);
         }
         self.snapshot_state.snapshot_set.lock().begin(|| self.node.coordinator.ledger_time());
-        let snapshot = Box::pin(snapshots::take(self.node)).await?;
+        let snapshot = match self.claim_recent_snapshot() {
+            Some(recent) => Box::pin(self.node.role.confirm_term()).await.map(|()| recent)?,
+            None => Box::pin(snapshots::take(self.node)).await?,
+        };
         Ok(self.snapshot_state.timestamp.lock().install(snapshot))
+    }
+
+    /// Returns the recent snapshot that the statement may use, unless it has read an external database already, or has
+    /// another catalog.
+    fn claim_recent_snapshot(&self) -> Option<Snapshot> {
+        let recent = self.snapshot_state.recent.if_used(|recent| recent.clone())??;
+        if recent.snapshot.later_catalog.version() != self.catalog.catalog_state.lock().committed_version() {
+            return None;
+        }
+        let mut set = self.snapshot_state.snapshot_set.lock();
+        if !set.open_participants.is_empty() {
+            return None;
+        }
+        // An external database that is added later must be checked against the commits since then.
+        set.since = Some(recent.requested);
+        probes::rare("snapshot: a reader uses a recent snapshot");
+        Some(recent.snapshot.clone())
     }
 
     /// Returns the timestamp with which a branch begins.
@@ -97,6 +119,30 @@ pub(super) fn has_snapshot(txn: &Txn) -> bool {
     txn.snapshot_state.current().is_some() || !txn.branch_set.is_empty()
 }
 
+/// See [`TransactionSettings::set_staleness`](atoll_ports::cluster::TransactionSettings::set_staleness).
+pub(super) fn set_staleness(txn: &Txn, staleness: Option<Staleness>) {
+    if staleness.is_none() && !txn.snapshot_state.has_recent() {
+        return;
+    }
+    let can_choose = match txn.options.isolation {
+        Isolation::ReadCommitted => true,
+        Isolation::RepeatableRead => txn.options.read_only && !has_snapshot(txn),
+        Isolation::Serializable => false,
+    };
+    let node = &txn.node;
+    let has_timestamps = node.role.term.is_some() && node.role.uses_timestamps();
+    if !can_choose || !has_timestamps || txn.options.read_consistency == ReadConsistency::Site {
+        return;
+    }
+    if !txn.branch_set.is_empty() {
+        // The next statement may write, which the branches on followers cannot.
+        txn.branches().switch_to_leader_reads();
+    }
+    let is_first = txn.branch_set.is_empty() && !txn.has_writes();
+    let staleness = staleness.filter(|_| is_first);
+    *txn.snapshot_state.recent.lock() = staleness.and_then(|staleness| snapshots::recent::find(node, staleness));
+}
+
 /// Takes the snapshot of a transaction above `ReadCommitted`, with the catalog of the same moment.
 pub(super) async fn fix(txn: &Txn) -> Result<()> {
     if txn.options.isolation == Isolation::ReadCommitted || has_snapshot(txn) {
@@ -129,6 +175,7 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
 /// Like [`fix`], and also takes the snapshots of those sites that do not read at the timestamp.
 pub(super) async fn pin(txn: &Txn, sites: &[SiteId]) -> Result<()> {
     let node = &*txn.node;
+    txn.snapshot_state.refuse_recent();
     txn.catalog_state.lock().refresh(&node.catalog.current.load_full())?;
     let mut untimed = Vec::from_iter(node.role.term.is_none().then(|| node.home.site.id()));
     for site in sites {
@@ -158,6 +205,7 @@ pub(super) async fn adopt(txn: &Txn, at: SnapshotAt) -> Result<()> {
         return Err(Error::new(ErrorKind::ActiveTransaction, "the snapshot must be set before any query"));
     }
     snapshots::check_available(&txn.node)?;
+    txn.snapshot_state.refuse_recent();
     let (mut snapshot, catalog) = match at {
         SnapshotAt::Exported(id) => snapshots::export::import(&txn.node, id).await?,
         SnapshotAt::Time(time) => {

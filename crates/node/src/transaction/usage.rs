@@ -5,9 +5,10 @@
 
 use crate::shared::context::NodeContext;
 use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId};
-use atoll_ports::cluster::{FragmentRef, ReplicaAccess};
+use atoll_ports::cluster::{FragmentRef, ReplicaAccess, UsedRegions};
 use atoll_ports::rare_mutex::RareMutex;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,6 +68,29 @@ impl Usage<'_> {
 
     pub(super) fn take_used_replicas(&self) -> Vec<ReplicaAccess> {
         std::mem::take(&mut self.usage_log.accesses.lock())
+    }
+
+    /// See [`TransactionActivity::used_regions`](atoll_ports::cluster::TransactionActivity::used_regions).
+    pub(super) fn regions(&self) -> UsedRegions {
+        let regions = self.node.role.term.as_ref().map(|_| self.node.sites.regions());
+        let Some(regions) = regions.filter(|regions| !regions.is_empty()) else { return UsedRegions::default() };
+        let catalog = self.node.catalog.current.load();
+        let node_of = |site: &SiteId| catalog.sites().get(site)?.node();
+        let accesses = self.usage_log.accesses.lock().clone();
+        let mut names = BTreeSet::new();
+        for access in accesses {
+            if access.writes {
+                let nodes = catalog.sites().storage_sites(access.site).into_iter().filter_map(|site| node_of(&site));
+                names.extend(nodes.filter_map(|node| regions.of(node)));
+            } else if access.is_at_follower {
+                names.extend(regions.local());
+            } else {
+                let node = self.node.sites.hosts.routed_node(access.site).or_else(|| node_of(&access.site));
+                names.extend(node.and_then(|node| regions.of(node)));
+            }
+        }
+        let has_distant = names.iter().any(|name| Some(*name) != regions.local());
+        UsedRegions { names: names.into_iter().map(str::to_owned).collect(), has_distant }
     }
 
     /// Returns the version of a fragment in an external database that the statement sees, if it is known.

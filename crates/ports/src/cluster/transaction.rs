@@ -25,7 +25,7 @@ mod tracking;
 mod writes;
 
 pub use crate::replica::FragmentVersion;
-pub use activity::TransactionActivity;
+pub use activity::{TransactionActivity, UsedRegions};
 pub use catalog::CatalogAccess;
 pub use commit::CommitControl;
 pub use deferred::DeferredConstraints;
@@ -36,7 +36,7 @@ pub use reads::{FragmentRef, RowReads};
 pub use row_locks::{FoundRow, FragmentKeys, KeyLock, OnConflict, RowLocks, UniqueLookup};
 pub use savepoints::Savepoints;
 pub use schema::{CopiedRows, SchemaChanges};
-pub use settings::{OnlyStatement, TransactionSettings};
+pub use settings::{OnlyStatement, Staleness, TransactionSettings};
 pub use shipping::StatementShipping;
 pub use snapshots::SnapshotControl;
 pub use table_locks::{SharedLock, TableLock, TableLocks};

@@ -21,6 +21,8 @@ pub struct Totals {
     pub sites: u64,
     /// The number of scans that have switched from lookups to a hash table, because they ran more often than planned.
     pub hash_switches: u64,
+    /// The number of calls that used rows in a region other than that of their session.
+    pub cross_region_calls: u64,
     /// The total duration in milliseconds.
     pub total_ms: f64,
     /// The longest duration in milliseconds.

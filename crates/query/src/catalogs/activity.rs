@@ -58,7 +58,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 pub(super) fn atoll_views() -> Vec<Declaration> {
     const STATEMENTS: &str = "user_name:text query:text calls:int8 failed:int8 rows:int8 total_ms:float8 \
     mean_ms:float8 max_ms:float8 last_call:timestamptz p95_ms:float8 fragments:int8 sites:int8 advice:text \
-    database:text query_id:int8 hash_switches:int8";
+    database:text query_id:int8 hash_switches:int8 cross_region_calls:int8";
     vec![
         table("cache", "answers:int8 bytes:int8 hits:int8 misses:int8", |s| vec![s.session.cache()]),
         table("cached_answers", "user_name:text query:text bytes:int8 made_at:timestamptz", |s| {
@@ -100,5 +100,6 @@ fn statement_row(
         database_name(s.catalog, database),
         id.map_or(Value::Null, Value::Int8),
         number(totals.hash_switches),
+        number(totals.cross_region_calls),
     ]
 }

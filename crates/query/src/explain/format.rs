@@ -30,6 +30,8 @@ pub(crate) struct Explanation {
     pub execution: Option<Duration>,
     /// Present with ANALYZE.
     pub work: Option<WorkCounts>,
+    /// The regions whose rows the statement has used under ANALYZE.
+    pub regions: Vec<String>,
 }
 
 impl Explanation {
@@ -50,6 +52,7 @@ impl Explanation {
             writer.text(root, None, &mut lines);
             lines.push(format!("Route: {}", self.route));
             lines.extend(self.reads.lines(catalog, options.analyze));
+            lines.extend((!self.regions.is_empty()).then(|| format!("Regions: {}", self.regions.join(", "))));
             lines.extend(counts.into_iter().map(|(name, count)| format!("{name}: {count}")));
             lines.extend(times.into_iter().map(|(name, time)| format!("{name}: {time} ms")));
             return lines;
@@ -60,9 +63,9 @@ impl Explanation {
             [("Fragments", self.reads.fragments_json()), ("Sites", self.reads.sites_json(catalog, options.analyze))];
         let reads = reads.map(|(name, value)| (name, format!("{value:#}").replace('\n', "\n    ")));
         let replicas = self.reads.uses_local_replicas.then(|| ("Replicas", r#""local""#.to_owned()));
-        for (name, value) in
-            [("Route", quoted(self.route))].into_iter().chain(reads).chain(replicas).chain(counts).chain(times)
-        {
+        let regions = (!self.regions.is_empty()).then(|| ("Regions", serde_json::json!(self.regions).to_string()));
+        let placement = reads.into_iter().chain(replicas).chain(regions);
+        for (name, value) in [("Route", quoted(self.route))].into_iter().chain(placement).chain(counts).chain(times) {
             document.push_str(&format!(",\n    \"{name}\": {value}"));
         }
         document.push_str("\n  }\n]");

@@ -11,7 +11,7 @@ use crate::settings::Settings;
 use crate::shared::{ActivityHandle, EngineShared};
 use crate::statement::{SessionState, SessionView, StatementContext, audit};
 use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, Result, Row, Value};
-use atoll_ports::cluster::Transaction;
+use atoll_ports::cluster::{Staleness, Transaction};
 use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::scheduler::{self, RoleTerms};
@@ -26,6 +26,7 @@ use futures::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use tokio::time::Instant;
 
 /// The only statement of an implicit transaction, and its row count.
 pub(super) struct Replay {
@@ -54,6 +55,8 @@ pub(super) struct TransactionBlock {
     pub(super) timer: TransactionTimer,
     /// True on a node of a cluster.
     pub(super) is_clustered: bool,
+    /// The end of the last commit that may have written, on a node of a cluster.
+    last_commit_at: Option<Instant>,
     /// The options of the transaction block, if BEGIN or SET TRANSACTION has chosen them.
     options: Option<BranchOptions>,
     settings: Arc<Settings>,
@@ -93,6 +96,7 @@ impl TransactionBlock {
             accepts_any_columns: false,
             shipped_changes: AtomicU64::new(0),
             received_at: None,
+            last_commit_at: None,
             options: None,
             settings,
             settings_at_begin: None,
@@ -309,7 +313,22 @@ impl TransactionBlock {
         txn.attach_session(&self.state.clock, self.settings.request_id());
         self.activity.set_transaction(txn.id());
         txn.set_lock_timeout(options.lock_timeout);
-        Ok(txn.clone())
+        let txn = txn.clone();
+        if self.is_clustered {
+            // In READ COMMITTED, each statement that only reads asks for it itself.
+            txn.set_staleness(self.staleness().filter(|_| options.isolation != Isolation::ReadCommitted));
+        }
+        Ok(txn)
+    }
+
+    /// Returns how old a reader's snapshot may be, if the session accepts an old one.
+    pub(super) fn staleness(&self) -> Option<Staleness> {
+        self.settings.max_staleness().map(|max_age| Staleness { max_age, after: self.last_commit_at })
+    }
+
+    /// Keeps the session from reading a snapshot that lacks the commit that has just ended.
+    pub(super) fn record_commit(&mut self) {
+        self.last_commit_at = self.is_clustered.then(Instant::now);
     }
 
     /// Returns the value of `statement_timestamp()`, in microseconds since the Unix epoch.
@@ -509,6 +528,7 @@ impl TransactionBlock {
     async fn commit_transaction(&mut self) -> Result<bool> {
         let txn = self.current.txn().cloned();
         let committed = self.current.commit().await;
+        self.record_commit();
         committed.map_err(|error| match txn {
             Some(txn) => atoll_query::row::redact_violation(error, &*txn, self.identity(), &[]),
             None => error,

@@ -96,6 +96,17 @@ impl Bound {
         self.plan.as_ref().filter(|_| self.syntax.is_dml())
     }
 
+    /// Returns true for a query that can neither change nor lock anything, and for its EXPLAIN.
+    pub(super) fn only_reads(&self) -> bool {
+        let statement = match &self.syntax.statement {
+            Statement::Explain { statement, .. } => &**statement,
+            statement => statement,
+        };
+        let only_reads =
+            |plan: &Arc<RowPlan>| !plan.writes_or_locks() && !plan.has_effects && !plan.may_call_routines();
+        matches!(statement, Statement::Dml(_)) && self.plan.as_ref().is_some_and(only_reads)
+    }
+
     /// Returns the settings that the values of the statement's literals depend on.
     pub(super) fn literals(&self) -> Option<&LiteralSettings> {
         self.plan.as_ref()?.literals.as_ref()

@@ -26,6 +26,8 @@ pub(super) fn lookup(
         || txn.options().isolation != Isolation::ReadCommitted
         // With site-level read consistency, a committed write may not be visible at every site yet.
         || txn.options().read_consistency == ReadConsistency::Site
+        // Validating a result would ask the leaders, which such a reader wants to avoid.
+        || block.settings().max_staleness().is_some()
         || txn.has_writes()
         // Only a committed catalog is identified by its version.
         || (block.identity().temporary_schema.is_some() && !Arc::ptr_eq(catalog, &block.shared().cluster.catalog()))

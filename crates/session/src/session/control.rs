@@ -164,7 +164,9 @@ async fn control_transaction(
             }
             let maintenance = block.shared().cluster.maintenance();
             let identity = block.identity();
-            maintenance.finish_prepared(gid, &identity.current_user, identity.database, commit).await.map(|()| tag)
+            let finished = maintenance.finish_prepared(gid, &identity.current_user, identity.database, commit).await;
+            block.record_commit();
+            finished.map(|()| tag)
         }
     }
 }

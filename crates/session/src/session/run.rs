@@ -166,6 +166,13 @@ impl Runner<'_> {
             if is_single_read {
                 txn.set_only_statement(OnlyStatement::Read);
             }
+            if let Some(staleness) = self.block.staleness()
+                && is_first
+                && !self.block.current.is_explicit()
+                && portal.bound.only_reads()
+            {
+                txn.set_staleness(Some(staleness));
+            }
             if is_single_write {
                 txn.set_only_statement(OnlyStatement::Write);
             }

@@ -54,6 +54,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     (LAST_WRITE, ""),
     ("atoll.local_reads", "auto"),
     (RoleLimit::BulkStatements.name(), "-1"),
+    ("atoll.max_staleness", "0"),
     (RoleLimit::Memory.name(), "-1"),
     (ONLINE_DDL_THRESHOLD, "100000"),
     ("atoll.read_consistency", "cluster"),

@@ -667,6 +667,11 @@ impl Settings {
         self.parsed.read_consistency
     }
 
+    /// Returns `atoll.max_staleness`, unless it is zero.
+    pub(crate) fn max_staleness(&self) -> Option<Duration> {
+        Some(self.parsed.max_staleness).filter(|bound| !bound.is_zero())
+    }
+
     /// Returns how statements that use other nodes' rows are handled.
     pub(crate) fn forwarding(&self) -> Forwarding {
         self.parsed.forwarding

@@ -180,6 +180,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         | "statement_timeout"
         | "transaction_timeout"
         | "atoll.cache_ttl"
+        | "atoll.max_staleness"
         | "idle_in_transaction_session_timeout"
         | "deadlock_timeout" => parse_duration(&lower).map(format_duration).ok_or_else(invalid),
         "synchronous_commit" if matches!(lower.as_str(), "true" | "yes" | "1") => Ok("on".into()),

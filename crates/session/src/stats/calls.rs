@@ -21,6 +21,7 @@ pub(super) struct Call {
     pub(super) fragments: u64,
     pub(super) sites: u64,
     pub(super) hash_switches: u64,
+    pub(super) crosses_regions: bool,
     /// The part of `duration` in which the call waited for locks.
     pub(super) lock_wait: Duration,
 }
@@ -51,6 +52,7 @@ pub(crate) struct CallStats {
     fragments: AtomicU64,
     sites: AtomicU64,
     hash_switches: AtomicU64,
+    cross_region_calls: AtomicU64,
     /// The total duration of all calls in microseconds.
     total_micros: AtomicU64,
     max_micros: AtomicU64,
@@ -72,10 +74,19 @@ fn bucket_upper_bound(bucket: usize) -> u64 {
 
 impl Default for CallStats {
     fn default() -> Self {
-        let [failed, rows, fragments, sites, hash_switches, total_micros, max_micros] = Default::default();
-        let histogram = std::array::from_fn(|_| 0.into());
-        let last = clock::now().into();
-        CallStats { failed, rows, fragments, sites, hash_switches, total_micros, max_micros, histogram, last }
+        let zero = AtomicU64::default;
+        CallStats {
+            failed: zero(),
+            rows: zero(),
+            fragments: zero(),
+            sites: zero(),
+            hash_switches: zero(),
+            cross_region_calls: zero(),
+            total_micros: zero(),
+            max_micros: zero(),
+            histogram: std::array::from_fn(|_| zero()),
+            last: clock::now().into(),
+        }
     }
 }
 
@@ -94,6 +105,7 @@ impl CallStats {
         add(&self.fragments, call.fragments);
         add(&self.sites, call.sites);
         add(&self.hash_switches, call.hash_switches);
+        add(&self.cross_region_calls, call.crosses_regions.into());
         add(&self.total_micros, micros);
         if micros > self.max_micros.load(Relaxed) {
             self.max_micros.fetch_max(micros, Relaxed);
@@ -130,6 +142,7 @@ impl CallStats {
             fragments: get(&self.fragments),
             sites: get(&self.sites),
             hash_switches: get(&self.hash_switches),
+            cross_region_calls: get(&self.cross_region_calls),
             total_ms: get(&self.total_micros) as f64 / 1e3,
             max_ms: longest as f64 / 1e3,
             p95_ms: p95.map_or(0, bucket_upper_bound).min(longest) as f64 / 1e3,

@@ -170,7 +170,8 @@ impl StatementStats {
         }
         let StatementRun { slot, sql, plan: call_plan, identity, txn, replica_usage, started_at, lock_wait } = run;
         let CallPlan { plan, values, types } = call_plan;
-        let call = Call { lock_wait, ..Call::default() };
+        let crosses_regions = txn.is_some_and(|txn| txn.used_regions().has_distant);
+        let call = Call { lock_wait, crosses_regions, ..Call::default() };
         let entry = slot.0.lock().upgrade();
         let entry = entry.unwrap_or_else(|| {
             let filter_columns = || if plan.writes() { Vec::new() } else { plan.filter_columns() };
@@ -279,8 +280,9 @@ impl Stream for CountingStream {
 impl Drop for CountingStream {
     fn drop(&mut self) {
         // Some scans may have started after the first rows were returned.
-        let mut accesses =
-            self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_replica_accesses()).unwrap_or_default();
+        let txn = self.txn.as_ref().and_then(Weak::upgrade);
+        self.call.crosses_regions |= txn.as_ref().is_some_and(|txn| txn.used_regions().has_distant);
+        let mut accesses = txn.map(|txn| txn.take_replica_accesses()).unwrap_or_default();
         accesses.append(&mut self.accesses);
         let plan = CallPlan { plan: &self.plan, values: &self.values, types: &self.types };
         self.stats.add(&self.entry, plan, Call { duration: self.started_at.elapsed(), ..self.call }, &mut accesses);

@@ -232,6 +232,29 @@ pub(crate) enum NodeRequest {
     Slots(SlotRequest),
     /// Orders the transaction IDs of this incarnation with those of the others.
     TransactionIds(Incarnation, IdRequest),
+    /// Prepares or confirms a read of the node's member of a group.
+    Member(SiteId, MemberRequest),
+}
+
+/// A request of a node that reads another node's member of a group.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum MemberRequest {
+    /// Has a timestamp closed for this member. Response: `Option<ClosedPosition>`, once it has applied the batch.
+    Close(SiteId, CommitTime),
+    /// Checks that the member has stayed complete. Response: `bool`.
+    Holds(ClosedPosition),
+}
+
+/// A closed timestamp, and the state in which a member has all of its commits.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ClosedPosition {
+    /// The member's node.
+    pub(crate) holder: Incarnation,
+    pub(crate) member: SiteId,
+    pub(crate) revision: u64,
+    pub(crate) time: CommitTime,
+    /// The batch that completes the timestamp.
+    pub(crate) index: atoll_protocol::group::Index,
 }
 
 /// A request about a node's transaction IDs. Each can be repeated.
@@ -382,7 +405,7 @@ impl NodeRequest {
             NodeRequest::Hosts(atoll_protocol::hosts::HostRequest::Demand(_)) => 13,
             NodeRequest::Hosts(_) => 11,
             NodeRequest::Slots(_) => 13,
-            NodeRequest::TransactionIds(..) => 14,
+            NodeRequest::TransactionIds(..) | NodeRequest::Member(..) => 14,
             NodeRequest::StopWriters(_) | NodeRequest::CpuCounters | NodeRequest::TransactionStatus(_) => 12,
             NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => 12,
             NodeRequest::CloseReaderGate(_) | NodeRequest::AwaitReaderGate(_) | NodeRequest::ReaderGates => 12,

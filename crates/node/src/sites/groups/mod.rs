@@ -99,7 +99,7 @@ pub(crate) use embedded::decisions;
 pub(crate) use embedded::write_time::WriteTime;
 pub(crate) use errors::{unavailable, unknown_outcome};
 pub(crate) use external::store::log_fragment;
-pub(crate) use follower::LocalMember;
+pub(crate) use follower::{FollowerReads, LocalMember};
 pub(crate) use host::election::cannot_lead;
 pub(crate) use host::handover::{Handover, Leadership, Postponed, Urgency};
 pub(crate) use log::columns_version::ColumnsVersion;

@@ -1,4 +1,4 @@
-//! Follower reads: serves a read-only branch at a timestamp from this node's own member of a group.
+//! Follower reads: serves a read-only branch at a timestamp from a member on this node or in its region.
 //!
 //! The leader *closes* a timestamp by making all later commits exceed it, and names the batch that completes it. Once
 //! the member has applied that batch, reads up to the timestamp need no message.
@@ -9,14 +9,13 @@
 
 use super::GroupHosts;
 use super::branch::RoutedBranch;
-use super::router::{Closed, Router};
+use super::closed::{CATCH_UP_TIMEOUT, Closed};
+use super::router::Router;
 use crate::sites::damage;
-use crate::sites::groups::LocalMember;
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, SiteId, Table, Timestamp, Value, clock};
 use atoll_ports::cluster::LocalReplicas;
 use atoll_ports::exchange::BranchViews;
-use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -31,9 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Maximum time for closing a timestamp and applying its batch.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for a statement that has not asked for a follower, in addition to [`CATCH_UP_ROUND_TRIPS`].
+/// Like [`CATCH_UP_TIMEOUT`] for a statement that has not asked for a follower. [`CATCH_UP_ROUND_TRIPS`] are added.
 const OPTIONAL_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 const CATCH_UP_ROUND_TRIPS: u32 = 6;
 /// The time for which such statements read from the leader after one has waited in vain.
@@ -41,7 +38,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A read that is this many microseconds old closes the present instead, which also serves the reads that follow it.
 const MIN_AGE_TO_CLOSE_AHEAD: u64 = 100_000;
 
-/// Begins a branch at a timestamp. It reads this node's member if the options allow that.
+/// Begins a branch at a timestamp. It reads a follower if the options allow that.
 pub(super) async fn begin_at(
     router: &Arc<Router>,
     mut options: BranchOptions,
@@ -65,8 +62,8 @@ impl GroupHosts {
     /// Predicts [`GroupHosts::read_own_member`].
     pub(crate) fn own_member_state(&self, group: SiteId) -> LocalReplicas {
         let Some(router) = self.routers.read().get(&group).cloned() else { return LocalReplicas::Unavailable };
-        let has_failed = router.own.read().failed_at.is_some_and(|time| time.elapsed() < RETRY_DELAY);
-        match own_member(&router).filter(|member| !has_failed && member.watch.position().is_some()) {
+        let has_failed = router.follower.read().failed_at.is_some_and(|time| time.elapsed() < RETRY_DELAY);
+        match router.own_member().filter(|member| !has_failed && member.watch.position().is_some()) {
             Some(member) if member.watch.has_backlog() => LocalReplicas::Behind,
             Some(_) => LocalReplicas::Idle,
             None => LocalReplicas::Unavailable,
@@ -86,13 +83,13 @@ impl GroupHosts {
         let limit = OPTIONAL_CATCH_UP_TIMEOUT + round_trip.saturating_mul(CATCH_UP_ROUND_TRIPS);
         let follower = timeout(limit, follow(&router, leader, at, Isolation::RepeatableRead)).await.ok().flatten();
         if follower.is_none() {
-            router.own.write().failed_at = Some(Instant::now());
+            router.follower.write().failed_at = Some(Instant::now());
         }
         follower
     }
 }
 
-/// Puts this node's member in front of a branch at the leader. Returns `None` if it has no complete member.
+/// Puts a follower in front of a branch at the leader. Returns `None` if this node has no complete one.
 async fn follow(
     router: &Arc<Router>,
     leader: Arc<dyn Branch>,
@@ -100,7 +97,7 @@ async fn follow(
     isolation: Isolation,
 ) -> Option<Arc<dyn Branch>> {
     let closed = close(router, at).await?;
-    let local = closed.member.begin_at(at).await.ok()?;
+    let local = closed.follower.reads().begin_at(at).await.ok()?;
     let router = router.clone();
     let is_at_timestamp = AtomicBool::new(true);
     let shared = Shared { router, closed, local, leader, at, isolation, is_at_timestamp };
@@ -108,55 +105,24 @@ async fn follow(
     Some(branch)
 }
 
-/// Returns this node's member, unless the group has none here or this node's store is damaged.
-fn own_member(router: &Router) -> Option<Arc<LocalMember>> {
-    let hosts = router.hosts().ok()?;
-    let context = hosts.context().ok()?;
-    let catalog = hosts.catalog().ok()?;
-    if context.role.is_damaged(context.driver.me.node) {
-        return None;
-    }
-    let known = router.own.read();
-    if known.catalog == Some(catalog.version()) {
-        return known.member.clone();
-    }
-    drop(known);
-    let member = LocalMember::open(&context.driver, &catalog, router.id).map(Arc::new);
-    let mut own = router.own.write();
-    own.catalog = Some(catalog.version());
-    own.member.clone_from(&member);
-    member
-}
-
 /// Makes an error of the member retryable if it shows damage, because the next attempt reads from the leader.
 fn retry_after_damage(error: Error) -> Error {
     if error.kind() == ErrorKind::StoreDamaged { damage::retry_error(&error) } else { error }
 }
 
-/// Returns a closed timestamp that is not below `at`, or `None` if this node has no complete member.
+/// Returns a closed timestamp that is not below `at`, or `None` if this node has no complete follower.
 async fn close(router: &Router, at: CommitTime) -> Option<Closed> {
-    let member = own_member(router)?;
-    let known = router.own.read().closed.clone();
-    if let Some(closed) = known.filter(|closed| closed.time >= at && closed.is_applied()) {
+    if let Some(closed) = router.closed_through(at) {
         return Some(closed);
+    }
+    if !router.has_follower() {
+        return None;
     }
     let hosts = router.hosts().ok()?;
     let context = hosts.context().ok()?;
-    let revision = member.complete_revision().await?;
     let is_old = clock::now().cast_unsigned().saturating_sub(at.micros) >= MIN_AGE_TO_CLOSE_AHEAD;
     let time = if is_old { context.driver.term.as_ref()?.now().await.ok()?.max(at) } else { at };
-    let request = ResolveRequest::CloseFor(time, member.id());
-    let response = router.call(|host| async move { host.site.resolve(request).await }).await;
-    let Ok(ResolveResponse::Closed(index)) = response else { return None };
-    if !member.has_applied(revision, index) {
-        member.watch.wait_until_applied(index).await;
-    }
-    let closed = Some(Closed { member, revision, time, index }).filter(Closed::is_applied)?;
-    let mut own = router.own.write();
-    if own.closed.as_ref().is_none_or(|known| known.time < time || !known.is_applied()) {
-        own.closed = Some(closed.clone());
-    }
-    Some(closed)
+    router.close(time).await
 }
 
 /// The state that a branch shares with its scans.
@@ -174,11 +140,11 @@ struct Shared {
 impl Shared {
     /// Runs a read of the member. Returns `None` if the leader must serve it instead.
     async fn try_local<T>(&self, read: impl Future<Output = Result<T>>) -> Option<T> {
-        if !self.is_at_timestamp.load(Ordering::Relaxed) || !self.closed.is_applied() {
+        if !self.is_at_timestamp.load(Ordering::Relaxed) || !self.closed.may_hold() {
             return None;
         }
         let result = read.await.ok()?;
-        self.closed.is_applied().then_some(result)
+        self.closed.still_holds(self.router.id).await.then_some(result)
     }
 }
 
@@ -195,7 +161,7 @@ impl FollowerBranch {
         let replica = replica.clone();
         let opened = async move {
             let read_first = async {
-                let mut rest = start(&*shared.local, &shared.closed.member.replica(&replica))?.fuse();
+                let mut rest = start(&*shared.local, &shared.closed.follower.reads().replica(&replica))?.fuse();
                 let first = rest.next().await.transpose()?;
                 Ok(stream::iter(first.map(Ok)).chain(rest.map_err(retry_after_damage)).boxed())
             };
@@ -222,7 +188,7 @@ impl Branch for FollowerBranch {
     }
 
     async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        let own = self.0.closed.member.replica(replica);
+        let own = self.0.closed.follower.reads().replica(replica);
         let local = self.0.try_local(self.0.local.get(&own, key)).await;
         match local {
             Some(row) => Ok(row),
@@ -382,7 +348,8 @@ impl EmbeddedReads for FollowerBranch {
     }
 
     async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        let own: Vec<Replica> = replicas.iter().map(|replica| self.0.closed.member.replica(replica)).collect();
+        let own: Vec<Replica> =
+            replicas.iter().map(|replica| self.0.closed.follower.reads().replica(replica)).collect();
         let local = self.0.try_local(self.0.local.share_views(&own, plan_format)).await;
         match local {
             Some(views) => {

@@ -7,7 +7,7 @@
 //! - `clients`: the host's task that finds the node of a group's clients.
 //! - `placement`: the choice of hosts and leaders.
 //! - `router`, `site`, `branch`: a group as every node of a cluster uses it.
-//! - `follower`: reads at a timestamp from this node's own member.
+//! - `follower`, `closing`, `closed`: reads at a timestamp from a member on this node or in its region.
 //! - `commands`: status, elections and repairs, which run on the host, and the handover before a shutdown.
 //!
 //! Invariant: a node starts a group at most once for each assignment, so a released group stays stopped.
@@ -15,6 +15,8 @@
 mod assigner;
 mod branch;
 mod clients;
+mod closed;
+mod closing;
 mod commands;
 mod context;
 mod follower;

@@ -2,15 +2,12 @@
 //!
 //! Invariant: an outdated route is harmless, because a node rejects requests for a group that it does not host.
 
+use super::closed::FollowerState;
 use super::context::{HostSites, HostView};
 use crate::cluster::term::term_ended;
-use crate::sites::groups::{GroupSite, LocalMember, unavailable};
-use atoll_model::{
-    Catalog, CatalogVersion, Cause, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine,
-    SiteId, probes,
-};
+use crate::sites::groups::{GroupSite, unavailable};
+use atoll_model::{Catalog, Cause, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId, probes};
 use atoll_ports::site::Site;
-use atoll_protocol::group::Index;
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -23,33 +20,6 @@ use tokio_util::sync::CancellationToken;
 pub(super) const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a request is repeated although the route has not changed.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
-
-/// A closed timestamp, and the member that has applied its batch.
-#[derive(Clone)]
-pub(super) struct Closed {
-    pub(super) member: Arc<LocalMember>,
-    pub(super) revision: u64,
-    pub(super) time: CommitTime,
-    pub(super) index: Index,
-}
-
-impl Closed {
-    pub(super) fn is_applied(&self) -> bool {
-        self.member.has_applied(self.revision, self.index)
-    }
-}
-
-/// What this node knows about its own member of a group.
-#[derive(Default)]
-pub(super) struct OwnMember {
-    /// The catalog in which `member` was looked up.
-    pub(super) catalog: Option<CatalogVersion>,
-    pub(super) member: Option<Arc<LocalMember>>,
-    /// The highest timestamp that it can serve.
-    pub(super) closed: Option<Closed>,
-    /// The last time that it has failed to serve a statement that could also read from the leader.
-    pub(super) failed_at: Option<Instant>,
-}
 
 /// Where a group's requests go.
 #[derive(Clone)]
@@ -148,7 +118,7 @@ pub(super) struct Router {
     route: watch::Sender<Route>,
     /// The members, if they are external databases.
     external_members: RwLock<Vec<SiteId>>,
-    pub(super) own: RwLock<OwnMember>,
+    pub(super) follower: RwLock<FollowerState>,
     /// The branches and point reads of this node since [`Router::take_requests`].
     requests: AtomicU64,
 }
@@ -157,9 +127,9 @@ impl Router {
     pub(super) fn new(definition: &Definition, hosts: Weak<dyn HostView>) -> Router {
         let route = watch::Sender::new(Route::Undefined);
         let external_members = RwLock::default();
-        let own = RwLock::default();
+        let follower = RwLock::default();
         let requests = AtomicU64::new(0);
-        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, own, requests }
+        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, follower, requests }
     }
 
     pub(super) fn count_request(&self) {

@@ -3,7 +3,7 @@
 use crate::transaction::Txn;
 use crate::transaction::pending_catalog::CatalogOverlay;
 use atoll_model::SiteId;
-use atoll_ports::cluster::{ReplicaAccess, TransactionActivity};
+use atoll_ports::cluster::{ReplicaAccess, TransactionActivity, UsedRegions};
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::site::COMMIT_IN_PROGRESS;
 
@@ -38,6 +38,10 @@ impl TransactionActivity for Txn {
 
     fn counters(&self) -> &TransactionCounters {
         &self.counters
+    }
+
+    fn used_regions(&self) -> UsedRegions {
+        self.usage().regions()
     }
 
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess> {

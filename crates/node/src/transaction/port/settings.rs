@@ -1,7 +1,7 @@
 //! Implements [`TransactionSettings`]: what a session tells a transaction about itself and about its next statement.
 
-use crate::transaction::Txn;
-use atoll_ports::cluster::{OnlyStatement, TransactionSettings};
+use crate::transaction::{Txn, timestamp};
+use atoll_ports::cluster::{OnlyStatement, Staleness, TransactionSettings};
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::site::BranchOptions;
 use std::sync::Arc;
@@ -28,6 +28,10 @@ impl TransactionSettings for Txn {
             OnlyStatement::Read => self.branch_set.set_single_read(),
             OnlyStatement::Write => self.branch_set.set_single_write(),
         }
+    }
+
+    fn set_staleness(&self, staleness: Option<Staleness>) {
+        timestamp::set_staleness(self, staleness);
     }
 
     fn work_for(&self, principal: u64) {

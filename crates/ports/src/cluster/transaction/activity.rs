@@ -4,6 +4,15 @@ use crate::cluster::ReplicaAccess;
 use crate::counters::TransactionCounters;
 use atoll_model::SiteId;
 
+/// The regions on which the reads and writes of a statement depend.
+#[derive(Default, Debug)]
+pub struct UsedRegions {
+    /// Their names, in ascending order. A cluster without regions has none.
+    pub names: Vec<String>,
+    /// True if one of them is not the region of this node.
+    pub has_distant: bool,
+}
+
 /// Reports the writes, waits and accesses of a transaction.
 pub trait TransactionActivity: Send + Sync {
     /// Returns true if the transaction has written anything.
@@ -27,6 +36,9 @@ pub trait TransactionActivity: Send + Sync {
 
     /// Returns the transaction's share of the statistics counters.
     fn counters(&self) -> &TransactionCounters;
+
+    /// Returns the regions that serve the replicas which the statement has read, or store those that it has written.
+    fn used_regions(&self) -> UsedRegions;
 
     /// Returns and clears the sorted list of replicas that the statement has accessed.
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess>;

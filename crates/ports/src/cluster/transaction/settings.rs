@@ -4,6 +4,7 @@ use crate::branch_options::BranchOptions;
 use crate::leaderless::SessionClock;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// What the only statement of a transaction does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,6 +13,15 @@ pub enum OnlyStatement {
     Read,
     /// It writes, and the client has already asked for the commit. Its timestamp may precede the end of the statement.
     Write,
+}
+
+/// How old the snapshot of a reader may be.
+#[derive(Clone, Copy, Debug)]
+pub struct Staleness {
+    /// The longest time since the snapshot was requested.
+    pub max_age: Duration,
+    /// The end of the session's last commit, which the snapshot must contain.
+    pub after: Option<Instant>,
 }
 
 /// The options of a transaction.
@@ -28,6 +38,10 @@ pub trait TransactionSettings: Send + Sync {
 
     /// Declares that the next statement is the transaction's only one.
     fn set_only_statement(&self, statement: OnlyStatement);
+
+    /// Lets the next statement use a recent snapshot instead of a new one, or with `None` ends that. The statement must
+    /// neither write nor lock. Above `ReadCommitted`, only a read-only transaction without a snapshot is affected.
+    fn set_staleness(&self, staleness: Option<Staleness>);
 
     /// Declares that the transaction with this ID, on the same node, waits for this one to end. Deadlock detection and
     /// the views of locks then attribute the locks and waits of both to `principal`.

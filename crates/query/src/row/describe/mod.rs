@@ -97,6 +97,7 @@ pub(crate) async fn explain(
     } else {
         (predict(plan, &cx, parameters, client, purpose).boxed().await?, None)
     };
+    let regions = if options.analyze { cx.txn.used_regions().names } else { Vec::new() };
     let is_point = record.route.is_some() && record.program.is_none();
     let program = record.program.take().unwrap_or_else(|| plan.program(&cx, parameters, Executors::Rows));
     if let Some(measured) = measured.as_ref().filter(|_| is_point) {
@@ -118,7 +119,7 @@ pub(crate) async fn explain(
     let statement = Statement { plan, algebra: &program.algebra, parameters, environment: &environment, qualifies };
     let (tree, reads) = describe(statement, &program, &cx, record, options).boxed().await?;
     let planning = started_at.elapsed().saturating_sub(execution.unwrap_or_default());
-    Ok(Explanation { tree, reads, route, planning, execution, work }.lines(options, &plan.catalog))
+    Ok(Explanation { tree, reads, route, planning, execution, work, regions }.lines(options, &plan.catalog))
 }
 
 /// Counts the tables and the other sources of rows. The columns of a single one need no alias.

@@ -22,5 +22,6 @@ mod schedules;
 mod schema_changes;
 mod snapshots;
 mod spilled_writes;
+mod staleness;
 mod transaction_ids;
 mod write_rules;

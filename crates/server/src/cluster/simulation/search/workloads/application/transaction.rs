@@ -160,6 +160,12 @@ impl<W: Debug> Transaction<'_, W> {
     async fn begin_in_past(&mut self, earliest: i64) -> Verdict {
         self.kind = Kind::Past;
         let age = scaled_between(self.rng(), 1000, 15_000_000).cast_signed();
+        if self.rng().chance(300) {
+            self.command("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
+            // The bound keeps the snapshot after the setup.
+            let bound = age.min(clock::now() - earliest).max(0) / 1000;
+            return self.command(&format!("SET LOCAL atoll.max_staleness = '{bound}ms'")).await.map(drop);
+        }
         let micros = (clock::now() - age).max(earliest);
         let result = self.command(&format!("BEGIN AS OF SYSTEM TIME {micros}000")).await;
         if has_sqlstate(&result, "22023") && clock::now() < micros {
