@@ -9,6 +9,7 @@ pub mod broker;
 pub mod cache;
 pub mod catalogs;
 pub mod collations;
+pub mod cron;
 pub mod datums;
 pub mod decoding;
 mod explain;

@@ -2,7 +2,9 @@
 //!
 //! Invariant: a relation that is created with the options which [`TableOptions::of`] returns has the same options.
 
-use super::formats::{BOOLEAN, COLUMNS, Count, Format, NAME, QuoteName, SECONDS, SITES, SiteGraph, TEXT, unrecognized};
+use super::formats::{
+    BOOLEAN, COLUMNS, Count, Format, LIFETIME, NAME, QuoteName, SECONDS, SITES, SiteGraph, TEXT, unrecognized,
+};
 use super::option::{Alteration, Scope, TableOption};
 use crate::ReadBalance::{LeastLoaded, Nearest, RoundRobin};
 use crate::{
@@ -124,11 +126,15 @@ table_options! {
     auto_split: bool = BOOLEAN, [Table], in_place("false"), "true";
     /// The lifetime of cached results. `Some(None)` turns the result cache off.
     cache_ttl: Option<u64> = SECONDS, [Table], in_place("none"), "'5 min'";
+    /// The column by which rows expire. An empty name turns that off.
+    ttl_column: String = NAME, [Table], in_place(""), "'created'";
+    /// The time from the value of that column until a row expires.
+    ttl_interval: crate::Lifetime = LIFETIME, [Table], in_place("0"), "'30 d'" with "ttl_column = 'created'";
     /// True if the fields of a record that match no column are ignored.
     unknown_fields: bool = [("reject", false), ("ignore", true)], [KafkaTopic], Alteration::Topic,
         "'ignore'" with "topic = 'events'";
     /// The order in which a partition lists the columns.
-    column_order: Vec<String> = COLUMNS, [Partition], Alteration::Never, "'uid, id'";
+    column_order: Vec<String> = COLUMNS, [Partition], Alteration::Never, "'uid, id, created'";
 }
 
 impl TableOptions {
@@ -167,6 +173,8 @@ impl TableOptions {
             read_balance: (table.read_balance != ReadBalance::default()).then_some(table.read_balance),
             auto_split: table.repartitioning.auto.then_some(true),
             cache_ttl: catalog.cache_ttls().get(&table.id).copied().map(Some),
+            ttl_column: table.expiry().map(|(column, _)| column.name.clone()),
+            ttl_interval: table.expiry().map(|(_, lifetime)| lifetime).filter(|own| *own != crate::Lifetime::default()),
             ..layout
         }
     }
@@ -265,7 +273,14 @@ impl TableOptions {
             self.cache_ttl.map(TableChange::SetCacheTtl).map(alter),
             self.unknown_fields.map(|ignored| CatalogCommand::SetUnknownFields { topic: name.clone(), ignored }),
         ];
-        commands.into_iter().flatten().collect()
+        commands.into_iter().flatten().chain(self.expiry_commands(name)).collect()
+    }
+
+    /// Returns the commands that set `ttl_column` and `ttl_interval`. A new table also needs them.
+    pub fn expiry_commands(&self, name: &RelationName) -> Vec<CatalogCommand> {
+        let column = self.ttl_column.clone().map(TableChange::SetExpiryColumn);
+        let changes = column.into_iter().chain(self.ttl_interval.map(TableChange::SetLifetime));
+        changes.map(|change| CatalogCommand::AlterTable { table: name.clone(), change }).collect()
     }
 
     /// Returns the names in `sites`, which are none if the option is not given.

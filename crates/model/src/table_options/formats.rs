@@ -3,7 +3,7 @@
 //! Invariant: a printed value parses to the same value.
 
 use crate::text::{Interval, parse_bool, parse_interval};
-use crate::{Catalog, Error, Result, SiteId, Topology, name_in_option, names_in_option, quote, split_option};
+use crate::{Catalog, Error, Lifetime, Result, SiteId, Topology, name_in_option, names_in_option, quote, split_option};
 use std::borrow::Cow;
 
 /// Quotes an identifier if it needs quotes. That depends on the keywords, which only the parser knows.
@@ -67,6 +67,7 @@ impl<T> Format<T> for Plain<T> {
 pub(super) const BOOLEAN: Plain<bool> = Plain { parse: parse_boolean, print: |value, _| value.to_string() };
 /// An interval in whole seconds, or `none`.
 pub(super) const SECONDS: Plain<Option<u64>> = Plain { parse: parse_seconds, print: |value, _| print_seconds(*value) };
+pub(super) const LIFETIME: Plain<Lifetime> = Plain { parse: parse_lifetime, print: |value, _| print_lifetime(*value) };
 /// Any text. The code that uses it validates it.
 pub(super) const TEXT: Plain<String> =
     Plain { parse: |_, text| Ok(text.to_owned()), print: |text, _| quote::string(text) };
@@ -94,9 +95,34 @@ fn parse_seconds(name: &str, text: &str) -> Result<Option<u64>> {
 
 fn print_seconds(seconds: Option<u64>) -> String {
     let Some(seconds) = seconds else { return quote::string("none") };
+    quote::string(&in_largest_unit(seconds))
+}
+
+fn in_largest_unit(seconds: u64) -> String {
     let units = [(86_400, "d"), (3600, "h"), (60, "min")];
     let (length, unit) = units.into_iter().find(|(length, _)| seconds.is_multiple_of(*length)).unwrap_or((1, "s"));
-    quote::string(&format!("{} {unit}", seconds / length))
+    format!("{} {unit}", seconds / length)
+}
+
+/// Unlike [`parse_seconds`], keeps the months, because 30 days for each would delete rows early.
+fn parse_lifetime(name: &str, text: &str) -> Result<Lifetime> {
+    const MAX_YEARS: u32 = 500;
+    let Interval { months, days, micros } = parse_interval(text)?;
+    let months = u32::try_from(months).ok().filter(|months| *months <= MAX_YEARS * 12);
+    let seconds = u64::try_from(i64::from(days) * 86_400 + micros / 1_000_000).ok();
+    let seconds = seconds.filter(|seconds| *seconds <= u64::from(MAX_YEARS) * 366 * 86_400 && micros % 1_000_000 == 0);
+    months.zip(seconds).map(|(months, seconds)| Lifetime { months, seconds }).ok_or_else(|| {
+        invalid_value(name, text)
+            .detail(format!("The value must be between 0 and {MAX_YEARS} years, in whole seconds."))
+    })
+}
+
+fn print_lifetime(lifetime: Lifetime) -> String {
+    quote::string(&match lifetime {
+        Lifetime { months: 0, seconds } => in_largest_unit(seconds),
+        Lifetime { months, seconds: 0 } => format!("{months} mon"),
+        Lifetime { months, seconds } => format!("{months} mon {}", in_largest_unit(seconds)),
+    })
 }
 
 fn print_names(names: &[String], quote_name: QuoteName) -> String {

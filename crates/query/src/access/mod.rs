@@ -185,6 +185,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn export_snapshot(&self) -> BoxFuture<'_, Result<String>>;
     /// Returns true within a security-restricted operation, such as the refresh of a materialized view.
     fn is_restricted(&self) -> bool;
+    /// Returns the role that has called the innermost `SECURITY DEFINER` routine.
+    fn calling_role(&self) -> Option<Arc<str>>;
     /// Returns the current role, if the session is that of a job which runs the code of each table as its owner.
     fn isolated_role(&self) -> Option<Arc<str>>;
     /// Returns the session within a security-restricted operation of a role.

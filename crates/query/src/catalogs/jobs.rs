@@ -33,4 +33,5 @@ fn object_name(catalog: &Catalog, id: RelationId) -> Option<String> {
     feed.or_else(|| Some(catalog.consumers().get(&id)?.definition.name.clone()))
         .or_else(|| subscriptions::name_of(catalog.tables().get(&id)?).map(str::to_owned))
         .or_else(|| Some(catalog.display_name(&catalog.tables().get(&id)?.name)))
+        .or_else(|| Some(catalog.extensions().get(&id)?.name.as_str().to_owned()))
 }

@@ -10,6 +10,7 @@ mod versions;
 pub use control::Control;
 pub use versions::Versions;
 
+use crate::cron;
 use atoll_model::{Error, NodeId, Result};
 use atoll_ports::extensions::ExtensionFiles;
 use atoll_ports::monitor::{Monitor, NodeReports};
@@ -97,12 +98,13 @@ impl Package {
 
     fn of_built_in(extension: &Extension) -> Package {
         let is_fixed = catalog::is_always_installed(extension.name);
+        let is_cron = extension.name == cron::EXTENSION;
         let control = Control {
             default_version: Some(extension.version.to_owned()),
             comment: Some(extension.description.to_owned()),
-            schema: is_fixed.then(|| "pg_catalog".to_owned()),
-            relocatable: !is_fixed,
-            trusted: true,
+            schema: is_fixed.then_some("pg_catalog").or(is_cron.then_some(cron::SCHEMA)).map(str::to_owned),
+            relocatable: !is_fixed && !is_cron,
+            trusted: !is_cron,
             requires: extension.requires().iter().map(|name| (*name).to_owned()).collect(),
             ..Control::default()
         };

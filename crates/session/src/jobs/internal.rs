@@ -73,6 +73,15 @@ pub(super) async fn run_statement(
     execute(session, &prepared, values).await
 }
 
+/// Runs the text of one statement to completion.
+pub(super) async fn run_text(session: &mut SqlSession, sql: &str, parameters: &[Parameter]) -> Result<StatementOutput> {
+    let types: Vec<_> = parameters.iter().map(|(ty, _)| Some(ParameterType::Stored(ty.clone()))).collect();
+    let values = parameters.iter().map(|(_, value)| value.clone()).collect();
+    let statement = session.parse(sql)?.pop().ok_or_else(|| Error::internal("internal statement is empty"))?;
+    let prepared = session.prepare(statement, &types).await?;
+    execute(session, &prepared, values).await
+}
+
 /// Runs a prepared statement to completion.
 pub(super) async fn execute(
     session: &mut SqlSession,

@@ -10,7 +10,9 @@ mod blobs;
 mod change_log;
 mod changefeed;
 mod consumer;
+mod cron;
 mod events;
+mod expiry;
 mod internal;
 mod preparations;
 mod program;
@@ -88,6 +90,12 @@ impl RunningJobs {
             self.ensure("abandoned schema changes".into(), preparations::run);
         }
         self.ensure("retention".into(), retention::run_retention);
+        for id in catalog.tags().ids(Tag::Expiring) {
+            self.ensure(JobId::of(expiry::JOB, id), move |engine, job| expiry::run(engine, id, job));
+        }
+        if let Some(id) = atoll_query::cron::installation(catalog).map(|(extension, _)| extension.id) {
+            self.ensure(JobId::of("cron", id), move |engine, job| cron::run(engine, id, job));
+        }
         for id in catalog.consumers().keys().copied() {
             self.ensure(JobId::of(JobId::CONSUMER, id), move |engine, job| consumer::run_consumer(engine, id, job));
         }

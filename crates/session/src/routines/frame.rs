@@ -141,7 +141,7 @@ impl<'a> Frame<'a> {
             let auth = self.cx.authorization();
             check_definer_current(&auth, &self.cx.identity().current_user, routine.id)?;
             let owner = auth.catalog_for(routine.id).security().owner_of(routine.id);
-            settings.act_as(owner, auth.current().roles().is_superuser(owner));
+            settings.enter_definer(owner, auth.current().roles().is_superuser(owner));
         }
         let options = self.cx.txn.options();
         for (name, value) in &routine.settings {

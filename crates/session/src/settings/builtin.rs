@@ -1,7 +1,7 @@
 //! The names and defaults of the built-in settings, and which of them are reported or read-only.
 
-use super::audit;
 use super::clock::{LAST_WRITE, SESSION_CLOCK};
+use super::{audit, cron};
 use atoll_model::RoleLimit;
 
 pub(crate) const ISOLATION: &str = "transaction_isolation";
@@ -73,6 +73,12 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("cpu_index_tuple_cost", "0.005"),
     ("cpu_operator_cost", "0.0025"),
     ("cpu_tuple_cost", "0.01"),
+    (cron::SUPERUSER_JOBS, "on"),
+    (cron::LAUNCH_JOBS, "on"),
+    (cron::LOG_RUN, "on"),
+    (cron::MAX_RUN_DETAILS, "1000"),
+    (cron::MAX_RUNNING_JOBS, "32"),
+    (cron::TIME_ZONE, "GMT"),
     ("cursor_tuple_fraction", "0.1"),
     ("DateStyle", "ISO, MDY"),
     ("deadlock_timeout", "1s"),
@@ -230,6 +236,7 @@ pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
 pub(super) fn needs_superuser(name: &str) -> bool {
     matches!(name, "log_min_duration_statement" | "session_replication_role" | "track_functions")
         || audit::is_audit_setting(name)
+        || cron::is_cron_setting(name)
 }
 
 /// The settings that identify the session's roles, which RESET ALL leaves unchanged.

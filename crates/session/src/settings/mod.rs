@@ -6,6 +6,7 @@
 mod audit;
 mod builtin;
 mod clock;
+pub(crate) mod cron;
 mod describe;
 pub(crate) mod modes;
 mod parsed;
@@ -75,6 +76,8 @@ pub(crate) struct Settings {
     restricted_to: Option<Arc<str>>,
     /// True in a job that changes the tables of other roles, and must not lend its privileges to their code.
     isolates_owners: bool,
+    /// The role that has called the innermost `SECURITY DEFINER` routine.
+    calling_role: Option<Arc<str>>,
 }
 
 /// A resolved setting name.
@@ -103,6 +106,7 @@ impl Settings {
             has_fixed_role: false,
             restricted_to: None,
             isolates_owners: false,
+            calling_role: None,
             clock: ClockChange::default(),
             saved_by_local: BTreeMap::new(),
         }
@@ -176,6 +180,9 @@ impl Settings {
         if is_fixed_at_start(name) && self.is_superuser() {
             let message = format!("parameter \"{name}\" cannot be set after connection start");
             return Err(Error::new(ErrorKind::CantChangeParameter, message).hint("Use ALTER ROLE ... SET."));
+        }
+        if cron::is_cron_setting(name) {
+            return Err(cron::not_settable(name));
         }
         self.set_initial(name, value)
     }
@@ -408,6 +415,16 @@ impl Settings {
         self.has_fixed_role = true;
     }
 
+    /// Like [`Settings::act_as`], for a `SECURITY DEFINER` routine, which can ask for the role of its caller.
+    pub(crate) fn enter_definer(&mut self, owner: &str, superuser: bool) {
+        self.calling_role = Some(self.identity.current_user.clone());
+        self.act_as(owner, superuser);
+    }
+
+    pub(crate) fn calling_role(&self) -> Option<&Arc<str>> {
+        self.calling_role.as_ref()
+    }
+
     /// Like [`Settings::act_as`], but the owner's code also leaves no settings or temporary objects in the session.
     pub(crate) fn restrict_to(&mut self, owner: &str, superuser: bool) {
         self.act_as(owner, superuser);
@@ -511,6 +528,11 @@ impl Settings {
     /// Like [`Settings::apply_defaults`], for a session that takes only the audit settings from its user.
     pub(crate) fn apply_audit_defaults(&mut self, catalog: &Catalog) -> Result<()> {
         self.apply_selected_defaults(catalog, is_audit_setting)
+    }
+
+    /// Like [`Settings::apply_defaults`], for only the settings of `pg_cron`.
+    pub(crate) fn apply_cron_defaults(&mut self, catalog: &Catalog) -> Result<()> {
+        self.apply_selected_defaults(catalog, cron::is_cron_setting)
     }
 
     fn apply_selected_defaults(&mut self, catalog: &Catalog, is_selected: fn(&str) -> bool) -> Result<()> {

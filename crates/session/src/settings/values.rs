@@ -103,6 +103,8 @@ pub(super) fn integer_range(name: &str) -> Option<(i64, i64)> {
     match name {
         ONLINE_DDL_THRESHOLD => Some((0, i32::MAX.into())),
         "pgaudit.log_parameter_max_size" => Some((0, (1 << 30) - 1)),
+        super::cron::MAX_RUN_DETAILS => Some((1, 100_000)),
+        super::cron::MAX_RUNNING_JOBS => Some((1, 256)),
         "hnsw.ef_search" => Some((1, 1000)),
         "hnsw.max_scan_tuples" => Some((1, i32::MAX.into())),
         "ivfflat.probes" | "ivfflat.max_probes" => Some((1, 32_768)),
@@ -128,7 +130,9 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         _ if let Some(fixed) = audit::fixed_value(name) => audit::check_fixed(name, value, fixed),
         // PostgreSQL 18 spells it this way.
         "log_connections" if lower == "all" => Ok("on".into()),
-        "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
+        "TimeZone" | super::cron::TIME_ZONE => {
+            Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid())
+        }
         "DateStyle" => DateStyle::parse_setting(value, date_style).map(|style| style.to_string()),
         "search_path" if split_identifiers(value).is_none() => Err(invalid().detail("List syntax is invalid.")),
         "restrict_nonsystem_relation_kind" => {

@@ -57,6 +57,10 @@ impl SessionAccess for SessionView {
         &self.session.interrupt
     }
 
+    fn calling_role(&self) -> Option<Arc<str>> {
+        self.settings.calling_role().cloned()
+    }
+
     fn process_id(&self) -> i32 {
         self.session.process_id
     }

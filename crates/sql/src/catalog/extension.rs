@@ -74,5 +74,6 @@ fn load_extensions() -> Vec<Extension> {
         .chain(rows(include_str!("../../data/vector/extensions.tsv")))
         .chain(rows(include_str!("../../data/cube/extensions.tsv")))
         .map(|[name, version, description]| Extension { name, version, description })
+        .chain([Extension { name: "pg_cron", version: "1.6", description: "runs SQL commands on a schedule" }])
         .collect()
 }

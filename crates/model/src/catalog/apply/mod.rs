@@ -108,6 +108,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     global_indexes::check_placement(&next, catalog)?;
     changefeeds::check(&next, catalog)?;
     leaderless::check_leaderless(&next, catalog)?;
+    tables::expiry::check(&next, catalog)?;
     extensions::check_collations(&next, checked)?;
     indexes::check_computed_columns(&next, checked)?;
     indexes::check_unfinished_unique_indexes(&next, catalog)?;

@@ -61,6 +61,8 @@ pub enum Tag {
     Preparing,
     /// The table is leaderless.
     Leaderless,
+    /// The rows of the table expire by a column.
+    Expiring,
     /// The table is global.
     Global,
     /// The table stores `xmin`.

@@ -22,6 +22,7 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
         tags.extend(table.foreign_keys.iter().map(|key| Tag::References(key.parent)));
         tags.extend(table.row_version_position().map(|_| Tag::Versioned));
         tags.extend(table.preparation.iter().flat_map(|_| [Tag::Preparing, Tag::Format(13)]));
+        tags.extend(table.expiry().iter().flat_map(|_| [Tag::Expiring, Tag::Format(13)]));
         tags.insert(Tag::Format(table_format(catalog, table)));
     }
     if let Some(routine) = catalog.routines.get(&id) {

@@ -8,6 +8,7 @@ mod auxiliaries;
 mod backends;
 mod constants;
 mod context;
+mod cron;
 mod describe;
 mod indexes;
 mod objects;
@@ -48,6 +49,7 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| partitions::lookup(name))
         .or_else(|| publications::lookup(name))
         .or_else(|| server::lookup(name))
+        .or_else(|| cron::lookup(name))
         .or_else(|| standard::lookup(name))
         .or_else(|| constants::lookup(name))
 }

@@ -25,7 +25,8 @@ use std::sync::Arc;
 const PG_CATALOG: &str = "pg_catalog";
 
 /// The scripts of the built-in extensions that have one.
-const BUILT_IN_SCRIPTS: [(&str, &str); 1] = [("earthdistance", include_str!("earthdistance.sql"))];
+const BUILT_IN_SCRIPTS: [(&str, &str); 2] =
+    [("earthdistance", include_str!("earthdistance.sql")), ("pg_cron", include_str!("pg_cron.sql"))];
 
 fn built_in_script(name: &str) -> Option<&'static str> {
     BUILT_IN_SCRIPTS.iter().find(|(own, _)| *own == name).map(|(_, text)| *text)

@@ -148,7 +148,8 @@ pub(crate) fn check_may_run(
 
 /// Returns the name of the schema for a new extension. It exists, unless the control file demands it.
 pub(crate) fn target_schema(binder: &Binder<'_>, create: &CreateExtension, control: &Control) -> Result<String> {
-    let named = create.schema.as_deref();
+    // PostgreSQL records pg_cron in another schema than that of its objects, and dumps name that schema.
+    let named = create.schema.as_deref().filter(|_| create.name.as_str() != atoll_query::cron::EXTENSION);
     if let Some(named) = named.filter(|named| !is_system_schema(named)) {
         binder.schema_named(named)?;
     }

@@ -67,6 +67,8 @@ pub(super) fn set_options(
         None => catalog.annotations().storage_parameters(table.id).to_vec(),
     };
     let mut parameters = old.clone();
+    // The interval belongs to the column.
+    pairs.sort_by_key(|(name, _)| name != "ttl_column");
     for (name, value) in pairs {
         if index.is_some() || options::is_storage_parameter(&name) {
             parameters.retain(|(other, _)| *other != name);

@@ -123,7 +123,9 @@ fn define(
     index::bind_placed_table(binder, &mut table)?;
     table.may_start_unspread &= create.kind != ObjectKind::Topic;
     if let Some(adopted) = adopted {
-        return adopt(binder, table, adopted, create.query.is_some());
+        let mut bound = adopt(binder, table, adopted, create.query.is_some())?;
+        options.expiry_commands(&name).into_iter().for_each(|command| bound.cascade(command));
+        return Ok(bound);
     }
     let mut bound = BoundDdl::empty(tag);
     if table.foreign_keys.iter().any(|key| key.parent.as_str() == BLOBS_TABLE) {
@@ -135,6 +137,7 @@ fn define(
         (ObjectKind::MaterializedView, Some(query)) => view::create_materialized(binder, table, query, refresh)?,
         _ => CatalogCommand::CreateTable(table),
     });
+    options.expiry_commands(&name).into_iter().for_each(|command| bound.cascade(command));
     annotate(binder, &name, create, properties, &mut bound)?;
     Ok(bound)
 }

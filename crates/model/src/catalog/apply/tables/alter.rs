@@ -27,6 +27,8 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
         TableChange::SetOnReplicaDown(policy) => return set_on_replica_down(catalog, &stored, *policy),
         TableChange::SetAutoSplit(auto) => create::set_auto_split(catalog, &mut table, *auto)?,
         TableChange::SetLeaderless(change) => leaderless::set_options(&mut table, change)?,
+        TableChange::SetExpiryColumn(column) => super::expiry::set_column(&mut table, column)?,
+        TableChange::SetLifetime(lifetime) => super::expiry::set_lifetime(&mut table, *lifetime)?,
         TableChange::SetCacheTtl(seconds) => {
             create::set_cache_ttl(catalog, table.id, *seconds);
             return Ok(());

@@ -58,6 +58,7 @@ pub(super) fn add_column(catalog: &mut Catalog, table: &mut Table, new: &NewColu
         generated,
         hidden: new.hidden,
         is_backfilled: false,
+        lifetime: None,
         widened_from: new.widened_from.clone().filter(|narrow| narrow.is_narrower_integer_than(&new.ty)),
     });
     new.merge.map_or(Ok(()), |merge| leaderless::set_merge_function(table, id, merge))

@@ -4,6 +4,7 @@ mod adopt;
 pub(super) mod alter;
 pub(super) mod columns;
 pub(super) mod create;
+pub(super) mod expiry;
 mod foreign_keys;
 pub(super) mod fragments;
 pub(super) mod global_indexes;

@@ -517,6 +517,10 @@ pub enum TableChange {
         /// The names of all visible columns, each once.
         columns: Vec<String>,
     },
+    /// SET (ttl_column = …). The name is empty for RESET.
+    SetExpiryColumn(String),
+    /// SET (ttl_interval = …)
+    SetLifetime(crate::Lifetime),
 }
 
 /// The properties of a table that only DDL and the system catalogs use.

@@ -6,6 +6,7 @@ mod constraint;
 mod definitions;
 mod entry_table;
 mod exclusion;
+mod expiry;
 mod fragment;
 mod fragments;
 pub(crate) mod global_index;
@@ -35,6 +36,7 @@ pub use constraint::{Check, Deferral, ForeignKey, ForeignKeyOptions, PartitionMe
 pub use definitions::*;
 pub use entry_table::EntryTable;
 pub use exclusion::Exclusion;
+pub use expiry::Lifetime;
 pub use fragment::*;
 pub use fragments::Fragments;
 pub use global_index::{GLOBAL_PARAMETER, GlobalIndex, GlobalIndexState};

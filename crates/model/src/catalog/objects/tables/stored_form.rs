@@ -30,6 +30,7 @@ impl Column {
             expression: self.expression.clone(),
             generated: self.generated.clone(),
             is_backfilled: self.is_backfilled,
+            lifetime: self.lifetime,
             ..other.clone()
         }
     }

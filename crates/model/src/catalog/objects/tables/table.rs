@@ -131,6 +131,9 @@ pub struct Column {
     /// True if the column was a [shadow column](crate::Shadows). Snapshots from before its publication lack its values.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backfilled: bool,
+    /// Present if rows expire by this column.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifetime: Option<crate::Lifetime>,
 }
 
 impl Column {
@@ -151,6 +154,7 @@ impl Column {
             hidden: false,
             widened_from: None,
             is_backfilled: false,
+            lifetime: None,
         }
     }
 
@@ -326,6 +330,11 @@ impl Table {
     /// Returns the position of the hidden column that stores `xmin`. A table gets it when a statement first reads that.
     pub fn row_version_position(&self) -> Option<usize> {
         self.columns.iter().position(|column| column.hidden && column.name.starts_with(ROW_VERSION_COLUMN))
+    }
+
+    /// Returns the column by which rows expire, and their lifetime.
+    pub fn expiry(&self) -> Option<(&Column, crate::Lifetime)> {
+        self.columns.iter().filter(|column| !column.hidden).find_map(|column| Some((column, column.lifetime?)))
     }
 
     /// Returns true if the table has no primary key and is keyed by the hidden column.

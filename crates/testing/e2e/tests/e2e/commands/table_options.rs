@@ -43,7 +43,7 @@ impl Relation {
     fn create(&self, client: &mut Client, options: &str) {
         let name = &self.name;
         let with = if options.is_empty() { String::new() } else { format!("WITH ({options})") };
-        let table = format!("CREATE TABLE {name} (id int PRIMARY KEY, uid int)");
+        let table = format!("CREATE TABLE {name} (id int PRIMARY KEY, uid int, created date)");
         let statement = match self.option.scopes[0] {
             Scope::Table | Scope::LeaderlessTable => format!("{table} {with}"),
             Scope::Partition => {

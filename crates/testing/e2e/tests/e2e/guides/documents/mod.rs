@@ -118,6 +118,11 @@ fn caching_guide_examples_work() {
 }
 
 #[test]
+fn scheduling_guide_examples_work() {
+    assert!(check_document("docs/develop/scheduling.md", &[]) > 1, "examples are missing");
+}
+
+#[test]
 fn query_plan_guide_examples_work() {
     assert!(check_document("docs/develop/query-plans.md", &[]) > 0, "examples are missing");
 }
