@@ -116,6 +116,7 @@ impl FeedReader {
         let mut events_within_target = 0;
         let mut bytes = 0;
         let mut transactions = 0;
+        let mut last_boundary = None;
         while bytes < limit {
             if let Some(event) = self.unit.pending.pop_front() {
                 if event.number < self.position.offset {
@@ -132,14 +133,19 @@ impl FeedReader {
             }
             let step = match self.read(archived).await {
                 Ok(step) => step,
-                Err(error) if events.is_empty() => return Err(error),
-                // Publish everything before the error, which the next call meets again.
-                Err(_) => {
-                    (self.log, self.chunks) = (None, None);
-                    Step::End
+                // Publish the whole transactions before the error, which the next call meets again.
+                Err(error) => {
+                    let Some((count, position)) = last_boundary.filter(|(count, _)| *count > 0) else {
+                        return Err(error);
+                    };
+                    events.truncate(count);
+                    self.position = position;
+                    self.log = None;
+                    return Ok(events);
                 }
             };
             if step == Step::Boundary {
+                last_boundary = Some((events.len(), self.position.clone()));
                 transactions += 1;
                 limit = max_bytes;
             }

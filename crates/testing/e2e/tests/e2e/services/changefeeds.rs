@@ -8,6 +8,8 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::mocking::MockCluster;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -172,6 +174,43 @@ fn transaction_that_is_too_large_to_commit_together_is_published_in_small_batche
     let events: usize = rows(&mut client, &largest_batch("<= 1000"))[0].parse().expect("should be a count");
     assert!(events < 110, "a batch has {events} events of 10 kB");
     assert_eq!(rows(&mut client, &largest_batch("> 1000")), ["300"], "the next transaction should commit together");
+}
+
+/// Returns the size and the path of the largest file in a directory.
+fn largest_file(path: &Path) -> Option<(u64, PathBuf)> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().filter_map(|entry| largest_file(&entry.path())).max(),
+        Err(_) => Some((fs::metadata(path).ok()?.len(), path.to_owned())),
+    }
+}
+
+#[test]
+fn failed_read_does_not_split_a_transaction() -> TestResult {
+    let atoll = Atoll::start();
+    let (repository, mut client) = start_log(&atoll);
+    run_all(&mut client, "CREATE TABLE t (k int PRIMARY KEY, v text); CREATE CHANGEFEED f FOR t INTO changes");
+    catch_up(&mut client);
+    run_all(&mut client, "ALTER CHANGEFEED f PAUSE; INSERT INTO t VALUES (0); BEGIN");
+    // The transaction fills several frames of a segment.
+    for key in 1..=20 {
+        let text = "SELECT string_agg(gen_random_uuid()::text, '') FROM generate_series(1, 2000)";
+        run(&mut client, &format!("INSERT INTO t VALUES ({key}, ({text}))"));
+    }
+    run(&mut client, "COMMIT");
+    let now = rows(&mut client, "SELECT clock_timestamp()").remove(0);
+    await_query_result(&mut client, &format!("SELECT archived_until >= '{now}' FROM atoll.change_log"), &["t"]);
+    let (_, segment) = largest_file(&repository.path().join("log")).ok_or("the log has no segment")?;
+    let intact = fs::read(&segment)?;
+    let mut damaged = intact.clone();
+    damaged[intact.len() - 100] ^= 1;
+    fs::write(&segment, damaged)?;
+
+    run(&mut client, "ALTER CHANGEFEED f RESUME");
+    await_query_result(&mut client, STATE_SQL, &["failing"]);
+    assert_eq!(rows(&mut client, "SELECT key->>'k' FROM changes"), ["0"]);
+    fs::write(&segment, intact)?;
+    await_query_result(&mut client, "SELECT count(*), count(DISTINCT key) FROM changes", &["21,21"]);
+    Ok(())
 }
 
 fn read_first_partition(servers: &str, topic: &str) -> rdkafka::error::KafkaResult<BaseConsumer> {
