@@ -2,9 +2,9 @@
 //!
 //! Invariant: the registry is written under the coordinator's epoch, so a deposed coordinator changes nothing.
 
-use super::registry::Registry;
+use super::registry::{Registry, has_ended};
 use super::table::{Head, StreamTable};
-use crate::cluster::term::wire::{SlotAction, SlotHolder, SlotRequest};
+use crate::cluster::term::wire::{SlotAction, SlotHolder, SlotRequest, term_ended};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, Result, costly_invariant, runs_costly_checks};
 use atoll_ports::slots::{Invalidation, SlotDefinition, SlotTotals};
@@ -119,7 +119,11 @@ impl SlotCoordinator {
     pub(super) async fn serve(&self, request: &SlotRequest) -> Result<u64> {
         match request {
             SlotRequest::End { is_current } => self.end(*is_current).await,
-            SlotRequest::Slot { name, holder, action } => self.act(name, *holder, action).await,
+            SlotRequest::Slot { name, holder, action } => {
+                // A node that has left the term has lost its slots, but may not know that yet.
+                let explain = |error| if has_ended(&self.node, *holder) { term_ended() } else { error };
+                self.act(name, *holder, action).await.map_err(explain)
+            }
         }
     }
 

@@ -90,11 +90,7 @@ impl Registry {
     /// Releases the slots of nodes that have stopped, and drops those of dropped databases.
     pub(super) fn forget_departed(&mut self, node: &NodeContext) {
         let catalog = node.catalog.latest();
-        let has_ended = |holder: SlotHolder| match &node.role.term {
-            Some(term) => term.watch_view().borrow().has_ended(holder.node),
-            None => holder.node != node.coordinator.me(),
-        };
-        self.slots.retain(|_, slot| !slot.holder.is_some_and(has_ended) || slot.release());
+        self.slots.retain(|_, slot| !slot.holder.is_some_and(|holder| has_ended(node, holder)) || slot.release());
         self.slots.retain(|_, slot| catalog.databases().contains_key(&slot.definition.database));
     }
 
@@ -256,6 +252,14 @@ impl Registry {
             *tables = needed.max(*tables);
         }
         scope
+    }
+}
+
+/// Returns true if the incarnation of a holder has stopped or left the term.
+pub(super) fn has_ended(node: &NodeContext, holder: SlotHolder) -> bool {
+    match &node.role.term {
+        Some(term) => term.watch_view().borrow().has_ended(holder.node),
+        None => holder.node != node.coordinator.me(),
     }
 }
 
