@@ -43,6 +43,15 @@ struct Counter {
     count: u64,
     /// The part of `count` that was inherited from the replaced key.
     inherited: u64,
+    /// True once the key has been counted twice.
+    is_repeated: bool,
+}
+
+impl Counter {
+    /// A key that was counted once stands for other keys that were not sampled, rather than for more of its own uses.
+    fn operations(&self) -> u64 {
+        if self.is_repeated { self.count - self.inherited } else { 1 }
+    }
 }
 
 impl HeavyHitters {
@@ -56,14 +65,16 @@ impl HeavyHitters {
         if let Some(existing) = self.0.iter_mut().find(|counter| counter.hash == hash && same_values(&counter.key, key))
         {
             existing.count += weight;
+            existing.is_repeated = true;
         } else if self.0.len() < COUNTERS {
-            self.0.push(Counter { hash, key: key.to_vec(), count: weight, inherited: 0 });
+            self.0.push(Counter { hash, key: key.to_vec(), count: weight, inherited: 0, is_repeated: false });
         } else if let Some(least_frequent) = self.0.iter_mut().min_by_key(|counter| counter.count) {
             *least_frequent = Counter {
                 hash,
                 key: key.to_vec(),
                 count: least_frequent.count + weight,
                 inherited: least_frequent.count,
+                is_repeated: false,
             };
         }
     }
@@ -71,7 +82,7 @@ impl HeavyHitters {
     /// Returns the most frequent keys in descending order of frequency. The counts exclude what a key inherited from
     /// the key that it replaced.
     pub(super) fn top_keys(&self) -> Vec<(Key, u64)> {
-        let mut all: Vec<(&Key, u64)> = self.0.iter().map(|c| (&c.key, c.count - c.inherited)).collect();
+        let mut all: Vec<(&Key, u64)> = self.0.iter().map(|c| (&c.key, c.operations())).collect();
         all.sort_by_key(|(_, count)| Reverse(*count));
         all.into_iter().take(TOP_KEYS).map(|(key, count)| (key.clone(), count)).collect()
     }
@@ -124,7 +135,7 @@ mod tests {
         let top = heavy_hitters.top_keys();
         assert_eq!((heavy_hitters.0.len(), top.len(), &top[0].0), (COUNTERS, TOP_KEYS, &vec![Value::Int8(-1)]));
         assert!((22_500..27_500).contains(&top[0].1), "{top:?}");
-        assert!(top[1].1 <= STRIDE, "{top:?}");
+        assert_eq!(top[1].1, 1, "a key that was used once is not hot: {top:?}");
     }
 
     #[test]
