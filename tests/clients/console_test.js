@@ -465,7 +465,7 @@ async function backups(sql) {
 async function overview() {
   await open('Overview');
   for (const node of [1, 2, 3]) {
-    await panel('Nodes').getByRole('row', { name: new RegExp(`Node ${node}.*% of \\d+ core.*B of.*free`) }).waitFor();
+    await panel('Nodes').getByRole('row', { name: new RegExp(`Node ${node}.*% of \\d+ core.*B of.*B of`) }).waitFor();
     await waitForText(new RegExp(`node ${node} [\\d.]+ [MG]B`), page.getByRole('figure', { name: 'Memory' }));
   }
   await waitForText('0 %', page.getByRole('figure', { name: 'CPU' }).locator('.value-axis'));

@@ -6,7 +6,10 @@ import { Panel, Select, formatNumber } from './parts.js';
 import { Line } from './plot.js';
 import { useQuery } from './server.js';
 
-/** @typedef {{ title: string, column: string, isTotal?: boolean, format?: (value: number) => string }} Plot */
+/**
+ * @typedef {{ title: string, column: string, isTotal?: boolean, allowsLogarithm?: boolean,
+ *   format?: (value: number) => string }} Plot
+ */
 
 /** The seconds per point for each time span. */
 const STEPS = { '15 minutes': 10, '1 hour': 30, '6 hours': 300, '24 hours': 600 };
@@ -14,13 +17,16 @@ const STEPS = { '15 minutes': 10, '1 hour': 30, '6 hours': 300, '24 hours': 600 
 /** @type {(unit: string) => (value: number) => string} */
 export const inUnit = (unit) => (value) => `${formatNumber(value)} ${unit}`;
 
+/** @type {(millis: number) => string} */
+const formatMillis = (millis) => (millis >= 1000 ? inUnit('s')(millis / 1000) : inUnit('ms')(millis));
+
 /** @type {Plot} */
 export const LAG = { title: 'Consumer lag', column: 'lag', isTotal: true, format: inUnit('s') };
 
 /** @type {Plot[]} */
 export const STATEMENT_PLOTS = [
   { title: 'Statements per second', column: 'statements', isTotal: true },
-  { title: 'Latency (p95)', column: 'p95', format: inUnit('ms') },
+  { title: 'Latency (p95)', column: 'p95', allowsLogarithm: true, format: formatMillis },
   { title: 'Errors per second', column: 'failed', isTotal: true },
 ];
 

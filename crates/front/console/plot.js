@@ -1,4 +1,4 @@
-// Charts. The value axis always includes zero, and a missing value is drawn as a gap.
+// Charts. A linear value axis always includes zero, and a missing value is drawn as a gap.
 
 import { html, useState } from './vendor/preact.js';
 import { formatNumber } from './parts.js';
@@ -8,6 +8,8 @@ import { formatNumber } from './parts.js';
 /** Number of colors in the style sheet. */
 const COLORS = 6;
 const DAY_MS = 86400e3;
+/** The ratio of the highest value to the lowest from which a linear axis would flatten the lower ones. */
+const MIN_LOGARITHMIC_RATIO = 50;
 
 /** @type {(low: number, high: number) => number[]} Returns round values that enclose a range. */
 function valueTicks(low, high) {
@@ -15,6 +17,24 @@ function valueTicks(low, high) {
   const step = [1, 2, 5, 10].map((n) => n * 10 ** Math.floor(Math.log10(rough))).find((n) => n >= rough);
   const [first, last] = [Math.floor(low / step), Math.ceil((high > low ? high : 1) / step)];
   return Array.from({ length: last - first + 1 }, (_, index) => (first + index) * step);
+}
+
+/** @type {(values: number[]) => number[]} Returns the evenly spaced powers of ten that enclose positive values. */
+function logarithmicTicks(values) {
+  const low = Math.floor(Math.log10(Math.min(...values)));
+  const decades = Math.ceil(Math.log10(Math.max(...values))) - low;
+  const step = Math.ceil(decades / 4);
+  return Array.from({ length: Math.ceil(decades / step) + 1 }, (_, index) => 10 ** (low + index * step));
+}
+
+/** @type {(values: number[], allowsLogarithm: boolean) => { ticks: number[], scale: (value: number) => number }} */
+function valueAxis(values, allowsLogarithm) {
+  const positive = values.filter((value) => value > 0);
+  if (!allowsLogarithm || Math.max(0, ...positive) < MIN_LOGARITHMIC_RATIO * Math.min(...positive)) {
+    return { ticks: valueTicks(Math.min(0, ...values), Math.max(0, ...values)), scale: (value) => value };
+  }
+  const ticks = logarithmicTicks(positive);
+  return { ticks, scale: (value) => Math.log10(Math.max(value, ticks[0])) };
 }
 
 /** @type {(time: number, first: number, last: number) => string} Formats a time to suit the range of an axis. */
@@ -26,18 +46,18 @@ function formatTime(time, first, last) {
 
 /**
  * A chart of series that have the same times. It shows the values under the pointer, or else the last ones.
- * @param {{ title: string, series: Series[], format?: (value: number) => string, onPick?: Function }} props
- *   `onPick` receives the time that the user clicks.
+ * @param {{ title: string, series: Series[], format?: (value: number) => string, allowsLogarithm?: boolean,
+ *   onPick?: Function }} props `onPick` receives the time that the user clicks.
  */
-export function Line({ title, series, format = formatNumber, onPick }) {
+export function Line({ title, series, format = formatNumber, allowsLogarithm = false, onPick }) {
   const [hovered, setHovered] = useState(null);
   const times = series[0]?.points.map(([time]) => time) ?? [];
   if (!times.length) return html`<p class="quiet">${title}: no data yet.</p>`;
   const values = series.flatMap(({ points }) => points.map(([, value]) => value ?? 0));
-  const ticks = valueTicks(Math.min(0, ...values), Math.max(0, ...values));
+  const { ticks, scale } = valueAxis(values, allowsLogarithm);
   const [first, last] = [times[0], times.at(-1)];
   const x = (time) => (last > first ? (100 * (time - first)) / (last - first) : 100);
-  const y = (value) => (100 * (ticks.at(-1) - value)) / (ticks.at(-1) - ticks[0]);
+  const y = (value) => (100 * (scale(ticks.at(-1)) - scale(value))) / (scale(ticks.at(-1)) - scale(ticks[0]));
   const segment = ([time, value], at, all) =>
     (value === null ? '' : `${all[at - 1]?.[1] == null ? 'M' : 'L'}${x(time)} ${y(value)}h0`);
   const dot = ([time, value], at, all) =>

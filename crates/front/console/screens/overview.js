@@ -46,7 +46,7 @@ function Usage(usage) {
     <td>${usage.version}<small>started ${new Date(usage.started).toLocaleString()}</small></td>
     ${cpu === null ? unknown : gauge(`${cpu} % of ${formatCount(usage.cpus, 'core')}`, cpu / 100)}
     ${memory ? gauge(`${size(memory)} of ${size(total)}`, memory / total) : unknown}
-    ${disk ? gauge(`${size(free)} of ${size(disk)} free`, 1 - free / disk) : unknown}
+    ${disk ? gauge(`${size(disk - free)} of ${size(disk)}`, 1 - free / disk) : unknown}
     ${usage.data_bytes === null ? unknown : html`<td>${size(usage.data_bytes)}</td>`}`;
 }
 
@@ -65,7 +65,7 @@ function NodeTable({ nodes, resources }) {
   };
   return html`
     <div class="scroll" tabindex="0"><table>
-      <thead><tr>${['node', 'state', 'version', 'CPU', 'memory', 'disk', 'data'].map((name) => html`
+      <thead><tr>${['node', 'state', 'version', 'CPU', 'memory', 'disk used', 'data'].map((name) => html`
         <th>${name}</th>`)}</tr></thead>
       <tbody>${(nodes.length ? nodes : [{ node: null, state: 'alive', isReachable: true }]).map(row)}</tbody>
     </table></div>`;

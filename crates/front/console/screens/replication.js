@@ -6,6 +6,8 @@ import { Leaderless } from '../leaderless.js';
 import { Action, Finding, Panel, Rows, distinct, formatCount } from '../parts.js';
 import { json, request, useQuery } from '../server.js';
 
+/** @typedef {import('../cluster.js').Cluster} Cluster */
+
 const GROUPS = `SELECT name, leader, leader_since, commit_quorum, problem
 FROM atoll.groups ORDER BY problem IS NULL, length(name), name`;
 
@@ -27,12 +29,14 @@ function health({ name, leader, problem, commit_quorum }, members) {
   return { level, title: `${name} is ${state}`, message: `${voting} of ${members.length} members vote. ${margin}` };
 }
 
-/** @param {{ group: object, sites: object[], placement: import('../copies.js').Placement }} props */
-function Group({ group, sites, placement }) {
+/** @param {{ group: object, cluster: Cluster, placement: import('../copies.js').Placement }} props */
+function Group({ group, cluster: { sites, nodes }, placement }) {
   const members = placement.members.filter((member) => member.group_name === group.name).map((member) => {
     const { engine = null, node = null } = sites.find((site) => site.name === member.member) ?? {};
     const latency = isVoting(member) && member.latency_us !== null ? member.latency_us / 1000 : null;
-    return { ...member, engine, node, lag_batches: member.epoch ? member.lag : null, latency_ms: latency };
+    // A group counts only the failures that its current host has seen.
+    const crashes = nodes.find((one) => node !== null && one.node === node)?.crashes ?? member.crashes;
+    return { ...member, engine, node, crashes, lag_batches: member.epoch ? member.lag : null, latency_ms: latency };
   });
   const tables = distinct(placement.replicas.filter((replica) => replica.site === group.name), 'table_name');
   const makeLeader = ({ member, state }) => {
@@ -54,14 +58,14 @@ function Group({ group, sites, placement }) {
     </div>`;
 }
 
-/** @param {{ cluster: import('../cluster.js').Cluster }} props */
+/** @param {{ cluster: Cluster }} props */
 export default function Replication({ cluster }) {
   const [groups, placement] = [useQuery(GROUPS), usePlacement(cluster)];
   const show = (all) => {
     if (!all.length) return html`<p class="quiet">There are no replica groups.</p>`;
     if (cluster.isCutOff) return html`<p class="warn">Without a majority, the state of the groups is unknown.</p>`;
     return all.map((group) => html`
-      <${Group} key=${group.name} group=${group} sites=${cluster.sites} placement=${placement} />`);
+      <${Group} key=${group.name} group=${group} cluster=${cluster} placement=${placement} />`);
   };
   return html`
     <${Panel} title="Replica groups" queries=${[groups, ...placement.queries]}>${show}<//>

@@ -1,9 +1,9 @@
-// The Statements screen: the latency over time, and the statements of all nodes that took the most time in a period.
+// The Statements screen: the latency over time, slow statements that are running, and those that took the most time.
 // A time for which a node has no statistics is reported, so that it does not look idle.
 
 import { html, useState } from '../vendor/preact.js';
 import { History, STATEMENT_PLOTS } from '../history.js';
-import { Action, Panel, Rows, formatCount, formatNumber } from '../parts.js';
+import { Action, Listing, Panel, Rows, formatCount, formatNumber } from '../parts.js';
 import { Tree } from '../plan.js';
 import { refresh, useQuery } from '../server.js';
 
@@ -18,6 +18,11 @@ const HOUR_MS = 3600e3;
 
 /** The columns that the list shows. The others are for the details. */
 const LISTED_COLUMNS = 9;
+
+/** The statistics include a statement only once it has ended. */
+const RUNNING = `SELECT query, database, user_name AS role, node, pid::text,
+  extract(epoch FROM now() - state_change) AS seconds, wait_event
+FROM atoll.sessions WHERE state = 'active' AND state_change < now() - interval '1 second' ORDER BY state_change`;
 
 /** @type {(period?: Period) => string} */
 const within = (period) => (period
@@ -94,6 +99,7 @@ const addIndex = ({ advice, database }) => advice && html`
 export default function Statements({ cluster }) {
   const [period, setPeriod] = useState();
   const [statements, gaps] = [statementsOf, gapsOf].map((sql) => useQuery(sql(period), { period: POLL_INTERVAL_MS }));
+  const running = useQuery(RUNNING);
   const shown = period ?? { from: Date.now() - HOUR_MS, to: Date.now() };
   const pick = (time, length) => {
     const from = time - (time % INTERVAL_MS);
@@ -122,5 +128,8 @@ export default function Statements({ cluster }) {
   };
   return html`
     <${History} title="Activity" cluster=${cluster} plots=${STATEMENT_PLOTS} onPick=${pick} />
+    ${running.data?.length > 0 && html`
+      <${Listing} title="Running for more than a second" of=${running} rowKey=${(row) => row.pid}
+        cells=${{ query: (row) => html`<div class="long">${row.query}</div>` }} />`}
     <${Panel} title="Statements by total time" tools=${tools} queries=${[statements, gaps]}>${show}<//>`;
 }
