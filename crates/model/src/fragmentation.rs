@@ -71,6 +71,9 @@ pub enum Fragmentation {
         /// The scheme of the first level.
         root: Box<Fragmentation>,
     },
+    /// By the region that the first column names, and within it by a hash of the other columns. There are none until
+    /// the table spreads.
+    Regional(Vec<ColumnId>),
 }
 
 /// The set of rows that belong to a fragment.
@@ -110,9 +113,23 @@ pub enum FragmentBounds {
     },
     /// A fragment of a table with subpartitions.
     Nested(Box<NestedBounds>),
+    /// The rows of a region whose hash modulo `modulus` equals `remainder`.
+    Regional {
+        /// The value of the region column.
+        region: String,
+        /// The divisor.
+        modulus: u32,
+        /// The remainder.
+        remainder: u32,
+    },
 }
 
 impl FragmentBounds {
+    /// Returns the region that all rows within the bounds name in their region column.
+    pub fn region(&self) -> Option<&str> {
+        if let FragmentBounds::Regional { region, .. } = self { Some(region) } else { None }
+    }
+
     /// Returns the salted key if these are the bounds of a bucket.
     pub fn salted_key(&self) -> Option<&[Value]> {
         match self {
@@ -345,9 +362,19 @@ impl Fragmentation {
         match self {
             Fragmentation::None => &[],
             Fragmentation::List(column) | Fragmentation::Derived { column, .. } => std::slice::from_ref(column),
-            Fragmentation::Range(columns) | Fragmentation::Hash(columns) | Fragmentation::Nested { columns, .. } => {
-                columns
-            }
+            Fragmentation::Range(columns)
+            | Fragmentation::Hash(columns)
+            | Fragmentation::Regional(columns)
+            | Fragmentation::Nested { columns, .. } => columns,
+        }
+    }
+
+    /// Returns true if a fragment of this scheme can be split in two.
+    pub fn has_halves(&self) -> bool {
+        match self {
+            Fragmentation::Hash(_) | Fragmentation::Range(_) => true,
+            Fragmentation::Regional(columns) => columns.len() > 1,
+            _ => false,
         }
     }
 

@@ -99,6 +99,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
             | FragmentBounds::Bucket { .. }
             | FragmentBounds::Derived(_)
             | FragmentBounds::Nested(_)
+            | FragmentBounds::Regional { .. }
             | FragmentBounds::Default => None,
         }
     }

@@ -3,14 +3,15 @@
 //! Invariant: a relation that is created with the options which [`TableOptions::of`] returns has the same options.
 
 use super::formats::{
-    BOOLEAN, COLUMNS, Count, Format, LIFETIME, NAME, QuoteName, SECONDS, SITES, SiteGraph, TEXT, unrecognized,
+    BOOLEAN, COLUMNS, Count, Format, LIFETIME, NAME, NAME_OR_NONE, QuoteName, REGION, SECONDS, SITES, SiteGraph, TEXT,
+    unrecognized,
 };
 use super::option::{Alteration, Scope, TableOption};
 use crate::ReadBalance::{LeastLoaded, Nearest, RoundRobin};
 use crate::{
     Catalog, CatalogCommand, Conflict, Fragmentation, LayoutRequest, LeaderlessChange, LeaderlessOptions,
-    MAX_FRAGMENTS, NewTable, OnReplicaDown, ReadBalance, RelationName, Replication, Result, SiteId, Table, TableChange,
-    Topology,
+    MAX_FRAGMENTS, NewTable, OnReplicaDown, ReadBalance, RegionOptions, RegionSource, RelationName, Replication,
+    Result, SiteId, Survival, Table, TableChange, Topology,
 };
 use std::collections::BTreeMap;
 
@@ -66,6 +67,9 @@ macro_rules! table_options {
     };
 }
 
+/// The setting that gives new tables without placement options a region.
+pub const DEFAULT_REGION_SETTING: &str = "atoll.default_region";
+
 const REPLICA_COUNT: Count = Count(64);
 const LAYOUT: Alteration = Alteration::Layout;
 const IN_PLACE_OR_LAYOUT: Alteration = Alteration::InPlace { reset: None, with_layout: true };
@@ -87,6 +91,13 @@ table_options! {
     colocate_with: String = NAME, [Table], LAYOUT, "'users'" with "colocate_on = 'uid'";
     /// The column that holds the parent's key.
     colocate_on: String = NAME, [Table], LAYOUT, "'uid'" with "colocate_with = 'users'";
+    /// The region of all rows. `Some(None)` means that they belong to none.
+    region: Option<String> = REGION, [Table, Partition], LAYOUT, "'europe'";
+    /// The column that names the region of each row. `Some(None)` means that there is none.
+    region_column: Option<String> = NAME_OR_NONE, [Table], LAYOUT, "'home'";
+    /// The failure that the rows of a region survive.
+    survive: Survival = [Survival::Zone, Survival::Region].map(|own| (own.name(), own)),
+        [Table, Partition], LAYOUT, "'region'" with "region = 'europe'";
     /// The sites of the replicas. TABLESPACE also sets this.
     sites: Vec<String> = SITES, [Table, Partition, KafkaTopic], LAYOUT, "'a'";
     /// The number of hash fragments, or of a Kafka topic's partitions.
@@ -193,6 +204,24 @@ impl TableOptions {
         if table.is_global() {
             return TableOptions { replication: Some(Replication::Global), ..layout };
         }
+        layout.region = catalog.placement().locality_of_table(table).map(|own| Some(own.region));
+        layout.survive = Some(catalog.placement().survival_of(table)).filter(|survive| !survive.is_zone());
+        if let Some(position) = table.region_column().and_then(|column| table.position(column)) {
+            layout.region_column = Some(Some(table.columns[position].name.clone()));
+            let in_region = |region| table.fragments.iter().filter(|own| own.bounds.region() == Some(region)).count();
+            layout.fragments = table.regions().into_iter().map(in_region).max().filter(|n| *n > 1).map(|n| n as u32);
+            return layout;
+        }
+        // Without the option, the table would get the default region of its database.
+        let database = catalog.schemas().database_of(table.name.schema());
+        let has_default_region = catalog.session_defaults().iter().any(|own| {
+            own.name == DEFAULT_REGION_SETTING
+                && own.database.is_none_or(|own| own == database)
+                && !own.value.is_empty()
+        });
+        if has_default_region && catalog.placement().is_default_table(table) {
+            layout.region.get_or_insert(None);
+        }
         if catalog.placement().is_unspread(table) {
             return layout;
         }
@@ -223,7 +252,12 @@ impl TableOptions {
         let parent = table.fragments.parent(position);
         let has_own_order = table.listed_positions(Some(position)) != table.listed_positions(parent);
         let columns = table.listed_columns(Some(position)).into_iter().map(|column| column.name.clone());
+        let locality = catalog.placement().locality_of(&table.fragments[position]);
+        let above = parent.and_then(|parent| catalog.placement().locality_of(&table.fragments[parent]));
+        let survive = above.as_ref().map_or_else(|| catalog.placement().survival_of(table), |own| own.survive);
         TableOptions {
+            survive: locality.as_ref().map(|own| own.survive).filter(|own| *own != survive),
+            region: (locality.is_some() || above.is_some()).then(|| locality.map(|own| own.region)),
             sites: site_names(catalog, &table.fragments[position].replicas),
             column_order: has_own_order.then(|| columns.collect()),
             ..TableOptions::default()
@@ -234,6 +268,7 @@ impl TableOptions {
     pub fn apply_to(&self, table: &mut NewTable) {
         table.sites = self.sites().to_vec();
         table.fragments = self.fragments;
+        table.regions = self.regions();
         table.replicas = self.replicas.unwrap_or(1);
         table.has_explicit_replication = self.replicas.is_some() || self.replication.is_some();
         table.replication = match self.replication.clone() {
@@ -256,6 +291,7 @@ impl TableOptions {
             replication: self.replication.clone(),
             group: self.group_options(),
             on_replica_down: self.on_replica_down,
+            regions: self.regions(),
             ..LayoutRequest::default()
         }
     }
@@ -281,6 +317,17 @@ impl TableOptions {
         let column = self.ttl_column.clone().map(TableChange::SetExpiryColumn);
         let changes = column.into_iter().chain(self.ttl_interval.map(TableChange::SetLifetime));
         changes.map(|change| CatalogCommand::AlterTable { table: name.clone(), change }).collect()
+    }
+
+    /// Returns the options about regions. At most one of `region` and `region_column` may name something.
+    pub fn regions(&self) -> RegionOptions {
+        let source = match (&self.region, &self.region_column) {
+            (_, Some(Some(column))) => Some(RegionSource::Column(column.clone())),
+            (Some(Some(region)), _) => Some(RegionSource::Fixed(region.clone())),
+            (None, None) => None,
+            _ => Some(RegionSource::None),
+        };
+        RegionOptions { source, survive: self.survive }
     }
 
     /// Returns the names in `sites`, which are none if the option is not given.

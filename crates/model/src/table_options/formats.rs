@@ -73,6 +73,20 @@ pub(super) const TEXT: Plain<String> =
     Plain { parse: |_, text| Ok(text.to_owned()), print: |text, _| quote::string(text) };
 pub(super) const NAME: Plain<String> =
     Plain { parse: |_, text| Ok(name_in_option(text)), print: |name, quote_name| quote::string(&quote_name(name)) };
+/// A name, or `none`.
+pub(super) const NAME_OR_NONE: Plain<Option<String>> = Plain {
+    parse: |_, text| Ok(Some(name_in_option(text)).filter(|_| !text.trim().eq_ignore_ascii_case("none"))),
+    print: |name, quote_name| match name.as_deref() {
+        None => quote::string("none"),
+        Some("none") => quote::string(&quote::identifier("none")),
+        Some(name) => quote::string(&quote_name(name)),
+    },
+};
+/// The name of a region, or `none`.
+pub(super) const REGION: Plain<Option<String>> = Plain {
+    parse: |_, text| Ok(Some(name_in_option(text)).filter(|name| name != "none")),
+    print: |name, _| quote::string(name.as_deref().unwrap_or("none")),
+};
 pub(super) const SITES: Plain<Vec<String>> =
     Plain { parse: parse_sites, print: |names, quote_name| print_names(names, quote_name) };
 pub(super) const COLUMNS: Plain<Vec<String>> = Plain {

@@ -262,6 +262,9 @@ pub(super) fn unique_columns(table: &Table, index: Option<IndexId>) -> Result<&[
 }
 
 fn no_fragment_error(table: &Table, row: &[Value]) -> Error {
+    if let Some(error) = table.unknown_region_error(row) {
+        return error;
+    }
     let (columns, values): (Vec<_>, Vec<_>) =
         table.fragmentation_positions().into_iter().map(|p| (table.columns[p].id, row[p].clone())).unzip();
     let mut shown = table.clone();

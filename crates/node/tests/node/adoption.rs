@@ -37,6 +37,7 @@ fn adopt(name: &str, bounds: FragmentBounds, site: &str, adopted: &str) -> Catal
         adopted: Some(adopted.into()),
         parent: None,
         key: None,
+        regions: Default::default(),
     };
     CatalogCommand::CreateFragment { table: "users".into(), fragment }
 }

@@ -190,6 +190,7 @@ async fn rejects_new_fragment_that_covers_rows_of_default_fragment() -> Result<(
         adopted: None,
         parent: None,
         key: None,
+        regions: Default::default(),
     };
     test_node.ddl(CatalogCommand::CreateFragment { table: "t".into(), fragment: default_fragment }).await?;
     test_node.insert("t", vec![vec![int(1), text("x")]]).await?;

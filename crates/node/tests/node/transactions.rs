@@ -190,6 +190,7 @@ fn server_without_prepared_transactions_allows_only_single_site_writes() -> Test
         adopted: Some("kept".into()),
         parent: None,
         key: None,
+        regions: Default::default(),
     };
     rig.ddl(CatalogCommand::CreateFragment { table: "kept".into(), fragment })?;
     for site in ["home", "pb"] {

@@ -40,6 +40,9 @@ pub(super) fn tables() -> Vec<Declaration> {
                         let (rows, bytes, _) = table_size(s, x);
                         let fragmentation = match &x.fragmentation {
                             Fragmentation::None => "none".into(),
+                            Fragmentation::Regional(columns) => {
+                                format!("region ({})", x.column_names(columns).join(", "))
+                            }
                             Fragmentation::Derived { parent, .. } => {
                                 format!("as {}", s.catalog.tables().get(parent).map_or("?", |p| p.name.as_str()))
                             }

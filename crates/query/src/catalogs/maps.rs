@@ -25,8 +25,9 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
     if table.is_global() {
         stripped.replication = atoll_model::Replication::All;
     }
-    // Older drivers cannot read a map with subpartitions.
+    // Older drivers cannot read a map with subpartitions or regions.
     if table.has_subpartitions()
+        || table.region_column().is_some()
         || table
             .fragments
             .iter()
@@ -79,6 +80,7 @@ fn with_base_types(table: &Table) -> Option<Table> {
             | FragmentBounds::Hash { .. }
             | FragmentBounds::Derived(_)
             | FragmentBounds::Nested(_)
+            | FragmentBounds::Regional { .. }
             | FragmentBounds::Default => {}
         }
     }

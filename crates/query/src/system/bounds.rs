@@ -24,6 +24,7 @@ pub(crate) fn are_hidden(
         FragmentBounds::All
         | FragmentBounds::List(_)
         | FragmentBounds::Hash { .. }
+        | FragmentBounds::Regional { .. }
         | FragmentBounds::Derived(_)
         | FragmentBounds::Default => false,
     };

@@ -95,7 +95,10 @@ pub fn partition_key(table: &Table, fragment: Option<usize>) -> Option<String> {
         Fragmentation::List(_) => format!("LIST ({list})"),
         Fragmentation::Range(_) => format!("RANGE ({list})"),
         Fragmentation::Hash(_) => format!("HASH ({list})"),
-        Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. } => return None,
+        Fragmentation::None
+        | Fragmentation::Derived { .. }
+        | Fragmentation::Nested { .. }
+        | Fragmentation::Regional(_) => return None,
     })
 }
 
@@ -144,6 +147,10 @@ pub fn bounds(catalog: &Catalog, table: &Table, fragment: &Fragment, hide_values
         FragmentBounds::Range { from, to } => format!("FOR VALUES FROM ({}) TO ({})", range(from), range(to)),
         FragmentBounds::Hash { modulus, remainder } => {
             format!("FOR VALUES WITH (modulus {modulus}, remainder {remainder})")
+        }
+        FragmentBounds::Regional { region, modulus: 1, .. } => format!("FOR REGION {}", quote::string(region)),
+        FragmentBounds::Regional { region, modulus, remainder } => {
+            format!("FOR REGION {} WITH (modulus {modulus}, remainder {remainder})", quote::string(region))
         }
         FragmentBounds::Derived(id) => {
             let parent = catalog.placement().fragment_by_id(*id);

@@ -108,6 +108,7 @@ fn conflicting_key(table: &Table, column: ColumnId, deterministic: bool) -> Opti
     let places_rows = table.partition_keys().any(|key| match key {
         Fragmentation::None | Fragmentation::Nested { .. } => false,
         Fragmentation::Range(ids) => ids.contains(&column),
+        Fragmentation::Regional(ids) => !deterministic && ids.contains(&column),
         // An index keeps such a primary key unique across all fragments.
         Fragmentation::Hash(ids) => !deterministic && *ids != table.key && ids.contains(&column),
         Fragmentation::List(id) | Fragmentation::Derived { column: id, .. } => !deterministic && *id == column,

@@ -43,9 +43,9 @@ mod views;
 
 pub use copy::CopiedIds;
 pub use large_objects::LargeObjectAccess;
-pub use placement::allocate_to_groups;
+pub use placement::{allocate_to_groups, missing_regional_groups};
 pub use restore::SiteMapping;
-pub use tables::{check_bounds, check_can_rebuild, check_mergeable};
+pub use tables::{check_bounds, check_can_rebuild, check_mergeable, partition_locality};
 
 use crate::{Auxiliary, Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
 use placement::{global_tables, groups, layout, losses, repartition, replica_moves, sites};
@@ -105,6 +105,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     replica_moves::check_replicas_up_to_date(&next.tables, catalog)?;
     topics::check_broker_topics(&next, catalog)?;
     groups::check_groups(&next, catalog, checked)?;
+    tables::regions::check(&next, catalog)?;
     global_indexes::check_placement(&next, catalog)?;
     changefeeds::check(&next, catalog)?;
     leaderless::check_leaderless(&next, catalog)?;

@@ -79,6 +79,7 @@ impl Script {
                 FragmentBounds::Hash { modulus, remainder } => format!("{remainder}/{modulus}"),
                 FragmentBounds::List(values) => format!("list of {}", values.len()),
                 FragmentBounds::Range { .. } => "range".into(),
+                FragmentBounds::Regional { region, modulus, remainder } => format!("{region} {remainder}/{modulus}"),
                 FragmentBounds::Nested(nested) => format!("level {}", nested.depth),
                 FragmentBounds::Bucket { buckets, bucket, .. } => format!("bucket {bucket}/{buckets}"),
                 FragmentBounds::Derived(parent_id) => {
@@ -192,7 +193,7 @@ fn with_foreign_key(mut table: NewTable, key: NewForeignKey) -> NewTable {
 
 fn fragment(table: &str, name: &str, bounds: FragmentBounds, sites: &[&str]) -> CatalogCommand {
     let sites = sites.iter().map(|s| s.to_string()).collect();
-    let fragment = NewFragment { name: name.into(), bounds, sites, adopted: None, parent: None, key: None };
+    let fragment = NewFragment::new(name, bounds, sites);
     CatalogCommand::CreateFragment { table: RelationName::public(table), fragment }
 }
 

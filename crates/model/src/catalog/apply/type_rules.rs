@@ -145,7 +145,7 @@ fn check_partition_key(table: &Table, key: &Fragmentation) -> Result<()> {
         // An index keeps the primary key unique across fragments, so equal values need not have the same hash.
         Fragmentation::Hash(ids) if *ids == table.key => return Ok(()),
         Fragmentation::List(column) | Fragmentation::Derived { column, .. } => (std::slice::from_ref(column), false),
-        Fragmentation::Hash(ids) => (ids.as_slice(), false),
+        Fragmentation::Hash(ids) | Fragmentation::Regional(ids) => (ids.as_slice(), false),
         Fragmentation::Range(ids) => (ids.as_slice(), true),
     };
     let unfit = columns(table, ids).find(|own| !own.has_stored_equality() || (is_range && !own.has_stored_order()));

@@ -24,6 +24,7 @@ impl Catalog {
                 self.session_defaults.iter().any(|own| matches!(&*own.name, "log_connections" | "log_disconnections")),
             ),
             (13, self.host_rules.is_some()),
+            (13, self.sites.regional_groups().next().is_some()),
             (13, self.standby.is_some() || self.change_log.as_ref().is_some_and(|log| log.parent.is_some())),
             (13, self.repositories.values().any(|repository| repository.needs_format_13())),
             (13, self.extensions.values().any(|own| own.version.is_some() || own.name.as_str() == "cube")),

@@ -17,6 +17,8 @@ pub struct FamilyId {
     pub key_length: usize,
     /// The table that was sharded first. It may have been dropped.
     pub founder: RelationId,
+    /// The oldest group of the tables' locality, if they have one. No table follows another into or out of a region.
+    pub locality: Option<SiteId>,
 }
 
 /// A table of a family, with the layout that it has or is changing to.
@@ -71,7 +73,17 @@ impl<'a> Families<'a> {
         };
         let has_new_fragments = target.is_some() && !table.target_fragments().is_empty();
         let fragments = if has_new_fragments { table.target_fragments() } else { &table.fragments[..] };
-        Some(FamilyMember { table, family: FamilyId { key_length: key.len(), founder }, key, fragments })
+        let family = FamilyId { key_length: key.len(), founder, locality: self.oldest_group(allocation.locality()) };
+        Some(FamilyMember { table, family, key, fragments })
+    }
+
+    /// Returns the [`FamilyId::locality`] of the families that a table can join.
+    pub fn locality_of(self, table: &Table) -> Option<SiteId> {
+        self.oldest_group(self.catalog.placement().locality_of_table(table))
+    }
+
+    fn oldest_group(self, locality: Option<crate::Locality>) -> Option<SiteId> {
+        self.catalog.sites.groups_of(Some(&locality?)).first().map(|group| group.id)
     }
 
     /// Returns true if Atoll has sharded a table by other columns than its storage key. DDL that such a shard key would
@@ -172,7 +184,10 @@ impl<'a> Family<'a> {
     /// A fragment that a statement has put on another site neither leads nor follows.
     fn class_in_default_group(&self, fragment: &Fragment) -> Option<(u32, u32)> {
         let [group] = fragment.replicas[..] else { return None };
-        class_of(&fragment.bounds).filter(|_| self.catalog.sites.is_default_group(group))
+        let is_regional = self.members.first().is_some_and(|member| member.family.locality.is_some());
+        let sites = &self.catalog.sites;
+        class_of(&fragment.bounds)
+            .filter(|_| sites.is_default_group(group) && sites.region_of(group).is_some() == is_regional)
     }
 }
 

@@ -6,7 +6,7 @@ macro_rules! queries {
         $(#[$doc])*
         #[derive(Clone, Copy)]
         pub struct $name<'a> {
-            catalog: &'a $crate::Catalog,
+            pub(super) catalog: &'a $crate::Catalog,
         }
 
         impl $crate::Catalog {
@@ -26,6 +26,7 @@ mod lookups;
 mod objects;
 mod placement;
 mod publishing;
+mod regions;
 mod routes;
 mod security;
 mod shard_keys;

@@ -17,8 +17,9 @@ use super::tags;
 use crate::catalog::objects::tables::layout::can_mark_stale;
 use crate::{
     CatalogCommand, ColumnId, DatabaseId, DefaultLayout, DefaultReplication, Error, ErrorKind, ForeignKey, Fragment,
-    FragmentId, Fragmentation, GroupOptions, NamedObject, NewFragmentation, NewTable, NodeId, RelationId, RelationName,
-    Replication, Result, SYSTEM_SCHEMA, Site, SiteEngine, SiteId, SpreadThreshold, Table, Tag, choose_name,
+    FragmentId, Fragmentation, GroupOptions, Locality, NamedObject, NewFragmentation, NewTable, NodeId, RelationId,
+    RelationName, Replication, Result, SYSTEM_SCHEMA, Site, SiteEngine, SiteId, SpreadThreshold, Survival, Table, Tag,
+    choose_name,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,6 +93,14 @@ impl<'a> Placement<'a> {
     /// # Errors
     /// `NotInPrerequisiteState` if there is no default group.
     pub fn groups_for_new_fragments(self) -> Result<Vec<SiteId>> {
+        self.groups_in(None)
+    }
+
+    /// Like [`Placement::groups_for_new_fragments`], for the groups of a locality if there is one.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` if there is no such group, and those of [`Placement::check_locality`].
+    pub fn groups_in(self, locality: Option<&Locality>) -> Result<Vec<SiteId>> {
         let has_own_member = |group: &&Site| {
             let node = group.default_for().filter(|node| !self.catalog.cluster_settings.drained_nodes.contains(node));
             node.is_some()
@@ -103,9 +112,10 @@ impl<'a> Placement<'a> {
                     .any(|member| self.catalog.sites[member].node() == node)
         };
         let (preferred, others): (Vec<&Site>, Vec<&Site>) =
-            self.catalog.sites.default_groups().partition(has_own_member);
+            self.catalog.sites.groups_of(locality).into_iter().partition(has_own_member);
         let mut groups = if preferred.is_empty() { others } else { preferred };
         if groups.is_empty() {
+            locality.map_or(Ok(()), |own| self.check_locality(own))?;
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, "there is no default replica group")
                 .detail("The coordinator of a cluster creates these groups while default_replication is 'quorum'.")
                 .hint("Check atoll.cluster_settings and retry, or specify sites using WITH (sites = '…')."));
@@ -132,6 +142,7 @@ impl<'a> Placement<'a> {
             Fragmentation::List(_) => by("by list"),
             Fragmentation::Range(_) => by("by range"),
             Fragmentation::Hash(_) => by("by hash"),
+            Fragmentation::Regional(_) => by("by region"),
             Fragmentation::Nested { .. } => by("in subpartitions by"),
             Fragmentation::Derived { parent, .. } => by(&format!(
                 "co-located with {} on",
@@ -174,9 +185,11 @@ impl<'a> Placement<'a> {
     /// Returns true if the large fragments of a table are split, together with those of its co-located tables. The
     /// table must have `auto_split`, or a layout that Atoll has chosen.
     pub fn splits_by_size(self, root: &'a Table) -> bool {
-        let is_managed = root.repartitioning.auto || self.catalog.families().member(root).is_some();
+        let is_managed = root.repartitioning.auto
+            || root.region_column().is_some()
+            || self.catalog.families().member(root).is_some();
         is_managed
-            && matches!(root.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_))
+            && root.fragmentation.has_halves()
             && !self.is_unspread(root)
             && self.check_may_be_split(root).is_ok()
     }
@@ -209,12 +222,12 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns the home group of each database: of the groups that receive new fragments, the one with most of its
-    /// unspread tables. Databases without any are assigned round-robin.
+    /// unspread tables. Databases without any are assigned round-robin. A database has one in each locality.
     ///
     /// # Errors
     /// `NotInPrerequisiteState` if there is no default group.
-    pub fn home_groups(self) -> Result<BTreeMap<DatabaseId, SiteId>> {
-        let groups = self.groups_for_new_fragments()?;
+    pub fn home_groups(self, locality: Option<&Locality>) -> Result<BTreeMap<DatabaseId, SiteId>> {
+        let groups = self.groups_in(locality)?;
         let home = |(position, database): (usize, DatabaseId)| {
             let in_turn = groups.iter().copied().cycle().skip(position).take(groups.len());
             Some((
@@ -223,6 +236,17 @@ impl<'a> Placement<'a> {
             ))
         };
         Ok(self.catalog.databases.keys().copied().enumerate().filter_map(home).collect())
+    }
+
+    /// Returns one of the [`Placement::home_groups`].
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` if there is no such group.
+    pub fn home_group(self, database: DatabaseId, locality: Option<&Locality>) -> Result<SiteId> {
+        match self.home_groups(locality)?.get(&database) {
+            Some(home) => Ok(*home),
+            None => Ok(self.groups_in(locality)?[0]),
+        }
     }
 
     /// Returns the tables identified by [`Placement::co_located`], with each parent before its children.
@@ -407,9 +431,10 @@ impl<'a> Placement<'a> {
         match &table.fragmentation {
             Fragmentation::None => RowLocation::SingleFragment(table.id),
             Fragmentation::List(c) => RowLocation::ByColumns(table.id, vec![*c]),
-            Fragmentation::Range(cs) | Fragmentation::Hash(cs) | Fragmentation::Nested { columns: cs, .. } => {
-                RowLocation::ByColumns(table.id, cs.clone())
-            }
+            Fragmentation::Range(cs)
+            | Fragmentation::Hash(cs)
+            | Fragmentation::Regional(cs)
+            | Fragmentation::Nested { columns: cs, .. } => RowLocation::ByColumns(table.id, cs.clone()),
             Fragmentation::Derived { parent, column, parent_column, direct: false } => {
                 RowLocation::WithParentRow { parent: *parent, parent_column: *parent_column, column: *column }
             }
@@ -426,16 +451,33 @@ impl<'a> Placement<'a> {
 
     /// Returns the command that creates a node's default group.
     pub fn create_default_group(self, node: NodeId, members: &[SiteId]) -> CatalogCommand {
+        self.create_group_in(None, node, members)
+    }
+
+    /// Returns the command that creates a node's group in a locality, or else its ordinary default group.
+    pub fn create_group_in(self, locality: Option<&Locality>, node: NodeId, members: &[SiteId]) -> CatalogCommand {
         let names: Vec<String> = members.iter().map(|member| self.catalog.sites.name_of(*member)).collect();
-        let options = [
+        let mut options = BTreeMap::from([
             (GroupOptions::MEMBERS.to_owned(), GroupOptions::format_members(names.iter().map(String::as_str))),
             (GroupOptions::DEFAULT_FOR.to_owned(), node.to_string()),
-        ];
+        ]);
+        if let Some(Locality { region, survive }) = locality {
+            options.insert(GroupOptions::REGION.to_owned(), region.clone());
+            options.insert(GroupOptions::SURVIVE.to_owned(), survive.name().to_owned());
+        }
         let is_taken =
             |name: &str| self.catalog.sites.named(name).is_some() || self.catalog.services.named(name).is_some();
-        let plain_name = format!("default_{node}");
+        let plain_name = match locality {
+            None => format!("default_{node}"),
+            Some(Locality { region, survive: Survival::Zone }) => {
+                format!("{region:.40}_group_{node}").replace('-', "_")
+            }
+            Some(Locality { region, survive: Survival::Region }) => {
+                format!("{region:.40}_wide_{node}").replace('-', "_")
+            }
+        };
         let name = if is_taken(&plain_name) { choose_name(&plain_name, "", "group", is_taken) } else { plain_name };
-        CatalogCommand::CreateSite { name, engine: SiteEngine::Quorum, options: options.into() }
+        CatalogCommand::CreateSite { name, engine: SiteEngine::Quorum, options }
     }
 
     /// Returns true if [`CatalogCommand::MarkSiteStale`] would mark a replica on

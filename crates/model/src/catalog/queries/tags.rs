@@ -122,6 +122,10 @@ fn add_placement(catalog: &Catalog, table: &Table, tags: &mut BTreeSet<Tag>) {
     tags.extend(table.repartitioning.copies.iter().map(|copy| Tag::Fragment(copy.stored_id)));
     let database = catalog.schemas.database_of(table.name.schema());
     tags.extend(site_before_spreading(catalog, table).map(|site| Tag::Unspread(database, site)));
+    if table.has_one_fragment_per_region() {
+        let groups = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+        tags.extend(groups.map(|group| Tag::Unspread(database, *group)));
+    }
 }
 
 /// Returns the newest of the formats that are needed.
@@ -137,6 +141,8 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
         (13, !table.column_orders.is_empty() || !table.skipped.is_empty() || table.has_shards()),
         (13, table.columns.iter().any(|column| column.widened_from.is_some() || column.is_backfilled)),
         (13, !repartitioning.copies.is_empty()),
+        (13, table.region_column().is_some()),
+        (13, allocation.is_some_and(|allocation| allocation.region.is_some() || !allocation.survive.is_zone())),
         (13, table.shadows.is_some() || table.numbered_like.is_some()),
         (13, table.indexes.iter().any(|index| index.removals.is_some())),
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),

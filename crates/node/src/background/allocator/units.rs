@@ -17,7 +17,7 @@ const FRAGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 /// Returns the fragments of default tables that are stored in default groups.
 pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog) -> Vec<MoveUnit> {
     let mut units = vec![];
-    let homes = catalog.placement().home_groups().unwrap_or_default();
+    let homes = catalog.placement().home_groups(None).unwrap_or_default();
     for set in co_located_sets(catalog).iter().filter(|set| catalog.placement().is_default_table(set.root)) {
         let database = catalog.schemas().database_of(set.root.name.schema());
         let home = homes.get(&database).copied().filter(|_| catalog.placement().is_unspread(set.root));

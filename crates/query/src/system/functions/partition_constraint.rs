@@ -101,6 +101,7 @@ impl<'a> Level<'a> {
             FragmentBounds::All
             | FragmentBounds::Derived(_)
             | FragmentBounds::Bucket { .. }
+            | FragmentBounds::Regional { .. }
             | FragmentBounds::Nested(_) => Vec::new(),
         })
     }

@@ -73,6 +73,9 @@ pub(crate) fn parse_table_options(
     if !matches!(parsed.replication, Some(Replication::Leaderless(_))) {
         reject_leaderless(options)?;
     }
+    if matches!((&parsed.region, &parsed.region_column), (Some(Some(_)), Some(Some(_)))) {
+        return Err(invalid("cannot specify both region and region_column"));
+    }
     if parsed.colocate_with.is_some() != parsed.colocate_on.is_some() {
         return Err(invalid("colocate_with and colocate_on must be specified together"));
     }

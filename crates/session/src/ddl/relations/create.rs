@@ -120,6 +120,9 @@ fn define(
     let key =
         create.partition_by.as_ref().map(|key| partition_key::resolve_new(binder, &mut table, key)).transpose()?;
     placement::apply_placement(&mut table, key.as_ref(), &options, binder.catalog)?;
+    if adopted.is_none() {
+        placement::apply_default_region(binder, &mut table);
+    }
     index::bind_placed_table(binder, &mut table)?;
     table.may_start_unspread &= create.kind != ObjectKind::Topic;
     if let Some(adopted) = adopted {

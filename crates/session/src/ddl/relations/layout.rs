@@ -150,7 +150,7 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) ->
         return Err(Error::new(ErrorKind::InsufficientPrivilege, message)
             .hint("The only valid layout change is SET (replication = 'default')."));
     }
-    if request.fragmentation.is_some() {
+    if request.fragmentation.is_some() || matches!(request.regions.source, Some(atoll_model::RegionSource::Column(_))) {
         check_partitions_unused(binder, table)?;
     }
     Ok((request, wait))
@@ -218,11 +218,12 @@ fn partitioning(
             return Err(names::reserved_name(name));
         }
         let options = options::pairs(options);
-        if options.iter().any(|(option, _)| option != "sites") {
-            return Err(invalid("only the option \"sites\" is valid for a partition"));
+        if options.iter().any(|(option, _)| !matches!(option.as_str(), "sites" | "region" | "survive")) {
+            return Err(invalid("only the options \"sites\", \"region\" and \"survive\" are valid for a partition"));
         }
         let options = options::parse_table_options(binder.catalog, Scope::Partition, &options, tablespace.as_deref())?;
-        Ok(NewFragment::new(name, fragment::bounds(binder, &target, bound)?, options.sites.unwrap_or_default()))
+        let bounds = fragment::bounds(binder, &target, bound)?;
+        Ok(NewFragment { regions: options.regions(), ..NewFragment::new(name, bounds, options.sites().to_vec()) })
     };
     Ok((scheme, partitions.iter().map(declare).collect::<Result<_>>()?))
 }

@@ -16,7 +16,7 @@ use crate::ddl::table_parts::{column, fragment, like, partition_key, rebuild, ty
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name, undefined_table};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewFragment, NewFragmentation,
-    NewTable, ObjectCommand, ObjectId, RelationName, Result, Table, TableChange, Transfer,
+    NewTable, ObjectCommand, ObjectId, RegionOptions, RelationName, Result, Table, TableChange, Transfer,
 };
 use atoll_query::system::Relations as _;
 use atoll_sql::syntax::build;
@@ -62,6 +62,7 @@ pub(super) fn attach(
     let fragment = NewFragment {
         parent: parent.map(|position| table.fragments[position].name.clone()),
         key: declared_key(&layout, None).filter(|_| is_partitioned),
+        regions: RegionOptions::of(catalog.placement().locality_of_table(child)),
         ..NewFragment::new(&staging, bounds, sites)
     };
     created.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
@@ -160,7 +161,10 @@ fn declared_key(table: &Table, fragment: Option<usize>) -> Option<NewFragmentati
         Fragmentation::List(_) => Some(NewFragmentation::List(names.concat())),
         Fragmentation::Range(_) => Some(NewFragmentation::Range(names)),
         Fragmentation::Hash(_) => Some(NewFragmentation::Hash(names)),
-        Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. } => None,
+        Fragmentation::None
+        | Fragmentation::Derived { .. }
+        | Fragmentation::Nested { .. }
+        | Fragmentation::Regional(_) => None,
     }
 }
 
@@ -184,6 +188,7 @@ fn subpartitions(
         NewFragment {
             parent: fragments.parent(position).filter(|at| Some(*at) != top).map(|at| name_of(&fragments[at])),
             key: declared_key(table, Some(position)),
+            regions: RegionOptions::of(catalog.placement().locality_of(own)),
             ..NewFragment::new(&name_of(own), own.bounds.own().clone(), sites)
         }
     };
@@ -245,6 +250,10 @@ fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<(
         return Err(Error::new(ErrorKind::DuplicateTable, "circular inheritance not allowed"));
     }
     typed::check_untyped(catalog, child.id, "attach a")?;
+    if catalog.tables().get(&child.id).is_some_and(|own| catalog.tables().root_of(own).region_column().is_some()) {
+        return Err(Error::unsupported(format!("cannot attach table \"{}\", whose rows have regions", child.name))
+            .hint("Set its option \"region\" first."));
+    }
     if child.name.schema() != table.name.schema() {
         return Err(Error::unsupported("a partition must be in the schema of its table"));
     }

@@ -129,6 +129,10 @@ impl Attachment<'_> {
         };
         let planned = &self.table.fragments[self.position].replicas;
         let is_default = planned.iter().all(|site| catalog.sites().is_default_group(*site));
+        if other.region.is_some() && self.child.fragments.iter().any(|own| catalog.placement().region_of(own).is_none())
+        {
+            return false;
+        }
         !own.sites.is_empty()
             || self.child.fragments.iter().all(|fragment| fragment.replicas == *planned)
             || (own.on_default_groups && is_default)

@@ -40,7 +40,7 @@ pub(crate) fn create_fragment(
     let is_for_table = |option: &TableOption| option.scopes.contains(&Scope::Table);
     if options.given().any(|option| is_for_table(option) && !option.is_valid_for(Scope::Partition)) {
         let valid = options::names(|option| is_for_table(option) && option.is_valid_for(Scope::Partition));
-        return Err(invalid(format!("only the options \"{}\" are valid for a fragment", valid.join("\" and \""))));
+        return Err(invalid(format!("only the options \"{}\" are valid for a fragment", valid.join("\", \""))));
     }
     binder.catalog.placement().sites_named(options.sites())?;
     check_replication(table, options, binder.catalog)?;
@@ -59,6 +59,7 @@ pub(crate) fn create_fragment(
         adopted,
         parent: position.map(|_| parent.to_string()),
         key,
+        regions: options.regions(),
     };
     bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
     if let Some(columns) = options.column_order.clone() {
@@ -117,9 +118,13 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
 pub(crate) fn bounds(binder: &Binder<'_>, table: &Table, bound: &PartitionBound) -> Result<FragmentBounds> {
     let keys: Vec<_> = table.fragmentation_positions().into_iter().map(|position| &table.columns[position]).collect();
     match (&table.fragmentation, bound) {
-        (Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. }, _) => {
-            Err(Error::new(ErrorKind::InvalidObjectDefinition, format!("\"{}\" is not partitioned", table.name)))
-        }
+        (
+            Fragmentation::None
+            | Fragmentation::Derived { .. }
+            | Fragmentation::Nested { .. }
+            | Fragmentation::Regional(_),
+            _,
+        ) => Err(Error::new(ErrorKind::InvalidObjectDefinition, format!("\"{}\" is not partitioned", table.name))),
         (Fragmentation::Hash(_), PartitionBound::Default) => {
             reject("a hash-partitioned table may not have a default partition")
         }

@@ -4,10 +4,12 @@
 
 use super::constraint::check_columns_exist;
 use super::index;
+use crate::ddl::Binder;
 use crate::ddl::clauses::options::invalid;
-use atoll_model::table_options::TableOptions;
+use atoll_model::table_options::{DEFAULT_REGION_SETTING, TableOptions};
 use atoll_model::{
-    Catalog, Error, ErrorKind, GroupOptions, NewFragmentation, NewTable, Replication, Result, SYSTEM_SCHEMA,
+    Catalog, Error, ErrorKind, GroupOptions, NewFragmentation, NewTable, RegionSource, Replication, Result,
+    SYSTEM_SCHEMA,
 };
 use atoll_query::system::definitions::replication;
 use atoll_sql::syntax::tree::{PartitionBy, PartitionStrategy};
@@ -55,7 +57,9 @@ pub(crate) fn apply_placement(
     {
         return Err(invalid(format!("number of replicas ({replicas}) exceeds the number of sites ({sites})")));
     }
-    let uses_default_placement = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_none();
+    let uses_default_placement = matches!(table.fragmentation, NewFragmentation::Default)
+        && options.sites.is_none()
+        && !matches!(options.region_column, Some(Some(_)));
     options.apply_to(table);
     table.fragments =
         table.fragments.or_else(|| catalog.sites().spread_fragment_count().filter(|_| uses_default_placement));
@@ -72,6 +76,15 @@ fn check_global(options: &TableOptions) -> Result<()> {
     let Some(option) = options.given().find(|option| is_placing(option.name)) else { return Ok(()) };
     Err(invalid(format!("cannot specify option \"{}\" with replication = 'global'", option.name))
         .detail("A global table has one fragment, with a copy in every default replica group."))
+}
+
+/// Gives a table that has no placement options the region of `atoll.default_region`.
+pub(crate) fn apply_default_region(binder: &Binder<'_>, table: &mut NewTable) {
+    let region = binder.session.and_then(|session| session.setting(DEFAULT_REGION_SETTING));
+    let Some(region) = region.filter(|region| !matches!(region.as_str(), "" | "none")) else { return };
+    if table.regions.source.is_none() && binder.catalog.placement().places_on_default_groups(table) {
+        table.regions.source = Some(RegionSource::Fixed(region));
+    }
 }
 
 fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &Catalog) -> Result<NewFragmentation> {

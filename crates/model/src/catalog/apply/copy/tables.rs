@@ -14,10 +14,12 @@ use std::sync::Arc;
 /// Adds the copies of the tables of `source`, with their allocations and global indexes.
 pub(super) fn copy(catalog: &mut Catalog, source: &Catalog, ids: &CopiedIds, database: DatabaseId) -> Result<()> {
     // A server without default groups has no unspread tables.
-    let home_group = source.placement().home_groups().ok().and_then(|groups| groups.get(&database).copied());
+    let home_group = source.placement().home_groups(None).ok().and_then(|groups| groups.get(&database).copied());
     for old in source.tables.values().filter(|table| ids.copy_of(table.id).is_some()) {
         check_can_copy(source, old)?;
-        let is_unspread = source.placement().is_unspread(source.tables.root_of(old));
+        // The copy of a regional table stays in the groups of its original.
+        let is_unspread =
+            source.placement().is_unspread(source.tables.root_of(old)) && !source.placement().is_regional(old);
         let new = Arc::new(definition(ids, old, home_group.filter(|_| is_unspread)));
         if let Some(allocation) = source.allocations.get(&old.id) {
             let family = allocation.family.map(|founder| ids.relation(founder));

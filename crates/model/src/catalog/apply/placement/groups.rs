@@ -9,8 +9,8 @@ use crate::catalog::apply::errors::invalid;
 use crate::catalog::apply::tables::fragments;
 use crate::catalog::apply::tables::fragments::round_robin_sites;
 use crate::{
-    Allocation, Catalog, CatalogCommand, GroupOptions, NewFragmentation, NewTable, Replication, Result, Site,
-    SiteEngine, SiteId, Tables, choose_name,
+    Allocation, Catalog, CatalogCommand, GroupOptions, Locality, NewFragmentation, NewTable, RegionSource, Replication,
+    Result, Site, SiteEngine, SiteId, Survival, Tables, choose_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +107,43 @@ impl GroupAllocator {
         self.catalog.placement().site_named(&name)
     }
 
+    /// Creates the groups of a locality that survives its region, unless it has any. The coordinator creates all other
+    /// regional groups, and later adapts the members of these.
+    pub(crate) fn provide(&mut self, locality: &Locality) -> Result<()> {
+        let before = self.catalog.clone();
+        let placement = before.placement();
+        if !before.sites.groups_of(Some(locality)).is_empty() {
+            return Ok(());
+        }
+        placement.check_locality(locality)?;
+        let leaders = |region: &str| -> Result<Vec<(SiteId, SiteId)>> {
+            let groups = placement.groups_in(Some(&Locality::new(region, Survival::Zone)))?;
+            Ok(groups.into_iter().map(|group| (group, before.sites.preferred_site(group))).collect())
+        };
+        let other_regions = placement.open_regions().into_iter().filter(|region| *region != locality.region);
+        let others = other_regions.map(leaders).collect::<Result<Vec<_>>>()?;
+        for (position, (group, leader)) in leaders(&locality.region)?.into_iter().enumerate() {
+            let Some(owner) = before.sites[&group].default_for() else { continue };
+            let remote = others.iter().cycle().skip(position).take(2).map(|sites| sites[position % sites.len()].1);
+            let members: Vec<SiteId> = std::iter::once(leader).chain(remote).collect();
+            let command = self.catalog.placement().create_group_in(Some(locality), owner, &members);
+            self.catalog = self.catalog.apply(&command)?;
+            self.commands.push(command);
+        }
+        Ok(())
+    }
+
     pub(crate) fn allocate_table(&mut self, table: &mut NewTable) -> Result<()> {
+        let regions: Vec<String> = match &table.regions.source {
+            Some(RegionSource::Fixed(region)) => vec![region.clone()],
+            Some(RegionSource::Column(_)) => {
+                self.catalog.placement().open_regions().into_iter().map(str::to_owned).collect()
+            }
+            Some(RegionSource::None) | None => vec![],
+        };
+        for region in regions {
+            self.provide(&Locality { region, survive: table.regions.survive.unwrap_or_default() })?;
+        }
         let specified_sites = self.catalog.placement().sites_named(&table.sites)?;
         let all_sites_are_groups =
             !specified_sites.is_empty() && specified_sites.iter().all(|site| self.catalog.sites.is_group(*site));
@@ -161,7 +197,9 @@ impl GroupAllocator {
     pub(crate) fn find_or_create(&mut self, members: &[SiteId], options: &BTreeMap<String, String>) -> Result<String> {
         let names: Vec<String> = members.iter().map(|member| self.catalog.sites.name_of(*member)).collect();
         let mut options = options.clone();
-        options.remove(GroupOptions::DEFAULT_FOR);
+        for managed in [GroupOptions::DEFAULT_FOR, GroupOptions::REGION, GroupOptions::SURVIVE] {
+            options.remove(managed);
+        }
         options
             .insert(GroupOptions::MEMBERS.to_owned(), GroupOptions::format_members(names.iter().map(String::as_str)));
         let unordered = |mut options: GroupOptions| {

@@ -70,6 +70,7 @@ pub(super) fn plan_repartition(
     rest.fragments.retain(|f| sources.iter().all(|at| table.fragments[*at].id != f.id));
     limits::check("fragments in a table", rest.fragments.len() + targets.len() - 1, limits::MAX_FRAGMENTS)?;
     for (bounds, _) in &targets {
+        // The halves of a regional fragment need no check, because the moduli of a region differ by powers of two.
         if let FragmentBounds::Hash { modulus, remainder } = bounds {
             check_hash(&rest, &table.fragments[sources[0]].name, *modulus, *remainder)?;
         }
@@ -119,6 +120,8 @@ fn choose_target_sites(
         }
     }
     sets.retain(|(sites, _)| *sites != source_sites && !sites.iter().any(|site| down_sites.contains(site)));
+    let locality = |sites: &[SiteId]| sites.first().and_then(|site| catalog.sites.locality_of(*site));
+    sets.retain(|(sites, _)| locality(sites) == locality(source_sites));
     sets.sort_by_key(|(_, fragments)| *fragments);
     let candidates = [source_sites].into_iter().chain(sets.iter().map(|(sites, _)| *sites));
     candidates.cycle().take(targets).cloned().collect()
@@ -130,6 +133,9 @@ pub(super) fn is_declared_fragment(catalog: &Catalog, table: &Table, fragment: &
 }
 
 fn salt(catalog: &Catalog, table: &Table, key: &[Value], buckets: u32) -> Result<TargetLayout> {
+    if table.region_column().is_some() {
+        return Err(Error::unsupported("salting a key of a table with a region column is not supported"));
+    }
     let (base_position, old_buckets) = locate_key(table, key)?;
     if !(2..=limits::MAX_BUCKETS).contains(&buckets) {
         return Err(invalid(format!("number of buckets must be between 2 and {}", limits::MAX_BUCKETS)));
@@ -182,6 +188,10 @@ pub(super) fn choose_target_name(
     siblings: &[String],
 ) -> String {
     let TargetName::Numbered(prefix, mut number) = name else { return table.fragments[sources[0]].name.clone() };
+    let prefix = match table.fragments[sources[0]].bounds.region() {
+        Some(region) => format!("{region:.40}_").replace('-', "_"),
+        None => prefix.to_owned(),
+    };
     let is_kept_name = |name: &str| {
         table.fragments.iter().enumerate().any(|(position, f)| f.name == name && !sources.contains(&position))
     };
@@ -201,20 +211,31 @@ fn unchanged_target(table: &Table, position: usize) -> (FragmentBounds, TargetNa
 fn split(table: &Table, source: usize, split_key: Option<&[Value]>) -> Result<TargetLayout> {
     let name = &table.fragments[source].name;
     let targets = match (&table.fragments[source].bounds, split_key) {
-        (FragmentBounds::Hash { modulus: half, remainder }, None) => {
+        (FragmentBounds::Regional { .. }, _) if table.has_one_fragment_per_region() => {
+            return Err(prerequisite_error(format!("table \"{}\" has not spread within its regions", table.name))
+                .hint("Use ALTER TABLE … SET (fragments = …) to give it several fragments in each region."));
+        }
+        (
+            FragmentBounds::Hash { modulus: half, remainder }
+            | FragmentBounds::Regional { modulus: half, remainder, .. },
+            None,
+        ) => {
             let Some(modulus) = half.checked_mul(2) else {
                 return Err(Error::new(
                     ErrorKind::ProgramLimit,
                     format!("fragment \"{name}\" already has the maximum modulus"),
                 ));
             };
-            let hash = |remainder| FragmentBounds::Hash { modulus, remainder };
+            let hash = |remainder| match table.fragments[source].bounds.region() {
+                Some(region) => FragmentBounds::Regional { region: region.to_owned(), modulus, remainder },
+                None => FragmentBounds::Hash { modulus, remainder },
+            };
             vec![
                 (hash(*remainder), TargetName::SameAsSource),
                 (hash(remainder + half), TargetName::Numbered("", remainder + half)),
             ]
         }
-        (FragmentBounds::Hash { .. }, Some(_)) => {
+        (FragmentBounds::Hash { .. } | FragmentBounds::Regional { .. }, Some(_)) => {
             return Err(invalid(format!("cannot split hash fragment \"{name}\" at a key")).hint("Omit the AT clause."));
         }
         (FragmentBounds::Range { from, to }, Some(split_key)) => {

@@ -135,7 +135,10 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
                     .hint(format!("Specify OPTIONS (url '{}://user:password@host/database').", engine.name())));
             }
         }
-        SiteEngine::Quorum => drop(GroupOptions::parse(options)?),
+        SiteEngine::Quorum => {
+            GroupOptions::parse(options)?;
+            crate::Locality::check_options(options)?;
+        }
         SiteEngine::S3 => check_s3_options(options)?,
         SiteEngine::Kafka => check_option_names(engine, options, &["url"], &[], "url 'kafka://host:9092'")?,
         SiteEngine::Redis => check_option_names(engine, options, &["url", "prefix"], &[], "url 'redis://host:6379'")?,

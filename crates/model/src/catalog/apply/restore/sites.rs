@@ -5,8 +5,8 @@
 
 use crate::catalog::apply::placement::groups::GroupAllocator;
 use crate::{
-    Allocation, Catalog, CatalogCommand, Error, ErrorKind, GroupOptions, Replication, Result, Site, SiteEngine, SiteId,
-    Sites, Table, Topology, names_in_option, split_option,
+    Allocation, Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, Fragmentation, GroupOptions, Locality,
+    Replication, Result, Site, SiteEngine, SiteId, Sites, Table, Tag, Topology, names_in_option, split_option,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +79,56 @@ impl<'a> Placer<'a> {
         for (old, new) in old_groups.into_iter().zip(groups.into_iter().cycle()) {
             mapped.entry(old.id).or_insert(new);
         }
-        Ok(Placer { source, target: GroupAllocator::new(target), fallback, mapped })
+        let mut placer = Placer { source, target: GroupAllocator::new(target), fallback, mapped };
+        placer.map_regional_groups();
+        Ok(placer)
+    }
+
+    /// Assigns the regional groups that store rows to those of the same locality in the target. A target without
+    /// regions stores them in its ordinary default groups.
+    fn map_regional_groups(&mut self) {
+        let source = self.source;
+        let has_regions = !self.target.catalog.sites.regions().is_empty();
+        let used = source.sites.regional_groups().filter(|group| source.tags().any(Tag::StoredAt(group.id)));
+        for locality in used.filter_map(Site::locality).collect::<BTreeSet<_>>() {
+            // `map` reports a missing locality, if a restored table needs it.
+            if has_regions && self.target.provide(&locality).is_err() {
+                continue;
+            }
+            let groups = self.target.catalog.placement().groups_in(Some(&locality).filter(|_| has_regions));
+            let groups = groups.unwrap_or_default().into_iter().cycle();
+            for (old, new) in source.sites.groups_of(Some(&locality)).into_iter().zip(groups) {
+                self.mapped.entry(old.id).or_insert(new);
+            }
+        }
+    }
+
+    /// Keeps the regional options of a table if its fragments are where those require. Otherwise it becomes an ordinary
+    /// table, and the result is false.
+    fn adapt_regions(&self, source: &Table, table: &mut Table, allocation: &mut Allocation) -> bool {
+        let target = &self.target.catalog;
+        let old = self.source.allocations.get(&source.id);
+        let kept = Allocation {
+            region: old.and_then(|old| old.region.clone()),
+            survive: old.map(|old| old.survive).unwrap_or_default(),
+            ..allocation.clone()
+        };
+        let mut pairs = source.fragments.iter().zip(table.fragments.iter());
+        let is_kept = pairs.all(|(old, new)| {
+            self.source.placement().locality_of(old).is_none_or(|own| target.placement().locality_of(new) == Some(own))
+        });
+        if is_kept && kept.region.as_deref().is_none_or(|region| target.sites.regions().contains(region)) {
+            *allocation = kept;
+            return true;
+        }
+        if table.region_column().is_some() {
+            table.fragmentation = Fragmentation::Hash(table.key.clone());
+            let modulus = table.fragments.len() as u32;
+            for (fragment, remainder) in table.fragments.iter_mut().zip(0..) {
+                fragment.bounds = FragmentBounds::Hash { modulus, remainder };
+            }
+        }
+        false
     }
 
     pub(super) fn into_new_groups(self) -> Vec<CatalogCommand> {
@@ -110,7 +159,10 @@ impl<'a> Placer<'a> {
             }
             (fragment.adopted, fragment.joining, fragment.stale_replicas, fragment.lost) = Default::default();
         }
-        let allocation = self.allocation(source);
+        let mut allocation = self.allocation(source);
+        if !self.adapt_regions(source, &mut table, &mut allocation) {
+            warnings.insert(format!("table \"{name}\" is restored without its regions"));
+        }
         let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).chain(&allocation.sites);
         let loses_default_groups = self.source.placement().is_default_table(source)
             && self.target.catalog.sites.default_groups().next().is_none();
@@ -188,7 +240,13 @@ impl<'a> Placer<'a> {
         let source = self.source;
         let site = source.sites.get(&id).ok_or_else(|| Error::internal(format!("the backup has no site {id}")))?;
         let mapped = match site.engine {
-            SiteEngine::Quorum => self.map_group(site)?,
+            SiteEngine::Quorum => match site.locality() {
+                // Another region may be in another jurisdiction, so the operator must choose.
+                Some(locality) if !self.target.catalog.sites.regions().is_empty() => {
+                    Some(self.fallback.ok_or_else(|| missing_locality(&locality))?)
+                }
+                _ => self.map_group(site)?,
+            },
             SiteEngine::Embedded => self.fallback.or_else(|| self.map_embedded(site)),
             _ => self.fallback,
         };
@@ -239,6 +297,12 @@ fn distinct(mut sites: Vec<SiteId>) -> Vec<SiteId> {
     let mut seen = BTreeSet::new();
     sites.retain(|site| seen.insert(*site));
     sites
+}
+
+fn missing_locality(Locality { region, survive }: &Locality) -> Error {
+    Error::new(ErrorKind::UndefinedObject, format!("cannot restore the rows of region \"{region}\""))
+        .detail(format!("The target lacks the regions for region = '{region}' and survive = '{}'.", survive.name()))
+        .hint("Start nodes with --region, or restore these tables without their regions using WITH (sites = '* = …').")
 }
 
 pub(super) fn missing_site(name: &str, engine: SiteEngine) -> Error {

@@ -61,13 +61,21 @@ pub(crate) fn create_table(catalog: &mut Catalog, new: &NewTable) -> Result<()> 
     } else {
         Allocation::new(sites, new.replicas)
     };
-    fragments::fragment_table(catalog, &mut table, new, &allocation)?;
+    let allocation = super::regions::allocation(catalog, new, allocation)?;
+    match &new.regions.source {
+        Some(crate::RegionSource::Column(column)) => super::regions::fragment_table(catalog, &mut table, new, column)?,
+        _ => fragments::fragment_table(catalog, &mut table, new, &allocation)?,
+    }
     set_auto_split(catalog, &mut table, new.auto_split)?;
     // A detached partition or a changefeed's progress table inherits a default group, but is not bound to it.
     let inherits_default = new.fragmentation == NewFragmentation::Replicated
         && !new.has_explicit_replication
         && matches!(allocation.sites[..], [site] if catalog.sites.is_default_group(site));
-    catalog.allocations.insert(table.id, if inherits_default { Allocation::DEFAULT_GROUPS } else { allocation });
+    let allocation = match allocation.sites.first() {
+        Some(group) if inherits_default => Allocation::in_locality(catalog.sites.locality_of(*group)),
+        _ => allocation,
+    };
+    catalog.allocations.insert(table.id, allocation);
     set_cache_ttl(catalog, table.id, new.cache_ttl);
     for (name, expression) in &new.checks {
         add_check(&mut table, name, expression)?;
@@ -147,9 +155,10 @@ pub(crate) fn add_siblings_column(catalog: &mut Catalog, table: &mut Table) -> R
 pub(super) fn set_auto_split(catalog: &Catalog, table: &mut Table, auto: bool) -> Result<()> {
     match table.fragmentation {
         _ if !auto => {}
-        Fragmentation::Hash(_) | Fragmentation::Range(_) | Fragmentation::Nested { .. } => {
-            catalog.placement().check_may_be_split(table)?
-        }
+        Fragmentation::Hash(_)
+        | Fragmentation::Range(_)
+        | Fragmentation::Regional(_)
+        | Fragmentation::Nested { .. } => catalog.placement().check_may_be_split(table)?,
         Fragmentation::Derived { .. } => {
             return Err(Error::unsupported(format!("cannot set auto_split on derived table \"{}\"", table.name))
                 .hint("Set auto_split on the parent table. It applies to all co-located tables."));

@@ -41,10 +41,9 @@ pub(super) fn fragment_table(
     match &new.fragmentation {
         NewFragmentation::Default => {
             table.fragmentation = Fragmentation::Hash(table.key.clone());
-            if allocation.may_spread
-                && let Some(home) =
-                    catalog.placement().home_groups()?.get(&catalog.schemas.database_of(table.name.schema())).copied()
-            {
+            if allocation.may_spread {
+                let database = catalog.schemas.database_of(table.name.schema());
+                let home = catalog.placement().home_group(database, allocation.locality().as_ref())?;
                 return hash_fragments(catalog, table, Some(1), &[home], 1);
             }
             hash_fragments(catalog, table, new.fragments, &sites, allocation.replicas)
@@ -98,7 +97,7 @@ pub(super) fn fragment_table(
 /// Validates an allocation and returns its sites, or the default sites if it specifies none.
 pub(crate) fn resolve_allocation(catalog: &Catalog, allocation: &Allocation) -> Result<Vec<SiteId>> {
     if allocation.on_default_groups {
-        return catalog.placement().groups_for_new_fragments();
+        return catalog.placement().groups_in(allocation.locality().as_ref());
     }
     let sites: Vec<SiteId> = if allocation.sites.is_empty() {
         catalog.sites.default_sites(allocation.replicas)
@@ -173,7 +172,10 @@ fn derive(catalog: &mut Catalog, table: &mut Table, new: &NewTable, parent: &Rel
             ErrorKind::InvalidTableDefinition,
             format!("\"{}\" has neither a single fragmentation column nor a single-column primary key", parent.name),
         )
-        .hint("colocate_on must refer to the parent's fragmentation column or primary key.")
+        .hint(match parent.region_column() {
+            Some(_) => "Give the table a region_column, and a foreign key with ON UPDATE CASCADE that includes it.",
+            None => "colocate_on must refer to the parent's fragmentation column or primary key.",
+        })
     })?;
     let ty = |t: &Table, c: ColumnId| t.columns.iter().find(|x| x.id == c).map(|x| x.ty.clone());
     let types = ty(table, id).zip(ty(&parent, parent_column));
@@ -210,7 +212,7 @@ pub(crate) fn create_fragment(catalog: &mut Catalog, table: &RelationName, new: 
     let find = |name: &str| table.fragments.position_of(name).ok_or_else(|| names::no_relation(name));
     let parent = new.parent.as_deref().map(find).transpose()?;
     let level = table.level(parent);
-    if matches!(level.fragmentation, Fragmentation::None | Fragmentation::Derived { .. }) {
+    if matches!(level.fragmentation, Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Regional(_)) {
         let error = Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is not partitioned", level.name));
         return Err(match table.fragmentation {
             Fragmentation::Derived { .. } => {
@@ -228,7 +230,11 @@ pub(crate) fn create_fragment(catalog: &mut Catalog, table: &RelationName, new: 
     let inherited = parent.map(|parent| &table.fragments[parent].replicas);
     let inherited = inherited
         .filter(|sites| new.sites.is_empty() && sites.iter().any(|site| !catalog.sites.is_default_group(*site)));
-    let replicas = if let Some(sites) = inherited {
+    let locality = locality_of_new_fragment(catalog, &table, new)?;
+    let replicas = if let Some(locality) = &locality {
+        catalog.placement().check_locality(locality)?;
+        vec![catalog.placement().home_group(catalog.schemas.database_of(table.name.schema()), Some(locality))?]
+    } else if let Some(sites) = inherited {
         sites.clone()
     } else if new.sites.is_empty() {
         let allocation = catalog.allocations.get(&table.id).cloned().unwrap_or(Allocation::new(vec![], 1));
@@ -259,8 +265,22 @@ pub(crate) fn create_fragment(catalog: &mut Catalog, table: &RelationName, new: 
     add_derived_fragments(catalog, id, &fragment)
 }
 
+/// Returns the locality of a new partition, unless it names its sites or belongs to no region.
+pub(crate) fn locality_of_new_fragment(
+    catalog: &Catalog,
+    table: &Table,
+    new: &NewFragment,
+) -> Result<Option<crate::Locality>> {
+    if !new.sites.is_empty() {
+        return if new.regions.is_regional() { Err(super::regions::conflicting_options_error()) } else { Ok(None) };
+    }
+    let parent = new.parent.as_deref().and_then(|name| table.fragments.position_of(name));
+    let inherited = parent.and_then(|parent| catalog.placement().locality_of(&table.fragments[parent]));
+    super::regions::partition_locality(catalog.allocations.get(&table.id), inherited, &new.regions)
+}
+
 /// Adds a fragment that corresponds to the new `fragment` to each table derived from `parent`, recursively.
-fn add_derived_fragments(catalog: &mut Catalog, parent: RelationId, fragment: &Fragment) -> Result<()> {
+pub(crate) fn add_derived_fragments(catalog: &mut Catalog, parent: RelationId, fragment: &Fragment) -> Result<()> {
     let parent_name = catalog.tables.get(&parent).map(|t| t.name.to_string()).unwrap_or_default();
     for child in catalog.tags().derived_from(parent) {
         let mut table = (*child).clone();

@@ -63,10 +63,12 @@ fn is_unique(table: &Table, index: Option<IndexId>) -> bool {
     index.is_none_or(|id| table.index(id).is_some_and(|index| index.unique))
 }
 
-/// Returns true for a user's default table with several fragments, all of which are in default groups.
+/// Returns true for a user's default table with several fragments, all of which are in ordinary default groups.
+/// An entry would take a value of a regional table out of its region.
 fn is_eligible(catalog: &Catalog, table: &Table) -> bool {
     table.fragments.len() > 1
         && catalog.placement().is_default_table(table)
+        && !catalog.placement().is_regional(table)
         && table.fragments.iter().flat_map(Fragment::all_replicas).all(|site| catalog.sites.is_default_group(site))
         && table.name.system_name().is_none()
         && !catalog.schemas.is_temporary(table.name.schema())
@@ -140,7 +142,9 @@ pub(crate) fn check_placement(catalog: &Catalog, before: &Catalog) -> Result<()>
     for (id, new) in catalog.tables.updated_since(&before.tables).filter(|(_, table)| table.is_entry_table()) {
         let was_used = |site: SiteId| before.tags().ids(Tag::StoredAt(site)).contains(id);
         let mut sites = new.fragments.iter().chain(new.target_fragments()).flat_map(Fragment::all_replicas);
-        if let Some(site) = sites.find(|site| !catalog.sites.is_default_group(*site) && !was_used(*site)) {
+        let is_ordinary =
+            |site: SiteId| catalog.sites.is_default_group(site) && catalog.sites.region_of(site).is_none();
+        if let Some(site) = sites.find(|site| !is_ordinary(*site) && !was_used(*site)) {
             let message = format!("cannot store table \"{}\" on site \"{}\"", new.name, catalog.sites.name_of(site));
             return Err(Error::unsupported(message).detail("The entries of a global index stay in the default groups."));
         }

@@ -113,6 +113,10 @@ fn adapt_fragmentation(catalog: &Catalog, old: &Table, new: &mut Table, changed:
     if is_sharded && children.is_empty() && old.fragmentation == Fragmentation::Hash(old.key.clone()) {
         new.fragmentation = Fragmentation::Hash(new.key.clone());
     }
+    if let Some(column) = old.region_column().filter(|_| old.fragmentation.has_halves() && children.is_empty()) {
+        new.fragmentation = super::regions::fragmentation(catalog, new, column, 2)?;
+    }
+    let is_sharded = is_sharded || (old.region_column().is_some() && children.is_empty());
     let mut placing = old.fragmentation_positions().into_iter().map(|position| &old.columns[position]);
     let placing = placing.find(|column| changed.contains(&column.id));
     if old.fragments.are_salted() && (is_new_key || placing.is_some()) {

@@ -50,6 +50,10 @@ fn widen_key_values(bounds: &mut FragmentBounds, nth: usize, ty: &SqlType) {
                 }
             }
         }
-        FragmentBounds::All | FragmentBounds::Hash { .. } | FragmentBounds::Derived(_) | FragmentBounds::Default => {}
+        FragmentBounds::All
+        | FragmentBounds::Hash { .. }
+        | FragmentBounds::Regional { .. }
+        | FragmentBounds::Derived(_)
+        | FragmentBounds::Default => {}
     }
 }

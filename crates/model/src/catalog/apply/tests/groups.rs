@@ -246,7 +246,7 @@ fn the_sites_of_a_declared_fragment_become_a_group() {
     )));
     let fragment = |name: &str, bounds, sites: &[&str]| {
         let sites = sites.iter().map(|site| (*site).into()).collect();
-        let fragment = NewFragment { name: name.into(), bounds, sites, adopted: None, parent: None, key: None };
+        let fragment = NewFragment::new(name, bounds, sites);
         CatalogCommand::CreateFragment { table: "t".into(), fragment }
     };
     assert_eq!(script.with_groups(fragment("one", FragmentBounds::List(vec![Value::Int4(1)]), &[])), 0);

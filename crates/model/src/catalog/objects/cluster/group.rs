@@ -60,6 +60,10 @@ impl GroupOptions {
     pub const MEMBERS: &str = "members";
     /// The option that makes a group the default group of a node.
     pub const DEFAULT_FOR: &str = "default_for";
+    /// The option that names the region of a regional group.
+    pub const REGION: &str = "region";
+    /// The option that says what a regional group survives.
+    pub const SURVIVE: &str = "survive";
     /// The allowed number of members in a group. A default group may have fewer, for lack of nodes.
     pub const SIZES: RangeInclusive<usize> = 3..=15;
     const NAMES: [&str; 7] =
@@ -70,7 +74,8 @@ impl GroupOptions {
     /// # Errors
     /// `InvalidParameterValue`, with a description of the valid values.
     pub fn parse(options: &BTreeMap<String, String>) -> Result<GroupOptions> {
-        if let Some(unknown) = options.keys().find(|option| !Self::NAMES.contains(&option.as_str())) {
+        let is_known = |option: &str| Self::NAMES.contains(&option) || [Self::REGION, Self::SURVIVE].contains(&option);
+        if let Some(unknown) = options.keys().find(|option| !is_known(option)) {
             return Err(invalid(format!("unrecognized site option \"{unknown}\""))
                 .detail(format!("Valid options for engine quorum are: {}.", Self::NAMES.join(", "))));
         }

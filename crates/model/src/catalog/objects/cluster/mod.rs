@@ -2,6 +2,7 @@
 
 mod change_log;
 mod group;
+mod locality;
 mod repository;
 mod settings;
 mod site;
@@ -10,6 +11,7 @@ mod standby;
 
 pub use change_log::{ChangeLog, LogParent, StreamScope, StreamedTables};
 pub use group::{GroupOptions, Quorum, name_in_option, names_in_option, split_option};
+pub use locality::{Locality, Survival};
 pub use repository::{Repositories, Repository, RepositoryChange, normalize_prefix};
 pub use settings::{
     ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication, SnapshotSettings, SpreadThreshold,

@@ -72,17 +72,17 @@ impl Sites {
         fragment.all_replicas().flat_map(|site| self.storage_sites(site)).collect()
     }
 
-    /// Returns all default groups.
+    /// Returns the ordinary default groups, which belong to no region.
     pub fn default_groups(&self) -> impl Iterator<Item = &Site> {
-        self.groups().filter(|group| group.default_for().is_some())
+        self.groups().filter(|group| group.default_for().is_some() && group.region().is_none())
     }
 
-    /// Returns the default group of a node.
+    /// Returns the ordinary default group of a node.
     pub fn default_group_of(&self, node: NodeId) -> Option<&Site> {
-        self.groups().find(|group| group.default_for() == Some(node))
+        self.default_groups().find(|group| group.default_for() == Some(node))
     }
 
-    /// Returns true if `site` is a default group.
+    /// Returns true if `site` is a default group, whether ordinary or regional.
     pub fn is_default_group(&self, site: SiteId) -> bool {
         self.get(&site).is_some_and(|site| site.default_for().is_some())
     }
@@ -94,10 +94,11 @@ impl Sites {
         group.and_then(|group| self.first_member(group)).map_or(site, |member| member.id)
     }
 
-    /// Checks that a default group is the only one of its node, and that its members are sites of cluster nodes.
+    /// Checks that a default group is the only one of its node and locality, and that its members are sites of cluster nodes.
     pub(crate) fn check_default_group(&self, group: &Site, members: &[&Site]) -> Result<()> {
         let Some(node) = group.default_for() else { return Ok(()) };
-        if let Some(other) = self.groups().find(|other| other.id != group.id && other.default_for() == Some(node)) {
+        let is_rival = |other: &&Site| other.default_for() == Some(node) && other.locality() == group.locality();
+        if let Some(other) = self.groups().filter(|other| other.id != group.id).find(is_rival) {
             let message = format!("node {node} already has default replica group \"{}\"", other.name);
             return Err(Error::new(ErrorKind::DuplicateObject, message));
         }

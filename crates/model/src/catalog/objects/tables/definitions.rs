@@ -62,6 +62,47 @@ pub struct NewTable {
     /// or take one of its partitions without a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numbered_like: Option<RelationName>,
+    /// The regions of the rows.
+    #[serde(default, skip_serializing_if = "RegionOptions::is_empty")]
+    pub regions: RegionOptions,
+}
+
+/// The options `region`, `region_column` and `survive`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegionOptions {
+    /// What determines the region of a row, unless the statement leaves that open.
+    pub source: Option<RegionSource>,
+    /// The failure to survive, unless the statement leaves that open.
+    pub survive: Option<crate::Survival>,
+}
+
+/// What determines the region of a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RegionSource {
+    /// The rows belong to no region.
+    None,
+    /// All rows belong to this region.
+    Fixed(String),
+    /// This column names each row's region.
+    Column(String),
+}
+
+impl RegionOptions {
+    /// Returns the options that ask for a locality.
+    pub fn of(locality: Option<crate::Locality>) -> Self {
+        let survive = locality.as_ref().map(|own| own.survive);
+        RegionOptions { source: locality.map(|own| RegionSource::Fixed(own.region)), survive }
+    }
+
+    /// Returns true if no option is given.
+    pub fn is_empty(&self) -> bool {
+        self.source.is_none() && self.survive.is_none()
+    }
+
+    /// Returns true if the options put the rows into regions.
+    pub fn is_regional(&self) -> bool {
+        matches!(self.source, Some(RegionSource::Fixed(_) | RegionSource::Column(_)))
+    }
 }
 
 /// The fragmentation scheme of a new table.
@@ -174,6 +215,7 @@ impl NewTable {
             cache_ttl: None,
             adopted: None,
             numbered_like: None,
+            regions: RegionOptions::default(),
         }
     }
 
@@ -299,12 +341,16 @@ pub struct NewFragment {
     /// The key by which the fragment is partitioned itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<NewFragmentation>,
+    /// The region of the fragment.
+    #[serde(default, skip_serializing_if = "RegionOptions::is_empty")]
+    pub regions: RegionOptions,
 }
 
 impl NewFragment {
     /// Defines a direct partition of a table, without subpartitions.
     pub fn new(name: &str, bounds: crate::FragmentBounds, sites: Vec<String>) -> Self {
-        NewFragment { name: name.to_owned(), bounds, sites, adopted: None, parent: None, key: None }
+        let regions = RegionOptions::default();
+        NewFragment { name: name.to_owned(), bounds, sites, adopted: None, parent: None, key: None, regions }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Fragments, their replicas, and the state of the changes to them that are in progress.
 
 use crate::{
-    CatalogVersion, FragmentBounds, FragmentId, Fragmentation, LeaderlessOptions, RelationId, Revision, SiteId,
+    CatalogVersion, FragmentBounds, FragmentId, Fragmentation, LeaderlessOptions, Locality, RelationId, Revision,
+    SiteId, Survival,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -91,16 +92,40 @@ pub struct Allocation {
     /// and the table then keeps its layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub family: Option<RelationId>,
+    /// The region of a default table that belongs to one as a whole.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// The failure that the fragments in a region survive.
+    #[serde(default, skip_serializing_if = "Survival::is_zone")]
+    pub survive: Survival,
 }
 
 impl Allocation {
     /// The allocation of a default table.
-    pub const DEFAULT_GROUPS: Allocation =
-        Allocation { sites: Vec::new(), replicas: 1, on_default_groups: true, may_spread: false, family: None };
+    pub const DEFAULT_GROUPS: Allocation = Allocation {
+        sites: Vec::new(),
+        replicas: 1,
+        on_default_groups: true,
+        may_spread: false,
+        family: None,
+        region: None,
+        survive: Survival::Zone,
+    };
 
     /// Creates an allocation to the given sites, or to all embedded sites if there are none.
     pub fn new(sites: Vec<SiteId>, replicas: u32) -> Self {
-        Allocation { sites, replicas, on_default_groups: false, may_spread: false, family: None }
+        Allocation { sites, replicas, on_default_groups: false, ..Allocation::DEFAULT_GROUPS }
+    }
+
+    /// Returns the allocation of a default table in the groups of a locality, or else in the ordinary ones.
+    pub fn in_locality(locality: Option<Locality>) -> Self {
+        let survive = locality.as_ref().map_or(Survival::Zone, |own| own.survive);
+        Allocation { region: locality.map(|own| own.region), survive, ..Allocation::DEFAULT_GROUPS }
+    }
+
+    /// Returns the locality of a table that belongs to one region.
+    pub fn locality(&self) -> Option<Locality> {
+        Some(Locality::new(self.region.as_deref()?, self.survive))
     }
 }
 

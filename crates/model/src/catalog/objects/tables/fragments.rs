@@ -62,10 +62,9 @@ pub struct Fragments {
 /// Maps bounds to fragment positions. All lists are sorted in ascending order.
 #[derive(Default)]
 struct Index {
-    /// The distinct hash moduli. Each divides the next, so there are few.
-    moduli: Vec<u32>,
-    /// Hash fragments, by modulus and remainder.
-    hashed: Vec<((u32, u32), usize)>,
+    hashed: HashIndex,
+    /// The fragments of each region.
+    regional: Vec<(Value, HashIndex)>,
     /// List fragments, by the hash of each value, with the value's index in its list.
     listed: Vec<(u64, (usize, usize))>,
     /// Range fragments, sorted by lower bound.
@@ -77,9 +76,37 @@ struct Index {
     tree: Tree,
 }
 
+/// Maps hashes to fragment positions.
+#[derive(Default)]
+struct HashIndex {
+    /// The distinct moduli. Each divides the next, so there are few.
+    moduli: Vec<u32>,
+    /// The fragments, by modulus and remainder.
+    classes: Vec<((u32, u32), usize)>,
+}
+
+impl HashIndex {
+    fn new(mut classes: Vec<((u32, u32), usize)>) -> HashIndex {
+        classes.sort_unstable();
+        let mut moduli: Vec<u32> = classes.iter().map(|((modulus, _), _)| *modulus).collect();
+        moduli.dedup();
+        HashIndex { moduli, classes }
+    }
+
+    fn find(&self, key: &[&Value]) -> Option<usize> {
+        let hash = LazyCell::new(|| hash_values(key));
+        self.moduli.iter().find_map(|modulus| {
+            let remainder = if *modulus == 1 { 0 } else { (*hash % u64::from(*modulus)) as u32 };
+            equal_range(&self.classes, (*modulus, remainder)).next()
+        })
+    }
+}
+
 impl Index {
     fn build(list: &[Fragment]) -> Index {
         let mut index = Index { tree: Tree::build(list), ..Index::default() };
+        let mut hashed = vec![];
+        let mut regional: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (position, fragment) in list.iter().enumerate() {
             match &fragment.bounds {
                 FragmentBounds::All | FragmentBounds::Default => index.fallback = index.fallback.or(Some(position)),
@@ -89,16 +116,20 @@ impl Index {
                         .extend(values.iter().enumerate().map(|(n, value)| (hash_values(&[value]), (position, n))));
                 }
                 FragmentBounds::Range { .. } => index.ranges.push(position),
-                FragmentBounds::Hash { modulus, remainder } => index.hashed.push(((*modulus, *remainder), position)),
+                FragmentBounds::Hash { modulus, remainder } => hashed.push(((*modulus, *remainder), position)),
+                FragmentBounds::Regional { region, modulus, remainder } => {
+                    regional.entry(region.as_str()).or_default().push(((*modulus, *remainder), position));
+                }
                 FragmentBounds::Bucket { key, bucket, .. } => {
                     index.buckets.push((hash_values(&key.iter().collect::<Vec<_>>()), (*bucket, position)));
                 }
                 FragmentBounds::Derived(_) | FragmentBounds::Nested(_) => {}
             }
         }
-        index.hashed.sort_unstable();
-        index.moduli = index.hashed.iter().map(|((modulus, _), _)| *modulus).collect();
-        index.moduli.dedup();
+        index.hashed = HashIndex::new(hashed);
+        for (region, classes) in regional {
+            index.regional.push((Value::Text(region.to_owned()), HashIndex::new(classes)));
+        }
         index.listed.sort_unstable();
         index.ranges.sort_by(|a, b| compare_bounds(range(&list[*a]).0, range(&list[*b]).0));
         index.buckets.sort_unstable();
@@ -210,15 +241,14 @@ impl Fragments {
     /// key is salted.
     pub fn containing_fragment(&self, key: &[&Value]) -> Option<usize> {
         let index = self.index();
-        let hash = LazyCell::new(|| hash_values(key));
-        let hashed = |modulus: &u32| {
-            let remainder = if *modulus == 1 { 0 } else { (*hash % u64::from(*modulus)) as u32 };
-            equal_range(&index.hashed, (*modulus, remainder)).next()
+        let regional = || {
+            let (value, rest) = key.split_first()?;
+            index.regional.iter().find(|(region, _)| region.matches(value))?.1.find(rest)
         };
         let listed = || {
             let value = key.first().filter(|_| !index.listed.is_empty())?;
             let has_value = |(position, n): &(usize, usize)| matches!(&self.list[*position].bounds, FragmentBounds::List(values) if values[*n].matches(value));
-            equal_range(&index.listed, *hash).find(has_value).map(|(position, _)| position)
+            equal_range(&index.listed, hash_values(key)).find(has_value).map(|(position, _)| position)
         };
         let ranged = || {
             let started_ranges =
@@ -227,7 +257,7 @@ impl Fragments {
             let is_inside = compare_bound(key, range(&self.list[last]).1) == Ordering::Less;
             (is_inside && !key.iter().any(|value| value.is_null())).then_some(last)
         };
-        index.moduli.iter().find_map(hashed).or_else(listed).or_else(ranged).or(index.fallback)
+        index.hashed.find(key).or_else(regional).or_else(listed).or_else(ranged).or(index.fallback)
     }
 
     /// Returns a fragment's subtree and the buckets of all salted keys within its bounds. Together

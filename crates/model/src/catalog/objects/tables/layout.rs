@@ -45,6 +45,9 @@ pub struct LayoutRequest {
     pub plan: Option<SpreadPlan>,
     /// Unavailable sites, which are the last choice for a replica.
     pub down_sites: Vec<SiteId>,
+    /// The regions of the rows.
+    #[serde(default, skip_serializing_if = "crate::RegionOptions::is_empty")]
+    pub regions: crate::RegionOptions,
 }
 
 /// A step of a layout change, applied as a catalog change.
@@ -58,6 +61,10 @@ pub enum LayoutStep {
     Finish,
     /// Abandons the change, and drops the replicas and fragments that do not serve yet.
     Cancel,
+    /// Gives a table with a region column its fragments in a new region.
+    AddRegion(String),
+    /// Drops such a table's fragments in a region. The caller must check under the table's lock that they are empty.
+    DropRegion(String),
 }
 
 impl ReplicaChange {

@@ -62,6 +62,7 @@ fn contains_key(bounds: &FragmentBounds, key: &[&Value]) -> bool {
         FragmentBounds::Default
         | FragmentBounds::Derived(_)
         | FragmentBounds::Bucket { .. }
+        | FragmentBounds::Regional { .. }
         | FragmentBounds::Nested(_) => false,
     }
 }

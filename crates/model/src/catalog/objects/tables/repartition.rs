@@ -123,13 +123,20 @@ impl Table {
 impl FragmentBounds {
     /// Returns the union of these bounds and `upper`, if it can be expressed as the bounds of one fragment.
     pub fn merged_with(&self, upper: &FragmentBounds) -> Option<FragmentBounds> {
-        use FragmentBounds::{Hash, Range};
+        use FragmentBounds::{Hash, Range, Regional};
         match (self, upper) {
             (Hash { modulus, remainder }, Hash { modulus: upper_modulus, remainder: other }) => {
                 let half = modulus / 2;
                 let are_halves =
                     modulus == upper_modulus && modulus % 2 == 0 && other.checked_sub(*remainder) == Some(half);
                 are_halves.then_some(Hash { modulus: half, remainder: *remainder })
+            }
+            (Regional { region, modulus, remainder }, Regional { modulus: upper_modulus, remainder: other, .. }) => {
+                let half = modulus / 2;
+                let are_halves =
+                    modulus == upper_modulus && modulus % 2 == 0 && other.checked_sub(*remainder) == Some(half);
+                let merged = Regional { region: region.clone(), modulus: half, remainder: *remainder };
+                (are_halves && self.region() == upper.region()).then_some(merged)
             }
             (Range { from, to: end }, Range { from: start, to }) => {
                 crate::compare_bounds(end, start).is_eq().then(|| Range { from: from.clone(), to: to.clone() })

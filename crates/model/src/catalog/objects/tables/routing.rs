@@ -27,6 +27,16 @@ impl Table {
         matches!(self.fragments.as_slice(), [only] if matches!(only.bounds, FragmentBounds::Hash { modulus: 1, .. }))
     }
 
+    /// Returns the column that names the region of each row.
+    pub fn region_column(&self) -> Option<ColumnId> {
+        if let Fragmentation::Regional(columns) = &self.fragmentation { columns.first().copied() } else { None }
+    }
+
+    /// Returns true if the table has a region column, and has not spread within its regions.
+    pub fn has_one_fragment_per_region(&self) -> bool {
+        matches!(&self.fragmentation, Fragmentation::Regional(columns) if columns.len() == 1)
+    }
+
     /// Returns the positions of the fragmentation key columns.
     pub fn fragmentation_positions(&self) -> Vec<usize> {
         self.key_positions_of(&self.fragmentation)
@@ -117,6 +127,7 @@ impl Table {
         all.filter(|position| {
             domain(*first).all(|d| match (&fragments[*position].bounds, d) {
                 (FragmentBounds::Bucket { key, .. }, d) => key.first().is_none_or(|v| d.contains(v)),
+                (FragmentBounds::Regional { region, .. }, d) => d.contains(&Value::Text(region.clone())),
                 (FragmentBounds::List(values), d) => values.iter().any(|v| d.contains(v)),
                 (FragmentBounds::Range { from, to }, Domain::Range(lo, hi)) => {
                     overlaps(from, to, lo, hi, columns.len())

@@ -44,8 +44,7 @@ impl Simulation {
     fn ranged() -> Simulation {
         let mut sim = Simulation::new(NewFragmentation::Range(vec!["k".into()]), None);
         let bounds = FragmentBounds::Range { from: vec![RangeBound::Min], to: vec![RangeBound::Max] };
-        let fragment =
-            NewFragment { name: "t_all".into(), bounds, sites: vec![], adopted: None, parent: None, key: None };
+        let fragment = NewFragment::new("t_all", bounds, vec![]);
         sim.apply(CatalogCommand::CreateFragment { table: "t".into(), fragment });
         sim
     }

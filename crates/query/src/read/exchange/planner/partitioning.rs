@@ -39,7 +39,9 @@ impl Partitioning {
     pub fn of_scan(scan: &TableScan, table: &Arc<Table>, nodes: BTreeMap<usize, NodeId>) -> Option<Partitioning> {
         let ids = match &table.fragmentation {
             _ if table.fragments.iter().any(|fragment| fragment.bounds.salted_key().is_some()) => return None,
-            Fragmentation::Hash(columns) | Fragmentation::Range(columns) => columns.as_slice(),
+            Fragmentation::Hash(columns) | Fragmentation::Range(columns) | Fragmentation::Regional(columns) => {
+                columns.as_slice()
+            }
             Fragmentation::List(column) => std::slice::from_ref(column),
             Fragmentation::Derived { column, direct, .. }
                 if *direct || table.columns[table.position(*column)?].not_null =>

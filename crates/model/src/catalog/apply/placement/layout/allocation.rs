@@ -251,7 +251,7 @@ impl<'a> Allocator<'a> {
 }
 
 /// Returns true if the default groups provide everything that a request asks for.
-fn agrees_with_default(catalog: &Catalog, request: &LayoutRequest) -> bool {
+pub(super) fn agrees_with_default(catalog: &Catalog, request: &LayoutRequest) -> bool {
     request.sites.is_empty()
         && request.group.is_empty()
         && matches!(request.replication, None | Some(Replication::Quorum))

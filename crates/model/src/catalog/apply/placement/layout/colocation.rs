@@ -69,7 +69,9 @@ fn derive(
         Fragmentation::None => true,
         Fragmentation::List(key) | Fragmentation::Derived { column: key, direct: true, .. } => *key == parent_column,
         Fragmentation::Range(key) | Fragmentation::Hash(key) => *key == [parent_column],
-        Fragmentation::Derived { direct: false, .. } | Fragmentation::Nested { .. } => false,
+        Fragmentation::Derived { direct: false, .. } | Fragmentation::Nested { .. } | Fragmentation::Regional(_) => {
+            false
+        }
     };
     let ty = |table: &Table, id| table.position(id).map(|position| table.columns[position].ty.clone());
     let is_hashed = |own: &Fragment| matches!(own.bounds, FragmentBounds::All | FragmentBounds::Hash { .. });

@@ -7,6 +7,7 @@
 mod allocation;
 mod colocation;
 pub(super) mod plan;
+mod regions;
 
 use super::groups::GroupAllocator;
 use super::{repartition_plan, replica_moves};
@@ -26,6 +27,8 @@ pub(crate) fn apply(catalog: &mut Catalog, name: &RelationName, step: &LayoutSte
     match (step, change.filter(|change| change.next_step(&table).as_ref() == Some(step))) {
         (LayoutStep::Begin(request), _) => begin(catalog, &table, request),
         (LayoutStep::Cancel, _) => cancel(catalog, &table),
+        (LayoutStep::AddRegion(region), _) => regions::add_region(catalog, &table, region),
+        (LayoutStep::DropRegion(region), _) => regions::drop_region(catalog, &table, region),
         (LayoutStep::AddReplicas, Some(change)) => add_replicas(catalog, &table, change),
         (LayoutStep::Finish, Some(change)) => finish(catalog, &table, change),
         (_, None) => Err(prerequisite_error(format!("the replicas of table \"{name}\" have changed concurrently"))),
@@ -147,7 +150,7 @@ pub(super) fn switch(catalog: &mut Catalog, old: &Table, layout: &TargetLayout) 
     }
     table.column_orders.retain(|order| layout.is_declared && table.fragments.position_of(&order.fragment).is_some());
     table.repartitioning.generation += 1;
-    table.repartitioning.auto &= matches!(table.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_));
+    table.repartitioning.auto &= table.fragmentation.has_halves() || table.region_column().is_some();
     if !layout.keeps_bounds {
         table.repartitioning.by_load.clear();
     }

@@ -5,6 +5,7 @@
 
 use super::allocation::Allocator;
 use super::colocation;
+use super::regions::TargetRegions;
 use crate::catalog::apply::errors::{check_all_serve, check_idle, invalid};
 use crate::catalog::apply::placement::groups::GroupAllocator;
 use crate::catalog::apply::placement::repartition_plan;
@@ -33,6 +34,27 @@ pub(crate) fn plan(
     if let Some(chosen) = &request.plan {
         return plan_chosen(catalog, table, chosen);
     }
+    let regions = TargetRegions::resolve(catalog, table, request)?;
+    if let Some(column) = regions.column {
+        return regions.plan_by_row(catalog, groups, table, request, column);
+    }
+    let (base, is_unspread) = regions.base_request(catalog, table, request);
+    let (mut layout, mut fragments) = plan_without_regions(catalog, groups, table, &base)?;
+    layout.allocation.may_spread |= is_unspread;
+    if layout.keeps_bounds && layout.allocation.on_default_groups && !request.regions.is_empty() {
+        // A table that only changes its region keeps a shard key that Atoll has chosen, and keeps splitting.
+        layout.allocation.family = catalog.allocations.get(&table.id).and_then(|own| own.family);
+    }
+    regions.place(groups, table, request, &mut layout, &mut fragments)?;
+    Ok((layout, fragments))
+}
+
+fn plan_without_regions(
+    catalog: &Catalog,
+    groups: &mut GroupAllocator,
+    table: &Table,
+    request: &LayoutRequest,
+) -> Result<(TargetLayout, Vec<Fragment>)> {
     let spread_count = catalog.sites.spread_fragment_count().filter(|_| catalog.placement().is_unspread(table));
     if request.spread.is_some() && spread_count.is_none() {
         return Err(already_changed_error(table));
@@ -149,13 +171,16 @@ fn plan_chosen(catalog: &Catalog, table: &Table, chosen: &SpreadPlan) -> Result<
     if catalog.shard_keys().candidates(table).iter().all(|key| key.columns != chosen.key) {
         return Err(already_changed_error(table));
     }
+    let locality = catalog.placement().locality_of_table(table);
     let fragmentation = Fragmentation::Hash(chosen.key.clone());
     let keeps_bounds = fragmentation == table.fragmentation
         && chosen.fragments.iter().map(|(bounds, _)| bounds).eq(table.fragments.iter().map(|old| &old.bounds));
     let mut fragments = vec![];
     for (position, (bounds, group)) in chosen.fragments.iter().enumerate() {
         let name = match bounds {
-            _ if !catalog.sites.is_default_group(*group) => return Err(already_changed_error(table)),
+            _ if !catalog.sites.is_default_group(*group) || catalog.sites.locality_of(*group) != locality => {
+                return Err(already_changed_error(table));
+            }
             _ if keeps_bounds => table.fragments[position].name.clone(),
             FragmentBounds::Hash { remainder, .. } => format!("{}_{remainder}", table.spread_prefix()),
             _ => return Err(Error::internal("a table spreads only to hash fragments")),
@@ -166,7 +191,7 @@ fn plan_chosen(catalog: &Catalog, table: &Table, chosen: &SpreadPlan) -> Result<
         fragmentation,
         replication: table.replication.clone(),
         on_replica_down: table.on_replica_down,
-        allocation: Allocation { family: Some(chosen.family), ..Allocation::DEFAULT_GROUPS },
+        allocation: Allocation { family: Some(chosen.family), ..Allocation::in_locality(locality) },
         is_declared: false,
         keeps_bounds,
         blocks_writers: false,

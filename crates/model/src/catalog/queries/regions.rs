@@ -1,0 +1,149 @@
+//! The regions of tables and fragments.
+//!
+//! A *regional table* is a default table that is stored in [regional groups](crate::Locality). Either its allocation
+//! names one region, or a column names that of each row. A declared partition has the region of its group.
+
+use super::placement::Placement;
+use crate::{Catalog, ColumnId, Error, ErrorKind, Fragment, Locality, Result, Site, SiteId, Survival, Table};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The fewest regions among which a group can survive the loss of one.
+const REGIONS_TO_SURVIVE: usize = 3;
+
+/// The number of fragments for each group of a region, so that later nodes can take over some of them.
+const FRAGMENTS_PER_GROUP: usize = 4;
+
+impl<'a> Placement<'a> {
+    /// Returns true if some of a table's rows belong to a region.
+    pub fn is_regional(self, table: &Table) -> bool {
+        let is_in_region = |fragment: &Fragment| self.region_of(fragment).is_some();
+        table.region_column().is_some()
+            || self.locality_of_table(table).is_some()
+            || table.fragments.iter().any(is_in_region)
+    }
+
+    /// Returns the region of a fragment that is stored in one regional group.
+    pub fn region_of(self, fragment: &Fragment) -> Option<&'a str> {
+        self.catalog.sites.region_of(only_replica(fragment)?)
+    }
+
+    /// Returns the locality of a fragment that is stored in one regional group.
+    pub fn locality_of(self, fragment: &Fragment) -> Option<Locality> {
+        self.catalog.sites.locality_of(only_replica(fragment)?)
+    }
+
+    /// Returns the locality of a table that belongs to one region, or is co-located with one that does.
+    pub fn locality_of_table(self, table: &Table) -> Option<Locality> {
+        self.catalog.allocations.get(&root_id(self.catalog, table))?.locality()
+    }
+
+    /// Returns the value of a table's option `survive`.
+    pub fn survival_of(self, table: &Table) -> Survival {
+        self.catalog.allocations.get(&root_id(self.catalog, table)).map_or(Survival::Zone, |own| own.survive)
+    }
+
+    /// Returns the regions that take new rows: those with a node that is not drained.
+    pub fn open_regions(self) -> BTreeSet<&'a str> {
+        let drained = &self.catalog.cluster_settings.drained_nodes;
+        let is_open = |group: &&Site| group.default_for().is_some_and(|owner| !drained.contains(&owner));
+        self.catalog.sites.regional_groups().filter(is_open).filter_map(Site::region).collect()
+    }
+
+    /// Checks that the cluster can store rows in a locality.
+    ///
+    /// # Errors
+    /// `UndefinedObject` for an unknown region. `NotInPrerequisiteState` if there are too few regions.
+    pub fn check_locality(self, locality: &Locality) -> Result<()> {
+        let regions = self.open_regions();
+        if !regions.contains(locality.region.as_str()) {
+            let message = format!("region \"{}\" does not exist", locality.region);
+            return Err(Error::new(ErrorKind::UndefinedObject, message)
+                .detail(describe_regions(&regions))
+                .hint("A region exists once a node has joined the cluster with --region."));
+        }
+        if locality.survive == Survival::Region && regions.len() < REGIONS_TO_SURVIVE {
+            let message = format!("survive = 'region' requires {REGIONS_TO_SURVIVE} regions that store rows");
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail(describe_regions(&regions)));
+        }
+        Ok(())
+    }
+
+    /// Returns each table with a region column that has no fragment in a region yet, together with that region.
+    pub fn missing_regions(self) -> Vec<(&'a Arc<Table>, &'a str)> {
+        let regions = self.open_regions();
+        let mut missing = vec![];
+        if regions.is_empty() {
+            return missing;
+        }
+        for table in self.catalog.tables.values().filter(|table| table.region_column().is_some()) {
+            let present = table.regions();
+            missing.extend(regions.iter().filter(|region| !present.contains(*region)).map(|region| (table, *region)));
+        }
+        missing
+    }
+
+    /// Returns the columns by whose hash a table with a region column spreads: the rest of its key, as far as equal
+    /// values have equal hashes.
+    pub fn key_within_region(self, table: &Table, region_column: ColumnId) -> Vec<ColumnId> {
+        let is_hashable = |position: &usize| {
+            let column = &table.columns[*position];
+            column.id != region_column
+                && column.has_stored_equality()
+                && self.catalog.collations.is_deterministic(column.collation.as_ref())
+        };
+        table.key_positions().into_iter().filter(is_hashable).map(|position| table.columns[position].id).collect()
+    }
+
+    /// Returns true if a table with a region column has yet to spread, and can do so without blocking its writers.
+    pub fn can_spread_within_regions(self, table: &Table) -> bool {
+        table.has_one_fragment_per_region()
+            && table.region_column().is_some_and(|column| !self.key_within_region(table, column).is_empty())
+            && self.check_may_be_split(table).is_ok()
+            && self.co_located(table.id).len() == 1
+            && !table.has_unfinished_parts()
+    }
+
+    /// Returns the number of fragments that a spread table has in each region.
+    pub(crate) fn fragments_per_region(self) -> u32 {
+        let size = |region: &str| self.catalog.sites.groups_of(Some(&Locality::new(region, Survival::Zone))).len();
+        let largest = self.open_regions().into_iter().map(size).max().unwrap_or(1);
+        (largest * FRAGMENTS_PER_GROUP).min(256) as u32
+    }
+}
+
+impl Table {
+    /// Returns the values that the table accepts in its region column.
+    pub fn regions(&self) -> BTreeSet<&str> {
+        self.fragments.iter().filter_map(|fragment| fragment.bounds.region()).collect()
+    }
+
+    /// Returns the error for a row whose region column names no region.
+    pub fn unknown_region_error(&self, row: &[crate::Value]) -> Option<Error> {
+        let position = self.position(self.region_column()?)?;
+        let column = &self.columns[position].name;
+        let table = &self.name;
+        let message = match row.get(position)? {
+            crate::Value::Text(region) => {
+                format!("unknown region \"{region}\" in column \"{column}\" of table \"{table}\"")
+            }
+            _ => format!("null value in region column \"{column}\" of table \"{table}\""),
+        };
+        Some(Error::new(ErrorKind::CheckViolation, message).detail(describe_regions(&self.regions())).table(table))
+    }
+}
+
+fn describe_regions(regions: &BTreeSet<&str>) -> String {
+    if regions.is_empty() {
+        return "No node of a cluster with default_replication = 'quorum' has a region.".to_owned();
+    }
+    format!("The regions are: {}.", Vec::from_iter(regions.iter().copied()).join(", "))
+}
+
+fn root_id(catalog: &Catalog, table: &Table) -> crate::RelationId {
+    catalog.tables.get(&table.id).map_or(table.id, |table| catalog.tables.root_of(table).id)
+}
+
+fn only_replica(fragment: &Fragment) -> Option<SiteId> {
+    if let [site] = fragment.replicas[..] { Some(site) } else { None }
+}
