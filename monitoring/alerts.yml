@@ -156,6 +156,12 @@ groups:
         annotations:
           summary: "the change log is archived with a delay of {{ $value | humanizeDuration }}"
           description: "Later commits cannot be restored yet. SELECT error FROM atoll.change_log shows the cause."
+      - alert: AtollChangeLogWaitsForRegion
+        expr: max without (instance) (atoll_change_log_missing_regions) > 0
+        for: 30s
+        annotations:
+          summary: "archiving and replication slots wait for a region that does not respond"
+          description: "SELECT * FROM atoll.regions shows the region. Until it returns, the others' changes count toward max_log and slot_disk_limit."
       - alert: AtollChangeLogGap
         # A new series counts in full, because a server can find a gap before its first scrape.
         expr: max without (instance) ((atoll_change_log_gaps_total unless atoll_change_log_gaps_total offset 1h) or increase(atoll_change_log_gaps_total[1h])) > 0

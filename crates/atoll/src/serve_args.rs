@@ -82,6 +82,9 @@ pub struct ServeArgs {
     /// The private key of this node's certificate, a PEM file
     #[arg(long, env = "ATOLL_CLUSTER_KEY", value_name = "FILE")]
     cluster_key: Option<PathBuf>,
+    /// For demonstrations and tests: a file of delays and cuts between regions
+    #[arg(long, env = "ATOLL_SIMULATED_NETWORK", value_name = "FILE")]
+    simulated_network: Option<PathBuf>,
     /// The interval between heartbeats to each node [default: 5s]
     #[arg(long, env = "ATOLL_CLUSTER_HEARTBEAT", value_name = "TIME")]
     cluster_heartbeat: Option<Span>,
@@ -240,6 +243,7 @@ clients"
         set(&mut c.cluster.ca, self.cluster_ca.map(Some));
         set(&mut c.cluster.cert, self.cluster_cert.map(Some));
         set(&mut c.cluster.key, self.cluster_key.map(Some));
+        set(&mut c.cluster.simulated_network, self.simulated_network.map(Some));
         set(&mut c.cluster.heartbeat, self.cluster_heartbeat);
         set(&mut c.cluster.timeout, self.cluster_timeout);
         set(&mut c.cluster.election, self.cluster_election);

@@ -7,12 +7,16 @@ use crate::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-const MAX_NAME_BYTES: usize = 63;
+const MAX_NAME_BYTES: usize = 40;
 
-/// Returns true if `name` has 1 to 63 lower-case letters, digits, hyphens and underscores, and begins with a letter.
+/// Returns true if `name` has 1 to 40 lower-case letters, digits, hyphens and underscores, and begins with a letter.
+/// Options use `none` for no region.
 pub fn is_region_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
-    name.len() <= MAX_NAME_BYTES && name.starts_with(|c: char| c.is_ascii_lowercase()) && name.chars().all(is_allowed)
+    name != "none"
+        && name.len() <= MAX_NAME_BYTES
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.chars().all(is_allowed)
 }
 
 /// The region of a node, and its purpose there.

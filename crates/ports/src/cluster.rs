@@ -92,6 +92,8 @@ pub struct NodeInfo {
     pub lag: Option<u64>,
     /// The round-trip time to the node, if measured.
     pub round_trip: Option<Duration>,
+    /// The round-trip times that the node has measured to other nodes.
+    pub round_trips: std::collections::BTreeMap<NodeId, Duration>,
     /// The time since the node started.
     pub uptime: Duration,
     /// The number of the node's incarnations that ended without a clean shutdown.

@@ -22,6 +22,9 @@
 //!   voter rejects an index below the last change of voters in its log. The lease therefore began before the revoker
 //!   applied its set, and the revoker waits for all leases that began before then.
 //!
+//! Between distant nodes a lease lasts for [`LONG_DURATION`], from an entry of the log on that is never undone. A node
+//! with a lower index than the revoker's can have applied that entry only if the revoker has too.
+//!
 //! A voter stores nothing. After a restart, even with an empty disk, it reports its start as its last grant. It grants
 //! nothing until it has learned the commit index, which is at least the index of every revocation that it forgot.
 
@@ -33,8 +36,13 @@ use std::time::Duration;
 /// The duration of a lease.
 pub const DURATION: Duration = Duration::from_millis(500);
 
-/// Extra time that a revoker waits. It allows for clock rate errors of 1%, and for times truncated to milliseconds.
-const MARGIN: Duration = Duration::from_millis(12);
+/// The duration of a lease between regions. It outlasts two lost packets at a round trip of 200 ms.
+pub const LONG_DURATION: Duration = Duration::from_secs(2);
+
+/// Returns a lease's duration with a margin for clock rate errors of 1%, and for times truncated to milliseconds.
+pub(crate) fn with_margin(duration: Duration) -> Duration {
+    duration + duration.max(DURATION) / 50 + Duration::from_millis(2)
+}
 
 /// A voter's record of the leases that it has granted.
 #[derive(Debug)]
@@ -96,9 +104,10 @@ impl Grantor {
 }
 
 /// Returns how long a revoker must wait. `silence` is the shortest time that a quorum has reported, and `voters_age` is
-/// a lower bound on the time since the revoker applied its set of voters.
-pub fn revocation_delay(silence: Duration, voters_age: Duration) -> Duration {
-    (DURATION + MARGIN).saturating_sub(silence.min(voters_age))
+/// a lower bound on the time since the revoker applied its set of voters. `duration` is that of the leases at the
+/// revoker's index.
+pub fn revocation_delay(duration: Duration, silence: Duration, voters_age: Duration) -> Duration {
+    with_margin(duration).saturating_sub(silence.min(voters_age))
 }
 
 /// Returns true if `nodes` includes a majority of each set of voters. There are two sets while the voters change.

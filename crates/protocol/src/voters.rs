@@ -1,5 +1,8 @@
 //! Chooses the voters of the cluster's consensus group. The other members only receive its log.
 //!
+//! The votes are spread over the regions first, and then over the zones. The primary region gets a vote that is left
+//! over.
+//!
 //! Invariants:
 //! - A change adds at most one voter and removes at most one. A new voter is always ready, so no change costs the group
 //!   its majority. Checked in `next_voters`.
@@ -30,6 +33,10 @@ pub enum Health {
 pub struct Candidate {
     /// The member's ID.
     pub node: NodeId,
+    /// The member's region. All members without one count as one region.
+    pub region: Option<String>,
+    /// True if the member is in the primary region.
+    pub is_primary: bool,
     /// The member's failure domain. All members without one count as one zone.
     pub zone: Option<String>,
     /// The member's state.
@@ -40,14 +47,35 @@ pub struct Candidate {
     pub is_pinned: bool,
 }
 
+/// The votes that a member's place already has, including its own. Less is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Crowding {
+    region_votes: usize,
+    is_secondary: bool,
+    zone_votes: usize,
+}
+
 /// Returns the next set of voters, or `None` if the current set should stay.
 pub fn next_voters(members: &[Candidate]) -> Option<BTreeSet<NodeId>> {
     let voters = || members.iter().filter(|member| member.is_voter);
-    let zone_votes =
-        |member: &Candidate| voters().filter(|voter| voter.zone == member.zone && voter.health != Health::Lost).count();
-    let ready = members.iter().filter(|member| !member.is_voter && member.health == Health::Ready);
-    let best = ready.min_by_key(|member| (zone_votes(member), member.node));
-    let worst = voters().filter(|voter| !voter.is_pinned).max_by_key(|v| (v.health, zone_votes(v), v.node));
+    let crowding = |member: &Candidate| {
+        let in_region = || voters().filter(|voter| voter.region == member.region && voter.health != Health::Lost);
+        let zone_votes = in_region().filter(|voter| voter.zone == member.zone).count();
+        Crowding { region_votes: in_region().count(), is_secondary: !member.is_primary, zone_votes }
+    };
+    let ready = || members.iter().filter(|member| !member.is_voter && member.health == Health::Ready);
+    let movable = || voters().filter(|voter| !voter.is_pinned);
+    let best = ready().min_by_key(|member| (crowding(member), member.node));
+    let worst = movable().max_by_key(|voter| (voter.health, crowding(voter), voter.node));
+    let improves = |old: &Candidate, new: &Candidate| {
+        let mut after = crowding(new);
+        after.region_votes += usize::from(old.region != new.region);
+        after.zone_votes += usize::from((&old.region, &old.zone) != (&new.region, &new.zone));
+        after < crowding(old)
+    };
+    // With regions, the most crowded voter may have no better place, although another has one in its own region.
+    let pairs = movable().filter(|old| old.region.is_some()).flat_map(|old| ready().map(move |new| (old, new)));
+    let exchange = pairs.filter(|(old, new)| improves(old, new)).min_by_key(|(_, new)| (crowding(new), new.node));
 
     let mut next: BTreeSet<NodeId> = voters().map(|voter| voter.node).collect();
     let count = next.len();
@@ -56,12 +84,16 @@ pub fn next_voters(members: &[Candidate]) -> Option<BTreeSet<NodeId>> {
     match (best, worst) {
         (Some(best), _) if count < limit => next.insert(best.node),
         (_, Some(worst)) if count > limit => next.remove(&worst.node),
-        (Some(best), Some(worst)) if is_lost(worst) || zone_votes(worst) > zone_votes(best) + 1 => {
+        (Some(best), Some(worst)) if is_lost(worst) || improves(worst, best) => {
             next.remove(&worst.node);
             next.insert(best.node)
         }
         (None, Some(worst)) if is_lost(worst) && count > MIN_FAULT_TOLERANT_VOTERS => next.remove(&worst.node),
-        _ => return None,
+        _ => {
+            let (old, new) = exchange?;
+            next.remove(&old.node);
+            next.insert(new.node)
+        }
     };
     let added = || members.iter().filter(|member| !member.is_voter && next.contains(&member.node));
     let removed = voters().filter(|voter| !next.contains(&voter.node));
@@ -71,12 +103,13 @@ pub fn next_voters(members: &[Candidate]) -> Option<BTreeSet<NodeId>> {
 }
 
 /// Returns the number of voters to aim for. If only one of three zones has several members, a fourth vote would make
-/// the majority depend on that zone.
+/// the majority depend on that zone. If there are several regions, they take the place of the zones.
 fn voter_limit(members: &[Candidate]) -> usize {
     let mut sizes = BTreeMap::<_, usize>::new();
     let can_vote = |m: &&Candidate| m.health == Health::Ready || (m.is_voter && m.health == Health::Unready);
+    let has_regions = members.iter().any(|member| member.region != members[0].region);
     for member in members.iter().filter(can_vote) {
-        *sizes.entry(&member.zone).or_default() += 1;
+        *sizes.entry(if has_regions { &member.region } else { &member.zone }).or_default() += 1;
     }
     let has_dominant_zone = sizes.len() == 3 && sizes.values().filter(|size| **size > 1).count() == 1;
     if has_dominant_zone { MIN_FAULT_TOLERANT_VOTERS } else { MAX_VOTERS }
@@ -91,6 +124,8 @@ mod tests {
     fn members(zones: &str, voters: u16) -> Vec<Candidate> {
         let member = |(zone, node): (char, u16)| Candidate {
             node: NodeId(node),
+            region: None,
+            is_primary: false,
             zone: Some(zone.to_string()),
             health: Health::Ready,
             is_voter: node <= voters,
@@ -129,6 +164,41 @@ mod tests {
         let mut members = members("abcab", 4);
         members[4].health = Health::Unready;
         assert_eq!(settle(&mut members), [1, 2, 3]);
+    }
+
+    /// Like [`members`], with a region for each member. Region `p` is the primary one.
+    fn in_regions(regions: &str, zones: &str, voters: u16) -> Vec<Candidate> {
+        let place = |(member, region): (Candidate, char)| Candidate {
+            region: Some(region.to_string()),
+            is_primary: region == 'p',
+            ..member
+        };
+        members(zones, voters).into_iter().zip(regions.chars()).map(place).collect()
+    }
+
+    #[test]
+    fn spreads_voters_over_regions_before_zones() {
+        assert_eq!(settle(&mut in_regions("aaaaabbcc", "vwxyzxxxx", 5)), [1, 2, 6, 7, 8]);
+        assert_eq!(settle(&mut in_regions("aaabc", "xyzxx", 3)), [1, 4, 5]);
+        assert_eq!(settle(&mut in_regions("aabbca", "xxxyxy", 5)), [1, 3, 4, 5, 6], "a second zone of region a");
+        assert_eq!(settle(&mut in_regions("aabbpp", "xyxyxy", 5)), [1, 2, 3, 5, 6], "the primary region has two");
+    }
+
+    #[test]
+    fn majority_survives_any_of_three_or_more_regions() {
+        for seed in 0..2000 {
+            let mut rng = Rng::new(seed);
+            let size = rng.between(3, 12);
+            let regions: String = (0..size).map(|_| ['a', 'b', 'c', 'p'][rng.below(4)]).collect();
+            let zones: String = (0..size).map(|_| ['x', 'y', 'z'][rng.below(3)]).collect();
+            let mut members = in_regions(&regions, &zones, rng.between(1, 12) as u16);
+            let count = settle(&mut members).len();
+            let names = BTreeSet::from_iter(members.iter().map(|member| &member.region));
+            for name in names.iter().filter(|_| names.len() >= 3) {
+                let votes = members.iter().filter(|member| member.is_voter && member.region == **name).count();
+                assert!(2 * votes < count, "seed {seed}: {members:?}");
+            }
+        }
     }
 
     #[test]

@@ -101,6 +101,8 @@ pub struct ClusterConfig {
     pub election: Election,
     /// True if this node compresses the messages that it sends to other nodes.
     pub compress: bool,
+    /// A file that describes delays and cuts between regions, for demonstrations and tests.
+    pub simulated_network: Option<PathBuf>,
 }
 
 impl ClusterConfig {
@@ -281,6 +283,7 @@ impl Default for ClusterConfig {
             cert: None,
             key: None,
             compress: false,
+            simulated_network: None,
             heartbeat: Span::seconds(5),
             timeout: Span::seconds(15),
             election: Election::default(),
@@ -403,8 +406,8 @@ impl ServeConfig {
         }
         if self.region.as_deref().is_some_and(|region| !atoll_model::is_region_name(region)) {
             return invalid(
-                "region must consist of 1 to 63 lower-case letters, digits, hyphens and underscores, and begin with a \
-                 letter",
+                "region must consist of 1 to 40 lower-case letters, digits, hyphens and underscores, begin with a \
+                 letter, and differ from \"none\"",
             );
         }
         if self.witness && (self.region.is_none() || (self.join.is_empty() && !self.spare)) {
@@ -481,6 +484,7 @@ mod tests {
         all.backup_key_file = Some("k".into());
         all.extension_directory = Some("e".into());
         all.cluster.advertise = Some("a".into());
+        all.cluster.simulated_network = Some("n".into());
         all.cluster.ca = Some("a".into());
         all.cluster.cert = Some("c".into());
         all.cluster.key = Some("k".into());

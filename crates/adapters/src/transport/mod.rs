@@ -2,6 +2,7 @@
 
 pub mod certificates;
 pub mod detour;
+pub mod distance;
 mod event_loop;
 pub mod memory;
 mod names;

@@ -52,6 +52,7 @@ impl Process for ClusterProcess {
             is_witness: false,
             lag: None,
             round_trip,
+            round_trips: Default::default(),
             uptime: Duration::from_secs(7),
             crashes: 2,
         };

@@ -251,8 +251,14 @@ impl Sites {
         let CatalogCommand::CreateSite { engine: SiteEngine::Embedded, options, .. } = &mut command else {
             return Ok(command);
         };
-        let nodes = self.nodes();
+        let (witnesses, nodes): (Vec<NodeInfo>, Vec<NodeInfo>) =
+            self.nodes().into_iter().partition(|info| info.is_witness);
         if let Some(requested_node) = options.get(Definition::NODE) {
+            if witnesses.iter().any(|info| info.node.to_string() == *requested_node) {
+                let message = format!("cannot create a site on node {requested_node}");
+                return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+                    .detail("The node is a witness, which stores no rows."));
+            }
             if nodes.iter().any(|info| info.node.to_string() == *requested_node) {
                 return Ok(command);
             }

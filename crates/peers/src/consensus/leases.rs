@@ -6,12 +6,13 @@ use super::entry::Membership;
 use super::log::Log;
 use super::message::{ConsensusRequest, LEASE_VERSION, LeaderReply, LeaderRequest, LeaseRequest};
 use super::peer::{LEADER_REQUEST_TIMEOUT, Peer, unavailable};
+use super::state::State;
 use crate::wire;
 use atoll_model::{NodeId, Result};
 use atoll_ports::ticks;
 use atoll_ports::transport::Service;
 use atoll_protocol::Time;
-use atoll_protocol::lease::{self, DURATION, Grantor};
+use atoll_protocol::lease::{self, Grantor};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -21,14 +22,29 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Interval between renewals.
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
+/// The durations of the protocol.
+struct Timing {
+    lease: Duration,
+    renewal_interval: Duration,
+    /// Delay after which a renewal that has not succeeded is repeated, with all voters.
+    retry_delay: Duration,
+    /// How long a majority must not have heard from a node that refuses connections before it counts as stopped.
+    stopped_silence: Duration,
+}
 
-/// Delay after which a renewal that has not succeeded is repeated, with all voters.
-const RETRY_DELAY: Duration = Duration::from_millis(60);
+const NEAR: Timing = Timing {
+    lease: lease::DURATION,
+    renewal_interval: Duration::from_millis(150),
+    retry_delay: Duration::from_millis(60),
+    stopped_silence: Duration::from_millis(300),
+};
 
-/// How long a majority must not have heard from a node that refuses connections before it counts as stopped.
-const STOPPED_SILENCE: Duration = Duration::from_millis(300);
+const DISTANT: Timing = Timing {
+    lease: lease::LONG_DURATION,
+    renewal_interval: Duration::from_millis(450),
+    retry_delay: Duration::from_millis(300),
+    stopped_silence: Duration::from_secs(1),
+};
 
 /// Interval between checks of whether a node has stopped.
 const STOPPED_CHECK_INTERVAL: Duration = Duration::from_millis(30);
@@ -75,6 +91,10 @@ impl Leases {
         leases
     }
 
+    fn timing(&self) -> &'static Timing {
+        if self.peer.replica.read(State::is_distant) { &DISTANT } else { &NEAR }
+    }
+
     pub(super) fn remaining(&self) -> Duration {
         self.expiry.borrow().saturating_duration_since(Instant::now())
     }
@@ -87,10 +107,12 @@ impl Leases {
     /// Waits until no lease remains that was obtained without an entry that this node has applied.
     pub(super) async fn revoke(&self, node: Option<NodeId>) -> Result<()> {
         let (index, membership) = self.peer.replica.applied_membership();
+        // Read this after the index, so that no lease with a lower index is longer.
+        let duration = self.timing().lease;
         let changed_at = self.voters_changed_at();
         let response = self.call_quorum(&membership, None, LeaseRequest::Revoke { node, index }).await;
         let response = response.ok_or_else(|| unavailable("too few voters responded to the revocation of a lease"))?;
-        sleep(lease::revocation_delay(response.silence, changed_at.elapsed())).await;
+        sleep(lease::revocation_delay(duration, response.silence, changed_at.elapsed())).await;
         Ok(())
     }
 
@@ -103,7 +125,7 @@ impl Leases {
         let (_, membership) = self.peer.replica.applied_membership();
         // Index 0 revokes nothing.
         let response = self.call_quorum(&membership, None, LeaseRequest::Revoke { node: Some(node), index: 0 }).await;
-        response.is_some_and(|response| response.silence >= STOPPED_SILENCE)
+        response.is_some_and(|response| response.silence >= self.timing().stopped_silence)
     }
 
     pub(super) async fn wait_until_stopped(&self, node: NodeId) {
@@ -134,7 +156,7 @@ impl Leases {
         loop {
             match self.peer.call_leader(&LeaderRequest::ReadIndex, LEADER_REQUEST_TIMEOUT).await {
                 Ok(LeaderReply::Index(index)) => return self.grantor.lock().mark_caught_up(index),
-                _ => sleep(RETRY_DELAY).await,
+                _ => sleep(NEAR.retry_delay).await,
             }
         }
     }
@@ -149,29 +171,33 @@ impl Leases {
             tokio::select! {
                 () = sleep_until(due) => {
                     attempts.push(self.renew(last_quorum.take()));
-                    let has_lost_majority = self.expiry.borrow().elapsed() > DURATION;
-                    due = Instant::now() + if has_lost_majority { RENEWAL_INTERVAL } else { RETRY_DELAY };
+                    let timing = self.timing();
+                    let has_lost_majority = self.expiry.borrow().elapsed() > timing.lease;
+                    due = Instant::now() + if has_lost_majority { timing.renewal_interval } else { timing.retry_delay };
                 }
                 Some(renewed) = attempts.next() => {
-                    if let Some((sent_at, voters)) = renewed {
-                        self.expiry.send_modify(|expiry| *expiry = Instant::max(*expiry, sent_at + DURATION));
-                        (last_quorum, due) = (Some(voters), due.max(ticks::end_of_pause(sent_at, RENEWAL_INTERVAL)));
+                    if let Some((sent_at, timing, voters)) = renewed {
+                        self.expiry.send_modify(|expiry| *expiry = Instant::max(*expiry, sent_at + timing.lease));
+                        last_quorum = Some(voters);
+                        due = due.max(ticks::end_of_pause(sent_at, timing.renewal_interval));
                     }
                 }
             }
         }
     }
 
-    /// Requests a lease. Returns its start and the voters that granted it.
-    async fn renew(&self, only: Option<BTreeSet<u64>>) -> Option<(Instant, BTreeSet<u64>)> {
+    /// Requests a lease. Returns its start, its durations and the voters that granted it.
+    async fn renew(&self, only: Option<BTreeSet<u64>>) -> Option<(Instant, &'static Timing, BTreeSet<u64>)> {
         // Observe changes early, so that a later revocation need not wait for them.
         self.voters_changed_at();
         let sent_at = Instant::now();
+        // Read this before the index, so that a lease is long only if its index includes the entry that allows that.
+        let timing = self.timing();
         let (applied, membership) = self.peer.replica.applied_membership();
         // A removed node gets no lease. If it has not applied its removal, the voters reject its index.
         membership.membership().get_node(&self.peer.node_id)?;
         let response = self.call_quorum(&membership, only, LeaseRequest::Renew { applied }).await?;
-        Some((sent_at, response.voters))
+        Some((sent_at, timing, response.voters))
     }
 
     /// Returns a time at which this node had already applied its current set of voters.
@@ -212,7 +238,8 @@ impl Leases {
         }
         let address = self.peer.address_of(voter)?;
         let request = wire::encode_since(LEASE_VERSION, &ConsensusRequest::Lease { voter, request }).ok()?;
-        let response = self.peer.transport.call(&address, Service::Consensus, request, DURATION).await.ok()?;
+        let response =
+            self.peer.transport.call(&address, Service::Consensus, request, self.timing().lease).await.ok()?;
         wire::decode::<Option<Duration>>(&response).ok()?
     }
 }

@@ -70,7 +70,7 @@ mod writes;
 
 pub use members::{Member, check_cluster};
 pub use options::Options;
-pub use regions::record_region;
+pub use regions::{Suitability, record_region};
 pub use registry::Registry;
 pub use resets::LedgerChange;
 pub use stored::{NewestValues, StoredState};
@@ -124,6 +124,7 @@ pub struct Consensus {
     /// The decoded ledger of resets, and the applied index at which it was read.
     resets: Mutex<(u64, Arc<Ledger>)>,
     regions: RwLock<regions::RegionCache>,
+    primary_region: Mutex<Option<String>>,
 }
 
 impl Consensus {
@@ -194,6 +195,7 @@ impl Consensus {
             invitation: Mutex::default(),
             resets: Mutex::default(),
             regions: RwLock::default(),
+            primary_region: Mutex::default(),
         }))
     }
 

@@ -5,6 +5,7 @@
 use super::entry::{LogId, Raft};
 use super::message::{ConsensusRequest, Lags, LeaderReply, LeaderRequest};
 use super::replica::Replica;
+use super::state::State;
 use crate::wire;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::task::TaskScope;
@@ -223,6 +224,12 @@ impl Peer {
     pub(super) async fn handle_as_leader(&self, request: LeaderRequest) -> Result<LeaderReply> {
         match request {
             LeaderRequest::Write(_) if self.is_resigning.load(Ordering::Relaxed) => Ok(LeaderReply::NotLeader(None)),
+            // The confirmation of a read would renew the lease that a transfer between regions waits out.
+            LeaderRequest::ReadIndex
+                if self.is_resigning.load(Ordering::Relaxed) && self.replica.read(State::is_distant) =>
+            {
+                Ok(LeaderReply::NotLeader(None))
+            }
             LeaderRequest::Write(batch) => match self.raft.client_write(batch).await {
                 Ok(_) => Ok(LeaderReply::Done),
                 Err(error) => write_failure(error),

@@ -1,10 +1,14 @@
 //! Replicates the regions of the nodes, as one value that is replaced as a whole.
 //!
-//! Invariant: the value is written only once all nodes run release 0.6.0, and only if a node has a region.
+//! The node that adds the second region marks the cluster as *distant*, which lengthens its leases and timeouts.
+//!
+//! Invariants: the values are written only once all nodes run release 0.6.0, and only if a node has a region. A cluster
+//! stays distant, so the durations in a node's applied state are at least those of any node that is behind it.
 
 use super::Consensus;
 use super::entry::Command;
 use super::peer::unavailable;
+use super::state::{DISTANT_KEY, State};
 use crate::wire;
 use atoll_model::{NodeId, NodeRegion, Regions, Result};
 use atoll_ports::cluster::Release;
@@ -23,6 +27,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RECORDING_TIMEOUT: Duration = Duration::from_secs(10);
 
 type StoredRegions = BTreeMap<NodeId, NodeRegion>;
+
+/// How suitable a node is for a role of the cluster, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Suitability {
+    /// The node is in the primary region, or there is none.
+    Preferred,
+    /// The node is outside the primary region.
+    OtherRegion,
+    /// The node should only vote.
+    Witness,
+}
 
 /// The decoded value, which is valid until another entry is applied.
 #[derive(Default)]
@@ -56,6 +71,38 @@ impl Consensus {
         cache.regions.clone()
     }
 
+    /// Returns true if the cluster has ever had several regions.
+    pub fn is_distant(&self) -> bool {
+        self.peer.replica.read(State::is_distant)
+    }
+
+    /// Sets the region in which the roles of the cluster should be. It is a setting of the catalog.
+    pub fn set_primary_region(&self, region: Option<String>) {
+        *self.primary_region.lock() = region;
+    }
+
+    /// Returns true if a primary region is set.
+    pub(crate) fn has_primary_region(&self) -> bool {
+        self.primary_region.lock().is_some()
+    }
+
+    /// Returns true if `node` is in the primary region.
+    pub(super) fn is_in_primary_region(&self, node: NodeId) -> bool {
+        let primary = self.primary_region.lock().clone();
+        primary.is_some_and(|primary| self.regions().of(node) == Some(primary.as_str()))
+    }
+
+    /// Returns how suitable a node is as the coordinator or the leader of the log.
+    pub(super) fn suitability_of(&self, node: NodeId) -> Suitability {
+        if self.regions().is_witness(node) {
+            Suitability::Witness
+        } else if self.has_primary_region() && !self.is_in_primary_region(node) {
+            Suitability::OtherRegion
+        } else {
+            Suitability::Preferred
+        }
+    }
+
     fn recorded_region(&self) -> Option<NodeRegion> {
         decode(self.value(KEY).as_deref()).ok()?.remove(&self.me)
     }
@@ -75,6 +122,10 @@ impl Consensus {
             let value = wire::encode(&nodes)?.to_vec().into();
             self.writes.write(Command::Replace { key: KEY.to_vec(), expected: stored.map(Into::into), value }).await?;
             self.wait_until_caught_up().await?;
+        }
+        if self.regions().are_several() && !self.is_distant() {
+            let value = vec![1_u8].into();
+            self.writes.write(Command::Replace { key: DISTANT_KEY.to_vec(), expected: None, value }).await?;
         }
         Ok(())
     }

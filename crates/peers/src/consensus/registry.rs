@@ -1,7 +1,7 @@
 //! The part of the replicated state that the coordinator election uses.
 
-use super::Consensus;
 use super::entry::Command;
+use super::{Consensus, Suitability};
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
 use atoll_protocol::election::holder::{Proposal, Register};
@@ -50,6 +50,12 @@ pub trait Registry: Send + Sync {
     /// Returns true if this node has a lease from a majority of the voters.
     fn has_node_lease(&self) -> bool;
 
+    /// Returns true if the nodes may be in several regions.
+    fn spans_regions(&self) -> bool;
+
+    /// Returns how suitable a node is as the coordinator.
+    fn suitability(&self, node: NodeId) -> Suitability;
+
     /// Returns true if the node's process has very probably exited.
     async fn has_stopped(&self, node: NodeId) -> bool;
 }
@@ -95,6 +101,14 @@ impl Registry for Consensus {
 
     fn has_node_lease(&self) -> bool {
         !self.remaining_lease().is_zero()
+    }
+
+    fn spans_regions(&self) -> bool {
+        self.is_distant()
+    }
+
+    fn suitability(&self, node: NodeId) -> Suitability {
+        self.suitability_of(node)
     }
 
     async fn has_stopped(&self, node: NodeId) -> bool {

@@ -3,7 +3,7 @@
 //!
 //! The leader stops appending, waits until a voter has its whole log, and asks that voter to start an election. Other
 //! followers reject candidates during the leader's lease, so this works only if the two nodes are a majority.
-//! Otherwise `failover` replaces the leader when its lease ends.
+//! Otherwise `failover` replaces the leader when its lease ends, or the leader [stays silent](transfer) for that long.
 //!
 //! Invariant: the successor wins an ordinary election, so safety does not depend on this module.
 
@@ -24,6 +24,9 @@ const RESIGNATION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Time for which a leader that steps down stays silent. It exceeds the followers' election timeout.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Allows for the messages that the leader has sent after its last heartbeat.
+const SILENCE_MARGIN: Duration = Duration::from_millis(100);
 
 /// Interval between checks of the followers' logs. The first check is delayed too, for the appends in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -48,6 +51,32 @@ pub(super) async fn step_down(peer: &Peer) {
     let mut metrics = peer.raft.server_metrics();
     let _ = timeout(STEP_DOWN_TIMEOUT, metrics.wait_for(|metrics| metrics.current_leader != Some(peer.node_id))).await;
     peer.raft.runtime_config().heartbeat(true);
+    peer.is_resigning.store(false, Ordering::Relaxed);
+}
+
+/// Hands the leadership to one voter, among any number. This node stays the leader if no other is elected.
+pub(super) async fn transfer(peer: &Peer, successor: u64) {
+    if !peer.is_leader() || peer.is_resigning.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let caught_up = async {
+        sleep(POLL_INTERVAL).await;
+        while !has_whole_log(peer, successor) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    if timeout(STEP_DOWN_TIMEOUT, caught_up).await.is_ok() {
+        peer.raft.runtime_config().heartbeat(false);
+        // The other voters wait for a random time beyond the lease, and then poll. The successor is therefore first.
+        sleep(peer.leader_lease + SILENCE_MARGIN).await;
+        request_election(peer, successor).await;
+        let mut metrics = peer.raft.server_metrics();
+        let elected = metrics.wait_for(|metrics| metrics.current_leader == Some(successor));
+        if timeout(STEP_DOWN_TIMEOUT, elected).await.is_ok() {
+            tracing::info!(successor, "handed over the leadership of the cluster's log");
+        }
+        peer.raft.runtime_config().heartbeat(true);
+    }
     peer.is_resigning.store(false, Ordering::Relaxed);
 }
 

@@ -34,6 +34,9 @@ pub(super) const CONVERSION_KEY: &[u8] = b"upgraded-after";
 /// The key of [`State::required_version`], which is one byte.
 pub(super) const VERSION_KEY: &[u8] = b"required-version";
 
+/// The key of [`State::is_distant`], which is never removed.
+pub(super) const DISTANT_KEY: &[u8] = b"distant";
+
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) head: Head,
@@ -78,6 +81,11 @@ impl State {
     pub(super) fn required_version(&self) -> u8 {
         let recorded = self.values.get(VERSION_KEY).and_then(|value| value.to_vec().pop());
         recorded.unwrap_or(if self.is_converted() { LEASE_VERSION } else { wire::MIN_VERSION })
+    }
+
+    /// Returns true if the cluster has ever had several regions, and therefore uses long leases.
+    pub(super) fn is_distant(&self) -> bool {
+        self.values.contains_key(DISTANT_KEY)
     }
 
     /// Returns false for an empty state, and for that of release 0.2.0.

@@ -1,10 +1,11 @@
-//! Records this node's zone, and drives [`atoll_protocol::voters`] while this node is the Raft leader.
+//! Records this node's zone, and drives [`atoll_protocol::voters`] while this node is the Raft leader. A leader
+//! outside the primary region hands over to a voter there.
 //!
 //! Invariant: a change of voters begins only after the previous one is complete.
 
 use super::entry::Command;
 use super::members::MAX_PROMOTION_LAG;
-use super::{Consensus, Member};
+use super::{Consensus, Member, resignation};
 use crate::membership::Members;
 use atoll_model::{NodeId, Result};
 use atoll_ports::ticks;
@@ -20,6 +21,9 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a voter must not have been alive before it is replaced. A quick restart changes nothing.
 const REPLACEMENT_DELAY: Duration = Duration::from_secs(5);
+
+/// Interval between attempts to move the leadership to a more suitable voter. Each delays writes for about a second.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum time that a change of voters or the recording of a zone delays other work.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,6 +57,7 @@ pub fn maintain_voters(consensus: &Arc<Consensus>, members: Arc<Members>) {
     consensus.peer.tasks.spawn(async move {
         let mut monitors = BTreeSet::new();
         let mut absent_since = BTreeMap::new();
+        let mut next_transfer_at = Instant::now();
         loop {
             ticks::pause(REVIEW_INTERVAL).await;
             let voters: BTreeSet<NodeId> = this.members().iter().filter(|m| m.voter).map(|m| m.node).collect();
@@ -67,9 +72,31 @@ pub fn maintain_voters(consensus: &Arc<Consensus>, members: Arc<Members>) {
             if this.peer.is_leader() {
                 // The replica's maintenance completes a change that is interrupted here.
                 let _ = timeout(CHANGE_TIMEOUT, review_voters(&this, &members, &absent_since)).await;
+                if next_transfer_at <= Instant::now() && transfer_leadership(&this, &members).await {
+                    next_transfer_at = Instant::now() + TRANSFER_INTERVAL;
+                }
             }
         }
     });
+}
+
+/// Hands the leadership to a more suitable voter. Returns false if none responds.
+async fn transfer_leadership(consensus: &Consensus, members: &Members) -> bool {
+    let own = consensus.suitability_of(consensus.me);
+    let mut successors = consensus.members();
+    successors
+        .retain(|member| member.voter && members.is_alive(member.node) && consensus.suitability_of(member.node) < own);
+    successors.sort_by_key(|member| consensus.suitability_of(member.node));
+    for successor in successors {
+        // The failure detector takes seconds to notice that a region is lost.
+        let id = u64::from(successor.node.0);
+        if consensus.peer.identify(&successor.address, crate::wire::VERSION).await.ok() == Some(id) {
+            let _changing = consensus.peer.changing_voters.lock().await;
+            resignation::transfer(&consensus.peer, id).await;
+            return true;
+        }
+    }
+    false
 }
 
 async fn review_voters(consensus: &Consensus, members: &Members, absent_since: &BTreeMap<NodeId, Instant>) {
@@ -87,8 +114,11 @@ async fn review_voters(consensus: &Consensus, members: &Members, absent_since: &
 
 fn candidates(consensus: &Consensus, members: &Members, absent_since: &BTreeMap<NodeId, Instant>) -> Vec<Candidate> {
     let coordinator = consensus.peer.replica.read(|state| state.head.register).map(|register| register.holder.node);
+    let regions = consensus.regions();
     let candidate = |member: Member| Candidate {
         node: member.node,
+        region: regions.of(member.node).map(str::to_owned),
+        is_primary: consensus.is_in_primary_region(member.node),
         zone: consensus.zone(member.node),
         health: if absent_since.get(&member.node).is_some_and(|since| since.elapsed() >= REPLACEMENT_DELAY) {
             Health::Lost

@@ -146,7 +146,7 @@ impl Peer {
     }
 
     /// Returns the ID of the node at `address`. Fails with `NotSupported` if that node lacks `version`.
-    async fn identify(&self, address: &str, version: u8) -> Result<u64> {
+    pub(super) async fn identify(&self, address: &str, version: u8) -> Result<u64> {
         let request = wire::encode_since(version, &ConsensusRequest::Identify)?;
         let response = self.transport.call(address, Service::Consensus, request, LIVENESS_TIMEOUT).await;
         wire::decode(&response.map_err(RpcError::error)?)

@@ -10,10 +10,12 @@
 //! A member of the current term can continue it, whereas any other coordinator begins a new term and thereby ends all
 //! open transactions. While a member is available, the other nodes therefore count as out of date.
 //!
+//! A node outside the primary region is nominated only if none inside could continue the term.
+//!
 //! Invariant: a nomination takes at most three times [`Electorate::poll_timeout`], even if nodes do not respond.
 
 use super::options::Options;
-use crate::consensus::Registry;
+use crate::consensus::{Registry, Suitability};
 use crate::membership::Members;
 use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
@@ -33,6 +35,9 @@ const POSITION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum time that one request waits for this node's log.
 const MAX_POSITION_WAIT: Duration = Duration::from_secs(1);
+
+/// The least time that a poll between regions allows for its round trip, which a lost packet can triple.
+const MIN_DISTANT_ROUND_TRIP: Duration = Duration::from_millis(450);
 
 /// A request between candidates.
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,7 +95,18 @@ impl Electorate {
     /// Returns the time within which a live node responds to a poll, given its distance.
     pub(super) fn poll_timeout(&self, node: NodeId) -> Duration {
         let view = self.members.views().into_iter().find(|view| view.node == node);
-        self.options.poll_timeout + view.map_or(Duration::ZERO, |view| view.round_trip_allowance())
+        let least = if self.registry.spans_regions() { MIN_DISTANT_ROUND_TRIP } else { Duration::ZERO };
+        self.options.poll_timeout + view.map_or(Duration::ZERO, |view| view.round_trip_allowance()).max(least)
+    }
+
+    /// Adds the nodes that are less suitable than some member of the term that could be nominated.
+    fn exclude_unsuitable(&self, statuses: &BTreeMap<NodeId, CandidateStatus>, excluded: &mut BTreeSet<NodeId>) {
+        let latest = statuses.values().map(|status| status.position).max().unwrap_or_default();
+        let eligible = statuses
+            .iter()
+            .filter(|(node, status)| status.is_term_member && status.position == latest && !excluded.contains(*node));
+        let best = eligible.map(|(node, _)| self.registry.suitability(*node)).min().unwrap_or(Suitability::Witness);
+        excluded.extend(statuses.keys().copied().filter(|node| self.registry.suitability(*node) > best));
     }
 
     /// Makes a nomination. `incumbent` is the current coordinator, if any. `excluded` lists nodes that were already
@@ -104,13 +120,15 @@ impl Electorate {
         let voters = self.registry.voters();
         let mut statuses = self.live_statuses(&voters).await;
         prefer_term_members(&mut statuses, incumbent, excluded);
+        let mut excluded = excluded.clone();
+        self.exclude_unsuitable(&statuses, &mut excluded);
         let views = self.members.views().into_iter().filter(|view| voters.contains(&view.node));
         let candidates: Vec<Candidate> = views.map(|view| candidate(view, &statuses)).collect();
         let nomination = Nomination::of(&nomination::NominationRequest {
             policy,
             candidates: &candidates,
             incumbent,
-            excluded,
+            excluded: &excluded,
             quorum: voters.len() / 2 + 1,
             random_seed: rand::random(),
             timeouts: self.options.timeouts,

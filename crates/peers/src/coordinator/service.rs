@@ -4,10 +4,12 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::task::spawn_essential;
+use atoll_ports::ticks;
 use atoll_ports::transport::RpcHandler;
 use atoll_protocol::election::holder::{Holder, Input, Register};
 use atoll_protocol::election::nomination::Policy;
@@ -19,9 +21,12 @@ use super::electorate::{ElectionRequest, Electorate};
 use super::options::Options;
 use super::{Coordination, Role, confirm, takeover};
 use crate::clock::Alarm;
-use crate::consensus::Registry;
+use crate::consensus::{Registry, Suitability};
 use crate::membership::Members;
 use crate::wire;
+
+/// Interval at which a coordinator outside the primary region looks for a successor there.
+const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Coordination {
     /// Starts participating in elections, until the result is dropped. Requires a tokio runtime.
@@ -53,6 +58,7 @@ impl Coordination {
         spawn_essential(watch_register(coordination.weak_self.clone(), registry.clone(), register));
         spawn_essential(takeover::run(coordination.weak_self.clone(), registry.clone(), options, incarnation.node));
         spawn_essential(confirm::run(coordination.weak_self.clone(), coordination.electorate.clone()));
+        spawn_essential(return_to_primary_region(coordination.weak_self.clone()));
         // The `raft` policy never replaces a running coordinator.
         if options.policy != Policy::Raft {
             spawn_essential(review(coordination.weak_self.clone(), options));
@@ -83,6 +89,19 @@ async fn review(this: Weak<Coordination>, options: Options) {
         let Some(this) = this.upgrade() else { return };
         if this.held_epoch().is_some() {
             this.elect_locally(options.policy).await;
+        }
+    }
+}
+
+/// Periodically makes the coordinator hand over if a node in a more suitable place can continue the term.
+async fn return_to_primary_region(this: Weak<Coordination>) {
+    loop {
+        ticks::pause(RETURN_INTERVAL).await;
+        let Some(this) = this.upgrade() else { return };
+        if this.held_epoch().is_some()
+            && this.electorate.registry.suitability(this.incarnation.node) != Suitability::Preferred
+        {
+            this.elect_locally(this.electorate.options.policy).await;
         }
     }
 }

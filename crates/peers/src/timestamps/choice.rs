@@ -3,7 +3,8 @@
 //!
 //! The first choice is made as soon as there are [`MIN_FAULT_TOLERANT_SERVERS`] voters, or earlier if a client requests
 //! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or its vote, or is
-//! about to leave, or when more voters allow more servers. The coordinator takes three steps:
+//! about to leave, when more voters allow more servers, or when a second region calls for long leases. The coordinator
+//! takes three steps:
 //!
 //! 1. It stores the new servers as the *plan*.
 //! 2. It *seals* a majority of the old servers: each durably stops replying, waits for the end of any lease that it
@@ -38,6 +39,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The smallest number of servers that tolerates one failure.
 pub(super) const MIN_FAULT_TOLERANT_SERVERS: usize = 3;
@@ -54,6 +56,19 @@ const CURRENT_GENERATION_KEY: &[u8] = b"timestamps/generation";
 
 /// The metadata key of an unfinished change: the number of the next generation, and its planned [`ServerSet`].
 const PLAN_KEY: &[u8] = b"timestamps/plan";
+
+/// The metadata key of the number of the first generation with long leases. It is stored together with that generation.
+const LONG_LEASES_KEY: &[u8] = b"timestamps/long-leases";
+
+/// Returns the longest promise of a generation that this node has applied.
+pub(super) fn max_lease(consensus: &Consensus, generation: Generation) -> Result<Duration> {
+    let first: Option<u64> = consensus.value(LONG_LEASES_KEY).map(|stored| wire::decode(&stored)).transpose()?;
+    Ok(if first.is_some_and(|first| first <= generation.number) { lease::LONG_DURATION } else { lease::MAX_DURATION })
+}
+
+fn lacks_long_leases(consensus: &Consensus) -> bool {
+    consensus.is_distant() && consensus.value(LONG_LEASES_KEY).is_none()
+}
 
 /// The components of a node that the timestamp service uses.
 pub struct TimestampContext {
@@ -134,9 +149,10 @@ impl ServerChoice {
         let server_list = &self.servers.server_list.0;
         let voters = consensus.voters();
         let has_enough_voters = voters.len() >= MIN_FAULT_TOLERANT_SERVERS;
-        server_list
-            .iter()
-            .any(|node| (has_enough_voters && !voters.contains(node)) || consensus.address(*node).is_none())
+        lacks_long_leases(consensus)
+            || server_list
+                .iter()
+                .any(|node| (has_enough_voters && !voters.contains(node)) || consensus.address(*node).is_none())
     }
 
     /// Returns true if this many voters could tolerate more failures than the servers do.
@@ -194,6 +210,10 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         let (key, value) = choice.key_and_value()?;
         values()?.put(key, Some(value));
         values()?.put(PLAN_KEY, None);
+        // A node can learn of the first generation from the coordinator, before it has applied this commit.
+        if choice.generation != Generation::FIRST && lacks_long_leases(consensus) {
+            values()?.put(LONG_LEASES_KEY, Some(wire::encode(&choice.generation.number)?.to_vec()));
+        }
         branch.commit().await?;
         let servers = &choice.servers.server_list.0;
         let generation = choice.generation.number;
@@ -315,7 +335,7 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
             return Ok(highest);
         }
         // The lost servers may have granted a lease.
-        tokio::time::sleep(lease::MAX_WAIT).await;
+        tokio::time::sleep(lease::max_wait(max_lease(&self.context.consensus, old.generation)?)).await;
         Ok(Timestamp(highest.0.max(self.context.members.cluster_time()).saturating_add(LOST_GENERATION_GAP)))
     }
 }

@@ -5,11 +5,11 @@
 //! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
 use super::choice::{
-    MIN_FAULT_TOLERANT_SERVERS, NodeCaller, Occasion, ServerChoice, ServerChooser, ServerSet, TimestampContext,
+    self, MIN_FAULT_TOLERANT_SERVERS, NodeCaller, Occasion, ServerChoice, ServerChooser, ServerSet, TimestampContext,
 };
 use super::router::TimestampRequest;
 use super::server_list::Generation;
-use super::{Options, Timestamps};
+use super::{Instance, Options, Timestamps};
 use crate::consensus::Registry;
 use crate::coordinator::Role;
 use crate::records::Records;
@@ -205,8 +205,9 @@ impl ClusterTimestamps {
         let TimestampContext { store, transport, members, .. } = &self.context;
         let store = (stores.get(&members.me().node) == Some(&self.store_id)).then_some(store);
         let uptime = self.started_at.elapsed();
-        let timestamps =
-            Timestamps::open(self.options, store, transport.clone(), members.clone(), server_list, generation, uptime)?;
+        let max_lease = choice::max_lease(&self.context.consensus, generation)?;
+        let instance = Instance { server_list, generation, max_lease };
+        let timestamps = Timestamps::open(self.options, store, transport.clone(), members.clone(), instance, uptime)?;
         let timestamps = Arc::new(timestamps);
         *self.current.write() = Some(timestamps.clone());
         Ok(timestamps)
@@ -258,6 +259,15 @@ impl ClusterTimestamps {
         let can_grow = is_coordinator && choice.can_grow_to(running_voters());
         let current = self.adopt(choice)?;
         current.quorum.prefer_nearest();
+        if current.router.is_distant() {
+            // The coordinator also issues the stamps of the change log, so a commit needs only one distant node.
+            let tenure = match (consensus.has_primary_region(), is_coordinator) {
+                (false, _) => holder::Tenure::OnDemand,
+                (true, true) => holder::Tenure::Always,
+                (true, false) => holder::Tenure::Never,
+            };
+            current.holder.step(holder::Input::SetTenure(tenure));
+        }
         // A sealed (permanently stopped) server also requests a new choice, in case the coordinator that sealed it
         // failed before storing the next one.
         if is_outdated || (current.generation().number == generation && current.has_stopped_serving()) {

@@ -33,7 +33,7 @@ struct State {
 
 impl Holder {
     pub(super) fn begin(me: Incarnation, router: Arc<ServerRouter>) -> Arc<Holder> {
-        let machine = lease::Holder::new(me, router.servers);
+        let machine = lease::Holder::new(me, router.servers).with_max_duration(router.max_lease);
         let holder = Arc::new_cyclic(|this| Holder {
             this: this.clone(),
             router,

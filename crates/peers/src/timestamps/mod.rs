@@ -45,7 +45,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::transport::{RpcHandler, Transport};
 use atoll_protocol::membership::State;
-use atoll_protocol::timestamp::Request;
+use atoll_protocol::timestamp::{Request, lease};
 use atoll_storage::Store;
 use bytes::Bytes;
 use client::Client;
@@ -57,6 +57,13 @@ use server_list::Generation;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The parameters of one generation, on which all nodes agree.
+struct Instance {
+    server_list: ServerList,
+    generation: Generation,
+    max_lease: Duration,
+}
 
 /// A source of unique timestamps in real-time order. A timestamp that is requested after another was received, on any
 /// node, is greater.
@@ -79,7 +86,8 @@ impl Timestamps {
         members: Arc<Members>,
         server_list: ServerList,
     ) -> Result<Timestamps> {
-        Timestamps::open(options, Some(store), transport, members, server_list, Generation::FIRST, Duration::ZERO)
+        let instance = Instance { server_list, generation: Generation::FIRST, max_lease: lease::MAX_DURATION };
+        Timestamps::open(options, Some(store), transport, members, instance, Duration::ZERO)
     }
 
     /// Opens one generation. Without a store, this node acts only as a client. `uptime` is that of the process.
@@ -88,17 +96,16 @@ impl Timestamps {
         store: Option<&Arc<Store>>,
         transport: Arc<dyn Transport>,
         members: Arc<Members>,
-        server_list: ServerList,
-        generation: Generation,
+        Instance { server_list, generation, max_lease }: Instance,
         uptime: Duration,
     ) -> Result<Timestamps> {
         let me = members.me();
         let servers = server_list.server_count()?;
         let server = store
             .zip(server_list.server_id(me.node))
-            .map(|(store, id)| Server::open(store, generation, &server_list, id, uptime));
+            .map(|(store, id)| Server::open(store, generation, &server_list, id, uptime, max_lease));
         let server = server.transpose()?;
-        let router = Arc::new(ServerRouter { generation, server_list, server, transport, members, servers });
+        let router = Arc::new(ServerRouter { generation, server_list, server, transport, members, servers, max_lease });
         let holder = Holder::begin(me, router.clone());
         let quorum = QuorumClient::new(router.clone(), holder.clone());
         Ok(Timestamps { quorum, client: Client::begin(me, servers, options, router.clone()), holder, router })

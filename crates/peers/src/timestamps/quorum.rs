@@ -28,6 +28,12 @@ use super::server::TickResponse;
 /// Maximum number of concurrent sessions. Further waiters share the next one.
 const MAX_SESSIONS: usize = 2;
 
+/// The same between regions, where waiting for an earlier session costs much more than a message.
+const MAX_DISTANT_SESSIONS: usize = 64;
+
+/// Extra time between regions for a lost packet. A waiter that gives up ends the lease for all nodes.
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The time after which a server is no longer preferred. Two round trips are added.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -83,6 +89,7 @@ impl QuorumClient {
         let first =
             own.map_or(usize::from(me.0) * router.servers.quorum() % router.servers.number(), |own| usize::from(own.0));
         remote.sort_by_key(|id| usize::from(id.0) < first);
+        let max_sessions = if router.is_distant() { MAX_DISTANT_SESSIONS } else { MAX_SESSIONS };
         QuorumClient {
             own: own.filter(|_| router.server.is_some()),
             router,
@@ -91,7 +98,7 @@ impl QuorumClient {
             round_trip: Mutex::default(),
             known_holder: Mutex::default(),
             open: Mutex::default(),
-            sessions: Semaphore::new(MAX_SESSIONS),
+            sessions: Semaphore::new(max_sessions),
             next_session: AtomicU64::new(FIRST_SESSION),
         }
     }
@@ -106,7 +113,7 @@ impl QuorumClient {
         let (batch, index) = self.join()?;
         // If the waiter that runs the session is cancelled, another one starts a new session.
         let result = batch.result.get_or_init(|| self.run(&batch));
-        let timeout = WAIT_TIMEOUT + 4 * *self.round_trip.lock();
+        let timeout = WAIT_TIMEOUT + 4 * *self.round_trip.lock() + self.retransmission_timeout();
         let reply = (*tokio::time::timeout(timeout, result).await.ok()?)?;
         Some(self.router.servers.timestamp(reply.server, reply.clock.checked_sub(u64::from(index))?))
     }
@@ -233,6 +240,10 @@ impl QuorumClient {
     }
 
     fn request_timeout(&self) -> Duration {
-        REQUEST_TIMEOUT + 2 * *self.round_trip.lock()
+        REQUEST_TIMEOUT + 2 * *self.round_trip.lock() + self.retransmission_timeout()
+    }
+
+    fn retransmission_timeout(&self) -> Duration {
+        if self.router.is_distant() { RETRANSMISSION_TIMEOUT } else { Duration::ZERO }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use atoll_model::{Error, NodeId, Result, Timestamp};
 use atoll_ports::transport::{Service, Transport};
-use atoll_protocol::timestamp::lease::{Claim, MAX_WAIT, Promise, Release};
+use atoll_protocol::timestamp::lease::{self, Claim, Promise, Release};
 use atoll_protocol::timestamp::{Reply, Request, ServerCount, ServerId};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -61,9 +61,16 @@ pub(super) struct ServerRouter {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) members: Arc<Members>,
     pub(super) servers: ServerCount,
+    /// The longest promise of this generation.
+    pub(super) max_lease: Duration,
 }
 
 impl ServerRouter {
+    /// Returns true if the servers were chosen for several regions.
+    pub(super) fn is_distant(&self) -> bool {
+        self.max_lease > lease::MAX_DURATION
+    }
+
     /// Requests values that are also above `time`, which is in microseconds since the Unix epoch.
     pub(super) async fn tick(&self, server: ServerId, request: Request, time: u64, timeout: Duration) -> Result<Reply> {
         let request = self.above(request, time);
@@ -106,7 +113,7 @@ impl ServerRouter {
     pub(super) async fn release(&self, server: ServerId, release: Release) -> Result<()> {
         let node = self.node(server)?;
         let Some(server) = self.local_server(node) else {
-            return self.call_lease(node, LeaseRequest::Release(release), MAX_WAIT).await;
+            return self.call_lease(node, LeaseRequest::Release(release), lease::max_wait(self.max_lease)).await;
         };
         server.release(release);
         Ok(())

@@ -99,6 +99,7 @@ impl Server {
         server_list: &ServerList,
         id: ServerId,
         uptime: Duration,
+        max_lease: Duration,
     ) -> Result<Arc<Server>> {
         let records = Records::open(store)?;
         let servers = server_list.server_count()?;
@@ -121,7 +122,7 @@ impl Server {
             usual.offer_delay / 10,
             usual.offer_delay,
         );
-        let options = Options { reserve: RESERVE_VALUES, offer_delay, ..usual };
+        let options = Options { reserve: RESERVE_VALUES, offer_delay, max_lease, ..usual };
         let (mut machine, effects) = timestamp::Server::open(alarm.now(), servers, id, limit, options);
         if stored_limit.is_some() {
             probes::rare("timestamps: a server has restarted from its stored limit");

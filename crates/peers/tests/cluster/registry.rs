@@ -106,6 +106,14 @@ impl Registry for Replica {
         false
     }
 
+    fn spans_regions(&self) -> bool {
+        false
+    }
+
+    fn suitability(&self, _: NodeId) -> atoll_peers::consensus::Suitability {
+        atoll_peers::consensus::Suitability::Preferred
+    }
+
     fn has_node_lease(&self) -> bool {
         !self.is_partitioned.load(Ordering::Relaxed)
     }

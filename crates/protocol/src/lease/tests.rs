@@ -116,7 +116,7 @@ impl World {
         }
         if is_quorum(&round.voters.sets, &round.responded) {
             let age = self.rule(Rule::WaitForOldVoters, self.now.since(round.voters.committed_at), Duration::MAX);
-            self.revocations.push((round.index, self.now + revocation_delay(round.silence, age)));
+            self.revocations.push((round.index, self.now + revocation_delay(DURATION, round.silence, age)));
         }
     }
 
@@ -184,7 +184,7 @@ fn revoking_a_silent_node_is_immediate_and_spares_other_nodes() {
     grantor.mark_caught_up(3);
     assert!(grantor.grant(Time(100), HOLDER, 3, 0));
     assert!(grantor.grant(Time(600), other, 3, 0));
-    assert_eq!(revocation_delay(grantor.revoke(Time(700), Some(HOLDER), 4), Duration::MAX), Duration::ZERO);
+    assert_eq!(revocation_delay(DURATION, grantor.revoke(Time(700), Some(HOLDER), 4), Duration::MAX), Duration::ZERO);
     assert!(grantor.grant(Time(700), other, 3, 0));
     assert!(!grantor.grant(Time(700), HOLDER, 3, 0));
     assert!(grantor.grant(Time(700), HOLDER, 4, 0));

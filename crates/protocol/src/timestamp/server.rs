@@ -11,7 +11,7 @@
 //!   it sent. Checked in `step`.
 //! - The server issues no value while it has granted a [lease](super::lease). Checked in `tick_clock`.
 
-use super::lease::{Claim, Grantor, MAX_WAIT, Promise, Release};
+use super::lease::{Claim, Grantor, MAX_DURATION, Promise, Release, max_wait};
 use super::{Reply, Request, ServerCount, ServerId, SessionId};
 use crate::time::{Backoff, Time};
 use atoll_model::{Error, ErrorKind, NodeId, invariant, probes};
@@ -32,11 +32,19 @@ pub struct Options {
     pub max_waiting: usize,
     /// The time for which a node must have made nearly all requests before it is offered the lease.
     pub offer_delay: Duration,
+    /// The longest promise that the server makes. It must be the same after a restart.
+    pub max_lease: Duration,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { reserve: 1 << 20, retry: Backoff::default(), max_waiting: 4096, offer_delay: Duration::from_secs(1) }
+        Options {
+            reserve: 1 << 20,
+            retry: Backoff::default(),
+            max_waiting: 4096,
+            offer_delay: Duration::from_secs(1),
+            max_lease: MAX_DURATION,
+        }
     }
 }
 
@@ -136,8 +144,9 @@ impl Server {
     /// Waits for any lease that an earlier process has granted. Call it right after opening a stored limit. That
     /// process must have been gone for at least `downtime`.
     pub fn await_earlier_lease(&mut self, now: Time, downtime: Duration) {
-        if self.grants_leases() && downtime < MAX_WAIT {
-            self.grantor.assume_grant(now + (MAX_WAIT - downtime));
+        let wait = max_wait(self.options.max_lease);
+        if self.grants_leases() && downtime < wait {
+            self.grantor.assume_grant(now + (wait - downtime));
         }
     }
 
@@ -234,7 +243,8 @@ impl Server {
         let floor = self.clock.max(claim.clock).min(self.servers.max_clock());
         // The clock can be ahead of the wall clock, which the claim's ceiling follows.
         let ceiling = claim.ceiling.max(floor.saturating_add(self.options.reserve.div_ceil(2))).min(self.durable_limit);
-        if self.is_sealed || !self.grants_leases() || !self.grantor.grant(now, claim, ceiling) {
+        let is_too_long = claim.duration > self.options.max_lease;
+        if self.is_sealed || is_too_long || !self.grants_leases() || !self.grantor.grant(now, claim, ceiling) {
             return None;
         }
         self.clock = floor;

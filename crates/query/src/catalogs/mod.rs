@@ -40,6 +40,7 @@ mod operator_families;
 mod operators;
 mod progress;
 mod publications;
+mod regions;
 mod relations;
 mod replication;
 mod resources;
@@ -186,6 +187,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, vec![role_usage::definition()]),
         (ATOLL, vec![long_work::definition()]),
         (ATOLL, vec![host_rules::definition()]),
+        (ATOLL, vec![regions::table()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

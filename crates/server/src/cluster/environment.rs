@@ -161,6 +161,7 @@ impl TermManager {
                 is_witness: regions.is_witness(member.node),
                 lag: member.lag,
                 round_trip: view.and_then(|view| view.round_trip),
+                round_trips: view.map(|view| view.round_trips.clone()).unwrap_or_default(),
                 uptime: view.map(|view| view.uptime).unwrap_or_default(),
                 crashes: view.map_or(0, |view| view.crashes),
             }

@@ -43,6 +43,10 @@ impl Links for TermLinks {
         self.terms.consensus.all_nodes_run(release)
     }
 
+    fn is_distant(&self) -> bool {
+        self.terms.consensus.is_distant()
+    }
+
     fn is_disk_degraded(&self) -> bool {
         self.terms.disk.is_degraded() || self.is_damaged(self.terms.me)
     }

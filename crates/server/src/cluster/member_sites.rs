@@ -15,8 +15,8 @@ use super::term::{RETRY_DELAY, TermManager};
 /// The timeout for the creation of a newly added node's embedded site.
 pub(super) const SITE_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The coordinator's maintenance task, which ensures that every member has an embedded site. A new member gets its site
-/// once it is seen to be alive.
+/// The coordinator's maintenance task, which ensures that every member but a witness has an embedded site. A new member
+/// gets its site once it is seen to be alive.
 pub(super) async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Node>, job: JobHandle) {
     let mut changes = terms.consensus.watch_members();
     let mut views = terms.members.changes();
@@ -37,13 +37,13 @@ pub(super) async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Nod
     }
 }
 
-fn has_site(node: &Node, member: NodeId) -> bool {
-    node.catalog().sites().values().any(|site| site.node() == Some(member))
+fn lacks_site(node: &Node, member: NodeId) -> bool {
+    !node.regions().is_witness(member) && !node.catalog().sites().values().any(|site| site.node() == Some(member))
 }
 
 /// Creates an embedded site on a member that has none.
 async fn ensure_site(node: &Arc<Node>, timestamps: &ClusterTimestamps, member: NodeId) -> Result<()> {
-    if has_site(node, member) {
+    if !lacks_site(node, member) {
         return Ok(());
     }
     // Commits need timestamps. Replicas on the new site would therefore promise to survive a failure that the earlier
@@ -62,7 +62,7 @@ impl TermManager {
     pub(super) async fn add_spare_node(&self, address: &str) -> Result<()> {
         let member = self.consensus.invite(address).await?;
         let site_exists =
-            || self.sessions.lock().as_ref().is_some_and(|(current, _)| has_site(&current.node(), member));
+            || self.sessions.lock().as_ref().is_some_and(|(current, _)| !lacks_site(&current.node(), member));
         let site_created = async {
             while !site_exists() {
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -231,6 +231,10 @@ impl Links for SingleNodeLinks {
         self.terms.consensus.all_nodes_run(release)
     }
 
+    fn is_distant(&self) -> bool {
+        false
+    }
+
     fn is_disk_degraded(&self) -> bool {
         false
     }

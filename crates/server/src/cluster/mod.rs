@@ -19,6 +19,7 @@ mod minority;
 mod participation;
 mod process;
 mod recovery;
+mod regions;
 mod releases;
 mod services;
 #[cfg(test)]
@@ -37,6 +38,7 @@ use std::sync::{Arc, OnceLock};
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::EventLoop;
 use atoll_adapters::transport::detour::Detours;
+use atoll_adapters::transport::distance::SimulatedDistance;
 use atoll_adapters::transport::sockets::{Sockets, Tcp};
 use atoll_adapters::transport::tcp::{self, RpcServer, TcpTransport};
 use atoll_front::{Availability, FrontConfig, FrontHandle, Unavailable};
@@ -105,7 +107,7 @@ pub async fn start(
     let initial_password = components::initial_password(config)?;
     let runtimes = Runtimes::start()?;
     let statements = TaskScope::on(runtimes.statements.clone());
-    let (mut member, availability) = start_without_listeners(config, me, store, Arc::new(Tcp), runtimes).await?;
+    let (mut member, availability) = start_without_listeners(config, me, store, sockets(config)?, runtimes).await?;
     tokio::select! {
         biased;
         started = member.until_started() => started?,
@@ -122,6 +124,20 @@ pub async fn start(
     let listeners = statements.spawn(atoll_front::serve(front, availability, member.process.clone()));
     let front = listeners.await.map_err(task::TaskError::into_error)??;
     Ok((member, front))
+}
+
+/// Returns the network that connects the nodes.
+fn sockets(config: &ServeConfig) -> Result<Arc<dyn Sockets>> {
+    let Some(path) = &config.cluster.simulated_network else { return Ok(Arc::new(Tcp)) };
+    let invalid = |reason: String| {
+        let message = format!("could not simulate the network of \"{}\": {reason}", path.display());
+        Error::new(ErrorKind::InvalidParameterValue, message)
+    };
+    let address = config.cluster.advertised().parse::<SocketAddr>();
+    let address = address.map_err(|_| invalid("this node must advertise an IP address".to_owned()))?;
+    let network = SimulatedDistance::open(Arc::new(Tcp), address, path.clone());
+    tracing::warn!("the network between regions is simulated");
+    Ok(Arc::new(network.map_err(|error| invalid(error.to_string()))?))
 }
 
 /// Waits until the node has a reason to reject clients immediately, or has failed.

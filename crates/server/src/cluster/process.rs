@@ -38,7 +38,8 @@ impl ThisNode {
     /// role has a password.
     pub(super) fn is_set_up(&self, needs_password: bool) -> bool {
         let Some(catalog) = self.current().map(|current| current.catalog()) else { return false };
-        catalog.sites().values().any(|site| site.node() == Some(self.me))
+        let is_witness = self.terms.get().is_some_and(|terms| terms.config.witness);
+        (is_witness || catalog.sites().values().any(|site| site.node() == Some(self.me)))
             && (!needs_password || catalog.roles().has_password())
             && atoll_node::membership::default_groups_are_built(&catalog, |key| self.terms.get()?.consensus.value(key))
     }
@@ -64,6 +65,7 @@ impl ThisNode {
             is_witness: false,
             lag: None,
             round_trip: None,
+            round_trips: Default::default(),
             uptime: Duration::ZERO,
             crashes: 0,
         };

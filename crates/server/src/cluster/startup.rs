@@ -163,6 +163,7 @@ impl Startup {
             () = terms.clone().run(&self.availability) => {}
             () = self.disk.run(&*self.transport, &terms.consensus, &terms.coordination) => {}
             () = identity_updates => {}
+            () = terms.follow_primary_region() => {}
             () = releases::allow_store_formats(&terms.consensus, self.engine.store()) => {}
         }
         Ok(())

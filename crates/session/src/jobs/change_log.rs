@@ -6,7 +6,8 @@ use crate::backups::access::open_for_log;
 use crate::shared::EngineShared;
 use atoll_backup::log::{Archiver, CopyBlob};
 use atoll_backup::{RepositoryStore, blobs};
-use atoll_model::{ErrorKind, Repository, Result, Row, clock, probes};
+use atoll_model::{Catalog, ErrorKind, Repository, Result, Row, clock, probes};
+use atoll_ports::cluster::NodeInfo;
 use atoll_ports::supervisor::JobHandle;
 use futures::FutureExt as _;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
@@ -22,6 +23,8 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
     describe_counter!("atoll_change_log_archived_bytes_total", "Compressed bytes of archived changes");
     describe_counter!("atoll_change_log_gaps_total", "Times that unarchived changes were lost or discarded");
     counter!("atoll_change_log_gaps_total").increment(0);
+    describe_gauge!("atoll_change_log_missing_regions", "Regions without a live node, for which the change log waits");
+    let mut missing_regions = vec![];
     let mut archiver = Archiver::default();
     let interval = probes::threshold("backup: interval of the archiver", INTERVAL / 5, INTERVAL);
     let mut rounds = tokio::time::interval(interval);
@@ -30,6 +33,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
         rounds.tick().await;
         let Some(engine) = engine.upgrade() else { return };
         let catalog = engine.cluster.catalog();
+        report_missing_regions(&engine, &catalog, &mut missing_regions);
         let result = match catalog.repositories().logged().filter(|_| engine.cluster.is_cluster_coordinator()) {
             Some(repository) => Box::pin(archive(&engine, repository, &mut archiver)).await,
             None => Ok(false),
@@ -42,6 +46,26 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
             Err(error) => rounds.reset_after(job.record_round(Err(error), interval)),
         }
     }
+}
+
+/// Reports the regions that hold up the archive and the slots. The others keep committing, and thus fill `max_log`.
+fn report_missing_regions(engine: &EngineShared, catalog: &Catalog, reported: &mut Vec<String>) {
+    let sites = catalog.sites();
+    let mut missing = vec![];
+    if catalog.change_log().is_some() && engine.cluster.is_cluster_coordinator() && !sites.regions().is_empty() {
+        let nodes = engine.cluster.nodes();
+        for region in sites.regions() {
+            let is_live = |node: &NodeInfo| node.region.as_deref() == Some(region) && node.state == NodeInfo::ALIVE;
+            if !nodes.iter().any(is_live) {
+                missing.push(region.to_owned());
+            }
+        }
+    }
+    for region in missing.iter().filter(|region| !reported.contains(*region)) {
+        tracing::warn!(%region, "the change log waits for the regional tables of a region that does not respond");
+    }
+    gauge!("atoll_change_log_missing_regions").set(missing.len() as f64);
+    *reported = missing;
 }
 
 /// Runs one round. Returns false if this node has no log to archive.

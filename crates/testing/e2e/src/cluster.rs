@@ -211,14 +211,21 @@ impl Cluster {
     /// # Errors
     /// See [`Cluster::eventually`].
     pub fn wait_for_default_groups(&self) -> io::Result<()> {
-        let members = self.size().min(3);
+        let members = self.storing_nodes().min(3);
         let leaders = format!(
             "SELECT DISTINCT leader FROM atoll.groups g JOIN atoll.group_members m ON group_name = name
              WHERE name LIKE 'default%' AND g.problem IS NULL AND commit_quorum + seal_quorum = {members} + 1
                AND m.role IN ('leader', 'follower')
              GROUP BY name, leader HAVING count(*) = {members}"
         );
-        self.eventually("the default groups are built", |client| Ok(client.query(&leaders)?.rows.len() == self.size()))
+        self.eventually("the default groups are built", |client| {
+            Ok(client.query(&leaders)?.rows.len() == self.storing_nodes())
+        })
+    }
+
+    /// Returns the number of nodes that are not witnesses.
+    fn storing_nodes(&self) -> usize {
+        self.nodes.iter().filter(|node| !node.settings.contains(&("ATOLL_WITNESS", "true".to_owned()))).count()
     }
 
     /// Like [`Cluster::start`], with settings for each node that persist across restarts.
@@ -599,7 +606,7 @@ impl Cluster {
     }
 
     fn wait_for_sites(&mut self) -> io::Result<()> {
-        let node_count = self.nodes.len();
+        let node_count = self.storing_nodes();
         self.eventually("each node has an embedded site", |client| {
             Ok(client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL")?.rows.len() == node_count)
         })

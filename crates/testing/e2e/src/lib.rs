@@ -29,6 +29,7 @@ pub mod prerequisite;
 mod process;
 pub mod proxy;
 pub mod redis;
+pub mod regions;
 pub mod rng;
 pub mod server;
 pub mod slt;

@@ -46,7 +46,7 @@ impl ClusterSnapshot {
             max_repairs: settings.max_concurrent_repairs as usize,
             improves: self.balances,
         };
-        GroupPlanner::new(&self.topology, &self.groups, policy)
+        GroupPlanner::new(&self.topology, &self.groups, policy).led_from(settings.primary_region.as_deref())
     }
 
     /// Applies the first of the planned steps that succeeds. Returns false if there are none.

@@ -2,7 +2,8 @@
 //! was created.
 //!
 //! A *repair* replaces members on lost or drained nodes, and grows or shrinks a group to the configured size. An
-//! *improvement* exchanges one member to include the owner, to use more zones, or to even out the memberships.
+//! *improvement* exchanges one member to include the owner, to use better regions and zones, or to even out the
+//! memberships.
 //!
 //! Invariants:
 //!
@@ -10,7 +11,7 @@
 //! - A group that has started shrinks below the configured size only if a drained node has no replacement.
 //! - An improvement advances one of its three goals without harming an earlier one, so improvements terminate.
 
-use super::topology::{Liveness, Topology};
+use super::topology::{Liveness, OTHER_REGION_COST, Topology};
 use atoll_model::NodeId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,7 @@ pub(super) struct GroupPlanner<'a> {
     topology: &'a Topology,
     groups: &'a Groups,
     policy: GroupPolicy,
+    leader_region: Option<&'a str>,
     /// The number of groups with a member on each node.
     memberships: BTreeMap<NodeId, usize>,
 }
@@ -70,7 +72,18 @@ impl<'a> GroupPlanner<'a> {
         for node in groups.values().flat_map(|group| &group.members) {
             *memberships.entry(*node).or_default() += 1;
         }
-        GroupPlanner { topology, groups, policy, memberships }
+        GroupPlanner { topology, groups, policy, leader_region: None, memberships }
+    }
+
+    /// Gives each group a member in `region`, and more there than elsewhere if the regions cannot have equally many.
+    pub(super) fn led_from(self, region: Option<&'a str>) -> Self {
+        GroupPlanner { leader_region: region, ..self }
+    }
+
+    /// Returns the cost of a member on `node` beside `others`.
+    fn cost(&self, node: NodeId, others: &[NodeId]) -> usize {
+        let is_elsewhere = self.leader_region.is_some_and(|region| self.topology.region_of(node) != Some(region));
+        self.topology.count_in_zone(node, others) + if is_elsewhere { OTHER_REGION_COST } else { 0 }
     }
 
     /// Returns the possible next steps, the most urgent first. The caller applies one and plans again.
@@ -152,7 +165,7 @@ impl<'a> GroupPlanner<'a> {
     /// Adds eligible nodes up to the configured size. The owner becomes the preferred leader when it joins.
     fn filled(&self, owner: NodeId, mut members: Vec<NodeId>) -> Vec<NodeId> {
         while members.len() < self.policy.replicas {
-            let rank = |node: &NodeId| (*node != owner, self.topology.count_in_zone(*node, &members), self.load(*node));
+            let rank = |node: &NodeId| (*node != owner, self.cost(*node, &members), self.load(*node));
             let best = self.topology.eligible_nodes().filter(|node| !members.contains(node)).min_by_key(rank);
             let Some(node) = best else { break };
             members.insert(if node == owner { 0 } else { members.len() }, node);
@@ -164,8 +177,8 @@ impl<'a> GroupPlanner<'a> {
     fn trimmed(&self, owner: NodeId, mut members: Vec<NodeId>) -> Vec<NodeId> {
         while members.len() > self.policy.replicas {
             let rank = |node: &NodeId| {
-                let in_zone = self.topology.count_in_zone(*node, &members);
-                (!self.topology.is_up(*node), *node != owner, in_zone, *node != members[0], self.load(*node))
+                let cost = self.cost(*node, &members);
+                (!self.topology.is_up(*node), *node != owner, cost, *node != members[0], self.load(*node))
             };
             let surplus = members.iter().copied().max_by_key(rank);
             members.retain(|node| Some(*node) != surplus);
@@ -184,10 +197,11 @@ impl<'a> GroupPlanner<'a> {
         }
         let mut best = None;
         for from in members.iter().copied().filter(|node| *node != owner) {
+            let others: Vec<NodeId> = members.iter().copied().filter(|node| *node != from).collect();
             for to in self.topology.eligible_nodes().filter(|node| !members.contains(node)) {
-                let Some(zone_gain) = self.topology.zone_gain(members, from, to) else { continue };
-                if zone_gain > 0 || (from != members[0] && self.load(from) > self.load(to) + 1) {
-                    best = best.max(Some((zone_gain, self.load(from), Reverse(self.load(to)), from, to)));
+                let Some(gain) = self.cost(from, &others).checked_sub(self.cost(to, &others)) else { continue };
+                if gain > 0 || (from != members[0] && self.load(from) > self.load(to) + 1) {
+                    best = best.max(Some((gain, self.load(from), Reverse(self.load(to)), from, to)));
                 }
             }
         }

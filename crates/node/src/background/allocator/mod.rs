@@ -65,13 +65,13 @@ impl Allocator {
         let settings = catalog.cluster_settings();
         let Some(term) = &self.node.role.term else { return topology };
         let view = term.watch_view().borrow().clone();
-        for NodeInfo { node, state, zone, .. } in self.node.sites.nodes() {
+        for NodeInfo { node, state, zone, region, is_witness, .. } in self.node.sites.nodes() {
             let Some(site) = embedded_sites_of(catalog, node).next() else { continue };
             let stays = |member: &Incarnation| member.node == node && !view.leaving.contains(member);
             let is_up = state == NodeInfo::ALIVE && view.members.iter().any(stays);
             let liveness = if is_up { Liveness::Up } else { Liveness::Down };
-            let is_drained = settings.drained_nodes.contains(&node);
-            topology.nodes.insert(node, NodeState { site: site.id, zone, liveness, is_drained });
+            let is_drained = is_witness || settings.drained_nodes.contains(&node);
+            topology.nodes.insert(node, NodeState { site: site.id, region, zone, liveness, is_drained });
         }
         self.outages.lock().observe(&mut topology, self.started_at.elapsed(), settings.replace_after);
         topology

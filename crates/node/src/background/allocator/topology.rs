@@ -6,6 +6,12 @@ use atoll_model::{NodeId, SiteId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The costs of a replica's place, each of which outweighs the next in any group: of sharing a region with another
+/// replica, of being outside the leader's region, and of sharing a zone.
+const SHARED_REGION_COST: usize = 1 << 16;
+pub(super) const OTHER_REGION_COST: usize = 1 << 8;
+const SHARED_ZONE_COST: usize = 1;
+
 /// The availability of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
@@ -21,6 +27,7 @@ pub(super) enum Liveness {
 pub(super) struct NodeState {
     /// The site that receives the node's new replicas.
     pub(super) site: SiteId,
+    pub(super) region: Option<String>,
     pub(super) zone: Option<String>,
     pub(super) liveness: Liveness,
     pub(super) is_drained: bool,
@@ -60,14 +67,24 @@ impl Topology {
         self.nodes.values().any(|state| state.liveness == Liveness::Down && !state.is_drained)
     }
 
-    /// Counts the other nodes in `nodes` that are in the zone of `node`. A node without a zone shares none.
-    pub(super) fn count_in_zone<'a>(&self, node: NodeId, nodes: impl IntoIterator<Item = &'a NodeId>) -> usize {
-        let zone_of = |node: NodeId| self.nodes.get(&node).and_then(|state| state.zone.as_deref());
-        let Some(zone) = zone_of(node) else { return 0 };
-        nodes.into_iter().filter(|other| **other != node && zone_of(**other) == Some(zone)).count()
+    pub(super) fn region_of(&self, node: NodeId) -> Option<&str> {
+        self.nodes.get(&node)?.region.as_deref()
     }
 
-    /// Returns how many fewer pairs of `nodes` share a zone if `to` replaces `from`, or `None` if more do.
+    /// Returns the cost of the regions and zones that `node` shares with the other nodes in `nodes`. A node without a
+    /// region or a zone shares none.
+    pub(super) fn count_in_zone<'a>(&self, node: NodeId, nodes: impl IntoIterator<Item = &'a NodeId>) -> usize {
+        let Some(own) = self.nodes.get(&node) else { return 0 };
+        let others = nodes.into_iter().filter(|other| **other != node).filter_map(|other| self.nodes.get(other));
+        let cost = |other: &NodeState| {
+            let region_cost = if own.region.is_some() { SHARED_REGION_COST } else { 0 };
+            let zone_cost = if own.zone.is_some() && own.zone == other.zone { SHARED_ZONE_COST } else { 0 };
+            region_cost + zone_cost
+        };
+        others.filter(|other| other.region == own.region).map(cost).sum()
+    }
+
+    /// Returns how much the cost of shared regions and zones falls if `to` replaces `from`, or `None` if it rises.
     pub(super) fn zone_gain(&self, nodes: &[NodeId], from: NodeId, to: NodeId) -> Option<usize> {
         let remaining = nodes.iter().filter(|node| **node != from);
         self.count_in_zone(from, nodes).checked_sub(self.count_in_zone(to, remaining))
@@ -99,7 +116,10 @@ pub(super) mod tests {
     pub(in crate::background::allocator) fn topology(zones: &str) -> Topology {
         let node = |(id, zone): (u16, char)| {
             let zone = (zone != '-').then(|| zone.to_string());
-            (NodeId(id), NodeState { site: SiteId(id.into()), zone, liveness: Liveness::Up, is_drained: false })
+            (
+                NodeId(id),
+                NodeState { site: SiteId(id.into()), region: None, zone, liveness: Liveness::Up, is_drained: false },
+            )
         };
         Topology { nodes: (1..).zip(zones.chars()).map(node).collect() }
     }

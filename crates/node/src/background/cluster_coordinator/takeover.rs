@@ -153,8 +153,13 @@ async fn take_over(
     costly_invariant!(members.iter().all(|member| member.number < run), "run {run} follows all of {members:?}");
     node.coordinator.inherit_recovery(run, &members, decisions(&*branch)?);
 
+    // A coordinator is replaced from another region mostly because its whole region has failed.
+    let regions = node.sites.regions();
+    let previous = record.coordinator.filter(|previous| !regions.is_near(previous.node));
+    let silent_region = previous.and_then(|previous| regions.of(previous.node));
     let others = members.into_iter().filter(|member| *member != me).map(|member| {
-        let has_failed = elected.is_failover && record.coordinator == Some(member);
+        let is_in_silent_region = silent_region.is_some() && regions.of(member.node) == silent_region;
+        let has_failed = elected.is_failover && (record.coordinator == Some(member) || is_in_silent_region);
         (member, if has_failed { Time(0) } else { Time(0) + FAILOVER_SILENCE })
     });
     let view = ViewManager::take_over(Options::default(), me, others);

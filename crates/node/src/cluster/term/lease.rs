@@ -96,6 +96,7 @@ impl Lease {
     pub(super) async fn wait_until_lost(&self) {
         let mut suspended_for = Duration::ZERO;
         while !self.is_surrendered() {
+            self.starvation.set_distant(self.links.is_distant());
             let is_starting = self.started_at.elapsed() < FIRST_LEASE_TIMEOUT;
             if self.refresh() || is_starting {
                 suspended_for = Duration::ZERO;

@@ -34,6 +34,9 @@ pub trait Links: Send + Sync {
     /// Returns true if no node can run an earlier release than `release`, now or later.
     fn all_nodes_run(&self, release: Release) -> bool;
 
+    /// Returns true if the nodes may be in several regions, so that messages can take much longer.
+    fn is_distant(&self) -> bool;
+
     /// Returns true if this node should lead no replica group, because its disk is hung, slow, nearly full or
     /// damaged.
     fn is_disk_degraded(&self) -> bool;

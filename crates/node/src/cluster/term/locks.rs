@@ -5,13 +5,18 @@
 use super::Term;
 use super::wire::{MemberMessage, Resource, term_ended};
 use atoll_model::{Error, ErrorKind, Result, probes};
-use atoll_protocol::locks::{AcquireResult, Mode};
+use atoll_ports::task;
+use atoll_protocol::locks::{AcquireResult, LockNotification, Mode};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of new locks after which a node gives up those that it does not use.
 const MAX_CACHE_GROWTH: usize = 16_384;
+
+/// The time after a recall at which a distant node requests a shared lock again. A script of DDL statements on one table
+/// thus need not recall it for each.
+const RETAKE_DELAY: Duration = Duration::from_millis(500);
 
 /// A cluster-wide lock that a transaction holds or requests.
 pub(crate) type ClusterLock = (Resource, Mode);
@@ -64,6 +69,24 @@ impl Term {
             () = timed_out => Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
                 .detail("A transaction on another node holds a conflicting lock.")),
         }
+    }
+
+    /// Handles a message of the lock manager. Between regions, a shared lock that it recalls is taken again in the
+    /// background, so that the next statement does not wait for a distant coordinator.
+    pub(super) fn handle_lock_notice(self: &Arc<Self>, notification: LockNotification<Resource>) {
+        if let LockNotification::Recalled(resource @ (Resource::Table(_) | Resource::Serving), None) = notification
+            && self.locks.held_mode(resource) == Some(Mode::Shared)
+            && self.links.is_distant()
+        {
+            // The next recall needs a grant, which ends this task. There is thus about one task for each cached lock.
+            let term = self.clone();
+            task::spawn(async move {
+                tokio::time::sleep(RETAKE_DELAY).await;
+                // This fails only when the term ends.
+                drop(term.lock(resource, Mode::Shared, Duration::ZERO).await);
+            });
+        }
+        self.locks.handle_notice(notification);
     }
 
     fn guard(self: &Arc<Self>, resource: Resource, mode: Mode) -> ClusterLockGuard {

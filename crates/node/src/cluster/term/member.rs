@@ -206,7 +206,7 @@ impl Member {
         let term = &self.term;
         while let Some(message) = incoming.next().await {
             match wire::decode(term.links.epoch(), &message?)? {
-                CoordinatorMessage::Lock(notification) => term.locks.handle_notice(notification),
+                CoordinatorMessage::Lock(notification) => term.handle_lock_notice(notification),
                 CoordinatorMessage::View(version, members) => {
                     install_view(term, members).await?;
                     self.failures = 0;

@@ -4,10 +4,10 @@
 //! coordinator cannot store one.
 
 use super::context::{HostContext, HostView};
-use super::{GroupHosts, placement};
+use super::{GroupHosts, placement, regions};
 use crate::cluster::term::{NodeRequest, Term, View, term_ended};
 use crate::metadata::persist;
-use atoll_model::{Catalog, Result, costly_invariant};
+use atoll_model::{Catalog, Regions, Result, costly_invariant};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::task::{self, delay_point};
 use atoll_protocol::hosts::{Assignments, HostRequest, Release};
@@ -35,7 +35,8 @@ async fn assign(hosts: &Arc<GroupHosts>, term: &Term, epoch: u64) {
         let view = views.borrow_and_update().clone();
         let catalog = catalogs.borrow_and_update().clone();
         let known = hosts.assignments.borrow().clone();
-        if catalog.is_some_and(|catalog| !is_current || plan(&known, &catalog, &view, None) != known) {
+        let regions = regions::known_to(&**hosts);
+        if catalog.is_some_and(|catalog| !is_current || plan(&known, &catalog, &regions, &view, None) != known) {
             let stored = update(hosts.clone(), epoch, None).await;
             is_current = stored.is_ok();
             if let Err(error) = stored {
@@ -91,7 +92,7 @@ async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) ->
     let stored: Assignments = persist::read(&*branch, "hosts of replica groups", KEY, FORMAT)?.unwrap_or_default();
     let catalog = hosts.catalog()?;
     let view = term.watch_view().borrow().clone();
-    let next = plan(&stored, &catalog, &view, release);
+    let next = plan(&stored, &catalog, &regions::known_to(&**hosts), &view, release);
     costly_invariant!(is_safe_change(&stored, &next, &view, release), "no group has two hosts: {stored:?}, {next:?}");
     if next != stored {
         delay_point("hosts: before assignments are stored").await;
@@ -115,14 +116,22 @@ fn is_safe_change(stored: &Assignments, next: &Assignments, view: &View, release
     })
 }
 
-fn plan(current: &Assignments, catalog: &Catalog, view: &View, release: Option<Release>) -> Assignments {
+fn plan(
+    current: &Assignments,
+    catalog: &Catalog,
+    regions: &Regions,
+    view: &View,
+    release: Option<Release>,
+) -> Assignments {
     let mut next = current.clone();
     let nodes = placement::nodes(view);
     // A higher ID belongs to a group of a catalog that has not arrived here yet.
     next.remove(|group| group.0 < catalog.next_id() && !catalog.sites().is_group(group));
     let available = nodes.available();
     for group in catalog.sites().groups() {
-        next.assign(group.id, &placement::preferred_hosts(catalog, group, &available), nodes, release);
+        let mut preferred = placement::preferred_hosts(catalog, group, &available);
+        preferred.sort_by_key(|node| !regions::is_in_leader_region(catalog, regions, group.id, *node));
+        next.assign(group.id, &preferred, nodes, release);
     }
     next
 }

@@ -4,7 +4,7 @@
 //! degraded disk or an operator's election ends open transactions.
 
 use super::context::HostView;
-use super::placement;
+use super::{placement, regions};
 use crate::cluster::term::NodeRequest;
 use crate::sites::groups::{DriverContext, GroupSite, Handover, Leadership, Postponed, Urgency};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
@@ -103,9 +103,17 @@ impl HostedGroup {
         let followed = self.affinity.lock().followed();
         let is_followed = |member: &SiteId| followed.is_some() && placement::node_of(&catalog, *member) == followed;
         let followed_member = state.members.iter().copied().find(is_followed);
+        let regions = regions::known_to(&**hosts);
+        // An operator's election overrules the region.
+        let is_in_region = |id: SiteId| {
+            let node = placement::node_of(&catalog, id).filter(|_| choice == LeaderChoice::Preferred);
+            node.is_some_and(|node| regions::is_in_leader_region(&catalog, &regions, self.site.id(), node))
+        };
         loop {
             let is_available = |id| placement::node_of(&catalog, id).is_some_and(|node| available.contains(&node));
-            let leader = placement::choose_leader(state, choice, followed_member, is_available)?;
+            let is_regional = placement::can_lead_among(state, |id| is_available(id) && is_in_region(id));
+            let is_suitable = |id| is_available(id) && (!is_regional || is_in_region(id));
+            let leader = placement::choose_leader(state, choice, followed_member, is_suitable)?;
             let node = placement::node_of(&catalog, leader)?;
             if accepts_groups(hosts, node).await {
                 return Some(leader);

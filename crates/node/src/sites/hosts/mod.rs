@@ -5,7 +5,7 @@
 //! - `assigner`: the coordinator's task, which stores and announces the assignments ([`atoll_protocol::hosts`]).
 //! - `hosted`: the host's task, which hands a group over when its leader should be on another node.
 //! - `clients`: the host's task that finds the node of a group's clients.
-//! - `placement`: the choice of hosts and leaders.
+//! - `placement`, `regions`: the choice of hosts and leaders.
 //! - `router`, `site`, `branch`: a group as every node of a cluster uses it.
 //! - `follower`, `closing`, `closed`: reads at a timestamp from a member on this node or in its region.
 //! - `commands`: status, elections and repairs, which run on the host, and the handover before a shutdown.
@@ -22,6 +22,7 @@ mod context;
 mod follower;
 mod hosted;
 mod placement;
+mod regions;
 mod router;
 mod site;
 

@@ -42,6 +42,12 @@ pub(super) fn external_host(catalog: &Catalog, group: SiteId, available: &[NodeI
     available.get(earlier.checked_rem(available.len())?).copied()
 }
 
+/// Returns true if one of some members leads already, or is stable enough to take over from a leader that could stay.
+pub(super) fn can_lead_among(state: &Leadership, is_included: impl Fn(SiteId) -> bool) -> bool {
+    (state.members.contains(&state.leader) && is_included(state.leader))
+        || state.candidates.iter().any(|&(member, uptime)| uptime >= MIN_UPTIME && is_included(member))
+}
+
 /// Returns the member that should lead a group of embedded sites: the one whose clients the group follows, or else the
 /// first of the definition, the current leader, or the next that can. `is_available` tells whether a member's node
 /// accepts groups.

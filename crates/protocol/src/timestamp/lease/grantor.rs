@@ -4,7 +4,7 @@
 //! value that covers all that the holder has issued under it. Test: `grant_ends_by_expiry_or_its_own_release`.
 
 use super::demand::Demand;
-use super::{Claim, LeaseId, MARGIN, MAX_DURATION, Release};
+use super::{Claim, LeaseId, Release, max_wait};
 use crate::time::Time;
 use atoll_model::NodeId;
 use std::time::Duration;
@@ -56,10 +56,10 @@ impl Grantor {
         let is_outdated =
             |rejected: LeaseId| rejected.holder == claim.lease.holder && rejected.number >= claim.lease.number;
         let is_taken = self.grant.is_some_and(|grant| grant.lease != Some(claim.lease));
-        if is_taken || self.rejected.is_some_and(is_outdated) || claim.duration > MAX_DURATION {
+        if is_taken || self.rejected.is_some_and(is_outdated) {
             return false;
         }
-        let expires_at = now + claim.duration + MARGIN;
+        let expires_at = now + max_wait(claim.duration);
         let grant = self.grant.get_or_insert(Grant { lease: Some(claim.lease), expires_at, ceiling });
         grant.expires_at = grant.expires_at.max(expires_at);
         grant.ceiling = grant.ceiling.max(ceiling);

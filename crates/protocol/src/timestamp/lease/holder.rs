@@ -22,8 +22,26 @@ const MIN_DURATION: Duration = Duration::from_millis(200);
 /// The number of claims within the duration of one promise.
 const CLAIMS_PER_DURATION: u32 = 3;
 
+/// The same for a long promise. The first ones can have a low ceiling, for which requests then wait.
+const CLAIMS_PER_LONG_DURATION: u32 = 5;
+
+/// The time between a release and the next claim with [`Tenure::Always`]. A client that has recalled the lease needs it
+/// to complete its session.
+const RECLAIM_DELAY: Duration = Duration::from_secs(1);
+
 /// Maximum number of waiting requests. Further ones are declined.
 const MAX_WAITING: usize = 4096;
+
+/// The condition under which a node holds the lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Tenure {
+    /// While it makes nearly all requests.
+    OnDemand,
+    /// Whoever makes the requests.
+    Always,
+    /// Another node should have it.
+    Never,
+}
 
 /// An event for the holder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +52,8 @@ pub enum Input {
     Answer(ServerId, Claim, Option<Promise>),
     /// A client on any node requests values. The holder follows its own wall clock instead of [`Request::above`].
     Request(Request),
+    /// The condition for holding the lease is now this one.
+    SetTenure(Tenure),
     /// The node is shutting down, so it gives the lease back and claims no other.
     Stop,
     /// Time has passed.
@@ -67,6 +87,11 @@ pub struct Holder {
     offers: BTreeMap<ServerId, Time>,
     lease: Option<Lease>,
     is_stopped: bool,
+    tenure: Tenure,
+    /// The earliest time for a claim without offers.
+    reclaim_at: Time,
+    /// The longest promise that the servers make.
+    max_duration: Duration,
 }
 
 /// A lease from its first claim until its release.
@@ -89,7 +114,24 @@ struct Lease {
 impl Holder {
     /// Creates the holder for one incarnation of a node.
     pub fn new(me: Incarnation, servers: ServerCount) -> Holder {
-        Holder { me, servers, clock: 0, leases_claimed: 0, offers: BTreeMap::new(), lease: None, is_stopped: false }
+        Holder {
+            me,
+            servers,
+            clock: 0,
+            leases_claimed: 0,
+            offers: BTreeMap::new(),
+            lease: None,
+            is_stopped: false,
+            tenure: Tenure::OnDemand,
+            reclaim_at: Time::default(),
+            max_duration: MAX_DURATION,
+        }
+    }
+
+    /// Uses servers with this [`max_lease`](crate::timestamp::server::Options::max_lease).
+    #[must_use]
+    pub fn with_max_duration(self, max_duration: Duration) -> Holder {
+        Holder { max_duration, ..self }
     }
 
     /// Returns true if the node has the lease or is claiming it. Otherwise it declines all requests.
@@ -112,7 +154,11 @@ impl Holder {
             Input::Answer(server, claim, promise) => self.on_answer(now, server, claim, promise, &mut out),
             Input::Request(request) => self.enqueue(now, request, &mut out),
             Input::Stop => self.is_stopped = true,
+            Input::SetTenure(tenure) => self.tenure = tenure,
             Input::Tick => {}
+        }
+        if self.next_lease_at().is_some_and(|due| due <= now) {
+            self.begin_lease(now);
         }
         let Some(lease) = &mut self.lease else { return out };
         while let Some((request, _)) = lease.waiting.front().copied()
@@ -121,13 +167,17 @@ impl Holder {
             lease.waiting.pop_front();
             out.push(Effect::Issue(reply));
         }
-        if self.is_stopped || !lease.is_useful(now) {
-            self.release(&mut out);
+        if self.is_stopped || !lease.is_useful(now, self.tenure, self.max_duration) {
+            self.release(now, &mut out);
         } else if lease.next_claim_at <= now {
-            let duration = MAX_DURATION.min(MIN_DURATION + 2 * lease.round_trip);
+            let (duration, claims) = if self.max_duration > MAX_DURATION {
+                (self.max_duration, CLAIMS_PER_LONG_DURATION)
+            } else {
+                (MAX_DURATION.min(MIN_DURATION + 2 * lease.round_trip), CLAIMS_PER_DURATION)
+            };
             let end = Timestamp(wall_time.0.saturating_add(duration.as_micros() as u64));
             let ceiling = self.servers.clock_at(end);
-            lease.next_claim_at = now + duration / CLAIMS_PER_DURATION;
+            lease.next_claim_at = now + duration / claims;
             out.push(Effect::Claim(Claim { lease: lease.id, sent_at: now.0, duration, clock: self.clock, ceiling }));
         }
         out
@@ -135,24 +185,33 @@ impl Holder {
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        self.lease.as_ref().map(|lease| lease.next_claim_at.min(lease.expires_at))
+        self.lease.as_ref().map(|lease| lease.next_claim_at.min(lease.expires_at)).or_else(|| self.next_lease_at())
+    }
+
+    /// Returns the time at which the node claims a lease without offers. A single server grants none.
+    fn next_lease_at(&self) -> Option<Time> {
+        let is_wanted = self.tenure == Tenure::Always && !self.is_stopped && self.servers.number() > 1;
+        (is_wanted && self.lease.is_none()).then_some(self.reclaim_at)
     }
 
     fn on_offer(&mut self, now: Time, server: ServerId) {
-        if self.lease.is_some() || self.is_stopped {
+        if self.lease.is_some() || self.is_stopped || self.tenure != Tenure::OnDemand {
             return;
         }
         self.offers.insert(server, now);
         self.offers.retain(|_, offered_at| now.since(*offered_at) < MAX_DURATION);
-        if self.offers.len() < self.servers.quorum() {
-            return;
+        if self.offers.len() >= self.servers.quorum() {
+            self.begin_lease(now);
         }
+    }
+
+    fn begin_lease(&mut self, now: Time) {
         self.offers.clear();
         self.leases_claimed += 1;
         self.lease = Some(Lease {
             id: LeaseId { holder: self.me, number: self.leases_claimed },
             promises: BTreeMap::new(),
-            expires_at: now + MAX_DURATION,
+            expires_at: now + self.max_duration,
             is_obtained: false,
             next_claim_at: now,
             round_trip: (MAX_DURATION - MIN_DURATION) / 2,
@@ -171,7 +230,7 @@ impl Holder {
     ) {
         let Some(lease) = self.lease.as_mut().filter(|lease| lease.id == claim.lease) else { return };
         // A single server can report a client that waits for the end of the lease.
-        let Some(promise) = promise else { return self.release(out) };
+        let Some(promise) = promise else { return self.release(now, out) };
         let sent_at = Time(claim.sent_at);
         let expires_at = sent_at + claim.duration;
         if lease.promises.get(&server).is_none_or(|(_, known)| *known < expires_at) {
@@ -199,8 +258,9 @@ impl Holder {
         }
     }
 
-    fn release(&mut self, out: &mut Vec<Effect>) {
+    fn release(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Some(lease) = self.lease.take() else { return };
+        self.reclaim_at = now + RECLAIM_DELAY;
         out.push(Effect::Release(Release { lease: lease.id, clock: self.clock }));
         out.extend(lease.waiting.iter().map(|(request, _)| Effect::Decline(request.session)));
     }
@@ -209,9 +269,14 @@ impl Holder {
 impl Lease {
     /// Returns false if the lease should be given back. One that has expired is not renewed, because a holder that
     /// receives no answers would block the servers for as long as it tried.
-    fn is_useful(&self, now: Time) -> bool {
-        let is_stalled = self.waiting.front().is_some_and(|(_, arrived_at)| now.since(*arrived_at) >= MAX_DURATION);
-        now < self.expires_at && !is_stalled && self.demand.leader(now) == Some(self.id.holder.node)
+    fn is_useful(&self, now: Time, tenure: Tenure, max_duration: Duration) -> bool {
+        let is_stalled = self.waiting.front().is_some_and(|(_, arrived_at)| now.since(*arrived_at) >= max_duration);
+        let is_wanted = match tenure {
+            Tenure::OnDemand => self.demand.leader(now) == Some(self.id.holder.node),
+            Tenure::Always => true,
+            Tenure::Never => false,
+        };
+        now < self.expires_at && !is_stalled && is_wanted
     }
 
     /// Advances the clock by the requested values, if a quorum of the promises covers them.

@@ -12,6 +12,9 @@
 //! A client that the holder does not serve runs an ordinary session. The servers defer its requests, and *recall* the
 //! lease by rejecting the next claim. A client that knows nothing of leases therefore gets its timestamps too.
 //!
+//! Between regions a session costs one or two long round trips. There the coordinator keeps the lease whoever asks
+//! ([`holder::Tenure`]), and its promises last for [`LONG_DURATION`].
+//!
 //! # Safety
 //!
 //! Invariant: timestamps are unique and in real-time order, whether a holder or a session has issued them.
@@ -28,8 +31,8 @@
 //! - The server whose number v uses issues no value between the floor and that ceiling or last value.
 //!
 //! A grant is not stored. Its ceiling is within the server's durable limit, and a restarted server waits for
-//! [`MAX_WAIT`], as if it had just granted a lease to an unknown node. A sealed server reports its final clock only
-//! after its grant has ended, so no lease outlasts a set of servers.
+//! [`max_wait`], as if it had just granted a lease to an unknown node. The longest duration is therefore fixed for a set
+//! of servers. A sealed server reports its final clock only after its grant has ended, so no lease outlasts that set.
 //!
 //! Like [`crate::lease`], this assumes that the rates of the nodes' monotonic clocks are within 1% of real time.
 
@@ -45,14 +48,16 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// The longest duration of a promise. A restarted server relies on it, so no release may raise it.
-const MAX_DURATION: Duration = Duration::from_millis(500);
+/// The longest duration of a promise within one region. A restarted server relies on it, so no release may raise it.
+pub const MAX_DURATION: Duration = Duration::from_millis(500);
 
-/// Extra time for which a server is bound. It allows for clock rate errors, and for times truncated to milliseconds.
-const MARGIN: Duration = Duration::from_millis(12);
+/// The same for a set of servers in several regions. It outlasts a lost packet at a round trip of 200 ms.
+pub const LONG_DURATION: Duration = Duration::from_millis(1500);
 
-/// The time after its last promise at which a server is certainly free.
-pub const MAX_WAIT: Duration = MAX_DURATION.saturating_add(MARGIN);
+/// Returns the time after a promise of this duration at which a server is certainly free.
+pub fn max_wait(duration: Duration) -> Duration {
+    crate::lease::with_margin(duration)
+}
 
 /// The ID of a lease, which its renewals keep.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

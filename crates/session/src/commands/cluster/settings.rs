@@ -57,7 +57,7 @@ pub(super) async fn change(
 /// Waits until each running node has its default group, so that the next table is spread over all of them.
 pub(super) async fn await_default_groups(cluster: &dyn Cluster, notices: &mut Vec<Notice>) {
     let are_complete = || {
-        let running = cluster.nodes().into_iter().filter(|node| node.state == NodeInfo::ALIVE);
+        let running = cluster.nodes().into_iter().filter(|node| node.state == NodeInfo::ALIVE && !node.is_witness);
         cluster.catalog().placement().default_groups_are_complete(&Vec::from_iter(running.map(|node| node.node)))
     };
     let completion = async {
