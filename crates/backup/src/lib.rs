@@ -25,6 +25,7 @@ mod keys;
 mod listing;
 pub mod log;
 mod manifest;
+pub mod reconcile;
 pub mod restore;
 mod retention;
 mod store;

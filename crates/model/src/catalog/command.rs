@@ -441,6 +441,8 @@ pub enum CatalogCommand {
     },
     /// Changes between the roles of primary and standby.
     Standby(crate::StandbyChange),
+    /// Gives a standby the definitions of its primary.
+    Follow(std::sync::Arc<Follow>),
 }
 
 /// Makes the fragments of one relation those of another, for ATTACH PARTITION and DETACH PARTITION. The caller must
@@ -479,6 +481,17 @@ pub struct Grant {
     pub grantor: String,
     /// WITH GRANT OPTION
     pub grantable: bool,
+}
+
+/// The definitions of a primary, adapted to a standby.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Follow {
+    /// The primary's catalog, without the objects that a standby does not have.
+    pub(crate) source: Catalog,
+    /// The sites of the primary that have a counterpart on the standby.
+    pub(crate) sites: BTreeMap<crate::SiteId, crate::SiteId>,
+    /// The fragments of the standby that lose rows, and therefore their storage.
+    pub(crate) replaced: BTreeSet<crate::FragmentId>,
 }
 
 /// The objects that a restore brings back.

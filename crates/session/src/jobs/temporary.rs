@@ -41,6 +41,9 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
 }
 
 fn is_abandoned(engine: &EngineShared, key: SessionKey) -> bool {
+    if key.node == Some(SessionKey::NODE_OF_PRIMARY) && engine.cluster.catalog().is_standby() {
+        return false;
+    }
     let node = || engine.cluster.nodes().into_iter().find(|node| Some(node.node) == key.node);
     !engine.temporary_schemas.contains(key.number)
         && node().map_or_else(|| engine.cluster.is_cluster_coordinator(), |node| node.is_local)

@@ -125,7 +125,9 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         CatalogCommand::Restore(..) => check_administrator(catalog, role, "restore a backup"),
         CatalogCommand::CreateSite { .. } => check_administrator(catalog, role, "create site"),
         CatalogCommand::Repository(_) => super::check_superuser(catalog, role, "change repositories"),
-        CatalogCommand::Standby(_) => super::check_superuser(catalog, role, "change the role of the cluster"),
+        CatalogCommand::Standby(_) | CatalogCommand::Follow(_) => {
+            super::check_superuser(catalog, role, "change the role of the cluster")
+        }
         CatalogCommand::AlterSite { .. } => check_administrator(catalog, role, "alter site"),
         CatalogCommand::DropSite { .. } => check_administrator(catalog, role, "drop site"),
         CatalogCommand::BeginMove { .. }

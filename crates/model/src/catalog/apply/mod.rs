@@ -17,6 +17,7 @@ mod copy;
 mod dependencies;
 mod errors;
 mod extensions;
+mod follow;
 mod large_objects;
 mod namespaces;
 mod objects;
@@ -32,6 +33,7 @@ mod routines;
 mod rules;
 mod sequences;
 mod services;
+mod site_mapping;
 mod standby;
 mod tables;
 #[cfg(test)]
@@ -42,9 +44,10 @@ mod user_types;
 mod views;
 
 pub use copy::CopiedIds;
+pub use follow::RemovedRows;
 pub use large_objects::LargeObjectAccess;
 pub use placement::{allocate_to_groups, missing_regional_groups};
-pub use restore::SiteMapping;
+pub use site_mapping::SiteMapping;
 pub use tables::{check_bounds, check_can_rebuild, check_mergeable, partition_locality};
 
 use crate::{Auxiliary, Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
@@ -91,6 +94,10 @@ impl Catalog {
 fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalog) -> Result<Catalog> {
     let mut next = catalog.clone();
     apply_in_place(&mut next, command)?;
+    // The primary has already completed and checked these definitions.
+    if matches!(command, CatalogCommand::Follow(_)) {
+        return finish(next, catalog);
+    }
     indexes::make_needed_keys_immediate(&mut next, checked)?;
     key_comparison::link(&mut next, checked)?;
     global_indexes::reconcile(&mut next, catalog, command);
@@ -122,6 +129,11 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     rules::normalize(&mut next, checked)?;
     privileges::remove_orphaned_access(&mut next, checked);
     next.unlogged.retain(|id| next.tables.contains_key(id) || next.sequences.contains_key(id));
+    finish(next, catalog)
+}
+
+/// Makes `next` the successor of `catalog`.
+fn finish(mut next: Catalog, catalog: &Catalog) -> Result<Catalog> {
     change_log::update(&mut next)?;
     next.format = next.written_format();
     next.version = CatalogVersion(catalog.version.0 + 1);
@@ -142,6 +154,7 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
         CatalogCommand::AlterSite { name, changes } => sites::alter_site(catalog, name, changes),
         CatalogCommand::DropSite { name } => sites::drop_site(catalog, name),
         CatalogCommand::Repository(change) => repositories::apply(catalog, change),
+        CatalogCommand::Follow(plan) => follow::apply(catalog, plan, command),
         CatalogCommand::Standby(change) => standby::apply(catalog, change),
         CatalogCommand::CreateTable(new) => create::create_table(catalog, new),
         CatalogCommand::CreateFragment { table, fragment } => fragments::create_fragment(catalog, table, fragment),

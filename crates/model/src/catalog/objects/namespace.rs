@@ -163,6 +163,11 @@ pub struct SessionKey {
     pub number: u64,
 }
 
+impl SessionKey {
+    /// Stands for the node of a session of the primary in the catalog of a standby.
+    pub const NODE_OF_PRIMARY: NodeId = NodeId(u16::MAX);
+}
+
 pub(crate) fn initial_databases() -> Databases {
     let id = DatabaseId::DEFAULT;
     let database = Database {

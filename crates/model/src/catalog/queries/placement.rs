@@ -338,6 +338,10 @@ impl<'a> Placement<'a> {
     /// # Errors
     /// `NotSupported` if one of them is a topic or a system table.
     pub fn check_may_be_split(self, root: &Table) -> Result<()> {
+        if self.catalog.is_standby() && self.has_declared_fragments(root) {
+            return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
+                .detail("A standby has the partitions of its primary."));
+        }
         if let Some(member) = root.partition_members.first() {
             return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
                 .detail(format!("\"{}\" applies only to its fragment \"{}\".", member.name, member.fragment)));

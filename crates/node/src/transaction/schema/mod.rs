@@ -228,7 +228,7 @@ impl SchemaChange<'_> {
         }
         self.adoption.process_adopted_replicas(&ddl.current, &next, &command).await?;
         self.check_truncated_sites_reachable(&ddl.current, &command).await?;
-        self.storage.build_new_indexes(&ddl.current, &next).await?;
+        self.storage.build_new_indexes(&ddl.current, &next, &command).await?;
         if let Some(partition) = default_partition {
             Box::pin(partition.check(&self.storage)).await?;
             if postponed == Some(partition.table.id) {

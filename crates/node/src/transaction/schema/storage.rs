@@ -16,8 +16,8 @@ use crate::transaction::capture::StoredRows;
 use crate::transaction::truncation::has_only_truncated;
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
-    Catalog, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Index, IndexId, Result, RowPlacement,
-    SiteEngine, SiteId, Table, Value,
+    Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
+    IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value,
 };
 use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
@@ -172,15 +172,30 @@ impl StorageChange<'_> {
         Ok(())
     }
 
-    /// Builds the new indexes of existing tables.
-    pub(super) async fn build_new_indexes(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
+    /// Builds the new indexes of existing tables. A standby also builds those that have become valid.
+    pub(super) async fn build_new_indexes(
+        &self,
+        previous: &IndexedCatalog,
+        next: &Arc<Catalog>,
+        command: &CatalogCommand,
+    ) -> Result<()> {
+        let follows = matches!(command, CatalogCommand::Follow(_));
         for (id, table) in next.tables().updated_since(previous.tables()) {
             let Some(old) = earlier_definition(previous, next, *id, table).filter(|old| !Arc::ptr_eq(old, table))
             else {
                 continue;
             };
-            let with_entries = table.valid_indexes().filter(|index| index.is_btree() || index.collated.is_some());
-            for index in with_entries.filter(|index| old.index(index.id).is_none()) {
+            let lacks_entries = |index: &&Index| {
+                let has_tree = index.is_btree() || index.collated.is_some();
+                match old.index(index.id) {
+                    // The terms of a new index are indexed when they are written.
+                    None => has_tree,
+                    Some(old) => {
+                        follows && old.invalid && (has_tree || index.hidden_column(HiddenValue::Terms).is_some())
+                    }
+                }
+            };
+            for index in table.valid_indexes().filter(lacks_entries) {
                 self.build_index(next, table, index.id).await?;
                 // Hidden columns are still NULL. Their values are checked when they are written.
                 if let Some(entries) = next.global_indexes().complete_entry_table(table, Some(index.id)) {

@@ -9,11 +9,13 @@ mod staging;
 mod table;
 
 pub(super) use cluster::check_empty;
-pub use sites::SiteMapping;
 
-use crate::catalog::apply::change_log;
 use crate::catalog::apply::tables::global_indexes;
-use crate::{Catalog, RelationId, RelationName, RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, Table, Tag};
+use crate::catalog::apply::{change_log, follow};
+use crate::{
+    Catalog, Follow, RelationId, RelationName, RemovedRows, RestorePlan, RestoreScope, RestoreStep, Result, SchemaId,
+    SiteMapping, Table, Tag,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -24,6 +26,13 @@ impl RestorePlan {
     /// - `NotInPrerequisiteState` if the target must be empty and is not.
     /// - `UndefinedObject` if a site has no counterpart in the target.
     pub fn new(mut source: Catalog, scope: RestoreScope, target: &Catalog, mapping: &SiteMapping) -> Result<Self> {
+        if target.is_standby() && scope == RestoreScope::Cluster {
+            // The log continues the online changes that are in progress, so their hidden columns must be copied.
+            cluster::check_empty(target, None)?;
+            let follow = Follow::new(&source, target, mapping, &RemovedRows::default())?;
+            let source = follow::with_definitions(target, &follow)?;
+            return Ok(RestorePlan { source, scope, new_groups: vec![], warnings: BTreeSet::new() });
+        }
         global_indexes::drop_all(&mut source);
         change_log::remove_stream(&mut source);
         for id in source.tags().ids(Tag::Preparing) {

@@ -4,44 +4,12 @@
 //! keeps its fragments, and loses replicas only with a warning.
 
 use crate::catalog::apply::placement::groups::GroupAllocator;
+use crate::catalog::apply::site_mapping::{OTHER_SITES, SiteMapping};
 use crate::{
     Allocation, Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, Fragmentation, GroupOptions, Locality,
-    Replication, Result, Site, SiteEngine, SiteId, Sites, Table, Tag, Topology, names_in_option, split_option,
+    Replication, Result, Site, SiteEngine, SiteId, Sites, Table, Tag, Topology,
 };
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Stands for the sites that the mapping does not name, and that the target does not have.
-const OTHER_SITES: &str = "*";
-
-/// The option `sites` of RESTORE: for sites of the backup, the names of the sites that replace them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SiteMapping(BTreeMap<String, String>);
-
-impl SiteMapping {
-    /// Parses a list such as `hk = pg2, * = main`.
-    ///
-    /// # Errors
-    /// `InvalidParameterValue`.
-    pub fn parse(list: &str) -> Result<Self> {
-        let invalid = || {
-            Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for option \"sites\": \"{list}\""))
-                .hint("Name each site of the backup at most once, as in 'old1 = new1, old2 = new2'.")
-        };
-        let mut mapping = BTreeMap::new();
-        for pair in split_option(list, ",") {
-            let names: Vec<String> = names_in_option(pair, "=");
-            let [from, to] = <[String; 2]>::try_from(names).map_err(|_| invalid())?;
-            if from.is_empty() || to.is_empty() || mapping.insert(from, to).is_some() {
-                return Err(invalid());
-            }
-        }
-        Ok(SiteMapping(mapping))
-    }
-
-    pub(super) fn target_of(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
-    }
-}
 
 /// Maps sites, and creates the replica groups that the target lacks.
 pub(super) struct Placer<'a> {
@@ -309,23 +277,4 @@ pub(super) fn missing_site(name: &str, engine: SiteEngine) -> Error {
     Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" of the backup does not exist in the target"))
         .detail(format!("The site has engine {}. A backup contains no addresses or credentials.", engine.name()))
         .hint(format!("Create the site with CREATE SITE, or choose another using WITH (sites = '{name} = …')."))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_short_mapping_is_rejected_or_survives_quoting() {
-        let mut accepted = 0;
-        for seed in 0..6_usize.pow(7) {
-            let list: String = (0..7).map(|n| ['"', ',', '=', ' ', 'A', 'é'][seed / 6_usize.pow(n) % 6]).collect();
-            let Ok(mapping) = SiteMapping::parse(&list) else { continue };
-            let quote = |name: &String| GroupOptions::format_members([name.as_str()]);
-            let pairs: Vec<_> = mapping.0.iter().map(|(from, to)| format!("{} = {}", quote(from), quote(to))).collect();
-            assert_eq!(SiteMapping::parse(&pairs.join(",")).ok(), Some(mapping), "{list}");
-            accepted += 1;
-        }
-        assert!(accepted > 1000 && SiteMapping::parse("a=b,A=c").is_err());
-    }
 }

@@ -127,7 +127,7 @@ fn update_columns(catalog: &mut Catalog, entries: &Table, columns: Vec<Column>) 
     }
 }
 
-fn drop_global_index(catalog: &mut Catalog, table: RelationId, global: &GlobalIndex) {
+pub(crate) fn drop_global_index(catalog: &mut Catalog, table: RelationId, global: &GlobalIndex) {
     if let Some(table) = catalog.tables.get_mut(&table) {
         Arc::make_mut(table).global_indexes.retain(|other| other != global);
     }
@@ -251,9 +251,11 @@ impl ChangedTable<'_> {
     }
 
     fn leaves_no_rows(&self) -> bool {
-        use CatalogCommand::{CreateMaterialized, CreateTable, Refresh, Truncate};
-        matches!(self.command, CreateTable(_) | CreateMaterialized { .. } | Truncate { .. } | Refresh { .. })
-            && self.new.fragments.iter().all(|fragment| self.base.placement().fragment_by_id(fragment.id).is_none())
+        use CatalogCommand::{CreateMaterialized, CreateTable, Follow, Refresh, Truncate};
+        matches!(
+            self.command,
+            CreateTable(_) | CreateMaterialized { .. } | Truncate { .. } | Refresh { .. } | Follow(_)
+        ) && self.new.fragments.iter().all(|fragment| self.base.placement().fragment_by_id(fragment.id).is_none())
     }
 
     fn builds(&self, index: Option<IndexId>) -> bool {
