@@ -15,10 +15,11 @@ use crate::audit;
 use crate::cluster::term::{NodeRequest, Term};
 use crate::sites::groups::decisions;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp, invariant, probes};
+use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp, invariant, probes};
 use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Site};
 use atoll_ports::task::{self, delay_point};
 use atoll_protocol::commit::{BranchAccess, Commit, Committed, DecisionStorage, Effect, Input, Options, Participant};
+use atoll_protocol::parallel::VERDICT_DELAY;
 use atoll_protocol::{Decision, TransactionId, recovery, snapshot};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -29,6 +30,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// A branch of the committing transaction.
 pub(crate) struct CommitBranch {
@@ -37,16 +39,27 @@ pub(crate) struct CommitBranch {
     pub(crate) access: BranchAccess,
 }
 
+/// Where the decision is stored, and which round trips a commit across regions omits.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CommitPlan {
+    /// The replica group that stores the decision, if the home site does not.
+    pub(crate) agent: Option<ParticipantId>,
+    /// True if the agent's leader takes the timestamp, because it is nearer to the service.
+    pub(crate) agent_takes_floor: bool,
+    /// True if the client may get its response before the prepared branches have the decision. Their reads and locks
+    /// must expect it, as in a parallel commit.
+    pub(crate) responds_early: bool,
+}
+
 /// Node-local work that depends on the outcome. Called once, after the outcome is known and before the client is
-/// notified.
+/// notified, unless the commit [responds early](CommitPlan::responds_early).
 #[dyn_async]
 pub(crate) trait OutcomeHook: Send {
     /// Handles the commit or rollback of the transaction.
     async fn on_outcome(self: Box<Self>, committed: bool);
 }
 
-/// Commits a transaction that spans several participants. `agent` is the replica group that stores the decision, if
-/// the home site does not.
+/// Commits a transaction that spans several participants.
 ///
 /// # Errors
 /// See [`atoll_ports::cluster::CommitControl::commit`].
@@ -54,9 +67,10 @@ pub(crate) async fn commit(
     coordinator: &Arc<Coordinator>,
     number: u64,
     branches: BTreeMap<ParticipantId, CommitBranch>,
-    agent: Option<ParticipantId>,
+    plan: CommitPlan,
     outcome_hook: Box<dyn OutcomeHook>,
 ) -> Result<Timestamp> {
+    let agent = plan.agent;
     let mut participants: Vec<Participant> = branches
         .iter()
         .map(|(id, commit_branch)| {
@@ -101,7 +115,8 @@ pub(crate) async fn commit(
         coordinator: coordinator.clone(),
         id,
         machine,
-        has_agent: agent.is_some(),
+        plan,
+        has_responded_early: false,
         timestamp_source,
         branches,
         votes: BTreeMap::new(),
@@ -141,7 +156,8 @@ struct CommitDriver {
     id: TransactionId,
     machine: Commit,
     branches: BTreeMap<ParticipantId, CommitBranch>,
-    has_agent: bool,
+    plan: CommitPlan,
+    has_responded_early: bool,
     /// Set if the commit needs a timestamp. The decision write then returns its service value.
     timestamp_source: Option<Arc<Term>>,
     /// Prepare requests, in flight or finished.
@@ -164,6 +180,7 @@ struct CommitDriver {
 
 impl CommitDriver {
     async fn run(mut self, effects: Vec<Effect>) {
+        let started_at = Instant::now();
         self.apply_effects(effects).await;
         while !self.finished {
             let input = tokio::select! {
@@ -175,8 +192,23 @@ impl CommitDriver {
             if let Input::Lost(p) = input {
                 self.acknowledge_if_down(p).await;
             }
+            let is_decided = matches!(input, Input::Logged);
             let effects = self.machine.step(self.coordinator.now(), input);
             self.apply_effects(effects).await;
+            // Locks that must not wait allow only so much time for the decision.
+            if is_decided && self.plan.responds_early && started_at.elapsed() < VERDICT_DELAY * 3 / 4 {
+                self.respond_early();
+            }
+        }
+    }
+
+    /// Tells the client of a decided commit. The transaction keeps its table locks until the branches have applied it.
+    fn respond_early(&mut self) {
+        let Some(at) = self.commit_timestamp() else { return };
+        if let Some(client) = self.client.take() {
+            self.has_responded_early = true;
+            // The client may have disconnected.
+            let _ = client.send(Ok(at));
         }
     }
 
@@ -184,7 +216,8 @@ impl CommitDriver {
     /// applies the commit when it recovers, and neither the client nor the transaction's locks wait for that.
     async fn acknowledge_if_down(&mut self, p: ParticipantId) {
         let is_down = self.branches.get(&p).is_some_and(|commit_branch| commit_branch.site.is_down());
-        if is_down && self.client.is_some() && self.commit_timestamp().is_some() {
+        let is_awaited = self.client.is_some() || (self.has_responded_early && self.outcome_hook.is_some());
+        if is_down && is_awaited && self.commit_timestamp().is_some() {
             probes::rare("two-phase commit: acknowledged while a participant is down");
             let pending = self.coordinator.pending_participants(self.id);
             self.reply_to_client(Ok(Committed { pending })).await;
@@ -247,7 +280,7 @@ impl CommitDriver {
                 Effect::DeleteDecision(decision) => {
                     self.coordinator.record_outcome(self.id, true, None, decision.ledger.is_some());
                     self.in_history = true;
-                    if !self.has_agent {
+                    if self.plan.agent.is_none() {
                         self.coordinator.delete_decision(decision);
                     }
                 }
@@ -343,9 +376,11 @@ impl CommitDriver {
         let id = self.id;
         let coordinator = self.coordinator.clone();
         let timestamp_source = self.timestamp_source.clone();
+        let agent_takes_floor = self.plan.agent_takes_floor;
         let decision_write = async move {
             delay_point("two-phase commit: after the prepares").await;
             let floor = match timestamp_source {
+                Some(_) if agent_takes_floor => Some(CommitTime::default()),
                 Some(term) => Some(term.now().await.inspect_err(|_| branch.iter().for_each(|agent| agent.rollback()))?),
                 None => None,
             };
@@ -354,7 +389,7 @@ impl CommitDriver {
                     timestamp_request.await
                 }
                 Some(timestamp_request) => timestamp_request.now_or_never().flatten(),
-                None => floor.map(|floor| Timestamp(floor.micros)),
+                None => floor.filter(|_| !agent_takes_floor).map(|floor| Timestamp(floor.micros)),
             };
             coordinator.record_timestamp(id, decision.timestamp);
             delay_point("two-phase commit: between the timestamp and the decision").await;
@@ -364,7 +399,11 @@ impl CommitDriver {
             };
             if let Some((agents, agent)) = coordinator.agents.as_ref().zip(decision.ledger) {
                 let floor = floor.ok_or_else(|| Error::internal("a commit with a last agent has no timestamp"))?;
-                return agents.vote(&*branch, agent, decision, floor, coordinator.finished_through(id)).await;
+                let at = agents.vote(&*branch, agent, decision, floor, coordinator.finished_through(id)).await?;
+                if agent_takes_floor {
+                    coordinator.record_timestamp(id, Some(at));
+                }
+                return Ok(at);
             }
             log::write(&*branch, &decision)?;
             branch.commit().await.map(|written_at| floor.map_or(written_at, |floor| Timestamp(floor.micros)))
@@ -509,7 +548,7 @@ impl CommitDriver {
         if !self.in_history {
             let committed = self.commit_timestamp().is_some();
             let reason = self.rollback_reason.take();
-            self.coordinator.record_outcome(self.id, committed, reason, self.has_agent);
+            self.coordinator.record_outcome(self.id, committed, reason, self.plan.agent.is_some());
         }
         self.coordinator.active.lock().remove(&self.id);
         self.finished = true;

@@ -33,7 +33,7 @@ mod running;
 mod snapshot_driver;
 mod votes;
 
-pub(crate) use drive::{CommitBranch, OutcomeHook, commit};
+pub(crate) use drive::{CommitBranch, CommitPlan, OutcomeHook, commit};
 pub(crate) use history::History;
 pub(crate) use ledger::LedgerTime;
 pub(crate) use log::read as decisions;

@@ -252,7 +252,8 @@ impl Node {
             let weak_context = Arc::downgrade(&context);
             supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));
         }
-        let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
+        let sequences =
+            Arc::new(SequenceService { node: context.clone(), row_ids: Arc::new(AtomicI64::new(next_row_id)) });
         let change_log = Arc::new(ChangeLog::new(context.clone()));
         Arc::new(Node {
             slots: SlotService::start(&context, change_log.clone()),

@@ -5,18 +5,20 @@
 
 use crate::cluster::term::{NodeRequest, Term, term_ended};
 use crate::shared::context::NodeContext;
-use crate::shared::sequence_ranges::range_size;
+use crate::shared::sequence_ranges::RangePolicy;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_ports::cluster::SequenceAllocator;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 /// Allocates sequence values, locally or at the coordinator.
+#[derive(Clone)]
 pub(super) struct SequenceService {
     pub(super) node: Arc<NodeContext>,
     /// The next hidden row ID.
-    pub(super) row_ids: AtomicI64,
+    pub(super) row_ids: Arc<AtomicI64>,
 }
 
 impl SequenceService {
@@ -49,15 +51,22 @@ impl SequenceService {
     }
 
     /// Returns the sequence if nodes take ranges of its values.
-    fn sequence_with_ranges(&self, id: RelationId) -> Option<Arc<Sequence>> {
+    fn sequence_with_ranges(&self, id: RelationId) -> Option<(Arc<Sequence>, RangePolicy)> {
         let catalog = self.node.catalog.current.load();
-        catalog.sequences().get(&id).filter(|sequence| range_size(sequence) > 1).cloned()
+        let sequence = catalog.sequences().get(&id)?;
+        RangePolicy::of(&catalog, sequence).map(|policy| (sequence.clone(), policy))
     }
 
-    async fn next_in_cluster(&self, term: &Term, id: RelationId, count: u32) -> Result<i64> {
-        let allocate = |count: u32| self.allocate(term, id, count);
-        let Some(sequence) = self.sequence_with_ranges(id) else { return allocate(count).await };
-        let first = self.node.sequence_ranges.next(&sequence, count, allocate).await?;
+    async fn next_in_cluster(&self, term: &Arc<Term>, id: RelationId, count: u32) -> Result<i64> {
+        let Some((sequence, policy)) = self.sequence_with_ranges(id) else {
+            return self.allocate(term, id, count).await;
+        };
+        let allocate = |count: u32| -> BoxFuture<'static, Result<i64>> {
+            let service = self.clone();
+            let term = term.clone();
+            Box::pin(async move { service.allocate(&term, id, count).await })
+        };
+        let first = self.node.sequence_ranges.next((&sequence, policy), count, allocate).await?;
         // A node that has left the term is no longer told to discard its ranges.
         term.confirm_lease().await.map(|()| first)
     }

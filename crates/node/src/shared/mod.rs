@@ -8,6 +8,7 @@ pub(crate) mod context;
 pub(crate) mod damaged_sites;
 pub(crate) mod fragment_versions;
 pub(crate) mod home;
+pub(crate) mod lost_groups;
 pub(crate) mod meter;
 pub(crate) mod notifications;
 pub(crate) mod orphans;

@@ -2,7 +2,7 @@
 //! on a table's replication protocol.
 //!
 //! Invariant: a writer conflicts with every holder of the row's lock on the first replica. For a leaderless table, this
-//! holds only on the replica to which it writes.
+//! holds only on the replica to which it writes. A foreign key locks only one copy of a global table, which may be any.
 
 use atoll_model::{Error, ErrorKind, Fragment, PendingReplica, Replication, Result, SiteId, Table};
 use atoll_ports::site::Replica;

@@ -10,15 +10,15 @@
 //! sites, the new catalog is therefore written together with the commit decision.
 //!
 //! Invariant: locks are released once the outcome is known and any committed catalog is published, even if the session
-//! has stopped waiting. After a parallel commit, the client may get its response first.
+//! has stopped waiting. After a parallel commit or one across regions, the client may get its response first.
 
 use super::branches::{BranchList, dropped_site_error};
 use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::pending_catalog::CatalogOverlay;
 use super::usage::Usage;
-use super::{Txn, commit_metrics};
-use crate::coordinator::{self, CommitBranch, Committed, OutcomeHook};
+use super::{Txn, commit_metrics, region_commit};
+use crate::coordinator::{self, CommitBranch, CommitPlan, Committed, OutcomeHook};
 use crate::metadata::persist::Purge;
 use crate::shared::change_log::{CommitTicket, records};
 use crate::shared::context::NodeContext;
@@ -70,7 +70,12 @@ impl Committer<'_> {
         if has_writes {
             commit_metrics::count(!is_one_phase);
         }
-        let is_in_groups = has_writes && !changes_catalog && self.can_commit_in_groups(&branches, is_one_phase);
+        let is_across_regions = !is_one_phase
+            && !changes_catalog
+            && region_commit::spans_regions(self.node, &branches)
+            && self.can_commit_in_groups(&branches, true);
+        let is_in_groups =
+            has_writes && !changes_catalog && !is_across_regions && self.can_commit_in_groups(&branches, is_one_phase);
         if is_in_groups || (is_one_phase && !changes_catalog) {
             let outcome = if is_in_groups {
                 let floor = ticket.as_ref().map_or_else(|| self.early_floor(), |ticket| ticket.floor);
@@ -117,7 +122,7 @@ impl Committer<'_> {
             });
             return task.write_result().await;
         }
-        let commit_branches = match self.commit_participants(branches, is_voter) {
+        let mut commit_branches = match self.commit_participants(branches, is_voter) {
             Ok(commit_branches) => commit_branches,
             Err(error) => {
                 finalizer.on_outcome(false).await;
@@ -125,7 +130,17 @@ impl Committer<'_> {
             }
         };
         let agent = self.choose_agent(&commit_branches);
-        coordinator::commit(&self.node.coordinator, self.id, commit_branches, agent, finalizer).await
+        let plan = if is_across_regions {
+            Box::pin(region_commit::plan(self.node, self.id, self.options, &mut commit_branches, agent)).await
+        } else {
+            CommitPlan { agent, ..CommitPlan::default() }
+        };
+        let outcome = coordinator::commit(&self.node.coordinator, self.id, commit_branches, plan, finalizer).await;
+        if plan.responds_early && outcome.is_ok() {
+            // LOCK ... NOWAIT fails at once if it meets an access.
+            self.owner.lock_set.release_accesses();
+        }
+        outcome
     }
 
     /// Returns the early floor, raised above any snapshot that has since listed the transaction as running.

@@ -11,6 +11,7 @@ use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::{TableLockRequest, is_ddl_lock};
 use crate::metadata::prepared_registry::PreparedRecord;
 use crate::shared::context::NodeContext;
+use crate::shared::lost_groups::has_lost_quorum;
 use crate::shared::orphans::{has_unprepared_orphan, may_have_orphans, settle_group};
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, probes};
 use atoll_ports::cluster::TableLock;
@@ -142,7 +143,10 @@ impl Locker<'_> {
             }
         }
         for site in sites {
-            while has_unprepared_orphan(self.node, site).await {
+            // Each group that cannot respond would cost a timeout, while the table's writers wait.
+            while !has_lost_quorum(self.node, &self.node.catalog.latest(), site)
+                && has_unprepared_orphan(self.node, site).await
+            {
                 probes::rare("locks: an exclusive lock waits for the commit of a failed node");
                 let detail = "A commit of a failed node is still in progress.";
                 self.pause_within_timeout(started_at).await.map_err(|error| error.detail(detail))?;

@@ -84,6 +84,11 @@ impl<'a> Phase<'a> {
         self.add(replica.needing(needed), action).map(|()| true)
     }
 
+    /// Returns the replica that locks a parent row, if possible in a group that already has steps.
+    pub(super) fn parent_replica(&self, parent: &Arc<Table>, position: usize) -> Result<Replica> {
+        self.branches.parent_replica(parent, position, &self.sites())
+    }
+
     /// Returns one site of each participant.
     pub(super) fn sites(&self) -> Vec<SiteId> {
         self.batches.iter().map(|batch| batch.site).collect()

@@ -120,8 +120,9 @@ impl Placement<'_> {
             RowPlacement::Nowhere => Err(no_fragment_error(table, row)),
             RowPlacement::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
-                let fragments = 0..parent.fragments.len();
-                self.locked_parent(&parent, None, &[&*value], fragments)
+                let mut fragments: Vec<usize> = (0..parent.fragments.len()).collect();
+                self.branches.sort_local_first(&parent, &mut fragments);
+                self.locked_parent(&parent, None, &[&*value], fragments.into_iter())
                     .await?
                     .ok_or_else(|| no_parent_error(table, row, &parent))
             }
@@ -167,7 +168,7 @@ impl Placement<'_> {
         };
         let mut parent_fragment = None;
         for fragment_index in fragments {
-            let replica = route::first_replica(parent, fragment_index)?.needing(ColumnMask::NONE);
+            let replica = self.branches.parent_replica(parent, fragment_index, &[])?.needing(ColumnMask::NONE);
             let branch = self.branches.branch_at(replica.site).await?;
             if branch.find_unique(&replica, index, &owned, LockMode::KeyShared).await?.is_some() {
                 parent_fragment = Some(fragment_index);
@@ -195,6 +196,21 @@ impl Placement<'_> {
             && sites.all(|site| definitions.sites().is_stored_embedded(*site));
         let max_lookups = probes::threshold("unique search: concurrent lookups", 2, MAX_CONCURRENT_LOOKUPS);
         if is_concurrent { (max_lookups / values.max(1)).max(1) } else { 1 }
+    }
+
+    /// Like [`Placement::fragments_of_unique`], for a parent row, which is usually in the region of its child. Shared
+    /// locks do not conflict with each other, so their order is free.
+    pub(super) async fn fragments_of_parent(
+        &self,
+        parent: &Arc<Table>,
+        index: Option<IndexId>,
+        values: &[Value],
+    ) -> Result<Vec<usize>> {
+        let mut fragments = self.fragments_of_unique(parent, index, values).await?;
+        if fragments.len() > 1 && parent.is_placed_by_values() {
+            self.branches.sort_local_first(parent, &mut fragments);
+        }
+        Ok(fragments)
     }
 
     /// Returns the fragments that can contain a row with the given unique values, the most likely first.

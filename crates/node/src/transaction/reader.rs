@@ -110,6 +110,11 @@ impl Reader<'_> {
         if let Some((_, site)) = choices.iter().find(|(f, site)| *f == fragment.id && reads.contains(site)) {
             return Some(*site);
         }
+        if table.is_global() {
+            let site = self.branches.copy_to_read(table)?;
+            choices.push((fragment.id, site));
+            return Some(site);
+        }
         let serving = self.node.sites.reachable(reads);
         // Prefer a site that the statement already reads from, so that joins can be pushed down.
         let co_located = serving.iter().find(|site| choices.iter().any(|(_, chosen)| chosen == *site)).copied();

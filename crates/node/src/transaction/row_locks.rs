@@ -1,6 +1,7 @@
 //! Row locks.
 //!
-//! Invariant: a row is locked at every participant that stores a replica, always in the order of its route.
+//! Invariant: a row is locked at every participant that stores a replica, always in the order of its route. The
+//! copies of a global table after the first are locked together.
 
 use super::branches::Branches;
 use super::leaderless::LeaderlessAccess;
@@ -12,6 +13,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::route::{self, missing_fragment_error};
 use atoll_model::{ColumnMask, Result, SiteId, Table, Value, costly_invariant, probes};
 use atoll_ports::cluster::FragmentKeys;
+use atoll_ports::join::join_all;
 use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica, StepAction};
 use atoll_ports::task::delay_point;
 use std::sync::Arc;
@@ -42,6 +44,9 @@ impl RowLocker<'_> {
         wait: LockWait,
         needed: ColumnMask,
     ) -> Result<Vec<LockedRow>> {
+        if table.is_global() {
+            self.branches.check_copies_reachable(table)?;
+        }
         let replicas = self.leaderless.route_for_locking(table, fragment_index).await?.locks;
         let first = route::replica(
             table,
@@ -81,11 +86,19 @@ impl RowLocker<'_> {
             }
         }
         let mut do_replicas_differ = false;
-        for replica in &replicas {
+        // The first copy of a global table has ordered its writers, and the others may be many and far away.
+        let together = if first.table.is_global() { replicas.len().max(1) } else { 1 };
+        for replicas in replicas.chunks(together) {
             delay_point("row lock: between two replicas").await;
-            for (row, own) in locked.iter_mut().zip(self.lock_at(replica, keys, mode, wait).await?) {
-                do_replicas_differ |= row.locked && own.locked && row.row.is_some() != own.row.is_some();
-                combine(row, &own);
+            let mut requests = Vec::with_capacity(replicas.len());
+            for replica in replicas {
+                requests.push(self.lock_at(replica, keys, mode, wait));
+            }
+            for result in join_all(requests).await {
+                for (row, own) in locked.iter_mut().zip(result?) {
+                    do_replicas_differ |= row.locked && own.locked && row.row.is_some() != own.row.is_some();
+                    combine(row, &own);
+                }
             }
         }
         // An insert locks no hidden key, so the locks have not waited for one that only some replicas have committed.

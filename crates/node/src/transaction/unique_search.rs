@@ -63,6 +63,18 @@ impl UniqueSearch {
         Ok(true)
     }
 
+    /// Like [`UniqueSearch::add_steps`], for the parent rows of a foreign key. One copy of a global table locks them.
+    pub(super) fn add_parent_steps(&mut self, phase: &mut Phase<'_>, parent: &Arc<Table>) -> Result<bool> {
+        if !parent.is_global() || self.probes > max_probes() {
+            return self.add_steps(phase, parent, LockMode::KeyShared, ColumnMask::NONE);
+        }
+        for ((position, index), probes) in &mut self.steps {
+            let copy = phase.parent_replica(parent, *position)?.needing(ColumnMask::NONE);
+            phase.add(copy, StepAction::FindUnique(*index, std::mem::take(&mut probes.values), LockMode::KeyShared))?;
+        }
+        Ok(true)
+    }
+
     /// Takes the results of the steps. Returns the fragment and the row of each lookup.
     pub(super) fn finish(self, results: &mut impl Iterator<Item = StepResult>) -> Result<Vec<FoundRow>> {
         let mut found = vec![None; self.lookups];

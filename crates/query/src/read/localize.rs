@@ -81,6 +81,7 @@ pub(crate) fn localize(
 ) -> Result<LocalizedPlan> {
     let database = Subject::Database(txn.counters().database());
     let mut reductions = vec![];
+    let mut global_fragments = vec![];
     // `scan_contexts` and the traversal below visit the scans in the same order.
     let mut contexts = join::scan_contexts(&plan).into_iter();
     let plan = rewriting::plan_up(plan, &mut |node| {
@@ -110,12 +111,21 @@ pub(crate) fn localize(
         }
         // The transaction must know all sites of the statement before it takes the first snapshot.
         for &position in &kept {
-            txn.site_for_read(&FragmentRef { table: table.table.clone(), position });
+            let fragment = FragmentRef { table: table.table.clone(), position };
+            if table.table.is_global() {
+                global_fragments.push(fragment);
+            } else {
+                txn.site_for_read(&fragment);
+            }
         }
         let bound = table.bind(Binding { txn: txn.clone(), cluster: cluster.clone(), fragments: kept, site: None });
         scan.source = Arc::new(bound);
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })?;
+    // A global table is read beside the rows of the other tables.
+    for fragment in &global_fragments {
+        txn.site_for_read(fragment);
+    }
     let (plan, fallback) = match push_down(&plan.data, cluster, txn)? {
         // The fallback plan has no pushdown. It still works for every site, because all sites support plain scans.
         Some(pushed_down) => (pushed_down, Some(plan.data)),

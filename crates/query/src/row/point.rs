@@ -143,6 +143,11 @@ impl<'a> Run<'a> {
         let earlier = self.point.table.earlier_layout(self.cx.txn);
         let stored = earlier.as_ref().unwrap_or(&self.point.table);
         let (key, fragments) = self.locate(stored)?;
+        if fragments.len() > 1
+            && let Some((_, row)) = Box::pin(self.find_in_region(stored, (&key, fragments.clone()), positions)).await?
+        {
+            return self.result(None, Some(row), positions);
+        }
         self.announce(stored, fragments.clone());
         for position in fragments.clone() {
             let fragment = stored.fragment(position);
@@ -191,6 +196,7 @@ impl<'a> Run<'a> {
                 Access::LockedKey(mode, wait) => self.select_locked(mode, wait, positions).await,
                 Access::GlobalIndex(index) => self.select_by_entry(index, positions).await,
                 Access::LocalIndex(index) => self.select_by_index(index, positions).await,
+                Access::RegionalIndex(index) => self.select_in_region(index, positions).await,
             }
         });
         let (rows, steps) = history::measure(lookup).await;
@@ -222,12 +228,73 @@ impl<'a> Run<'a> {
         };
         let fragment = self.point.table.fragment(0);
         self.plan.declare_reads(txn, false);
-        txn.site_for_read(&fragment);
+        let Some(rows) = self.search_index(&fragment, index, key, positions).await? else { return Ok(None) };
+        self.count_lookup(Some(index), !rows.is_empty());
+        metrics::record_statement(1);
+        Ok(Some(rows))
+    }
+
+    /// Searches the fragments of this node's region, each at its own time. A row that has the values is the only one at
+    /// that time. Otherwise the evaluator asks all fragments in one snapshot, because the row may have moved.
+    async fn select_in_region(&self, index: IndexId, positions: &[usize]) -> Result<Option<Vec<Row>>> {
+        let stored = &*self.point.table;
+        let txn = self.cx.txn;
+        let is_usable = self.plan.can_use_all_indexes(txn) && stored.earlier_layout(txn).is_none();
+        let key = is_usable.then(|| self.index_key(index)).flatten();
+        let Some(key) = key.filter(|key| !key.iter().any(Value::is_null)) else { return Ok(None) };
+        for position in self.fragments_in_region(stored, stored.positions()) {
+            txn.set_reads_announced(true);
+            let rows = self.search_index(&stored.fragment(position), index, key.clone(), positions).await?;
+            if let Some(rows) = rows.filter(|rows| !rows.is_empty()) {
+                self.count_lookup(Some(index), true);
+                metrics::record_statement(1);
+                return Ok(Some(rows));
+            }
+            // The search has opened a snapshot without a timestamp.
+            txn.begin_statement().await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns those of several fragments that belong to this node's region.
+    fn fragments_in_region(&self, stored: &StoredTable, fragments: Range<usize>) -> Vec<usize> {
+        let regions = self.cx.cluster.regions();
+        let Some(local) = regions.local() else { return Vec::new() };
+        let placement = self.plan.catalog.placement();
+        fragments.filter(|position| placement.region_of(&stored.table.fragments[*position]) == Some(local)).collect()
+    }
+
+    /// Looks for a key in this node's region, like [`Run::select_in_region`]. Returns the fragment and the row.
+    async fn find_in_region(
+        &self,
+        stored: &StoredTable,
+        (key, fragments): (&[Value], Range<usize>),
+        positions: &[usize],
+    ) -> Result<Option<(usize, Row)>> {
+        for position in self.fragments_in_region(stored, fragments) {
+            if let Some(row) = self.cx.txn.get_single_row(&stored.fragment(position), key, positions).await? {
+                return Ok(Some((position, row)));
+            }
+            self.cx.txn.begin_statement().await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the rows of a fragment that have the values of a unique index, unless the evaluator must decode them.
+    async fn search_index(
+        &self,
+        fragment: &FragmentRef,
+        index: IndexId,
+        key: Vec<Value>,
+        positions: &[usize],
+    ) -> Result<Option<Vec<Row>>> {
+        let txn = self.cx.txn;
+        txn.site_for_read(fragment);
         let columns = positions.to_vec();
         let range = KeyRange::prefix(key);
         // With room for a second row, the first batch also finds the end of the range.
         let request = ScanRequest { columns, index: Some(index), range, reverse: false, limit: None, batch_size: 2 };
-        let mut chunks = txn.scan_rows(&fragment, request, ColumnMask::ALL)?;
+        let mut chunks = txn.scan_rows(fragment, request, ColumnMask::ALL)?;
         let mut rows = Vec::new();
         while let Some(chunk) = chunks.try_next().await? {
             let RowChunk::Decoded { rows: found, .. } = chunk else { return Ok(None) };
@@ -235,8 +302,6 @@ impl<'a> Run<'a> {
                 rows.push(self.result_row(positions, values.into_iter())?);
             }
         }
-        self.count_lookup(Some(index), !rows.is_empty());
-        metrics::record_statement(1);
         Ok(Some(rows))
     }
 
@@ -419,9 +484,15 @@ impl<'a> Run<'a> {
         let needed = self.plan.large_values.locked;
         txn.check_writable(&stored.table)?;
         txn.lock_table(&stored.table, TableLock::Write).await?;
+        // A lock on a missing key in another region would make that region take part in the commit.
+        let mut likely = None;
+        if fragments.len() > 1 {
+            let found = Box::pin(self.find_in_region(stored, (&keys[0], fragments.clone()), &stored.key)).await?;
+            likely = found.map(|(position, _)| position);
+        }
         let mut restarts = Restarts::default();
         loop {
-            for position in fragments.clone() {
+            for position in likely.take().into_iter().chain(fragments.clone()) {
                 let mut locked = match txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait, needed).await {
                     Ok(locked) => locked,
                     Err(error) => {

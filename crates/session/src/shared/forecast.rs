@@ -54,6 +54,9 @@ impl Forecast {
 
     /// Returns the forecast for a change without routines or triggers, whose relations are known.
     pub(crate) fn of_change(catalog: &Catalog, identity: &Identity, plan: &RowPlan) -> Option<Arc<Forecast>> {
+        if plan.changes_global_table() {
+            return None;
+        }
         let command = plan.algebra.command;
         let role = &*identity.current_user;
         let mut search = Search::new(catalog, identity, true);
@@ -87,7 +90,7 @@ impl Forecast {
     /// Returns the forecast for a query without routines. The session has already locked all that it reads.
     pub(crate) fn of_query(catalog: &Catalog, identity: &Identity, plan: &RowPlan) -> Option<Arc<Forecast>> {
         // `nextval` needs a lock.
-        if plan.has_effects {
+        if plan.has_effects || plan.changes_global_table() {
             return None;
         }
         let mut search = Search::new(catalog, identity, false);
@@ -213,7 +216,8 @@ impl<'a> Search<'a> {
         }
         if let Some(sequence) = catalog.sequences().get(&id) {
             // Each node has its own range of such a sequence, so the session's values would not ascend.
-            return sequence.traits.cache.is_none_or(|cache| cache <= 1).then_some(());
+            let has_ranges = sequence.traits.cache.is_some_and(|cache| cache > 1);
+            return (!has_ranges && !catalog.placement().is_regional_sequence(sequence)).then_some(());
         }
         if let Some(table) = catalog.tables().get(&id) {
             self.add_table(table)?;
@@ -245,6 +249,10 @@ impl<'a> Search<'a> {
 
     /// Checks that the host of the statement's group has all rows of a table.
     fn add_sites(&mut self, table: &Table) -> Option<()> {
+        // Every default group has a copy. The host declines a routine that writes to it.
+        if table.is_global() {
+            return Some(());
+        }
         let sites = self.catalog.sites();
         for site in table.fragments.iter().chain(table.target_fragments()).flat_map(|own| own.all_replicas()) {
             self.groups.insert(site);

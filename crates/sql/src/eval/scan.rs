@@ -235,7 +235,9 @@ fn requested_order(
 
 /// Announces the scans of a statement that has several, with the restrictions that are known at its start.
 pub(super) fn announce<'a>(m: &mut Machine<'a>, root: &'a Relation) -> Result<()> {
-    let scans = if m.backend.announcements().is_some() { algebra::scans(root) } else { Vec::new() };
+    let Some(announcements) = m.backend.announcements() else { return Ok(()) };
+    let mut scans = algebra::scans(root);
+    scans.sort_by_key(|(scan, _)| announcements.is_announced_last(&scan.table));
     for (scan, conditions) in scans.iter().filter(|_| scans.len() > 1) {
         let bounds = algebra::bounds(scan, conditions, &mut Expr::is_constant);
         let restrictions = try_restrictions(m, &bounds);

@@ -48,6 +48,12 @@ impl<'a> Placement<'a> {
         self.catalog.allocations.get(&root).is_some_and(|allocation| allocation.on_default_groups)
     }
 
+    /// Returns true if a regional table owns a sequence, so that each node takes ranges of its values.
+    pub fn is_regional_sequence(self, sequence: &crate::Sequence) -> bool {
+        let owner = sequence.owned_by.and_then(|(table, _)| self.catalog.tables.get(&table));
+        !sequence.cycle && owner.is_some_and(|table| self.is_regional(table))
+    }
+
     /// Returns true if a table's fragments were declared explicitly.
     pub fn has_declared_fragments(self, table: &Table) -> bool {
         let is_declared = |fragment: &Fragment| {

@@ -8,10 +8,11 @@
 
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
+use crate::shared::lost_groups::has_lost_quorum;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag, probes};
-use atoll_ports::cluster::{CommitControl as _, NodeInfo, SchemaChanges as _};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, NodeInfo, SchemaChanges as _};
 use atoll_ports::task::{self, delay_point};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,7 +45,10 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
     for site in stale_sites.collect::<BTreeSet<_>>() {
         let Ok(open) = node.sites.get(site) else { continue };
         // Check whether the site responds.
-        if damaged_sites::is_damaged(node, &definitions, site) || open.site.in_doubt().await.is_err() {
+        if damaged_sites::is_damaged(node, &definitions, site)
+            || has_lost_quorum(node, &definitions, site)
+            || open.site.in_doubt().await.is_err()
+        {
             continue;
         }
         let Some(name) = definitions.sites().get(&site).map(|s| s.name.clone()) else { continue };
@@ -66,6 +70,9 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
     if !definitions.placement().can_mark_site_stale(site, false) {
         return Ok(());
     }
+    if has_lost_quorum(node, &definitions, site) {
+        return mark_lost_groups_stale(node).await;
+    }
     // The outage may already be over.
     let Ok(open) = node.sites.get(site) else { return Ok(()) };
     if open.site.in_doubt().await.is_ok() {
@@ -78,6 +85,26 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
     } else {
         tracing::warn!(site = name, "a site is down; its replicas were marked stale");
     }
+    Ok(())
+}
+
+/// Marks the replicas in all groups without a quorum stale. The groups of a region fail together.
+async fn mark_lost_groups_stale(node: &Arc<NodeContext>) -> Result<()> {
+    let txn = Txn::begin_queueing(node, maintenance_options());
+    txn.lock_definitions(&[]).await?;
+    let catalog = txn.catalog();
+    let mut names = vec![];
+    for group in catalog.sites().groups().filter(|group| has_lost_quorum(node, &catalog, group.id)) {
+        names.push((group.id, group.name.clone()));
+    }
+    for (group, name) in &names {
+        if txn.catalog().placement().can_mark_site_stale(*group, false) {
+            txn.apply(CatalogCommand::MarkSiteStale { site: name.clone(), lost: false }).await?;
+        }
+    }
+    commit_replica_change(node, txn).await?;
+    let groups: Vec<&str> = names.iter().map(|(_, name)| name.as_str()).collect();
+    tracing::warn!(?groups, "replica groups have lost their quorum; their replicas were marked stale");
     Ok(())
 }
 

@@ -7,6 +7,7 @@
 pub(super) mod deferred;
 pub(super) mod exclusion;
 pub(super) mod records;
+mod regional;
 mod steps;
 
 use super::branches::Branches;
@@ -53,11 +54,15 @@ impl GlobalUniqueIndex<'_> {
         if branch.find_unique(&replica, self.index, values, LockMode::Exclusive).await?.is_none() {
             return Ok(());
         }
+        Err(self.duplicate_error(&replica.table, values))
+    }
+
+    fn duplicate_error(&self, table: &Table, values: &[Value]) -> Error {
         let message = format!("duplicate key value violates unique constraint \"{}\"", self.name);
-        Err(Error::new(ErrorKind::UniqueViolation, message)
-            .detail(format!("Key {} already exists.", replica.table.describe(self.columns, values)))
+        Error::new(ErrorKind::UniqueViolation, message)
+            .detail(format!("Key {} already exists.", table.describe(self.columns, values)))
             .constraint(self.name)
-            .table(&replica.table.name))
+            .table(&table.name)
     }
 }
 
@@ -74,6 +79,8 @@ pub(super) struct PendingChecks<'t> {
     exclusions: Vec<(Exclusion<'t>, Vec<NewRow>)>,
     /// True if rows enter an index although their visible values stay. The check of such a build is never deferred.
     builds_index: bool,
+    /// True if the other fragments are only [probed](regional) for the unique values.
+    is_regional: bool,
 }
 
 impl<'t> PendingChecks<'t> {
@@ -83,6 +90,7 @@ impl<'t> PendingChecks<'t> {
         let exclusions =
             table.indexes.iter().filter_map(|index| Some((Exclusion::of(table, index)?, vec![]))).collect();
         let (unique_values, parent_keys, builds_index) = Default::default();
+        let is_regional = !indexes.is_empty() && definitions.placement().is_regional(table);
         Ok(PendingChecks {
             table,
             definitions,
@@ -93,6 +101,7 @@ impl<'t> PendingChecks<'t> {
             kept_parent_keys: vec![],
             exclusions,
             builds_index,
+            is_regional,
         })
     }
 
@@ -133,6 +142,14 @@ impl<'t> PendingChecks<'t> {
     /// Adds the locks that an updated row needs if its key or its fragment changes. A transaction that deletes a parent
     /// could otherwise look for the row in its old place, and miss it.
     pub(super) fn add_move(&mut self, (old, from): (&Row, usize), (new, to): (&Row, usize)) {
+        for (constraint, index) in self.indexes.iter().enumerate().filter(|_| self.is_regional && from != to) {
+            if index.invalid.is_none_or(|own| !own.is_pending(self.table, new))
+                && changed_values(Some(old), new, &index.positions).is_none()
+                && let Some(values) = changed_values(None, new, &index.positions)
+            {
+                self.unique_values.push(Lookup { constraint, fragment_index: to, values });
+            }
+        }
         if self.references.is_empty() {
             return;
         }
@@ -163,6 +180,9 @@ impl ConstraintChecker<'_> {
     pub(super) async fn check_unique(&self, checks: &PendingChecks<'_>) -> Result<()> {
         for (exclusion, rows) in &checks.exclusions {
             Box::pin(self.deferred.check_or_defer(checks.table, exclusion, rows.clone(), !checks.builds_index)).await?;
+        }
+        if checks.is_regional && !checks.unique_values.is_empty() {
+            return Box::pin(self.probe_unique_values(checks)).await;
         }
         self.check_global_uniqueness(checks.table, &checks.indexes, &checks.unique_values).await
     }
@@ -213,7 +233,7 @@ impl ConstraintChecker<'_> {
             return Ok(vec![lookup.fragment_index]);
         }
         let values: Vec<Value> = reference.parent_key(lookup).into_iter().cloned().collect();
-        self.placement.fragments_of_unique(&reference.parent, reference.parent_index.index, &values).await
+        self.placement.fragments_of_parent(&reference.parent, reference.parent_index.index, &values).await
     }
 
     async fn check_parents(&self, checks: &PendingChecks<'_>, parent_keys: &[Lookup<usize>]) -> Result<()> {

@@ -39,12 +39,16 @@ impl ConstraintChecker<'_> {
         if !checks.exclusions.is_empty() {
             return Ok(CheckSteps::default());
         }
-        let mut search = UniqueSearch::default();
-        for Lookup { constraint, fragment_index, values } in &checks.unique_values {
-            let others = (0..checks.table.fragments.len()).filter(|other| other != fragment_index);
-            search.add(checks.indexes[*constraint].index, values, others);
+        let mut unique = None;
+        // The probes of a regional table must follow the writes.
+        if !checks.is_regional {
+            let mut search = UniqueSearch::default();
+            for Lookup { constraint, fragment_index, values } in &checks.unique_values {
+                let others = (0..checks.table.fragments.len()).filter(|other| other != fragment_index);
+                search.add(checks.indexes[*constraint].index, values, others);
+            }
+            unique = search.add_steps(phase, checks.table, LockMode::Exclusive, ColumnMask::NONE)?.then_some(search);
         }
-        let unique = search.add_steps(phase, checks.table, LockMode::Exclusive, ColumnMask::NONE)?.then_some(search);
         let parent_keys = if checks_parents { checks.parent_keys.as_slice() } else { &[] };
         Ok(CheckSteps {
             unique,
@@ -110,9 +114,7 @@ impl ConstraintChecker<'_> {
             if checks.table.foreign_keys[reference.foreign_key_index].deferral.is_never() {
                 let lookups: Vec<_> = parent_keys.iter().filter(|lookup| lookup.constraint == constraint).collect();
                 let mut own = self.parent_search(checks, reference, &lookups, likely)?;
-                if !own.keys.is_empty()
-                    && own.search.add_steps(phase, &reference.parent, LockMode::KeyShared, ColumnMask::NONE)?
-                {
+                if !own.keys.is_empty() && own.search.add_parent_steps(phase, &reference.parent)? {
                     parents.push(own);
                 }
             }

@@ -458,7 +458,9 @@ impl<'a> ChildSearch<'a> {
         } else {
             (0..self.parent.fragments.len()).collect()
         };
-        let sites = fragments.into_iter().filter_map(|own| Route::for_fragment(self.parent, own)?.locks.first());
+        let locking_replicas = if self.parent.is_global() { usize::MAX } else { 1 };
+        let routes = fragments.into_iter().filter_map(|own| Route::for_fragment(self.parent, own));
+        let sites = routes.flat_map(|route| route.locks.iter().take(locking_replicas));
         let participants = sites.map(|site| self.row_locks.node.sites.participant(*site));
         Ok(participants.collect::<Result<BTreeSet<_>>>()?.into_iter().collect())
     }

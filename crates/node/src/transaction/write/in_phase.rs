@@ -52,7 +52,9 @@ impl Writer<'_> {
         }
         // One participant runs the steps in their usual order. Only the usual path reports a duplicate entry properly.
         let is_ordered = phase.sites().len() == 1 && !has_entries;
-        let results = if table.fragments.len() > 1 && phase.may_take_floor() {
+        // Within a region, the phase is over long before the floor arrives, and a probe or a stamp would discard that.
+        let is_regional = || self.catalog.definitions().placement().is_regional(table);
+        let results = if table.fragments.len() > 1 && phase.may_take_floor() && !is_regional() {
             phase.try_run_with_floor().await?
         } else if is_ordered {
             Some(phase.run().await?)

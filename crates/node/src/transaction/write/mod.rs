@@ -12,6 +12,7 @@ mod cascade;
 mod cascade_order;
 mod child_rows;
 mod children;
+mod copies;
 mod entries;
 pub(super) mod event_buffer;
 mod in_phase;
@@ -400,28 +401,32 @@ impl Writer<'_> {
         };
         self.usage.record_write(&table.fragments[fragment_index]);
         let images = (!joining.is_empty()).then(|| changes.clone());
-        for site in others {
-            let replica = route::replica(table, fragment_index, *site)?;
-            self.node.sites.write_metrics(*site)?.count(&changes);
-            self.branches.detect_site_failure(
-                *site,
-                self.branches.branch_at(*site).await?.apply(&replica, changes.clone()).await,
-            )?;
-        }
-        let replica = route::replica(table, fragment_index, *last)?;
-        self.node.sites.write_metrics(*last)?.count(&changes);
-        // The failure of one of several replicas must be noticed here, so that it can be marked stale.
-        let may_buffer = self.node.role.term.is_some()
-            && others.is_empty()
-            && joining.is_empty()
-            && self.catalog.definitions().sites().is_stored_embedded(*last);
-        let branch = self.branches.branch_at(*last).await?;
-        let outcome = if may_buffer {
-            branch.apply_buffered(&replica, changes, Buffering::IfInfallible).await
+        if table.is_global() {
+            Box::pin(self.apply_to_copies(table, writes, &changes)).await?;
         } else {
-            branch.apply(&replica, changes).await
-        };
-        self.branches.detect_site_failure(*last, outcome)?;
+            for site in others {
+                let replica = route::replica(table, fragment_index, *site)?;
+                self.node.sites.write_metrics(*site)?.count(&changes);
+                self.branches.detect_site_failure(
+                    *site,
+                    self.branches.branch_at(*site).await?.apply(&replica, changes.clone()).await,
+                )?;
+            }
+            let replica = route::replica(table, fragment_index, *last)?;
+            self.node.sites.write_metrics(*last)?.count(&changes);
+            // The failure of one of several replicas must be noticed here, so that it can be marked stale.
+            let may_buffer = self.node.role.term.is_some()
+                && others.is_empty()
+                && joining.is_empty()
+                && self.catalog.definitions().sites().is_stored_embedded(*last);
+            let branch = self.branches.branch_at(*last).await?;
+            let outcome = if may_buffer {
+                branch.apply_buffered(&replica, changes, Buffering::IfInfallible).await
+            } else {
+                branch.apply(&replica, changes).await
+            };
+            self.branches.detect_site_failure(*last, outcome)?;
+        }
         if let Some(images) = images {
             let images = rows::after_images(table, images);
             for (site, backfill) in joining {

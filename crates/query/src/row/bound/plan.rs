@@ -284,7 +284,8 @@ impl RowPlan {
         let summary = Arc::new(Summary::of(&algebra.root, RuleCache::new(definitions, identity, options.is_internal)));
         let is_indirect = |access: &TableAccess| !targets.is_empty() && (access.is_barrier || access.view.is_some());
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);
-        let point = Point::of(&algebra.root, &sources).filter(|_| is_plain && algebra.system_times.is_empty());
+        let point = Point::of(&algebra.root, &sources, definitions.catalog())
+            .filter(|_| is_plain && algebra.system_times.is_empty());
         let is_by_key = point.as_ref().is_some_and(|point| point.kind() == RouteKind::Point);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(|column| result_column(column, definitions)).collect(),

@@ -12,7 +12,7 @@ use crate::row::tables::lock_options::lock_options;
 use crate::row::tables::sources::Sources;
 use crate::row::tables::stored_table::StoredTable;
 use crate::schema::Source;
-use atoll_model::{IndexId, SqlType, Table};
+use atoll_model::{Catalog, IndexId, SqlType, Table};
 use atoll_ports::site::{LockMode, LockWait};
 use atoll_sql::algebra::{
     self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, IndexKind, Limit, Modify, Relation,
@@ -49,6 +49,8 @@ pub(crate) enum Access {
     GlobalIndex(Option<IndexId>),
     /// By a unique index of a table with one fragment.
     LocalIndex(IndexId),
+    /// By a unique index of a regional table, if the row is in this node's region.
+    RegionalIndex(IndexId),
 }
 
 pub(crate) enum Operation {
@@ -83,20 +85,22 @@ impl Update {
 
 impl Point {
     /// Returns the point plan of a statement, if it has one.
-    pub(crate) fn of(root: &Relation, sources: &Sources) -> Option<Point> {
+    pub(crate) fn of(root: &Relation, sources: &Sources, catalog: &Catalog) -> Option<Point> {
         let Relation::Project(input, output) = root else { return None };
         match &**input {
             Relation::Modify(input, modify) if output.is_empty() => {
                 change(input, modify, sources).filter(|point| point.can_run(root))
             }
-            _ => query(root, input, output, sources),
+            _ => query(root, input, output, sources, catalog),
         }
     }
 
     pub(crate) fn kind(&self) -> RouteKind {
         match self.access {
             Access::Key => RouteKind::Point,
-            Access::LockedKey(..) | Access::GlobalIndex(_) | Access::LocalIndex(_) => RouteKind::Lookup,
+            Access::LockedKey(..) | Access::GlobalIndex(_) | Access::LocalIndex(_) | Access::RegionalIndex(_) => {
+                RouteKind::Lookup
+            }
         }
     }
 
@@ -109,8 +113,9 @@ impl Point {
             Access::LockedKey(..) => self.table.is_placed_by_key(),
             Access::GlobalIndex(_) => table.is_placed_by_values(),
             Access::LocalIndex(_) => table.fragments.len() == 1,
+            Access::RegionalIndex(id) => table.index(id).is_some_and(|index| !table.is_fragment_local(&index.columns)),
         };
-        let may_take_long = matches!(self.access, Access::LocalIndex(_));
+        let may_take_long = matches!(self.access, Access::LocalIndex(_) | Access::RegionalIndex(_));
         let allows = |call: &FunctionCall| {
             is_cheap_call(call) || (may_take_long && call.function.volatility == Volatility::Immutable)
         };
@@ -118,7 +123,13 @@ impl Point {
     }
 }
 
-fn query(root: &Relation, input: &Relation, output: &[ColumnId], sources: &Sources) -> Option<Point> {
+fn query(
+    root: &Relation,
+    input: &Relation,
+    output: &[ColumnId],
+    sources: &Sources,
+    catalog: &Catalog,
+) -> Option<Point> {
     let query = Unwrapped::of(input, output)?;
     let with_access =
         |query: &Unwrapped<'_>, access| select(query, sources, access).filter(|point| point.can_run(root));
@@ -134,7 +145,9 @@ fn query(root: &Relation, input: &Relation, output: &[ColumnId], sources: &Sourc
         index.kind == IndexKind::Entries && index.is_unique && index.keys.iter().all(|key| key.is_exact)
     };
     let global = table.global_indexes.iter().map(|global| Access::GlobalIndex(global.index));
-    let local = scan.table.indexes.iter().filter(is_searchable).map(|index| Access::LocalIndex(IndexId(index.id)));
+    let is_regional = table.fragments.len() > 1 && catalog.placement().is_regional(table);
+    let by_index = if is_regional { Access::RegionalIndex } else { Access::LocalIndex };
+    let local = scan.table.indexes.iter().filter(is_searchable).map(|index| by_index(IndexId(index.id)));
     let mut accesses = [Access::Key].into_iter().chain(global).chain(local);
     accesses.find_map(|access| with_access(&query, access))
 }
@@ -184,7 +197,7 @@ fn select(query: &Unwrapped<'_>, sources: &Sources, access: Access) -> Option<Po
     let index = match access {
         Access::Key | Access::LockedKey(..) => None,
         Access::GlobalIndex(index) => index,
-        Access::LocalIndex(index) => Some(index),
+        Access::LocalIndex(index) | Access::RegionalIndex(index) => Some(index),
     };
     let (scan, table, key) = keyed_scan(query.input, sources, index)?;
     let mut positions = Vec::new();

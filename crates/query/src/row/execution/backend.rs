@@ -260,6 +260,10 @@ impl Drop for TransactionBackend<'_> {
 }
 
 impl Announcements for TransactionBackend<'_> {
+    fn is_announced_last(&self, table: &algebra::Table) -> bool {
+        matches!(self.plan.source(table), Ok(Source::Table(table)) if table.is_global())
+    }
+
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {
         if let Source::Table(_) | Source::Fragment(..) = self.plan.source(table)? {
             let reader = self.cx.reader_of(self.plan, table)?;

@@ -35,6 +35,11 @@ impl RowPlan {
         fragments.flat_map(|fragment| &fragment.replicas).any(|site| cluster.sites().supports_query_pushdown(*site))
     }
 
+    /// Returns true if the statement writes or locks rows of a global table, which needs all default groups.
+    pub fn changes_global_table(&self) -> bool {
+        self.targets.iter().any(|table| table.is_global()) || self.sources.locked.iter().any(|table| table.is_global())
+    }
+
     /// Returns true for an INSERT of a few plain rows that takes values from a sequence.
     pub fn is_short_insert_with_sequence(&self) -> bool {
         let is_short = |operator: &Relation| match operator {
@@ -90,7 +95,10 @@ impl RowPlan {
         let table = &*point.table.table;
         let is_co_located = |child: &Table, key: &ForeignKey| {
             let parent = self.catalog.tables().get(&key.parent);
-            parent.is_some_and(|parent| self.catalog.placement().is_foreign_key_co_located(child, parent, key))
+            parent.is_some_and(|parent| {
+                (parent.is_global() && !table.is_global())
+                    || self.catalog.placement().is_foreign_key_co_located(child, parent, key)
+            })
         };
         let has_local_indexes = || {
             let mut unique = table.indexes.iter().filter(|index| index.unique);

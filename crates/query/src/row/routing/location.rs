@@ -42,6 +42,10 @@ pub(crate) fn sites_of_run(plan: &RowPlan, cx: &RunContext, program: &Program, p
         let Some(stored) = plan.find_table(&operator.table) else {
             return plan.sources.sites.iter().copied().collect();
         };
+        // It has a copy in the groups of the other tables, and usually one on this node.
+        if stored.table.is_global() {
+            continue;
+        }
         let mut restrictions = Vec::new();
         for bound in algebra::bounds(operator, conditions, &mut |_| true) {
             let kind = algebra::original_bound(&scans, bound.kind);

@@ -71,6 +71,11 @@ impl StoredTable {
         }))
     }
 
+    /// Returns the positions of the fragments that the statement can see.
+    pub(crate) fn positions(&self) -> Range<usize> {
+        self.fragments.clone()
+    }
+
     fn with_types(types: Vec<Type>, table: &Arc<Table>, fragment: Option<usize>) -> Self {
         let mut visible = datums::visible_positions(table);
         if types.len() > visible.len() {

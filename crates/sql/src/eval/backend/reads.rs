@@ -193,4 +193,7 @@ pub trait Announcements {
     /// # Errors
     /// They end the statement.
     fn announce(&mut self, table: &Table, restrictions: &[(usize, Restriction)]) -> Result<()>;
+
+    /// Returns true if the place where a table is read depends on the other tables, which are then announced first.
+    fn is_announced_last(&self, table: &Table) -> bool;
 }

@@ -26,7 +26,7 @@ pub(crate) struct Writes {
     /// The further time that the votes of all participants may need. It is not logged, so a later leader has none.
     #[serde(skip)]
     pub(crate) allowance: Duration,
-    /// For a parallel commit at this leader, the time until which its verdict is expected.
+    /// For a commit whose client does not wait for this leader, the time until which its verdict is expected.
     #[serde(skip)]
     pub(crate) verdict_due_at: Option<Instant>,
 }

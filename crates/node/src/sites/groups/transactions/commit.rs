@@ -265,7 +265,11 @@ impl Leader {
                 // A two-phase commit does not say how long its other participants need. Its coordinator limits that.
                 work.writes.allowance = Duration::MAX;
             }
-            work.writes.verdict_due_at = (!vote.participants.is_empty()).then(|| Instant::now() + VERDICT_DELAY);
+            // The client of a two-phase commit across regions need not wait for a regional group either.
+            let is_regional = handle.driver.setup.group.region().is_some();
+            let may_respond_early = is_regional && prepared_as.is_some_and(|name| !is_held(name));
+            work.writes.verdict_due_at =
+                (!vote.participants.is_empty() || may_respond_early).then(|| Instant::now() + VERDICT_DELAY);
             let (pending, proposal) = self.clock.propose(vote.floor, work.writes.clone(), is_prepare);
             costly_invariant!(proposal > vote.floor, "a proposal is above its floor");
             work.ballot = Some(Ballot { vote: Vote { proposal, ..vote }, marker });

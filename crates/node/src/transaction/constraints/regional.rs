@@ -1,0 +1,59 @@
+//! Checks the new unique values of a regional table, so that only the writer's region takes part in the commit.
+//!
+//! A writer first stores its row, which locks the value in that fragment until the commit. It then *probes* all other
+//! fragments at once: it waits for the holders of the value there, and keeps no lock. Of two writers of one value, the
+//! one that stores its row later therefore meets the other's lock or row.
+//!
+//! Invariant: a row that moves to another fragment is checked like a new one. It could otherwise pass between the
+//! probes of another writer.
+
+use super::{ConstraintChecker, PendingChecks};
+use crate::sites::route;
+use crate::transaction::phase::Phase;
+use atoll_model::{ColumnMask, IndexId, ParticipantId, Result, Value};
+use atoll_ports::site::{LockMode, StepAction};
+use std::collections::BTreeMap;
+
+/// The maximum number of lookups in one phase. A value counts once for each fragment.
+const MAX_PROBES: usize = 16 << 10;
+
+impl ConstraintChecker<'_> {
+    /// Fails if another fragment has one of the new unique values. The rows must have been written.
+    pub(super) async fn probe_unique_values(&self, checks: &PendingChecks<'_>) -> Result<()> {
+        let table = checks.table;
+        let earlier: Vec<ParticipantId> = self.branches.branch_set.all().into_iter().map(|(own, _)| own).collect();
+        for lookups in checks.unique_values.chunks((MAX_PROBES / table.fragments.len()).max(1)) {
+            let mut steps: BTreeMap<(usize, usize), Vec<Vec<Value>>> = BTreeMap::new();
+            for lookup in lookups {
+                for position in (0..table.fragments.len()).filter(|other| *other != lookup.fragment_index) {
+                    steps.entry((position, lookup.constraint)).or_default().push(lookup.values.clone());
+                }
+            }
+            let mut phase = Phase::new(&self.branches);
+            for ((position, constraint), values) in &steps {
+                let index: Option<IndexId> = checks.indexes[*constraint].index;
+                let replica = route::first_replica(table, *position)?.needing(ColumnMask::NONE);
+                phase.add(replica, StepAction::FindUnique(index, values.clone(), LockMode::Exclusive))?;
+            }
+            let results = phase.run().await?;
+            for (((_, constraint), values), result) in steps.iter().zip(results) {
+                if let Some((duplicate, _)) = values.iter().zip(result.into_found()?).find(|(_, row)| row.is_some()) {
+                    return Err(checks.indexes[*constraint].duplicate_error(table, duplicate));
+                }
+            }
+            self.end_new_branches(&earlier);
+        }
+        Ok(())
+    }
+
+    /// Ends the branches that only the probes have used. Any other keeps their locks, and votes on the commit.
+    fn end_new_branches(&self, earlier: &[ParticipantId]) {
+        let readers = self.branches.snapshot_state.snapshot_set.lock().open_participants.clone();
+        for (participant, branch) in self.branches.branch_set.all() {
+            if !earlier.contains(&participant) && !readers.contains(&participant) && !branch.has_writes() {
+                self.branches.discard_branch(participant);
+                branch.rollback();
+            }
+        }
+    }
+}
