@@ -10,6 +10,7 @@ use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 pub use atoll_model::{LogPosition, Stamp};
 
@@ -49,6 +50,47 @@ pub struct LoggedChange {
     pub table: RelationId,
     /// The change.
     pub action: LoggedAction,
+}
+
+/// Who has run a transaction.
+///
+/// It is logged as a row of a table that no catalog has, so the readers of every release skip it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Author {
+    /// The session's `current_user` at the transaction's first write.
+    pub role: Arc<str>,
+    /// The `session_user` at that time.
+    pub session_role: Arc<str>,
+    /// The value of `pg_current_xact_id()`, if the transaction had one.
+    pub transaction_id: Option<u64>,
+}
+
+impl Author {
+    /// An ID below those of the catalog's objects.
+    const TABLE: RelationId = RelationId(3);
+
+    /// Returns the entry for the log.
+    pub fn to_change(&self) -> LoggedChange {
+        let text = |role: &str| Value::Text(role.to_owned());
+        let session_role = if self.session_role == self.role { Value::Null } else { text(&self.session_role) };
+        let id = self.transaction_id.map_or(Value::Null, |id| Value::Int8(id.cast_signed()));
+        let changes = vec![RowChange::Insert(vec![text(&self.role), session_role, id])];
+        let rows = LoggedRows { columns: vec![], is_copy: false, changes };
+        LoggedChange { table: Author::TABLE, action: LoggedAction::Rows(rows) }
+    }
+
+    /// Returns the author that an entry describes, or `None` for a change to a table.
+    pub fn from_change(change: &LoggedChange) -> Option<Author> {
+        let LoggedChange { table: Author::TABLE, action: LoggedAction::Rows(rows) } = change else { return None };
+        let [RowChange::Insert(row)] = rows.changes.as_slice() else { return None };
+        let [Value::Text(role), session_role, id, ..] = row.as_slice() else { return None };
+        let session_role = if let Value::Text(own) = session_role { own } else { role };
+        Some(Author {
+            role: role.as_str().into(),
+            session_role: session_role.as_str().into(),
+            transaction_id: id.as_i64().map(i64::cast_unsigned),
+        })
+    }
 }
 
 /// The kinds of change to a table.

@@ -6,7 +6,7 @@ use super::segment::SegmentReader;
 use super::times::{self, MAX_STEP_MICROS, time_text};
 use super::{LogArchive, Segment};
 use atoll_model::{Error, ErrorKind, Result, probes};
-use atoll_ports::change_log::{LogEvent, SequencePositions, SpanKind, Stamp};
+use atoll_ports::change_log::{Author, LogEvent, SequencePositions, SpanKind, Stamp};
 use atoll_ports::join::join_all;
 use std::collections::VecDeque;
 
@@ -35,6 +35,7 @@ pub struct LogReader {
     position: Stamp,
     /// The stamp of the transaction that is being read.
     current: Stamp,
+    author: Option<Author>,
     sequences: SequencePositions,
     segment: Option<SegmentReader>,
     prefetched: VecDeque<SegmentReader>,
@@ -51,6 +52,7 @@ impl LogReader {
             timed_after: None,
             position: after,
             current: after,
+            author: None,
             sequences,
             segment,
             prefetched,
@@ -61,6 +63,11 @@ impl LogReader {
     /// Returns a stamp up to which all transactions have been returned, and after which none has been completed.
     pub fn position(&self) -> Stamp {
         self.position
+    }
+
+    /// Returns the author of the transaction whose [`LogEvent::Commit`] has just been returned, if it was logged.
+    pub fn author(&self) -> Option<&Author> {
+        self.author.as_ref()
     }
 
     /// Returns positions of sequences that are not behind any row that has been read.
@@ -96,7 +103,14 @@ impl LogReader {
             let span = reader.segment.span;
             let event = reader.next(&mut self.sequences).await?;
             match &event {
-                Some(LogEvent::Begin { stamp, .. }) => self.current = *stamp,
+                Some(LogEvent::Begin { stamp, .. }) => {
+                    self.current = *stamp;
+                    self.author = None;
+                }
+                Some(LogEvent::Change(change)) if let Some(author) = Author::from_change(change) => {
+                    self.author = Some(author);
+                    continue;
+                }
                 Some(_) => {}
                 None => (self.current, self.segment) = (span.through, None),
             }

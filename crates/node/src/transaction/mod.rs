@@ -185,11 +185,6 @@ impl Txn {
         self.is_read_only.load(Ordering::Relaxed)
     }
 
-    /// Returns the ID that replication slots report.
-    fn xid(&self) -> u32 {
-        self.public_id.get().map_or_else(|| self.row_version.get(), |id| *id as u32)
-    }
-
     /// Begins a transaction with the latest committed catalog.
     pub(crate) fn begin(node: &Arc<NodeContext>, options: BranchOptions) -> Arc<Txn> {
         node.active.begin(|id| {

@@ -5,6 +5,7 @@
 
 use super::Txn;
 use super::branches::BranchList;
+use super::capture::LoggedIds;
 use crate::concurrency::table_locks::id_block_lock_id;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
@@ -128,6 +129,11 @@ async fn settle_unknown(node: &NodeContext) -> Result<()> {
 /// Returns the ID of a transaction, unless it has none or only a local one.
 pub(super) fn reserved_id(txn: &Txn) -> Option<u64> {
     txn.public_id.get().copied().filter(|id| *id >= FIRST_ID)
+}
+
+pub(super) fn logged_ids(txn: &Txn) -> LoggedIds {
+    let xid = txn.public_id.get().map_or_else(|| txn.row_version.get(), |id| *id as u32);
+    LoggedIds { xid, public: reserved_id(txn) }
 }
 
 /// Makes the descriptions of snapshots wait for a transaction's commit, if it has an ID.

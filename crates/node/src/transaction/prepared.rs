@@ -82,7 +82,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     if needs_xid {
         outcomes::ensure_id(txn).await?;
     }
-    let logged = txn.capture().write_all(txn.xid()).await?;
+    let logged = txn.capture().write_all(outcomes::logged_ids(txn)).await?;
     let omissions = txn.capture_state.lock().omissions.clone();
     let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
     let gid = gid.to_owned();

@@ -310,6 +310,7 @@ impl TransactionBlock {
         let txn = self.current.get_or_begin(self.received_at, || self.state.begin(options))?;
         self.state.check_private()?;
         txn.counters().set_database(self.settings.identity().database);
+        txn.set_author(&self.settings.identity().current_user, &self.settings.identity().session_user);
         txn.attach_session(&self.state.clock, self.settings.request_id());
         self.activity.set_transaction(txn.id());
         txn.set_lock_timeout(options.lock_timeout);

@@ -27,7 +27,7 @@ use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RekeyStep, RelationId, Result, SiteId, Table,
     TableChange, costly_invariant, probes,
 };
-use atoll_ports::change_log::{LoggedAction, LoggedChange};
+use atoll_ports::change_log::{Author, LoggedAction, LoggedChange};
 use atoll_ports::cluster::Release;
 use atoll_ports::group::Blob;
 use atoll_ports::slots::LogicalMessage;
@@ -59,6 +59,17 @@ pub(super) struct CaptureState {
     /// The tables that entries have announced instead, while a node ran release 0.5.0.
     announced: BTreeMap<RelationId, Arc<Table>>,
     has_stream_entries: bool,
+    /// Absent for the server's own transactions, and unless the log is archived.
+    author: Option<Author>,
+}
+
+/// The IDs that are logged with a commit.
+#[derive(Clone, Copy)]
+pub(super) struct LoggedIds {
+    /// The ID that replication slots report. Every transaction has one.
+    pub(super) xid: u32,
+    /// The value of `pg_current_xact_id()`, if one has been assigned.
+    pub(super) public: Option<u64>,
 }
 
 impl CaptureState {
@@ -69,6 +80,12 @@ impl CaptureState {
 
     pub(super) fn has_begun(&self) -> bool {
         self.log.is_some()
+    }
+
+    pub(super) fn set_author(&mut self, role: &Arc<str>, session_role: &Arc<str>) {
+        if self.last_number == 0 {
+            self.author = Some(Author { role: role.clone(), session_role: session_role.clone(), transaction_id: None });
+        }
     }
 
     pub(super) fn set_log(&mut self, log: Option<RelationId>) {
@@ -146,9 +163,19 @@ impl CaptureState {
         Ok(Some(bytes))
     }
 
-    /// Returns the transaction's streams, each with its last entry if the change stream needs one.
-    fn finish(&mut self, xid: u32) -> Result<Vec<SiteStream>> {
+    /// Returns the transaction's streams, with the last entries that the archive and the change stream need.
+    fn finish(&mut self, LoggedIds { xid, public }: LoggedIds) -> Result<Vec<SiteStream>> {
         let mut streams = std::mem::take(&mut self.streams);
+        if let Some(author) = self.author.take() {
+            let change = Author { transaction_id: public, ..author }.to_change();
+            self.last_number += 1;
+            if streams.is_empty() {
+                self.effects.changes.push((self.last_number, change));
+            } else {
+                let entry = outbox::encode(&change, vec![])?;
+                streams.iter_mut().try_for_each(|stream| stream.extend_tail(self.last_number, &entry))?;
+            }
+        }
         if self.has_stream_entries {
             let entry = StreamEntry::Xid(xid).encode()?;
             // No further piece can be written, so the tail may exceed the size of one.
@@ -518,12 +545,12 @@ impl Capture<'_> {
     }
 
     /// Writes the remaining entries as short pieces, so that another transaction can write the commit records.
-    pub(super) async fn write_all(&self, xid: u32) -> Result<Vec<(SiteId, Pieces)>> {
+    pub(super) async fn write_all(&self, ids: LoggedIds) -> Result<Vec<(SiteId, Pieces)>> {
         if self.log() != self.node.catalog.latest().logging().id() {
             let message = "the change log was turned on or off during the transaction";
             return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
         }
-        let mut streams = self.state.lock().finish(xid)?;
+        let mut streams = self.state.lock().finish(ids)?;
         let last_pieces = streams.iter_mut().map(SiteStream::take_piece).collect();
         let written = streams.iter().map(|stream| (stream.outbox.site(), stream.pieces)).collect();
         self.write_pieces(last_pieces).await.map(|()| written)
@@ -535,9 +562,9 @@ impl Capture<'_> {
         branches: &BranchList,
         catalog: &Catalog,
         needs_floor: bool,
-        xid: u32,
+        ids: LoggedIds,
     ) -> Result<CommitTicket> {
-        let mut streams = self.state.lock().finish(xid)?;
+        let mut streams = self.state.lock().finish(ids)?;
         streams.retain(|stream| stream.outbox.is_in(catalog));
         let mut ticket = CommitTicket::acquire(self.node, needs_floor).await?;
         let writes = streams.iter().map(|stream| self.write_record(branches, stream, &ticket));

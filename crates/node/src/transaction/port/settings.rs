@@ -39,6 +39,12 @@ impl TransactionSettings for Txn {
         self.principal.get_or_init(|| principal);
     }
 
+    fn set_author(&self, role: &Arc<str>, session_role: &Arc<str>) {
+        if self.node.catalog.current.load().logging().archive().is_some() {
+            self.capture_state.lock().set_author(role, session_role);
+        }
+    }
+
     fn attach_session(&self, session: &Arc<SessionClock>, request_id: Option<&str>) {
         self.leaderless_state.lock().attach_session(session, request_id);
     }

@@ -47,6 +47,9 @@ pub trait TransactionSettings: Send + Sync {
     /// the views of locks then attribute the locks and waits of both to `principal`.
     fn work_for(&self, principal: u64);
 
+    /// Names the session's roles for the archived change log. A call after the first write has no effect.
+    fn set_author(&self, role: &Arc<str>, session_role: &Arc<str>);
+
     /// Attaches the transaction to a session's clock, which tracks the leaderless writes that the session has observed.
     /// Also sets the request ID for subsequent writes to leaderless tables.
     fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>);
