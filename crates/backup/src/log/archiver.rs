@@ -33,9 +33,16 @@ pub struct Archiver {
     /// The sequences and the end time of the last segment that was not empty.
     sequences: SequencePositions,
     last_change: i64,
+    /// The stamp that a reader waits for.
+    awaited: Stamp,
 }
 
 impl Archiver {
+    /// Makes the next rounds write a segment even if it is empty, until the archive has reached a stamp.
+    pub fn hurry_to(&mut self, stamp: Stamp) {
+        self.awaited = stamp;
+    }
+
     /// Archives the next segment, and updates `status`.
     ///
     /// # Errors
@@ -69,7 +76,8 @@ impl Archiver {
         }
         let idle_interval = MAX_IDLE_MICROS.min((span.through.time - self.last_change) / 8);
         let is_retry = status.pending.is_some() || status.error.is_some();
-        if !is_retry && (0..idle_interval).contains(&(span.through.time - span.after.time)) {
+        let is_awaited = span.after < self.awaited && self.awaited <= span.through;
+        if !is_retry && !is_awaited && (0..idle_interval).contains(&(span.through.time - span.after.time)) {
             return Ok(());
         }
         if status.pending != Some(span) {

@@ -12,6 +12,8 @@
 
 mod archiver;
 mod catalogs;
+mod earlier_rows;
+mod periods;
 mod reader;
 mod segment;
 #[cfg(test)]
@@ -20,6 +22,7 @@ mod times;
 
 pub use archiver::{Archiver, CopyBlob, check_own_log};
 pub use atoll_ports::change_log::LogEvent;
+pub use earlier_rows::{EarlierRow, visit_earlier_rows};
 pub use reader::{LogEnd, LogReader};
 pub(crate) use times::MAX_STEP_MICROS;
 

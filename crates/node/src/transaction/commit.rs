@@ -239,7 +239,9 @@ impl Committer<'_> {
         let ticket = if has_logged_rows || ddl.is_some_and(|ddl| ddl.shared.change_log().is_some()) {
             let catalog = ddl.map_or_else(|| self.node.catalog.latest(), |ddl| ddl.shared.catalog.clone());
             let needs_floor = ddl.is_none() && self.can_commit_in_groups(branches, true);
-            let ticket = Box::pin(self.capture.begin_commit(branches, &catalog, needs_floor, self.owner.logged_ids())).await?;
+            let ticket =
+                Box::pin(self.capture.begin_commit(branches, &catalog, needs_floor, outcomes::logged_ids(self.owner)))
+                    .await?;
             ticket.report_to_audit(self.id);
             Some(ticket)
         } else {

@@ -18,6 +18,9 @@ pub trait RowRules: Send + Sync {
     /// table are enforced regardless.
     fn skips_foreign_keys(&self, table: &Table) -> bool;
 
+    /// Returns true if every foreign key acts as NO ACTION, because the caller changes the referencing rows itself.
+    fn skips_actions(&self) -> bool;
+
     /// Returns true if the statement has further rows to write. The checks and actions of foreign keys then wait for
     /// [`RowWrites::complete_writes`](super::RowWrites::complete_writes).
     fn is_partial(&self) -> bool;

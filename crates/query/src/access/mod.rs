@@ -4,6 +4,7 @@
 
 mod advice;
 mod advisory;
+mod change_log;
 mod random;
 mod settings;
 mod short_addresses;
@@ -15,6 +16,7 @@ mod triggers;
 pub use advice::FilterColumns;
 pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
+pub use change_log::ChangeLogAccess;
 pub use random::RandomGenerator;
 pub use settings::{SettingDescription, check_reads_setting};
 pub use short_addresses::ShortAddresses;
@@ -222,6 +224,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn monitor(&self) -> Arc<dyn Monitor>;
     /// Returns the operations on replication slots.
     fn slots(&self) -> &dyn SlotAccess;
+    /// Returns the reader of the archived change log.
+    fn change_log(&self) -> &dyn ChangeLogAccess;
     /// Returns the statistics counters of the current transaction.
     fn counters(&self) -> &TransactionCounters;
     /// Returns true if the current role may view all that the sessions and jobs of `user` do, including their values.

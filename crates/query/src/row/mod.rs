@@ -35,6 +35,7 @@ mod scan;
 mod state;
 mod tables;
 mod triggers;
+pub mod undo;
 
 pub use crate::access::{TransitionTable, TriggerCall};
 pub use crate::metrics::{record_relayed, record_shipped};

@@ -4,6 +4,7 @@
 
 pub(crate) mod access;
 mod job;
+pub(crate) mod logged;
 mod run;
 pub(crate) mod standby;
 mod state;

@@ -36,6 +36,7 @@ pub(crate) mod subscription;
 mod template;
 pub(crate) mod temporary;
 pub(crate) mod triggers;
+pub(crate) mod undo;
 mod unreplicated;
 mod unsupported;
 pub(crate) mod utility;

@@ -97,6 +97,7 @@ async fn run_alone(
             Box::pin(extensions::update(cx, name, version.as_deref())).await?;
             done("ALTER EXTENSION")
         }
+        (Statement::UndoTransaction { id, options }, _) => Box::pin(super::undo::run(cx, id, options)).await,
         (Statement::Lock { tables, mode, no_wait }, _) => {
             super::lock_table::run(cx, tables, *mode, *no_wait).await?;
             done("LOCK TABLE")

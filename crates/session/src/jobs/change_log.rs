@@ -3,6 +3,7 @@
 //! Invariant: each round belongs to one epoch of the coordinator, so a deposed one cannot change the archiver's status.
 
 use crate::backups::access::open_for_log;
+use crate::backups::logged::awaited_stamp;
 use crate::shared::EngineShared;
 use atoll_backup::log::{Archiver, CopyBlob};
 use atoll_backup::{RepositoryStore, blobs};
@@ -80,6 +81,7 @@ async fn archive(engine: &Arc<EngineShared>, repository: &Repository, archiver: 
     }
     let round = async {
         let store = Box::pin(open_for_log(engine, repository)).await?;
+        archiver.hurry_to(awaited_stamp(&*engine.cluster).await?);
         archiver.archive(&*capture, &mut status, store.objects().clone(), blob_copier(engine, store)).await
     };
     let result = round.await;

@@ -307,6 +307,7 @@ impl<'a> Preparer<'a> {
                 let target = self.block.state.statements.lock().get(&execute.name).ok()?;
                 target.returns_rows.then(|| target.columns.to_vec())
             }
+            Statement::UndoTransaction { .. } => Some(crate::commands::undo::columns()),
             Statement::ClusterOperation(operation) => Some(cluster::columns(operation)).filter(|list| !list.is_empty()),
             _ => bound.dml_plan().filter(|plan| plan.returns_rows()).map(|plan| plan.columns.to_vec()),
         }

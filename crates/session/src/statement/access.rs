@@ -241,6 +241,10 @@ impl SessionAccess for SessionView {
         self.shared().cluster.monitor()
     }
 
+    fn change_log(&self) -> &dyn atoll_query::access::ChangeLogAccess {
+        self
+    }
+
     fn slots(&self) -> &dyn SlotAccess {
         self
     }

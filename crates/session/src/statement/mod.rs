@@ -18,6 +18,7 @@ pub(crate) mod execute;
 mod extension_script;
 pub(crate) mod large_objects;
 mod locate;
+pub(crate) mod logged_changes;
 pub(crate) mod named;
 pub(crate) mod new_graphs;
 mod owner;

@@ -35,7 +35,7 @@ use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
 use crate::catalog::{Function, TypeId};
 use crate::syntax::tree::{self, Name, Position};
 use crate::types::{Settings, Type};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, PolicyCommand, Result};
 use binder::Binder;
 use clause::Clause;
 use queries::query::Output;
@@ -285,6 +285,19 @@ impl Context<'_> {
     /// As for [`Context::statement`].
     pub fn policy_condition(self, table: &Arc<Table>, expr: &tree::Expr) -> Result<Plan> {
         self.plan(Command::Select, &[], |b| rules::condition(b, table, &[table.name.as_str()], Clause::Policy, expr))
+    }
+
+    /// Binds a query that tells whether a row passes the role's policies for all of `uses`. Each is a command, and
+    /// true for its conditions on new rows. The parameters are the row's values.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn policy_test(self, table: &Arc<Table>, uses: &[(PolicyCommand, bool)]) -> Result<Plan> {
+        let types: Vec<_> = table.columns.iter().map(|column| Some(column.ty.clone())).collect();
+        let mut plan = self.plan(Command::Select, &types, |b| b.in_query(|b| policies::test(b, table, uses)))?;
+        // Only a scan gives the columns their collations.
+        policies::supply_row(&mut plan.root);
+        Ok(plan)
     }
 
     /// Returns whether each column of a view can be assigned, or `None` if the view is not automatically updatable.

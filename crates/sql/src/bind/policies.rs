@@ -6,6 +6,7 @@
 use super::binder::Binder;
 use super::clause::{self, Clause};
 use super::queries::from;
+use super::queries::query::{Output, Target};
 use crate::algebra::{Action, CheckedRow, ColumnId, Expr, ExprKind, Modify, Relation, RowCheck, Table};
 use crate::catalog::TypeId;
 use crate::syntax::parse_expression;
@@ -28,6 +29,32 @@ pub(crate) struct Policies {
 pub(super) fn restrict_query(b: &mut Binder<'_>, access: usize, scan: &mut Relation) -> Result<()> {
     let locks = b.accesses[access].update.is_some().then_some(PolicyCommand::Update);
     Policies::of(b, access)?.map_or(Ok(()), |policies| policies.restrict_scan(b, scan, locks))
+}
+
+/// Binds a query that tells for each row of a table whether it passes the policies of some commands.
+pub(super) fn test(b: &mut Binder<'_>, table: &Arc<Table>, uses: &[(PolicyCommand, bool)]) -> Result<Output> {
+    let access = b.new_access(table);
+    let (scan, _) = from::scan(b, table, access);
+    let mut conditions = Vec::new();
+    if let Some(policies) = Policies::of(b, access)? {
+        for (command, is_new) in uses {
+            let own = policies.conditions(b, *command, *is_new, &scan.columns)?;
+            conditions.extend(own.into_iter().map(|(_, condition)| condition));
+        }
+    }
+    let target = Target { name: "is_allowed".into(), expr: Expr::conjunction(conditions) };
+    Ok(Output::new(Relation::Scan(Box::new(scan)), vec![target]))
+}
+
+/// Replaces the scan of such a query with one row, whose values are the parameters.
+pub(super) fn supply_row(relation: &mut Relation) {
+    let Relation::Scan(scan) = relation else { return relation.for_each_input_mut(&mut supply_row) };
+    let value = |at: &usize| {
+        let ty = scan.table.columns[*at].ty.clone();
+        (scan.columns[*at], Expr::new(ExprKind::Parameter(*at), ty, Position::default()))
+    };
+    let row = scan.read.iter().map(value).collect();
+    *relation = Relation::Unit.map(row);
 }
 
 impl Policies {

@@ -120,6 +120,10 @@ impl<'a> Cascades<'a> {
         Ok(())
     }
 
+    fn skips_actions(&self) -> bool {
+        self.writer.mode.rules().is_some_and(|rules| rules.skips_actions())
+    }
+
     /// Counts rows that have been handled. The calls to an embedded site never wait.
     async fn count_rows(&mut self, rows: usize) {
         self.rows_in_turn += rows;
@@ -179,7 +183,8 @@ impl<'a> Cascades<'a> {
         let Some(first) = changes.first() else { return Ok(()) };
         reference.key.check_sort_keys(reference.child, reference.parent)?;
         let is_update = first.new.is_some();
-        let action = if is_update { reference.key.on_update } else { reference.key.on_delete };
+        let declared = if is_update { reference.key.on_update } else { reference.key.on_delete };
+        let action = if self.skips_actions() { ReferentialAction::NoAction } else { declared };
         let deletes = action == ReferentialAction::Cascade && !is_update;
         let mode = if deletes { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
         // Triggers and constraints can read any value.
@@ -264,6 +269,7 @@ impl<'a> Cascades<'a> {
         let Reference { parent: table, child, key, is_co_located } = *reference;
         let restricts =
             if parent_change.new.is_some() { key.options.restricts_update } else { key.options.restricts_delete };
+        let restricts = restricts && !self.skips_actions();
         if !restricts && self.has_replacement_parent(table, key, parent_change, values, is_co_located).await? {
             return Ok(());
         }

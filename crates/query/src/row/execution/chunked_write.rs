@@ -267,6 +267,10 @@ impl RowRules for ChunkRules<'_> {
         self.own.is_some_and(|own| own.skips_foreign_keys(table))
     }
 
+    fn skips_actions(&self) -> bool {
+        false
+    }
+
     fn is_partial(&self) -> bool {
         self.is_partial
     }

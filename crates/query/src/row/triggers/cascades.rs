@@ -30,6 +30,10 @@ impl RowRules for Cascades<'_> {
         self.frame.summary.rules.skips_foreign_keys(table.id)
     }
 
+    fn skips_actions(&self) -> bool {
+        false
+    }
+
     fn is_partial(&self) -> bool {
         self.is_partial
     }

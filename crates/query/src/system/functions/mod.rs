@@ -1,11 +1,12 @@
 //! The built-in functions that need the catalog or the session. `atoll_sql::catalog` declares their signatures.
 //!
 //! Invariant: the code for a name serves all overloads of that name. A set-returning function returns an array with one
-//! element for each row, unless it reads a slot.
+//! element for each row, unless it reads a slot or the change log.
 
 mod acl_items;
 mod auxiliaries;
 mod backends;
+mod change_log;
 mod constants;
 mod context;
 mod cron;
@@ -58,6 +59,7 @@ fn lookup(name: &str) -> Option<Code> {
 pub fn exists(function: &Function) -> bool {
     waiting::Operation::named(function.name).is_some()
         || slots::SlotReader::named(function.name).is_some()
+        || change_log::LogFunction::named(function.name).is_some()
         || lookup(function.name).is_some()
         || routines::is_routine(function)
 }
@@ -110,6 +112,10 @@ pub async fn call_set(
     if let Some(reader) = slots::SlotReader::named(function.name) {
         cx.session.require_own_node()?;
         return reader.run(cx, &Call { function, arguments }, space).await;
+    }
+    if let Some(reader) = change_log::LogFunction::named(function.name) {
+        cx.session.require_own_node()?;
+        return reader.run(cx, &Call { function, arguments }).await;
     }
     let elements = match call(cx, function, arguments).await? {
         Datum::Array(array) => array.elements().to_vec(),

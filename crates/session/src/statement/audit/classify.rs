@@ -54,7 +54,7 @@ pub(super) fn class_of(statement: &Statement) -> AuditClass {
             CopyRelation::Table { .. } => AuditClass::Read,
         },
         S::DeclareCursor(_) | S::Execute(_) | S::ShowCreate(_) => AuditClass::Read,
-        S::Truncate { .. } => AuditClass::Write,
+        S::Truncate { .. } | S::UndoTransaction { .. } => AuditClass::Write,
         S::Do { .. } | S::Call(_) => AuditClass::Function,
         S::Set { .. } | S::Reset(_) => AuditClass::MiscSet,
         S::Transaction(_)

@@ -61,6 +61,11 @@ pub(super) fn write_standby(f: &mut Formatter<'_>, action: &StandbyAction) -> fm
     }
 }
 
+pub(super) fn write_undo(f: &mut Formatter<'_>, id: &str, options: &[(Name, String)]) -> fmt::Result {
+    write!(f, "UNDO TRANSACTION {}", quote_literal(id))?;
+    write_options(f, options)
+}
+
 fn write_options(f: &mut Formatter<'_>, options: &[(Name, String)]) -> fmt::Result {
     let entries = options.iter().map(|(name, value)| format!("{} = {}", Quoted(name), quote_literal(value)));
     write_parenthesized(f, " WITH ", &entries.collect::<Vec<_>>())

@@ -62,6 +62,7 @@ impl Display for Statement {
                 write!(f, " {statement}")
             }
             Statement::Copy(copy) => copy.fmt(f),
+            Statement::UndoTransaction { id, options } => backup::write_undo(f, id, options),
             Statement::Lock { tables, mode, no_wait } => {
                 write!(f, "LOCK TABLE {} IN {} MODE{}", Commas(tables), mode.keywords(), when(*no_wait, " NOWAIT"))
             }

@@ -16,6 +16,8 @@ VERIFY BACKUP ALL IN vault
 VERIFY BACKUP 'id' IN '/mnt/a'
 RESTORE FROM vault AS OF '2027-01-05' WITH (sites = 'a = b', salvaged = 1)
 RESTORE TABLE s.t AS old FROM '/mnt/a'
+UNDO TRANSACTION '1_2'
+UNDO TRANSACTION '1_2' WITH (dry_run = 1)
 START STANDBY FROM vault WITH (delay = '1 hour')
 PROMOTE
 PROMOTE AS OF '2027-01-05' WITH (detach = 1)

@@ -18,6 +18,7 @@ pub(super) fn select_rule(p: &Parser) -> Option<Rule> {
         Some(Keyword::Show) if words::at_nth(p, 1, "BACKUPS IN") => list,
         None if p.at_word("BACKUP") => backup,
         None if p.at_word("RESTORE") => restore,
+        None if p.at_word("UNDO") => undo,
         None if words::at(p, "VERIFY BACKUP") => verify,
         Some(Keyword::Start) if p.at_word_nth(1, "STANDBY") => standby,
         None if p.at_word("PROMOTE") || p.at_word("DEMOTE") => standby,
@@ -78,6 +79,11 @@ fn standby(p: &mut Parser) -> Result<Statement> {
         StandbyAction::Start { repository: p.col_label()?, options: options(p)? }
     };
     Ok(Statement::ClusterOperation(Box::new(ClusterOperation::Standby(action))))
+}
+
+fn undo(p: &mut Parser) -> Result<Statement> {
+    words::expect(p, "UNDO TRANSACTION")?;
+    Ok(Statement::UndoTransaction { id: p.string()?, options: options(p)? })
 }
 
 fn operation(action: BackupAction, location: BackupLocation) -> Statement {

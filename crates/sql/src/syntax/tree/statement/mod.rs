@@ -122,6 +122,11 @@ pub enum Statement {
         statement: Box<Statement>,
     },
     Copy(Box<CopyStatement>),
+    /// `UNDO TRANSACTION 'id' [WITH (name = value, …)]`
+    UndoTransaction {
+        id: SmolStr,
+        options: Vec<(Name, String)>,
+    },
     Lock {
         tables: Vec<TableReference>,
         mode: TableLockMode,
