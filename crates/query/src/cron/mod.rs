@@ -17,5 +17,5 @@ pub const SCHEMA: &str = "cron";
 /// Returns the installation whose jobs run, and its database. It is the oldest one.
 pub fn installation(catalog: &Catalog) -> Option<(&Arc<Extension>, DatabaseId)> {
     let extension = catalog.extensions().values().find(|own| own.name.as_str() == EXTENSION)?;
-    Some((extension, catalog.schemas().get(&extension.name.schema())?.database))
+    Some((extension, catalog.schemas().database_of(extension.name.schema())))
 }

@@ -3,6 +3,7 @@
 mod bench;
 pub(crate) mod check;
 mod command_line;
+mod cron;
 mod demo;
 mod dumps;
 mod extensions;

@@ -5,6 +5,7 @@ mod blobs;
 mod changefeeds;
 mod consumer_batches;
 mod consumers;
+mod expiry;
 mod job_roles;
 pub(crate) mod kafka;
 mod publishing;
