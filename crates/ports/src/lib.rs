@@ -55,6 +55,7 @@ pub mod session;
 pub mod site;
 pub mod splits;
 pub mod spool;
+pub mod standby;
 pub mod statistics;
 pub mod supervisor;
 pub mod task;

@@ -2,15 +2,13 @@
 //!
 //! Invariant: the keys have a prefix of their own, so a job cannot reach other metadata.
 
-use crate::metadata::persist;
+use crate::metadata::persist::{self, JOB_PREFIX, job_key};
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
 use atoll_ports::backup::JobStore;
 use atoll_ports::site::Branch;
 use std::sync::Arc;
-
-const PREFIX: &str = "job/";
 
 pub(crate) struct HomeJobStore(pub(crate) Arc<NodeContext>);
 
@@ -21,26 +19,24 @@ impl HomeJobStore {
     }
 }
 
-fn stored_key(key: &str) -> Vec<u8> {
-    format!("{PREFIX}{key}").into_bytes()
-}
-
 #[dyn_async]
 impl JobStore for HomeJobStore {
     async fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
         let branch = self.branch().await?;
-        persist::meta(&*branch)?.get(&stored_key(key))
+        persist::meta(&*branch)?.get(&job_key(key))
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>> {
         let branch = self.branch().await?;
-        let entries = persist::meta(&*branch)?.list(&stored_key(prefix))?.into_iter();
-        Ok(entries.map(|(key, value)| (String::from_utf8_lossy(&key[PREFIX.len()..]).into_owned(), value)).collect())
+        let entries = persist::meta(&*branch)?.list(&job_key(prefix))?.into_iter();
+        Ok(entries
+            .map(|(key, value)| (String::from_utf8_lossy(&key[JOB_PREFIX.len()..]).into_owned(), value))
+            .collect())
     }
 
     async fn put(&self, key: &str, value: Option<Vec<u8>>) -> Result<()> {
         let branch = self.branch().await?;
-        persist::meta(&*branch)?.put(&stored_key(key), value);
+        persist::meta(&*branch)?.put(&job_key(key), value);
         branch.commit().await.map(drop)
     }
 }

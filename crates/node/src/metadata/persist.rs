@@ -258,6 +258,13 @@ pub(crate) fn remove(branch: &dyn Branch, key: &[u8]) -> Result<()> {
     Ok(())
 }
 
+/// The prefix of the keys of the job store.
+pub(crate) const JOB_PREFIX: &str = "job/";
+
+pub(crate) fn job_key(key: &str) -> Vec<u8> {
+    format!("{JOB_PREFIX}{key}").into_bytes()
+}
+
 pub(crate) fn meta(branch: &dyn Branch) -> Result<&dyn Meta> {
     branch.meta().ok_or_else(|| Error::internal("node metadata is accessible only through a branch on the home site"))
 }

@@ -78,7 +78,7 @@ use sequences::SequenceService;
 use start::StartupState;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use views::Views;
@@ -357,7 +357,7 @@ impl Node {
     /// Returns the state needed to continue in minority mode (serving local data without a majority of the cluster)
     /// after leaving a term. Returns `None` if the node cannot be sure that its catalog is current.
     pub fn minority_state(&self) -> Option<MinorityState> {
-        let next_row_id = self.sequences.row_ids(0);
+        let next_row_id = self.sequences.row_ids.load(Ordering::Relaxed);
         if let Some(state) = &self.context.role.minority {
             return Some(MinorityState { next_row_id, ..state.clone() });
         }

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 #[derive(Clone)]
 pub(super) struct SequenceService {
     pub(super) node: Arc<NodeContext>,
-    /// The next hidden row ID.
+    /// The next hidden row ID, without the offset in the catalog.
     pub(super) row_ids: Arc<AtomicI64>,
 }
 
@@ -127,6 +127,7 @@ impl SequenceAllocator for SequenceService {
     }
 
     fn row_ids(&self, count: u32) -> i64 {
-        self.row_ids.fetch_add(i64::from(count), Ordering::Relaxed)
+        let offset = self.node.catalog.current.load().cluster_settings().row_id_offset;
+        self.row_ids.fetch_add(i64::from(count), Ordering::Relaxed) + offset
     }
 }

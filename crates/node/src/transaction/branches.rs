@@ -100,6 +100,11 @@ impl BranchSet {
         self.state.lock().branches.push((participant, branch));
     }
 
+    /// Adds a branch without a snapshot or savepoints. Only the commit may follow.
+    pub(super) fn add_for_commit(&self, participant: ParticipantId, branch: Arc<dyn Branch>) {
+        self.state.lock().branches.push((participant, branch));
+    }
+
     pub(super) fn guest(&self) -> Option<&Guest> {
         self.guest.get().map(|guest| &**guest)
     }

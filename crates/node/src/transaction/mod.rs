@@ -42,6 +42,7 @@ mod formats;
 mod guest;
 mod handlers;
 mod id_order;
+mod job_record;
 mod key_locks;
 mod large_commit;
 mod leaderless;

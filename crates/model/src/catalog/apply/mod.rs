@@ -79,6 +79,7 @@ impl Catalog {
             slot_disk_limit,
             split_threshold,
             copy_rate_limit,
+            row_id_offset: self.cluster_settings.row_id_offset,
             ..ClusterSettings::NEW_CLUSTER
         };
         self.format = self.written_format();

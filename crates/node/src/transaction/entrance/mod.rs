@@ -27,7 +27,7 @@ pub(super) enum Changes<'a> {
     UpdateAtSite(usize),
     /// The rows of a foreign key action, or the queue entries for new events.
     Cascade(&'a [PlacedChange]),
-    /// Rows keep their visible values. They follow their parent to another fragment, or get the values of a new index.
+    /// Rows follow their parent to another fragment, get the values of a new index, or repeat the changes of a log.
     Physical,
     /// A command such as TRUNCATE removes or rewrites whole fragments.
     Command,

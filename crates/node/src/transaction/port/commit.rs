@@ -3,7 +3,7 @@
 use crate::transaction::outcomes::{self, OutcomeGuard};
 use crate::transaction::pending_catalog::CatalogOverlay;
 use crate::transaction::private::PrivateCommit;
-use crate::transaction::{Txn, large_commit, prepared};
+use crate::transaction::{Txn, job_record, large_commit, prepared};
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, Outcome, Result, Timestamp};
 use atoll_ports::cluster::{CommitControl, DeferredConstraints as _, Publishing as _, TransactionIds as _};
@@ -65,6 +65,15 @@ impl CommitControl for Txn {
             Box::pin(outcomes::ensure_id(self)).await.inspect_err(|_| self.rollback())?;
         }
         uninterruptible(pin!(self.commit_checked())).await.map_err(report_unknown_outcome)
+    }
+
+    async fn lock_record(&self, key: &str) -> Result<Option<Vec<u8>>> {
+        job_record::lock(self, key).await
+    }
+
+    async fn commit_with_record(&self, key: &str, value: Vec<u8>) -> Result<Timestamp> {
+        job_record::write(self, key, value).await.inspect_err(|_| self.rollback())?;
+        self.commit().await
     }
 
     async fn prepare(&self, gid: &str, owner: &str, database: DatabaseId) -> Result<()> {

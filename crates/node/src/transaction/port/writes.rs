@@ -25,7 +25,7 @@ impl RowWrites for Txn {
         if let Some(position) = table.row_version_position()
             && !matches!(mode, WriteMode::IndexValues)
         {
-            self.prepare_write(id_order::highest_version(inserted_rows(&changes), position)).await?;
+            self.prepare_write(id_order::highest_version(rows_with_versions(&changes, mode), position)).await?;
         }
         let writer = self.writer(mode);
         let call = pin!(writer.write(table, changes));
@@ -79,6 +79,12 @@ impl Txn {
     }
 }
 
-fn inserted_rows(changes: &[RowChange]) -> impl Iterator<Item = &Row> {
-    changes.iter().filter_map(|change| if let RowChange::Insert(row) = change { Some(row) } else { None })
+/// Returns the new rows that keep the version which they have.
+fn rows_with_versions<'a>(changes: &'a [RowChange], mode: WriteMode<'_>) -> impl Iterator<Item = &'a Row> + use<'a> {
+    let is_replay = matches!(mode, WriteMode::Replay(_));
+    changes.iter().filter_map(move |change| match change {
+        RowChange::Insert(row) => Some(row),
+        RowChange::Update { new, .. } => is_replay.then_some(new),
+        RowChange::Delete(_) => None,
+    })
 }

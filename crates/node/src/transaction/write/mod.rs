@@ -18,6 +18,7 @@ pub(super) mod event_buffer;
 mod in_phase;
 mod parents;
 pub(super) mod repartition;
+mod replay;
 pub(super) mod row_version;
 mod truncated;
 mod unread_values;
@@ -109,6 +110,7 @@ impl Writer<'_> {
             WriteMode::WithRules(rules) => rules.skips_foreign_keys(changed),
             // All rows keep their references, except in shadow columns.
             WriteMode::IndexValues => changed.shadows.is_none(),
+            WriteMode::Replay(_) => true,
             WriteMode::Plain | WriteMode::Load(_) => false,
         };
         skips && !matches!(child.fragmentation, Fragmentation::Derived { .. })
@@ -117,8 +119,14 @@ impl Writer<'_> {
     /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
         let is_visible = !matches!(self.mode, WriteMode::IndexValues);
-        let entering = if is_visible { Changes::Rows(&changes) } else { Changes::Physical };
+        // The actions of foreign keys can have changed events, which no statement may do.
+        let is_statement = is_visible && !matches!(self.mode, WriteMode::Replay(_));
+        let entering = if is_statement { Changes::Rows(&changes) } else { Changes::Physical };
         let table = &self.entrance.enter(table, entering).await?;
+        if let WriteMode::Replay(origin) = self.mode {
+            let origin = origin.and_then(|fragment| table.fragment_position(fragment));
+            return Box::pin(self.replay(table, changes, origin)).await;
+        }
         if is_visible {
             self.row_version.stamp(table, &mut changes);
         }
@@ -219,7 +227,7 @@ impl Writer<'_> {
         if self.lacks_values(table, audience, &placed) {
             Box::pin(self.read_missing_values(table, &mut placed)).await?;
         }
-        if table.shadows.is_some() && !matches!(self.mode, WriteMode::IndexValues) {
+        if table.shadows.is_some() && !matches!(self.mode, WriteMode::IndexValues | WriteMode::Replay(_)) {
             track_outdated_rows(table, &mut placed);
         }
         let definitions = self.catalog.definitions();

@@ -16,6 +16,18 @@ pub trait CommitControl: Send + Sync {
     /// `SerializationFailure` (rolled back); `StatementCompletionUnknown` (indeterminate); `DiskFull`.
     async fn commit(&self) -> Result<Timestamp>;
 
+    /// Locks a key of the [job store](crate::backup::JobStore) until the transaction ends, and returns its value.
+    ///
+    /// # Errors
+    /// `LockTimeout`, `Deadlock`, or any error from the home site.
+    async fn lock_record(&self, key: &str) -> Result<Option<Vec<u8>>>;
+
+    /// Commits, and atomically with that stores the value of a key that the transaction has [locked](Self::lock_record).
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    async fn commit_with_record(&self, key: &str, value: Vec<u8>) -> Result<Timestamp>;
+
     /// Ends the transaction, and keeps its changes and locks until a client
     /// [finishes](crate::cluster::Maintenance::finish_prepared) it. After an error, the caller must roll it back.
     ///

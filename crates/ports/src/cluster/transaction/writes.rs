@@ -5,7 +5,7 @@ use crate::cluster::{PostponedChanges, RowRules};
 use crate::query::SiteExpr;
 use crate::site::RowChange;
 use atoll_macros::dyn_async;
-use atoll_model::{Result, Row, Table, Value};
+use atoll_model::{FragmentId, Result, Row, Table, Value};
 use std::sync::Arc;
 
 /// How [`RowWrites::write`] treats its changes.
@@ -20,6 +20,12 @@ pub enum WriteMode<'a> {
     /// The changes insert stored rows into the fragment at this position, for RESTORE and the copy of a database. No
     /// foreign key is checked, and no key in another fragment.
     Load(usize),
+    /// The changes come from a change log, which also has their effects. No constraint is checked across fragments, no
+    /// foreign key action runs, and no event is queued. The rows keep their `xmin`, and have no unread values.
+    ///
+    /// A deleted row leaves its co-located rows behind. They follow when it is inserted again, if that write names the
+    /// fragment from which it was deleted.
+    Replay(Option<FragmentId>),
 }
 
 impl<'a> WriteMode<'a> {

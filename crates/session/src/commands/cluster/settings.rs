@@ -35,7 +35,10 @@ pub(super) async fn change(
             let initial = setting.get(&ClusterSettings::NEW_CLUSTER);
             setting.set(&mut settings, value.unwrap_or(&initial))?;
         }
-        None => settings = ClusterSettings { drained_nodes: settings.drained_nodes, ..ClusterSettings::NEW_CLUSTER },
+        None => {
+            let ClusterSettings { drained_nodes, row_id_offset, .. } = settings;
+            settings = ClusterSettings { drained_nodes, row_id_offset, ..ClusterSettings::NEW_CLUSTER };
+        }
     }
     if let Some(region) = &settings.primary_region
         && settings.primary_region != txn.catalog().cluster_settings().primary_region

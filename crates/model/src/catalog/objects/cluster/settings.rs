@@ -108,6 +108,9 @@ pub struct ClusterSettings {
     /// The region of the coordinator and of the default groups' leaders, while it has running nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_region: Option<String>,
+    /// The number that is added to new hidden keys. A promotion raises it above the keys of the former primary.
+    #[serde(skip_serializing_if = "is_unset_offset")]
+    pub row_id_offset: i64,
 }
 
 /// The bounds on old row versions. They also apply to a standalone server.
@@ -145,6 +148,7 @@ impl ClusterSettings {
         split_threshold: Some(8 << 30),
         copy_rate_limit: Some(64 << 20),
         primary_region: None,
+        row_id_offset: 0,
     };
 
     /// Returns true if a setting about the placement of data has been stored.
@@ -156,6 +160,7 @@ impl ClusterSettings {
                 slot_disk_limit,
                 split_threshold,
                 copy_rate_limit,
+                row_id_offset: self.row_id_offset,
                 ..ClusterSettings::default()
             }
     }
@@ -189,6 +194,7 @@ impl ClusterSettings {
         !is_unset_split_threshold(&self.split_threshold)
             || !is_unset_copy_limit(&self.copy_rate_limit)
             || self.primary_region.is_some()
+            || !is_unset_offset(&self.row_id_offset)
     }
 }
 
@@ -206,6 +212,10 @@ fn is_unset_slot_limit(limit: &u64) -> bool {
 
 fn is_unset_split_threshold(threshold: &Option<u64>) -> bool {
     *threshold == ClusterSettings::default().split_threshold
+}
+
+fn is_unset_offset(offset: &i64) -> bool {
+    *offset == 0
 }
 
 fn is_unset_copy_limit(limit: &Option<u64>) -> bool {
