@@ -36,6 +36,22 @@ pub enum Release {
     V0_6,
 }
 
+/// What a node of a primary has found when it checked whether a standby has been promoted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum FenceCheck {
+    /// No check is needed.
+    #[default]
+    Idle,
+    /// The first check since the node has started is running.
+    Starting,
+    /// No standby can become a primary before this time.
+    Clear(tokio::time::Instant),
+    /// The repository could not be read.
+    Failed,
+    /// This other cluster has been promoted.
+    Superseded(atoll_model::ClusterId),
+}
+
 /// The identity of a data directory, which distinguishes the directory from its copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DataDirectory {

@@ -232,6 +232,14 @@ impl Catalog {
         self.standby.is_some()
     }
 
+    /// Checks that the cluster is a primary, and may therefore do `action`.
+    ///
+    /// # Errors
+    /// `ReadOnlyTransaction`.
+    pub fn check_primary(&self, action: impl fmt::Display) -> Result<()> {
+        self.standby.as_ref().map_or(Ok(()), |standby| Err(standby.phase.rejection(action)))
+    }
+
     /// Returns true if the cluster applies the log of another one.
     pub fn is_following(&self) -> bool {
         self.standby.as_ref().is_some_and(|standby| standby.phase.follows())

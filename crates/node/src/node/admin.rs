@@ -11,7 +11,7 @@ use crate::shared::private_storage;
 use crate::transaction::prepared;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, RelationName, Result, SiteId};
-use atoll_ports::cluster::{Maintenance, MoveRequest, PreparedTransaction, RebalanceRequest, Release};
+use atoll_ports::cluster::{FenceCheck, Maintenance, MoveRequest, PreparedTransaction, RebalanceRequest, Release};
 use atoll_ports::group::GroupElection;
 use atoll_ports::repair::Repair;
 use atoll_ports::verify::VerifyEvent;
@@ -49,6 +49,10 @@ impl Maintenance for Admin {
 
     fn all_nodes_run(&self, release: Release) -> bool {
         self.node.role.all_nodes_run(release)
+    }
+
+    fn report_fence(&self, check: FenceCheck) {
+        self.node.fence.report(check);
     }
 
     async fn purge_private(&self, is_open: Box<dyn Fn(u64) -> bool + Send + Sync>) -> Result<()> {

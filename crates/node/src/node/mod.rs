@@ -194,6 +194,7 @@ impl Node {
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
             spill: Default::default(),
+            fence: Default::default(),
             writer_gate: WriterGate::default(),
             prepared: PreparedLookup::default(),
             reader_gates,
@@ -412,6 +413,7 @@ impl Node {
     /// Continues to report the sessions that the node of an earlier term reported, and keeps their private sequences.
     pub fn inherit_sessions(&self, previous: &Node) {
         self.monitor.inherit(&previous.monitor);
+        self.context.fence.inherit(&previous.context.fence);
         self.context.sequences.inherit_private(&previous.context.sequences, &self.catalog());
     }
 

@@ -100,6 +100,7 @@ impl SequenceService {
 #[dyn_async]
 impl SequenceAllocator for SequenceService {
     async fn next_values(&self, sequence: RelationId, count: u32) -> Result<i64> {
+        self.node.catalog.current.load().check_primary("execute nextval()")?;
         if let Some(term) = self.coordinating_term(sequence).await {
             return Box::pin(self.next_in_cluster(term, sequence, count)).await;
         }

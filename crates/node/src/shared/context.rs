@@ -4,6 +4,7 @@
 
 use super::catalog::CatalogManager;
 use super::commit_order::CommitOrder;
+use super::fence::Fence;
 use super::fragment_versions::FragmentVersions;
 use super::home::Home;
 use super::meter::Meters;
@@ -52,6 +53,7 @@ pub(crate) struct NodeContext {
     pub(crate) fragment_versions: FragmentVersions,
     pub(crate) serving: ServingReplicas,
     pub(crate) commits: CommitOrder,
+    pub(crate) fence: Fence,
     pub(crate) meters: Meters,
     pub(crate) spill: NodeSpillSpace,
     pub(crate) writer_gate: WriterGate,

@@ -6,6 +6,7 @@ pub(crate) mod change_log;
 pub(crate) mod commit_order;
 pub(crate) mod context;
 pub(crate) mod damaged_sites;
+pub(crate) mod fence;
 pub(crate) mod fragment_versions;
 pub(crate) mod home;
 pub(crate) mod lost_groups;

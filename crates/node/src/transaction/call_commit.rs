@@ -114,5 +114,6 @@ fn lost_result_error() -> Error {
 /// Makes the checks that precede every commit, on the host of a call.
 pub(crate) async fn admit_commit(node: &NodeContext) -> Result<()> {
     drop(node.commits.lock_shared().await?);
+    node.fence.admit(&node.catalog.current.load())?;
     node.role.confirm_term().await
 }

@@ -89,6 +89,13 @@ async fn send(
 ) -> Result<Option<CallOutcome>> {
     let participant = txn.node.sites.participant(site)?;
     let catalog = txn.catalog().version();
+    if !locked.is_empty() {
+        // The statement's own node reports the error.
+        if txn.node.catalog.current.load().is_standby() {
+            return Ok(None);
+        }
+        txn.capture_state.lock().needs_primary = true;
+    }
     let log = txn.capture().log_for(&locked);
     if log.is_some() && !txn.capture().try_pass_for_guest(&locked) {
         return Ok(None);

@@ -15,6 +15,8 @@
 use super::branches::{BranchList, dropped_site_error};
 use super::capture::Capture;
 use super::catalog::CatalogView;
+use super::entrance::standby;
+use super::outcomes;
 use super::pending_catalog::CatalogOverlay;
 use super::usage::Usage;
 use super::{Txn, commit_metrics, region_commit};
@@ -233,6 +235,11 @@ impl Committer<'_> {
         branches: &BranchList,
         ddl: Option<&CatalogOverlay>,
     ) -> Result<(Option<ServingGuard<'_>>, Option<CommitTicket>)> {
+        let needs_primary = self.capture.state.lock().needs_primary;
+        let must_wait = needs_primary && self.node.fence.must_wait(&self.node.catalog.current.load());
+        if must_wait {
+            Box::pin(standby::await_fence(self.node)).await;
+        }
         let serving = self.lock_serving_replicas(ddl).await?;
         let ddl = ddl.filter(|ddl| ddl.has_changes());
         let has_logged_rows = self.capture.state.lock().has_rows();
@@ -250,6 +257,9 @@ impl Committer<'_> {
         };
         delay_point("commit: before the check of the lease").await;
         self.node.role.confirm_term().await?;
+        if needs_primary {
+            standby::admit(self.node, self.capture.state)?;
+        }
         if let Some(audit) = self.node.role.term.as_ref().and_then(|term| term.audit()) {
             audit.check_catalog(self.node.catalog.latest().version());
         }

@@ -10,6 +10,7 @@
 
 use super::Txn;
 use super::branches::BranchList;
+use super::entrance::standby;
 use super::outcomes::{self, OutcomeGuard};
 use super::pending_catalog::CatalogOverlay;
 use crate::concurrency::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
@@ -71,6 +72,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     }
     let owner = txn.latest_catalog().roles().key_of(owner).to_owned();
     let node = &txn.node;
+    node.catalog.latest().check_primary("execute PREPARE TRANSACTION")?;
     let lock = prepared_lock_id(gid);
     node.prepared.announce(&node.home).await?;
     let holder = lock_record(node, lock).await?;
@@ -187,7 +189,14 @@ async fn prepare_held_branches(node: &NodeContext, record: &PreparedRecord, bran
         }
     }
     let votes: Result<()> = join_all(prepares).await.into_iter().collect();
-    store_or_abort(node, record, &record.name, votes).await
+    store_or_abort(node, record, &record.name, votes).await?;
+    // A demotion that has begun meanwhile may have missed the record.
+    let allowed = node.catalog.latest().check_primary("execute PREPARE TRANSACTION");
+    if allowed.is_err() {
+        delete_record(node, record, Status::Aborted).await.map_err(Error::indeterminate)?;
+        abort(node, record, &record.name).await;
+    }
+    allowed
 }
 
 /// Stores a record if the branches with this name were prepared. Otherwise aborts them.
@@ -296,12 +305,17 @@ async fn delete_record(node: &NodeContext, record: &PreparedRecord, outcome: Sta
 /// Prepares the commit branches, and stores the decision.
 async fn decide(holder: &Txn, record: &mut PreparedRecord) -> Result<Option<CommitTicket>> {
     let node = &holder.node;
+    let must_wait = node.fence.must_wait(&node.catalog.current.load());
+    if must_wait {
+        standby::await_fence(node).await;
+    }
     let ticket = if record.logged.is_empty() {
         drop(node.commits.lock_shared().await?);
         None
     } else {
         Some(CommitTicket::acquire(node, false).await?)
     };
+    node.fence.admit(&node.catalog.current.load())?;
     let name = registry::commit_name(&record.name, node.coordinator.me(), holder.id)?;
     let at = prepare_commit_branches(node, record, &name, ticket.as_ref().map(|ticket| ticket.stamp)).await;
     let votes = at.map(|at| record.decision = Some(CommitDecision { name: name.clone(), at }));

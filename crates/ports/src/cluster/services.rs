@@ -234,6 +234,9 @@ pub trait Maintenance: Send + Sync {
     /// Returns true if no node can run an earlier release than `release`, now or later.
     fn all_nodes_run(&self, release: Release) -> bool;
 
+    /// Tells this node the result of a check, on which its commits depend.
+    fn report_fence(&self, check: super::FenceCheck);
+
     /// Deletes the rows of this node's private tables that were dropped, or whose session is no longer open.
     ///
     /// # Errors

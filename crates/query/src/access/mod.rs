@@ -282,6 +282,13 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn backup_view(&self, view: BackupView) -> BoxFuture<'_, Result<Vec<Row>>>;
     /// Returns the running jobs of `atoll.backup_jobs`. Only superusers see any.
     fn running_backups(&self) -> BoxFuture<'_, Result<Vec<RunningBackup>>>;
+    /// Implements `pg_promote(…)`. Returns false if the promotion has not ended within `wait`.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`, or `NotInPrerequisiteState` if the cluster cannot be promoted.
+    fn promote(&self, wait: Option<std::time::Duration>) -> BoxFuture<'_, Result<bool>>;
+    /// Returns true if the cluster is a standby now, whatever the statement's catalog says.
+    fn is_in_recovery(&self) -> bool;
     /// Implements `atoll.cancel_backup_job(…)`. Returns false if no such job is running.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 //! Invariant: a statement only records what it wants. The coordinator's jobs do the work, so it survives crashes.
 
 use crate::shared::EngineShared;
-use atoll_model::{CatalogCommand, Error, ErrorKind, Result, StandbyChange, StandbyPhase};
+use atoll_model::{CatalogCommand, Error, ErrorKind, PromotionTarget, Result, StandbyChange, StandbyPhase};
 use atoll_ports::site::BranchOptions;
 use std::time::Duration;
 
@@ -18,6 +18,35 @@ pub(crate) async fn change(engine: &EngineShared, change: StandbyChange) -> Resu
     txn.lock_definitions(&[]).await?;
     txn.apply(CatalogCommand::Standby(change)).await?;
     txn.commit().await.map(drop)
+}
+
+/// Implements `pg_promote`. Returns false if the promotion has not ended within `wait`.
+///
+/// # Errors
+/// As [`change`] and [`await_promotion`].
+pub(crate) async fn promote(engine: &EngineShared, wait: Option<Duration>) -> Result<bool> {
+    let begin = StandbyChange::BeginPromotion { target: PromotionTarget::Latest, is_detached: false };
+    Box::pin(change(engine, begin)).await?;
+    let Some(wait) = wait else { return Ok(true) };
+    tokio::time::timeout(wait, await_promotion(engine)).await.map_or(Ok(false), |ended| ended.map(|()| true))
+}
+
+/// Checks that a primary holds nothing that a switchover would lose.
+///
+/// # Errors
+/// `NotInPrerequisiteState`.
+pub(crate) async fn check_can_follow(engine: &EngineShared) -> Result<()> {
+    let obstacle = |message: String| Error::new(ErrorKind::NotInPrerequisiteState, message);
+    if let Some(prepared) = engine.cluster.maintenance().prepared_transactions().await?.first() {
+        return Err(obstacle(format!("cannot become a standby while transaction \"{}\" is prepared", prepared.gid))
+            .hint("Commit or roll back the transactions in pg_prepared_xacts."));
+    }
+    if !engine.cluster.slots().list().await?.is_empty() {
+        return Err(obstacle("cannot become a standby while replication slots exist".to_owned())
+            .detail("A slot does not receive the changes of the new primary.")
+            .hint("Drop the slots in pg_replication_slots, and create them on the new primary."));
+    }
+    Ok(())
 }
 
 /// Waits for the end of a promotion that has begun.

@@ -57,6 +57,9 @@ pub(super) async fn run(
         TableLockMode::AccessShare | TableLockMode::RowShare | TableLockMode::RowExclusive => Some(TableLock::Write),
         _ => Some(TableLock::Exclusive),
     };
+    if matches!(lock, Some(TableLock::Exclusive)) {
+        cx.shared.cluster.catalog().check_primary("take a lock stronger than ROW EXCLUSIVE")?;
+    }
     let _guard = TimeoutGuard(&*cx.txn, options.lock_timeout);
     if no_wait {
         cx.txn.set_lock_timeout(NO_WAIT_TIMEOUT);

@@ -80,6 +80,7 @@ pub(crate) struct SqlSession {
     restartable_copy: Option<(Arc<Prepared>, RelationId, Vec<ResultColumn>)>,
     /// The transaction that keeps the snapshot which a new slot has exported.
     exporter: Option<Arc<dyn Transaction>>,
+    reported_role: settings::ReportedRole,
 }
 
 impl SqlSession {
@@ -100,6 +101,7 @@ impl SqlSession {
             forwarding: ForwardingPolicy::default(),
             restartable_copy: None,
             exporter: None,
+            reported_role: settings::ReportedRole::new(&*shared.cluster),
         }
     }
 
@@ -480,6 +482,7 @@ impl Session for SqlSession {
     }
 
     async fn add_blob(&mut self, blob: &Blob, site: Option<&Site>, lost: Option<&Blob>) -> Result<Option<Blob>> {
+        self.state.shared.cluster.catalog().check_primary("upload a blob")?;
         let txn = self.block.transaction()?;
         let written = blobs::write(&txn, blob, site, lost);
         audit::record_blob_access(&self.state, self.block.settings(), Privileges::INSERT, &blob.id, written).await
@@ -517,13 +520,15 @@ impl Session for SqlSession {
     }
 
     fn reported_settings(&self) -> Vec<(String, String)> {
-        self.block.settings().reported()
+        self.reported_role.fill_in(self.block.settings().reported())
     }
 
     fn changed_settings(&mut self) -> Vec<(String, String)> {
         self.block.apply_pending_settings();
         // Check first, because `settings_mut` copies the settings if they are shared.
-        if self.block.settings().has_changed() { self.block.settings_mut().take_changed() } else { vec![] }
+        let mut changed = if self.block.settings().has_changed() { self.block.settings_mut().take_changed() } else { vec![] };
+        changed.extend(self.reported_role.take_change(&*self.state.shared.cluster));
+        changed
     }
 
     fn notices(&mut self) -> Vec<Notice> {

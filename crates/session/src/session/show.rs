@@ -26,6 +26,7 @@ pub(super) fn show(block: &mut TransactionBlock, name: Option<&str>) -> Result<E
     let value = |name: &str, stored: &str| {
         let clock_value = settings::clock_setting(name, &block.state.clock, &*block.shared().cluster);
         let local_value = clock_value.or_else(|| block.shared().server_setting(name));
+        let local_value = local_value.or_else(|| settings::standby_setting(name, &*block.shared().cluster));
         let user = block.settings().authenticated_user();
         let local_value = local_value.or_else(|| settings::role_limit_setting(name, user, &*block.shared().cluster));
         Value::Text(local_value.unwrap_or_else(|| block.settings().mode(&options, name).unwrap_or(stored).to_owned()))

@@ -15,6 +15,7 @@ mod role_limits;
 mod tests;
 mod text_search;
 mod units;
+mod standby;
 mod unlisted;
 mod values;
 
@@ -25,6 +26,7 @@ pub(crate) use builtin::{BLOCKING_DDL, ONLINE_DDL_THRESHOLD};
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
 pub(crate) use role_limits::{check_role_limit, role_limit_setting};
+pub(crate) use standby::{ReportedRole, standby_setting};
 pub(crate) use text_search::qualified;
 pub(crate) use units::switch;
 pub(crate) use values::{Forwarding, Relay, isolation, text_of, warning};

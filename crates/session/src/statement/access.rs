@@ -373,6 +373,18 @@ impl SessionAccess for SessionView {
             .boxed()
     }
 
+    fn promote(&self, wait: Option<std::time::Duration>) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            privileges::check_superuser(self.authorization_context().current(), self.role(), "promote a standby")?;
+            self.txn.require_own_node()?;
+            crate::backups::standby::promote(self.shared(), wait).await
+        })
+    }
+
+    fn is_in_recovery(&self) -> bool {
+        self.shared().cluster.catalog().is_standby()
+    }
+
     fn cancel_backup_job<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             privileges::check_superuser(self.authorization_context().current(), self.role(), "cancel a backup job")?;
@@ -478,6 +490,7 @@ impl SessionAccess for SessionView {
         Box::pin(async move {
             self.check_sequence_privilege(sequence, Privileges::UPDATE)?;
             self.check_writable(sequence, "setval")?;
+            self.shared().cluster.catalog().check_primary("execute setval()")?;
             self.session.draws.lock().clear();
             self.shared().cluster.sequences().set_sequence(sequence.id, value, called).await?;
             if called {
@@ -528,6 +541,7 @@ impl SessionView {
     fn effective_setting(&self, name: &str, value: &str) -> String {
         let clock_value = settings::clock_setting(name, &self.session.clock, &*self.shared().cluster);
         let local_value = clock_value.or_else(|| self.shared().server_setting(name));
+        let local_value = local_value.or_else(|| settings::standby_setting(name, &*self.shared().cluster));
         let user = self.settings.authenticated_user();
         let local_value = local_value.or_else(|| settings::role_limit_setting(name, user, &*self.shared().cluster));
         // A shipped call does not carry these values, and is declined when it ends.

@@ -117,6 +117,7 @@ impl ReplicationSlots for SlotService {
         reader: Option<Arc<dyn Transaction>>,
     ) -> Result<Arc<dyn Slot>> {
         let node = &self.client.node;
+        node.catalog.latest().check_primary("create a replication slot")?;
         let reader = reader.as_deref();
         let has_snapshot = || reader.is_some_and(|reader| reader.has_fixed_snapshot());
         if has_snapshot() {

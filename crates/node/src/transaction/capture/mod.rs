@@ -70,12 +70,19 @@ pub(super) struct LoggedIds {
     pub(super) xid: u32,
     /// The value of `pg_current_xact_id()`, if one has been assigned.
     pub(super) public: Option<u64>,
+    /// True if the transaction has made a change that only a primary may commit.
+    pub(super) needs_primary: bool,
 }
 
 impl CaptureState {
     /// Returns true if the transaction lacks changes that `log` needs under the latest catalog.
     pub(super) fn bypasses_log(&self, log: RelationId, latest: &Catalog) -> bool {
         self.log.is_some_and(|own| own != Some(log)) || self.omissions.matter_in(latest)
+    }
+
+    /// Returns true if the transaction began to write before `log` was turned on.
+    pub(super) fn has_other_log(&self, log: RelationId) -> bool {
+        self.log.is_some_and(|own| own != Some(log))
     }
 
     pub(super) fn has_begun(&self) -> bool {

@@ -4,6 +4,7 @@
 
 mod replica_identity;
 mod rules;
+pub(super) mod standby;
 
 use super::capture::CaptureState;
 use super::catalog::CatalogView;
@@ -74,6 +75,7 @@ impl<'a> Entrance<'a> {
     /// Lets changes into the write path.
     pub(super) async fn enter<'t>(&self, table: &'t Arc<Table>, changes: Changes<'_>) -> Result<WritableTable<'t>> {
         self.check_rules(table, changes)?;
+        self.record_write(table);
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog().check_writable(table, self.locks.options.isolation).map_err(|error| match changes {
             // That update is the whole statement, which can therefore start again.

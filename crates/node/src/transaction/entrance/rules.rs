@@ -11,6 +11,7 @@ impl Entrance<'_> {
     /// Returns the error of the first rule that rejects changes to a table. For a partition, `table` is the root.
     pub(in crate::transaction) fn check_rules(&self, table: &Table, changes: Changes<'_>) -> Result<()> {
         check_not_entry_table(table)?;
+        self.check_not_standby(table)?;
         self.check_not_read_only(table)?;
         self.check_supports_request_id(table)?;
         self.check_events_unchanged(table, changes)?;

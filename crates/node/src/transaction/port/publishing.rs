@@ -17,6 +17,7 @@ impl Publishing for Txn {
 
     async fn log_message(&self, message: LogicalMessage) -> Result<()> {
         self.require_own_node()?;
+        self.node.catalog.latest().check_primary("execute pg_logical_emit_message()")?;
         let stream = self.latest_catalog().logging().stream().map(|table| table.id);
         if let Some(table) = stream {
             if self.is_read_only() {
@@ -32,6 +33,8 @@ impl Publishing for Txn {
         self.require_own_node()?;
         if !matches!(command, ChannelCommand::Unlisten(..)) {
             self.node.role.check_majority()?;
+            // Notifications are not logged, so a listener would wait forever.
+            self.node.catalog.latest().check_primary("execute LISTEN or NOTIFY")?;
         }
         self.channel_commands.lock().push(command)
     }

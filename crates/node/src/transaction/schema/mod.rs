@@ -183,6 +183,7 @@ impl SchemaChange<'_> {
         }
         self.groups.create_missing_groups(&command).await?;
         let PlannedChange { mut ddl, command, next, is_private } = Box::pin(self.plan(&command, owner)).await?;
+        self.entrance.enter_command(&ddl.current, &next, &command)?;
         self.entrance.check_command(&ddl.current, &command)?;
         let mut default_partition = DefaultPartition::narrowed_by(&ddl.current, &next, &command);
         if let Some(partition) = &mut default_partition {

@@ -24,7 +24,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "getdatabaseencoding" => |_, _| Ok("UTF8".into()),
         "pg_tablespace_location" => |_, _| Ok("".into()),
         "pg_relation_filenode" => |_, _| Ok(Datum::Oid(0)),
-        "pg_jit_available" | "pg_is_in_recovery" => |_, _| Ok(false.into()),
+        "pg_is_in_recovery" => |cx, _| Ok(cx.session.is_in_recovery().into()),
+        "pg_jit_available" => |_, _| Ok(false.into()),
         // As in PostgreSQL with its default, `track_commit_timestamp = off`.
         "pg_last_committed_xact" | "pg_xact_commit_timestamp" | "pg_xact_commit_timestamp_origin" => |_, _| {
             Err(Error::new(ErrorKind::NotInPrerequisiteState, "could not get commit timestamp data")

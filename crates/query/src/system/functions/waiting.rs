@@ -40,6 +40,7 @@ pub(super) enum Operation {
     TransactionAge,
     CurrentSnapshot,
     ResolveTransaction,
+    Promote,
     CancelBackupJob,
     CancelRebuild,
     ResumeRebuild,
@@ -73,6 +74,7 @@ impl Operation {
             "pg_database_size" => Operation::DatabaseSize,
             "pg_tablespace_size" => Operation::SiteSize,
             "locate" => Operation::Locate,
+            "pg_promote" => Operation::Promote,
             "cancel_backup_job" => Operation::CancelBackupJob,
             "cancel_rebuild" => Operation::CancelRebuild,
             "resume_rebuild" => Operation::ResumeRebuild,
@@ -119,6 +121,7 @@ impl Operation {
             Operation::DatabaseSize => Box::pin(sizes::database_size(cx, call)).await,
             Operation::SiteSize => Box::pin(sizes::site_size(cx, call)).await,
             Operation::Locate => locate(cx, call).await,
+            Operation::Promote => promote(cx, call).await,
             Operation::CancelBackupJob => {
                 let id: &str = call.argument(0)?;
                 cx.session.cancel_backup_job(id).await.map(Datum::from)
@@ -129,6 +132,16 @@ impl Operation {
             Operation::Slot(function) => Box::pin(function.run(cx, call)).await,
         }
     }
+}
+
+async fn promote(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let waits: bool = call.argument(0)?;
+    let seconds: i32 = call.argument(1)?;
+    if seconds <= 0 {
+        return Err(Error::with_sqlstate("22003", "\"wait_seconds\" must not be negative or zero"));
+    }
+    let wait = waits.then(|| Duration::from_secs(seconds.unsigned_abs().into()));
+    cx.session.promote(wait).await.map(Datum::from)
 }
 
 /// Implements `age(xid)`. Monitoring tools watch that of `relfrozenxid`, which is 0 because nothing needs freezing.

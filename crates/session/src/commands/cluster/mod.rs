@@ -94,6 +94,11 @@ async fn run_alone(
     use ClusterOperation as Op;
     let cluster = &cx.shared.cluster;
     let catalog = cluster.catalog();
+    if catalog.is_following() && matches!(operation, Op::AcceptDataLoss(_) | Op::ReopenSite { accepts_loss: true, .. }) {
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, "cannot accept data loss on a standby")
+            .detail("The standby would differ from its primary.")
+            .hint("Start a new standby, or run PROMOTE WITH (detach) first."));
+    }
     let catalog = match spread::needed_table(cx, &catalog, operation)? {
         Some(table) => Box::pin(spread::run(cx, table, notices)).await.map(|()| cluster.catalog())?,
         None => catalog,

@@ -3,7 +3,7 @@
 use super::backup::take_flag;
 use super::context::ClusterContext;
 use super::restore::log_end;
-use crate::backups::standby::{await_demotion, await_promotion, change};
+use crate::backups::standby::{await_demotion, await_promotion, change, check_can_follow};
 use atoll_backup::log::LogEnd;
 use atoll_model::{Error, PromotionTarget, Result, SiteMapping, StandbyChange, StandbyOptions, StandbyPhase};
 use atoll_sql::syntax::tree::{Name, StandbyAction};
@@ -30,6 +30,7 @@ async fn start(cx: &ClusterContext<'_>, name: &str, given: &[(Name, String)]) ->
     let catalog = cx.shared.cluster.catalog();
     cx.shared.check_repository(catalog.repositories().require(name)?).await?;
     if catalog.standby().as_ref().is_some_and(|standby| matches!(standby.phase, StandbyPhase::Fenced(_))) {
+        check_can_follow(cx.shared).await?;
         return rejoin();
     }
     change(cx.shared, StandbyChange::Start { repository: name.to_owned(), options }).await
@@ -57,6 +58,7 @@ async fn promote(cx: &ClusterContext<'_>, as_of: Option<&str>, mut given: Vec<(N
 async fn demote(cx: &ClusterContext<'_>, mut given: Vec<(Name, String)>) -> Result<()> {
     let wait = take_flag(&mut given, "wait")?.unwrap_or(true);
     let options = options(&given, "DEMOTE")?;
+    check_can_follow(cx.shared).await?;
     change(cx.shared, StandbyChange::Demote(options)).await?;
     if wait { await_demotion(cx.shared).await } else { Ok(()) }
 }

@@ -7,8 +7,9 @@
 //! ```
 
 use super::repository::parse_duration;
-use crate::{CatalogVersion, ClusterId, Error, LogPosition, RelationId, Result};
+use crate::{CatalogVersion, ClusterId, Error, ErrorKind, LogPosition, RelationId, Result};
 use serde::{Deserialize, Serialize};
+use std::fmt::Display;
 use std::time::Duration;
 
 /// Why a cluster rejects writes, and whose changes it applies instead.
@@ -72,6 +73,18 @@ impl StandbyPhase {
             StandbyPhase::Following => "following",
             StandbyPhase::Promoting(_) => "promoting",
         }
+    }
+
+    /// Returns the error for something that only a primary can do, such as `execute nextval()`.
+    pub fn rejection(self, action: impl Display) -> Error {
+        let detail = match self {
+            StandbyPhase::Demoting => "This cluster is being demoted.",
+            StandbyPhase::Fenced(_) => "This cluster is fenced, because another one has been promoted.",
+            StandbyPhase::Following | StandbyPhase::Promoting(_) => "This cluster is a standby.",
+        };
+        Error::new(ErrorKind::ReadOnlyTransaction, format!("cannot {action} in a read-only transaction"))
+            .detail(detail)
+            .hint("Connect to the primary.")
     }
 
     /// Returns true if the cluster applies another's log, and has none of its own.
