@@ -86,6 +86,22 @@ pub(crate) async fn write(
     store.objects().write(&name(cluster, &blob.object), content).await.map(|()| blob.bytes)
 }
 
+/// Returns the last of `clusters` that has copied a blob into the repository.
+///
+/// # Errors
+/// Any error from the store.
+pub async fn find(store: &RepositoryStore, clusters: &[ClusterId], blob: &Blob) -> Result<Option<ClusterId>> {
+    for cluster in clusters.iter().rev() {
+        let name = name(*cluster, &blob.object);
+        let probe = async { store.objects().read(&name, 0..blob.bytes.min(1)).await?.try_next().await };
+        match probe.await {
+            Err(error) if error.kind() == ErrorKind::NoRow => {}
+            found => return found.map(|_| Some(*cluster)),
+        }
+    }
+    Ok(None)
+}
+
 /// Reads a blob from the repository.
 ///
 /// # Errors

@@ -6,20 +6,36 @@
 //! The greatest claim names the writer, so a takeover or a race needs no object to be replaced. Until there is a claim
 //! above generation 0, the clusters that have backups at the location may write.
 //!
-//! Invariant: a cluster becomes the writer of a location with another cluster's claim or backups only on request.
+//! A takeover first announces its claim with an *intent*, and writes the claim only if it then finds no rival for that
+//! generation. Of two rivals, at least one finds the other. A promotion is a takeover whose claim has a suffix, and
+//! which therefore also stops the commits of the previous writer.
+//!
+//! Invariants:
+//! - A cluster becomes the writer of a location with another cluster's claim or backups only on request.
+//! - At most one cluster takes over in each generation.
 
 use crate::inventory::Inventory;
 use crate::store::RepositoryStore;
 use atoll_macros::dyn_async;
-use atoll_model::{ClusterId, Error, ErrorKind, Result};
+use atoll_model::{ClusterId, Error, ErrorKind, Result, clock};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) const PREFIX: &str = "claims/";
+const INTENT_PREFIX: &str = "claims/intent_";
+const PROMOTION_SUFFIX: &str = "_promotion";
+
+/// The age in microseconds from which an intent counts as abandoned. Its generation is then skipped.
+const INTENT_TIMEOUT_MICROS: i64 = 30_000_000;
+
+/// Rivals that have found each other both withdraw, and try again after a random delay.
+const MAX_CONTENDED_ATTEMPTS: u32 = 8;
+const MAX_CONTENDED_DELAY_MILLIS: u64 = 400;
 
 /// A cluster's claim to one location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,16 +45,29 @@ pub struct Claim {
     cluster: ClusterId,
     /// A random number that distinguishes the locations of one cluster.
     token: u64,
+    /// True if the cluster was a standby.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_promotion: bool,
 }
 
 impl Claim {
     fn name(self) -> String {
-        format!("{PREFIX}{:x}_{:016x}_{:016x}", self.generation, self.cluster.0, self.token)
+        self.name_below(PREFIX)
     }
 
-    fn parse(name: &str) -> Option<Claim> {
-        let mut numbers = name.strip_prefix(PREFIX)?.split('_').map(|text| u64::from_str_radix(text, 16).ok());
-        Some(Claim { generation: numbers.next()??, cluster: ClusterId(numbers.next()??), token: numbers.next()?? })
+    fn name_below(self, prefix: &str) -> String {
+        let suffix = if self.is_promotion { PROMOTION_SUFFIX } else { "" };
+        format!("{prefix}{:x}_{:016x}_{:016x}{suffix}", self.generation, self.cluster.0, self.token)
+    }
+
+    fn parse(name: &str, prefix: &str) -> Option<Claim> {
+        let name = name.strip_prefix(prefix)?;
+        let unmarked = name.strip_suffix(PROMOTION_SUFFIX);
+        let mut numbers = unmarked.unwrap_or(name).split('_').map(|text| u64::from_str_radix(text, 16).ok());
+        let generation = numbers.next()??;
+        let cluster = ClusterId(numbers.next()??);
+        let claim = Claim { generation, cluster, token: numbers.next()??, is_promotion: unmarked.is_some() };
+        numbers.next().is_none().then_some(claim)
     }
 
     /// Wraps a directory, so that a write fails if the directory is unmounted before, during or after it.
@@ -116,20 +145,114 @@ impl Claims {
             }
         }
         let generation = match self.claims.last() {
-            _ if !take_over && self.writers.len() > 1 => 0,
+            _ if take_over => next_generation(&self.store).await?,
+            _ if self.writers.len() > 1 => 0,
             last => last.map_or(1, |claim| claim.generation.saturating_add(1)),
         };
-        let claim = Claim { generation, cluster: self.cluster, token: rand::random() };
-        self.store.write(&claim.name(), vec![]).await?;
+        let claim = Claim { generation, cluster: self.cluster, token: rand::random(), is_promotion: false };
+        if take_over {
+            contend(&self.store, claim).await?;
+        } else {
+            self.store.write(&claim.name(), vec![]).await?;
+        }
         let written = Claims::read(&self.store, self.cluster).await?;
         written.check_identity(Some(claim))?;
         written.check_writer().map(|()| claim)
     }
 }
 
+/// What the claims of a location say about a cluster that considers itself the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The location has no claim of the cluster. It is new, unmounted or another cluster's.
+    Unclaimed,
+    /// No standby has been promoted since the cluster's last claim.
+    Current,
+    /// This other cluster has been promoted since.
+    Superseded(ClusterId),
+}
+
+impl Standing {
+    /// Reads the standing of a cluster.
+    ///
+    /// # Errors
+    /// Any error from the store.
+    pub async fn read(store: &RepositoryStore, cluster: ClusterId) -> Result<Standing> {
+        let claims = list(store).await?;
+        let Some(own) = claims.iter().rfind(|claim| claim.cluster == cluster) else { return Ok(Standing::Unclaimed) };
+        let promoted = claims.iter().rfind(|claim| claim.is_promotion && *claim > own);
+        Ok(promoted.map_or(Standing::Current, |claim| Standing::Superseded(claim.cluster)))
+    }
+}
+
+/// Returns the generation for a takeover that begins now.
+///
+/// # Errors
+/// Any error from the store.
+pub async fn next_generation(store: &RepositoryStore) -> Result<u64> {
+    let abandoned_before = clock::now() - INTENT_TIMEOUT_MICROS;
+    let abandoned = intents(store).await?.into_iter().filter(|(_, written_at)| *written_at < abandoned_before);
+    let claims = list(store).await?;
+    let generations = abandoned.map(|(intent, _)| intent).chain(claims).map(|claim| claim.generation);
+    Ok(generations.max().unwrap_or(0).saturating_add(1))
+}
+
+/// Claims a location for a standby, unless that has been done. Checks that the claim is still the greatest.
+///
+/// # Errors
+/// `ObjectInUse` if another cluster has claimed this generation or a later one, or any error from the store.
+pub async fn claim_for_promotion(store: &RepositoryStore, cluster: ClusterId, generation: u64) -> Result<Claim> {
+    let is_own = |claim: &Claim| (claim.cluster, claim.generation, claim.is_promotion) == (cluster, generation, true);
+    let mut claims = list(store).await?;
+    if claims.is_empty() {
+        return Err(missing(store));
+    }
+    if !claims.iter().any(is_own) {
+        contend(store, Claim { generation, cluster, token: rand::random(), is_promotion: true }).await?;
+        claims = list(store).await?;
+    }
+    claims.last().copied().filter(is_own).ok_or_else(|| overtaken(store))
+}
+
+/// Writes a claim, unless another cluster has or wants its generation.
+async fn contend(store: &RepositoryStore, claim: Claim) -> Result<()> {
+    let intent = claim.name_below(INTENT_PREFIX);
+    for _ in 0..MAX_CONTENDED_ATTEMPTS {
+        store.write(&intent, vec![]).await?;
+        // A winner writes its claim before it removes its intent, so the intents are listed first.
+        let announced = intents(store).await?;
+        let is_taken = list(store).await?.last().is_some_and(|last| last.generation >= claim.generation);
+        let is_rival = |other: &Claim| other.generation == claim.generation && other.cluster != claim.cluster;
+        if !is_taken && !announced.iter().any(|(other, _)| is_rival(other)) {
+            store.write(&claim.name(), vec![]).await?;
+            for (obsolete, _) in announced.into_iter().filter(|(other, _)| other.generation <= claim.generation) {
+                store.remove(&obsolete.name_below(INTENT_PREFIX)).await?;
+            }
+            return Ok(());
+        }
+        store.remove(&intent).await?;
+        if is_taken {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(rand::random::<u64>() % MAX_CONTENDED_DELAY_MILLIS)).await;
+    }
+    Err(overtaken(store))
+}
+
+fn overtaken(store: &RepositoryStore) -> Error {
+    let message = format!("another cluster has taken over repository \"{}\" at the same time", store.name());
+    Error::new(ErrorKind::ObjectInUse, message)
+}
+
+/// Returns the intents, with the times at which they were written.
+async fn intents(store: &RepositoryStore) -> Result<Vec<(Claim, i64)>> {
+    let entries: Vec<ObjectEntry> = store.list(INTENT_PREFIX).try_collect().await?;
+    Ok(entries.iter().filter_map(|entry| Some((Claim::parse(&entry.name, INTENT_PREFIX)?, entry.written_at))).collect())
+}
+
 async fn list(store: &RepositoryStore) -> Result<BTreeSet<Claim>> {
     let entries: Vec<ObjectEntry> = store.list(PREFIX).try_collect().await?;
-    Ok(entries.iter().filter_map(|entry| Claim::parse(&entry.name)).collect())
+    Ok(entries.iter().filter_map(|entry| Claim::parse(&entry.name, PREFIX)).collect())
 }
 
 fn missing(store: &RepositoryStore) -> Error {

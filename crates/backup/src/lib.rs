@@ -7,6 +7,8 @@
 //! | `data/CLUSTER/ID_SHA256` | A [`Chunk`] of rows or a [`Manifest`], first written by the backup `ID` |
 //! | `blobs/CLUSTER/OBJECT` | The content of a blob |
 //! | `log/STAMP/…` | The change [`log`] that was turned on at this stamp |
+//! | `forks/…` | A [`log::Fork`], where a promoted standby has continued a log |
+//! | `leases/…`, `handovers/…`, `standbys/…` | What primaries and [`standbys`] tell each other |
 //!
 //! An encrypted repository has the same objects below `encrypted/`.
 //!
@@ -28,6 +30,7 @@ mod manifest;
 pub mod reconcile;
 pub mod restore;
 mod retention;
+pub mod standbys;
 mod store;
 #[cfg(test)]
 mod testing;
@@ -37,7 +40,7 @@ mod values;
 mod verify;
 
 pub use blobs::BlobStores;
-pub use claims::{Claim, Claims};
+pub use claims::{Claim, Claims, Standing, claim_for_promotion, next_generation};
 pub use create::{BackupOptions, create_backup, last_attempt, next_backup_id};
 pub use job::{Progress, ProgressReport, blocking};
 pub use keys::KeyFile;

@@ -2,12 +2,13 @@
 //!
 //! Invariant: a damaged backup is listed with its error, and does not hide the others.
 
-use crate::log::LogArchive;
+use crate::log::{Forks, LogArchive};
 use crate::manifest::BackupSummary;
 use crate::store::RepositoryStore;
 use atoll_model::Result;
 use atoll_ports::change_log::Stamp;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// An entry in the list of backups.
 #[derive(Clone, Debug)]
@@ -58,5 +59,29 @@ pub async fn list_backups(store: &RepositoryStore) -> Result<Vec<ListedBackup>> 
             }
         }
     }
+    if listed.iter().any(|backup| backup.restorable_until.is_some()) {
+        extend_across_forks(store, &mut listed).await?;
+    }
     Ok(listed)
+}
+
+/// Continues the restorable period of each backup in the logs of promoted standbys.
+async fn extend_across_forks(store: &RepositoryStore, listed: &mut [ListedBackup]) -> Result<()> {
+    let forks = Forks::read(store.objects()).await?;
+    let mut ends: BTreeMap<Stamp, i64> = BTreeMap::new();
+    for backup in listed {
+        let start = backup.summary.as_ref().and_then(|summary| summary.log);
+        let Some((start, until)) = start.zip(backup.restorable_until.as_mut()) else { continue };
+        for fork in forks.after(start) {
+            if *until < fork.parent.stamp.time {
+                break;
+            }
+            if let Entry::Vacant(entry) = ends.entry(fork.log) {
+                let intervals = LogArchive::new(store.objects().clone(), fork.log).intervals(&[fork.log]).await?;
+                entry.insert(intervals.first().map_or(fork.log.time, |(_, end)| *end));
+            }
+            *until = ends[&fork.log];
+        }
+    }
+    Ok(())
 }

@@ -1,17 +1,20 @@
 //! Removes expired backups, and then the objects that no remaining backup needs.
 //!
-//! Invariant: retention removes only objects of its own cluster that are older than a given complete backup and that
+//! A promoted standby takes over the backups of the primaries that it has replaced.
+//!
+//! Invariant: retention removes only objects of these clusters that are older than a given complete backup and that
 //! this backup does not use. Later backups never refer to those, so retention is safe even if it has been delayed.
 
 use crate::inventory::Inventory;
 use crate::manifest::{BackupSummary, PARTIAL_SUFFIX, SUMMARIES, data_prefix, split_data_name};
+use crate::standbys::Hold;
 use crate::store::RepositoryStore;
 use crate::{blobs, log};
-use atoll_model::Result;
+use atoll_model::{ClusterId, Result};
 use atoll_ports::change_log::LogPosition;
 use atoll_ports::objects::ObjectEntry;
 use futures::{TryStreamExt as _, future};
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -21,22 +24,36 @@ const CLOCK_MARGIN: i64 = 86_400_000_000;
 const CONCURRENT_REMOVALS: usize = 8;
 
 /// Keeps the backups of the period `keep` before `newest`, the last one before that period, and all salvaged ones.
-/// Returns the number of backups removed.
+/// The period grows by up to `standby_keep` for a standby that needs it. Returns the number of backups removed.
 ///
 /// A backup whose key is missing may be salvaged or belong to another cluster. It remains, with all chunks and blobs
 /// that it may use.
 ///
 /// # Errors
 /// Any error from the store, or `DataCorrupted` or `ConfigurationFile` if it cannot tell what a kept backup needs.
-pub async fn apply_retention(store: &RepositoryStore, newest: &BackupSummary, keep: Duration) -> Result<usize> {
+pub async fn apply_retention(
+    store: &RepositoryStore,
+    newest: &BackupSummary,
+    keep: Duration,
+    standby_keep: Duration,
+) -> Result<usize> {
     let inventory = Inventory::read(store).await?;
     let mut backups = inventory.readable.clone();
-    backups.retain(|backup| backup.cluster == newest.cluster && backup.id < newest.id);
+    let clusters = lineage(store, &backups, newest).await?;
+    backups.retain(|backup| clusters.contains(&backup.cluster) && backup.id < newest.id);
     let salvaged: Vec<BackupSummary> = backups.extract_if(.., |backup| backup.salvage.is_some()).collect();
     backups.push(newest.clone());
     let cutoff = newest.taken_at.saturating_sub_unsigned(keep.as_micros() as u64);
     let before_cutoff = backups.iter().take_while(|backup| backup.taken_at <= cutoff).count();
-    let (expired, kept) = backups.split_at(before_cutoff.saturating_sub(1));
+    let mut first_kept = before_cutoff.saturating_sub(1);
+    let limit = cutoff.saturating_sub_unsigned(standby_keep.as_micros() as u64);
+    if first_kept > 0
+        && let Some(needed) = oldest_hold(store, newest.cluster, limit).await?
+    {
+        let precedes = |backup: &&BackupSummary| backup.log.map_or(backup.taken_at, |own| own.stamp.time) <= needed;
+        first_kept = first_kept.min(backups.iter().take_while(precedes).count().saturating_sub(1));
+    }
+    let (expired, kept) = backups.split_at(first_kept);
     if expired.is_empty() {
         return Ok(0);
     }
@@ -56,16 +73,47 @@ pub async fn apply_retention(store: &RepositoryStore, newest: &BackupSummary, ke
     let is_known = |entry: &ObjectEntry| {
         split_data_name(&entry.name).is_some_and(|(id, _)| locked < Some(id) && id < newest.id.as_str())
     };
-    remove_unused(store, &data_prefix(newest.cluster), &used, &is_known).await?;
     // The log needs the blobs that were created and deleted between two backups.
     let oldest = kept.iter().map(|backup| backup.taken_at).min().unwrap_or_default();
     let predates_kept = |entry: &ObjectEntry| entry.written_at < oldest.saturating_sub(CLOCK_MARGIN);
-    if locked.is_none() {
-        remove_unused(store, &blobs::name(newest.cluster, ""), &used, &predates_kept).await?;
+    for cluster in clusters {
+        remove_unused(store, &data_prefix(cluster), &used, &is_known).await?;
+        if locked.is_none() {
+            remove_unused(store, &blobs::name(cluster, ""), &used, &predates_kept).await?;
+        }
     }
     let is_abandoned = |entry: &ObjectEntry| entry.name.ends_with(PARTIAL_SUFFIX) && predates_kept(entry);
     remove_unused(store, SUMMARIES, &used, &is_abandoned).await?;
     Ok(expired.len())
+}
+
+/// Returns the cluster of `newest`, and those whose logs it continues.
+async fn lineage(
+    store: &RepositoryStore,
+    backups: &[BackupSummary],
+    newest: &BackupSummary,
+) -> Result<BTreeSet<ClusterId>> {
+    let mut clusters = BTreeSet::from([newest.cluster]);
+    if let Some(own) = newest.log.filter(|_| backups.iter().any(|backup| backup.cluster != newest.cluster)) {
+        for fork in log::Forks::read(store.objects()).await?.ancestry(own.log) {
+            let is_on_parent = |backup: &&BackupSummary| backup.log.is_some_and(|at| at.log == fork.parent.log);
+            clusters.extend(backups.iter().filter(is_on_parent).map(|backup| backup.cluster));
+        }
+    }
+    Ok(clusters)
+}
+
+/// Returns the earliest time that a standby needs. Removes the holds that are before `limit`, and that of the primary.
+async fn oldest_hold(store: &RepositoryStore, primary: ClusterId, limit: i64) -> Result<Option<i64>> {
+    let mut times = vec![];
+    for hold in Hold::list(store).await? {
+        if hold.cluster == primary || hold.time < limit {
+            hold.remove(store).await?;
+        } else {
+            times.push(hold.time);
+        }
+    }
+    Ok(times.into_iter().min())
 }
 
 /// Returns hashes of the names of all objects in these backups. A collision only keeps an object for too long.

@@ -158,7 +158,7 @@ async fn skipped_fragment_survives_retention_and_is_read_again_after_damage() ->
     back_up_version(&store, table(), version, false).await?;
     let (second, was_scanned) = back_up_version(&store, table(), version, false).await?;
     assert!(!was_scanned && second.written_bytes == 0 && second.bytes > 0, "{second:?}");
-    assert_eq!(apply_retention(&store, &second, Duration::ZERO).await?, 1);
+    assert_eq!(apply_retention(&store, &second, Duration::ZERO, Duration::ZERO).await?, 1);
     assert_eq!(verify_all(&store).await?, 1);
     let name = store.manifest(&second).await?.into_chunk_names().last().expect("the table has rows");
     memory.objects.lock().get_mut(&name).expect("the chunk is stored")[9] ^= 1;
@@ -223,7 +223,7 @@ async fn retention_keeps_the_period_other_clusters_and_later_backups() -> Result
     for (second, key) in [(0, 1), (10, 2), (20, 2), (30, 3), (40, 4), (50, 1)] {
         backups.push(back_up(&store, (1, second), [key]).await?);
     }
-    assert_eq!(apply_retention(&store, &backups[5], Duration::from_secs(15)).await?, 2);
+    assert_eq!(apply_retention(&store, &backups[5], Duration::from_secs(15), Duration::ZERO).await?, 2);
     backups.drain(1..3);
     assert_eq!(store.backups().await?, backups);
     assert_eq!(verify_all(&store).await?, 5);

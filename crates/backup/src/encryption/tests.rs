@@ -204,7 +204,7 @@ async fn an_earlier_key_is_needed_until_its_backups_expire() -> Result<()> {
 
     let renewed = claim.guard(&vault.open(&[2]).await?);
     assert_eq!(failure(verify_all(&renewed).await), Some(ErrorKind::ConfigurationFile));
-    assert_eq!(apply_retention(&store, &second, Duration::ZERO).await?, 1);
+    assert_eq!(apply_retention(&store, &second, Duration::ZERO, Duration::ZERO).await?, 1);
     back_up(&renewed, (1, 30), 0..3).await?;
     assert_eq!(verify_all(&renewed).await?, 2);
     Ok(())
@@ -219,7 +219,7 @@ async fn retention_without_an_earlier_key_keeps_what_its_backups_need() -> Resul
     Claims::read(&store, ClusterId(1)).await?.check_writer()?;
     assert!(Claims::read(&store, ClusterId(2)).await?.check_writer().is_err());
     let newest = back_up(&store, (1, 20), 0..5).await?;
-    assert_eq!(apply_retention(&store, &newest, Duration::ZERO).await?, 1);
+    assert_eq!(apply_retention(&store, &newest, Duration::ZERO, Duration::ZERO).await?, 1);
     assert_eq!(verify_all(&vault.open(&[2, 1]).await?).await?, 2);
     Ok(())
 }

@@ -13,6 +13,7 @@
 mod archiver;
 mod catalogs;
 mod earlier_rows;
+mod forks;
 mod periods;
 mod reader;
 mod segment;
@@ -23,6 +24,7 @@ mod times;
 pub use archiver::{Archiver, CopyBlob, check_own_log};
 pub use atoll_ports::change_log::LogEvent;
 pub use earlier_rows::{EarlierRow, visit_earlier_rows};
+pub use forks::{Fork, Forks};
 pub use reader::{LogEnd, LogReader};
 pub(crate) use times::MAX_STEP_MICROS;
 

@@ -135,7 +135,8 @@ impl TableLoader {
         let (store, site) = self.target.blobs.clone()?;
         let blob = blobs::from_row(row)?;
         let name = format!("{:032x}", rand::random::<u128>());
-        match store.write(&name, blobs::read(&self.input.store, self.input.cluster, &blob).await?).await {
+        let holder = blobs::find(&self.input.store, &self.input.successors, &blob).await?.unwrap_or(self.input.cluster);
+        match store.write(&name, blobs::read(&self.input.store, holder, &blob).await?).await {
             // The backup reports the loss. The row stays for its references, and an upload repairs it.
             Err(error) if self.input.is_salvaged && error.kind() == ErrorKind::DataCorrupted => {}
             written => written?,

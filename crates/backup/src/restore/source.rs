@@ -7,9 +7,11 @@ use super::history::History;
 use super::lineage::Lineage;
 use super::spool::{Spool, SpoolFile};
 use crate::inventory::Inventory;
-use crate::log::{LogArchive, LogEnd, LogEvent, MAX_STEP_MICROS};
+use crate::log::{Fork, Forks, LogArchive, LogEnd, LogEvent, MAX_STEP_MICROS};
 use crate::{BackupSummary, Chunk, Manifest, Progress, RepositoryStore, blocking};
-use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, RelationId, Result, Row, Table, Value, clock};
+use atoll_model::{
+    Catalog, ClusterId, Column, Error, ErrorKind, LogPosition, RelationId, Result, Row, Table, Value, clock,
+};
 use atoll_ports::cluster::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -51,6 +53,8 @@ pub struct RestoreSource {
     /// The changes since the backup, or `None` if the log is not applied.
     changes: Option<BTreeMap<RelationId, TableChanges>>,
     history: Arc<History>,
+    /// The promoted standbys whose logs have been applied too.
+    successors: Vec<ClusterId>,
 }
 
 impl RestoreSource {
@@ -68,16 +72,25 @@ impl RestoreSource {
         progress: &Progress,
     ) -> Result<Self> {
         let own = cluster.backups().cluster();
+        let forks = if options.cluster.is_none() { Forks::read(store.objects()).await? } else { Forks::default() };
         let backup = match options.backup.as_deref() {
             Some(id) => choose(store, vec![store.find(Some(id)).await?], own, &options)?,
-            None => choose_by_default(store, own, &options).await?,
+            None => choose_by_default(store, own, &options, &forks).await?,
         };
         let manifest = store.manifest(&backup).await?;
         let catalog = manifest.catalog.clone();
         let time = backup.taken_at;
         let history = Arc::default();
-        let mut source =
-            RestoreSource { catalog, backup, time, store: store.clone(), manifest, changes: None, history };
+        let mut source = RestoreSource {
+            catalog,
+            backup,
+            time,
+            store: store.clone(),
+            manifest,
+            changes: None,
+            history,
+            successors: vec![],
+        };
         if source.backup.salvage.is_some() {
             let mut tables = source.catalog.tables().clone();
             let keys = tables.values_mut().flat_map(|table| &mut Arc::make_mut(table).foreign_keys);
@@ -86,24 +99,48 @@ impl RestoreSource {
         }
         if let Some(end) = options.as_of {
             progress.set_phase("reading the change log");
-            if source.backup.cluster == own {
+            let passed = source.backup.log.map_or_else(Vec::new, |start| forks.after(start));
+            if passed.last().map_or(source.backup.cluster, |fork| fork.cluster) == own {
                 await_archiver(cluster, if let LogEnd::Time(time) = end { time } else { clock::now() }).await?;
             }
             let directory = options.spill_dir;
-            source.roll_forward(end, blocking(move || SpoolFile::create(directory)).await?).await?;
+            source.roll_forward(end, &passed, blocking(move || SpoolFile::create(directory)).await?).await?;
         }
         Ok(source)
     }
 
-    async fn roll_forward(&mut self, end: LogEnd, file: Arc<SpoolFile>) -> Result<()> {
-        let start = self.backup.log.ok_or_else(|| {
+    /// Reads the backup's log, and continues at each of `forks` that precedes the end.
+    async fn roll_forward(&mut self, end: LogEnd, forks: &[Fork], file: Arc<SpoolFile>) -> Result<()> {
+        let mut start = self.backup.log.ok_or_else(|| {
             not_restorable(format!("backup {} has no change log", self.backup.id))
                 .hint("AS OF needs a backup that was taken while its repository had the option log 'on'.")
         })?;
         let requested = if let LogEnd::Time(time) = end { Some(time) } else { None };
+        let mut spool = LogSpool::new(file);
+        let mut forks = forks.iter();
+        loop {
+            let fork = forks.next().filter(|fork| match end {
+                LogEnd::Time(time) => time >= fork.parent.stamp.time,
+                LogEnd::Latest => true,
+                LogEnd::Stamp(_) => false,
+            });
+            spool = self.read_log(start, fork.map_or(end, |fork| LogEnd::Stamp(fork.parent.stamp)), spool).await?;
+            // Nothing has changed between the fork and the start of the new log.
+            let Some(fork) = fork.filter(|fork| requested.is_none_or(|time| time > fork.log.time)) else { break };
+            self.successors.push(fork.cluster);
+            start = LogPosition { log: fork.log, stamp: fork.log };
+        }
+        self.time = requested.unwrap_or(self.time);
+        let (tables, history) = spool.finish();
+        self.changes = Some(tables);
+        self.history = Arc::new(history);
+        Ok(())
+    }
+
+    /// Adds the changes of one log to `spool`, and advances the catalog, the sequences and the time.
+    async fn read_log(&mut self, start: LogPosition, end: LogEnd, mut spool: LogSpool) -> Result<LogSpool> {
         let archive = LogArchive::new(self.store.objects().clone(), start.log);
         let mut reader = archive.read(start.stamp, end);
-        let mut spool = LogSpool::new(file);
         let mut last_catalog = None;
         while let Some(event) = reader.next().await? {
             match event {
@@ -118,12 +155,9 @@ impl RestoreSource {
         if let Some(stamp) = last_catalog {
             self.catalog = archive.catalog(stamp).await?;
         }
-        self.time = requested.unwrap_or(reader.position().time);
+        self.time = reader.position().time;
         self.manifest.sequences.extend(reader.sequences());
-        let (tables, history) = spool.finish();
-        self.changes = Some(tables);
-        self.history = Arc::new(history);
-        Ok(())
+        Ok(spool)
     }
 
     /// Checks that a table's rows are known. Returns a warning if they are those of an earlier time.
@@ -199,6 +233,7 @@ impl RestoreSource {
         TableInput {
             store: self.store.clone(),
             cluster: self.backup.cluster,
+            successors: self.successors.clone(),
             chunks: self.manifest.tables.get(&id).cloned().unwrap_or_default(),
             stored: self.manifest.catalog.tables().get(&id).unwrap_or(&table).clone(),
             keeps_placement: self.changes.is_none(),
@@ -239,6 +274,8 @@ pub(super) enum PartInput {
 pub(super) struct TableInput {
     pub(super) store: RepositoryStore,
     pub(super) cluster: ClusterId,
+    /// The other clusters that may have archived a blob.
+    pub(super) successors: Vec<ClusterId>,
     pub(super) chunks: Vec<Chunk>,
     /// The definition to restore.
     pub(super) table: Arc<Table>,
@@ -271,7 +308,12 @@ impl TableInput {
 }
 
 /// Chooses among all backups of the repository.
-async fn choose_by_default(store: &RepositoryStore, own: ClusterId, options: &SourceOptions) -> Result<BackupSummary> {
+async fn choose_by_default(
+    store: &RepositoryStore,
+    own: ClusterId,
+    options: &SourceOptions,
+    forks: &Forks,
+) -> Result<BackupSummary> {
     let mut inventory = Inventory::read(store).await.map_err(|error| match error.kind() {
         ErrorKind::DataCorrupted => error.hint(CHOOSE_BACKUP),
         _ => error,
@@ -279,6 +321,7 @@ async fn choose_by_default(store: &RepositoryStore, own: ClusterId, options: &So
     if let Some(LogEnd::Time(time)) = options.as_of {
         inventory.ignore_locked_after(time);
     }
+    retain_timeline(&mut inventory.readable, forks, options);
     let chosen = choose(store, inventory.readable.clone(), own, options);
     // If there is no choice because it is ambiguous or salvaged, the key is not the problem.
     let newest_candidate = inventory
@@ -295,6 +338,17 @@ async fn choose_by_default(store: &RepositoryStore, own: ClusterId, options: &So
         )));
     }
     Ok(chosen)
+}
+
+/// Of the clusters that have succeeded each other as the primary, keeps the one that has the newest suitable backup.
+fn retain_timeline(backups: &mut Vec<BackupSummary>, forks: &Forks, options: &SourceOptions) {
+    let is_involved = |backup: &&BackupSummary| backup.log.is_some_and(|position| forks.involve(position.log));
+    let primaries: BTreeSet<ClusterId> = backups.iter().filter(is_involved).map(|backup| backup.cluster).collect();
+    backups.retain(|backup| backup.log.is_none_or(|position| !forks.is_abandoned(position)));
+    let newest = backups.iter().rfind(|backup| primaries.contains(&backup.cluster) && is_early(backup, options));
+    if let Some(chosen) = newest.map(|backup| backup.cluster) {
+        backups.retain(|backup| backup.cluster == chosen || !primaries.contains(&backup.cluster));
+    }
 }
 
 /// Chooses among backups, which are ordered from the oldest to the newest.

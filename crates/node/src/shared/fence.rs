@@ -103,7 +103,8 @@ mod tests {
     fn catalog(fence: &str) -> Result<Catalog> {
         let options = [("url", "/vault"), ("log", "on"), ("fence", fence)];
         let options = options.map(|(name, value)| OptionChange::Add(name.into(), value.into())).into();
-        Catalog::initial().apply(&CatalogCommand::Repository(RepositoryChange::Create { name: "vault".into(), options }))
+        Catalog::initial()
+            .apply(&CatalogCommand::Repository(RepositoryChange::Create { name: "vault".into(), options }))
     }
 
     #[test]

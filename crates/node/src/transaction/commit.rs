@@ -257,8 +257,9 @@ impl Committer<'_> {
         };
         delay_point("commit: before the check of the lease").await;
         self.node.role.confirm_term().await?;
-        if needs_primary {
-            standby::admit(self.node, self.capture.state)?;
+        if needs_primary && let Err(error) = standby::admit(self.node, self.capture.state) {
+            ticket.into_iter().for_each(CommitTicket::finish);
+            return Err(error);
         }
         if let Some(audit) = self.node.role.term.as_ref().and_then(|term| term.audit()) {
             audit.check_catalog(self.node.catalog.latest().version());

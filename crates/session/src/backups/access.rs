@@ -7,7 +7,7 @@ use super::save;
 use super::state::{CLAIM_PREFIX, RepositoryState};
 use crate::shared::EngineShared;
 use atoll_backup::{Claim, Claims, ListedBackup, RepositoryStore, list_backups};
-use atoll_model::{Error, ErrorKind, Repository, Result};
+use atoll_model::{Error, ErrorKind, Repository, Result, StandbyPhase};
 use atoll_ports::session::Notice;
 use std::time::Duration;
 
@@ -70,6 +70,11 @@ pub(super) async fn open_for_backup(
     repository: &Repository,
     take_over: bool,
 ) -> Result<RepositoryStore> {
+    let catalog = engine.cluster.catalog();
+    let is_demoting = catalog.standby().as_ref().is_some_and(|standby| standby.phase == StandbyPhase::Demoting);
+    if !is_demoting && catalog.standby_repository().is_some_and(|shared| shared.has_location_of(repository)) {
+        catalog.check_primary(format!("write to repository \"{}\"", repository.name))?;
+    }
     let location = Location::read(engine, repository).await?;
     if !take_over {
         location.check_writable()?;
@@ -101,6 +106,18 @@ pub(crate) async fn open_for_log(engine: &EngineShared, repository: &Repository)
     location.check_writable()?;
     let busy = || Error::new(ErrorKind::LockTimeout, "archiving starts when the running backup has ended");
     Ok(guarded(repository, location.store, Some(location.recorded.ok_or_else(busy)?)))
+}
+
+/// Opens the repository of a fenced primary, which may still complete its own log.
+pub(crate) async fn open_for_fenced_log(engine: &EngineShared, repository: &Repository) -> Result<RepositoryStore> {
+    let location = Location::read(engine, repository).await?;
+    location.check_identity()?;
+    Ok(guarded(repository, location.store, location.recorded))
+}
+
+/// Remembers the claim of a promotion.
+pub(crate) async fn record_claim(engine: &EngineShared, repository: &Repository, claim: Claim) -> Result<()> {
+    save(&*engine.cluster.job_store(), &format!("{CLAIM_PREFIX}{}", repository.id), &claim).await
 }
 
 fn guarded(repository: &Repository, store: RepositoryStore, claim: Option<Claim>) -> RepositoryStore {

@@ -12,7 +12,7 @@ pub(crate) mod views;
 
 pub(crate) use job::{Job, cancel as cancel_job, running as running_jobs};
 pub(crate) use run::{BackupFlags, back_up};
-pub(crate) use state::{forget_dropped_repositories, repository_statuses};
+pub(crate) use state::{forget_dropped_repositories, repository_statuses, standby_needs_backup};
 
 use atoll_model::{Error, Result};
 use atoll_ports::backup::JobStore;

@@ -75,7 +75,9 @@ pub(crate) async fn back_up(
         && engine.clock.now().is_some_and(|now| backup.taken_at < now + MAX_CLOCK_SKEW_MICROS)
     {
         progress.set_phase("removing expired backups");
-        if let Err(error) = Box::pin(atoll_backup::apply_retention(store, backup, keep)).await {
+        if let Err(error) =
+            Box::pin(atoll_backup::apply_retention(store, backup, keep, repository.standby_keep())).await
+        {
             let error = error.context("could not remove expired backups");
             tracing::warn!(repository = repository.name, "{error}");
             notices.push(Notice::new("WARNING", "01000", error.to_string()));

@@ -3,8 +3,11 @@
 //! Invariant: a statement only records what it wants. The coordinator's jobs do the work, so it survives crashes.
 
 use crate::shared::EngineShared;
-use atoll_model::{CatalogCommand, Error, ErrorKind, PromotionTarget, Result, StandbyChange, StandbyPhase};
+use atoll_model::{
+    CatalogCommand, Error, ErrorKind, LogPosition, PromotionTarget, Result, StandbyChange, StandbyPhase, clock,
+};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::standby::ReplayStatus;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -20,13 +23,57 @@ pub(crate) async fn change(engine: &EngineShared, change: StandbyChange) -> Resu
     txn.commit().await.map(drop)
 }
 
+/// Returns the position that a standby has applied, or `None` until its first copy is complete.
+///
+/// # Errors
+/// Any error from the job store.
+pub(crate) async fn applied_position(engine: &EngineShared) -> Result<Option<LogPosition>> {
+    Ok(ReplayStatus::load(&*engine.cluster).await?.applied.map(|applied| applied.position))
+}
+
+/// Starts a promotion. What can be known to fail is refused here, because the claim stops the primary.
+///
+/// # Errors
+/// `NotInPrerequisiteState`, or any error from the repository.
+pub(crate) async fn begin_promotion(engine: &EngineShared, target: PromotionTarget, is_detached: bool) -> Result<()> {
+    let refusal = |message: &'static str| Error::new(ErrorKind::NotInPrerequisiteState, message);
+    let catalog = engine.cluster.catalog();
+    let mut generation = (!is_detached).then_some(0);
+    let is_following = catalog.standby().as_ref().is_some_and(|standby| standby.phase == StandbyPhase::Following);
+    if let Some(repository) = catalog.standby_repository().filter(|_| is_following) {
+        let applied = ReplayStatus::load(&*engine.cluster).await?.applied;
+        if applied.is_none() && target != PromotionTarget::Applied {
+            return Err(refusal("cannot promote a standby before its first copy is complete")
+                .hint("Wait until atoll.standby shows a position. PROMOTE WITH (detach) gives up the copy."));
+        }
+        if let PromotionTarget::Time(time) = target {
+            if time > clock::now() {
+                return Err(refusal("cannot promote a standby as of a time in the future"));
+            }
+            if applied.and_then(|applied| applied.last_commit).is_some_and(|last| last > time) {
+                return Err(refusal("the standby has already applied later commits")
+                    .hint("Restore that time into a new cluster. A standby with a delay can be promoted earlier."));
+            }
+        }
+        if !is_detached {
+            let read = async { atoll_backup::next_generation(&engine.repository(repository).await?).await };
+            let hint = "If the repository is lost, PROMOTE WITH (detach) keeps what the standby has applied.";
+            let next = read.await.map_err(|error| error.hint(hint))?;
+            if next == 1 {
+                return Err(refusal("the repository of the standby is missing from its location").hint(hint));
+            }
+            generation = Some(next);
+        }
+    }
+    change(engine, StandbyChange::BeginPromotion { target, generation }).await
+}
+
 /// Implements `pg_promote`. Returns false if the promotion has not ended within `wait`.
 ///
 /// # Errors
 /// As [`change`] and [`await_promotion`].
 pub(crate) async fn promote(engine: &EngineShared, wait: Option<Duration>) -> Result<bool> {
-    let begin = StandbyChange::BeginPromotion { target: PromotionTarget::Latest, is_detached: false };
-    Box::pin(change(engine, begin)).await?;
+    Box::pin(begin_promotion(engine, PromotionTarget::Latest, false)).await?;
     let Some(wait) = wait else { return Ok(true) };
     tokio::time::timeout(wait, await_promotion(engine)).await.map_or(Ok(false), |ended| ended.map(|()| true))
 }

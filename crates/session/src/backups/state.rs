@@ -8,7 +8,7 @@ use atoll_backup::BackupSummary;
 use atoll_model::clock::now;
 use atoll_model::{Error, ErrorKind, Repository, Result};
 use atoll_ports::backup::{JobStore, RepositoryStatus};
-use atoll_ports::change_log::LogPosition;
+use atoll_ports::change_log::{LogPosition, LogStatus};
 use atoll_ports::cluster::Cluster;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -61,6 +61,11 @@ impl RepositoryState {
         RepositoryState { failures, is_cancelled, failed_at: now(), last_error: Some(describe(error)), ..self }
     }
 
+    /// Returns true if the last backup belongs to a log, and follows its gaps.
+    fn follows_gaps(&self, status: &LogStatus) -> bool {
+        self.log.is_some_and(|position| position.log == status.archived.log && position.stamp >= status.last_gap)
+    }
+
     /// Returns the time of the next backup. `log_needs_backup` is true if no backup follows the log's last gap.
     fn next_backup_at(&self, every: Option<Duration>, log_needs_backup: bool) -> Option<i64> {
         let after = |time: i64, delay: Duration| time.saturating_add_unsigned(delay.as_micros() as u64);
@@ -86,9 +91,7 @@ pub(crate) async fn repository_statuses(cluster: &dyn Cluster) -> Result<Vec<Rep
         let is_ahead =
             (if state.failures > 0 { state.failed_at } else { state.recorded_at }) > now() + MAX_CLOCK_SKEW_MICROS;
         let log = if repository.is_logged() { cluster.change_log().status().await? } else { None };
-        let log_needs_backup = log.is_some_and(|status| {
-            state.log.is_none_or(|position| position.log != status.archived.log || position.stamp < status.last_gap)
-        });
+        let log_needs_backup = log.is_some_and(|status| !state.follows_gaps(&status));
         let due = state.next_backup_at(repository.every(), log_needs_backup);
         statuses.push(RepositoryStatus {
             repository: repository.clone(),
@@ -98,6 +101,18 @@ pub(crate) async fn repository_statuses(cluster: &dyn Cluster) -> Result<Vec<Rep
         });
     }
     Ok(statuses)
+}
+
+/// Returns true if a standby could not follow the log to its end without a new backup.
+pub(crate) async fn standby_needs_backup(
+    cluster: &dyn Cluster,
+    repository: &Repository,
+    status: &LogStatus,
+) -> Result<bool> {
+    let has_gap = status.last_gap > status.archived.log;
+    let is_continuation = cluster.catalog().change_log().as_ref().is_some_and(|log| log.parent.is_some());
+    let state = RepositoryState::load(&*cluster.job_store(), repository).await?;
+    Ok((has_gap || !is_continuation) && !state.follows_gaps(status))
 }
 
 pub(crate) async fn forget_dropped_repositories(cluster: &dyn Cluster) -> Result<()> {

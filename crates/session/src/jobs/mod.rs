@@ -13,6 +13,7 @@ mod consumer;
 mod cron;
 mod events;
 mod expiry;
+mod failover;
 mod internal;
 mod preparations;
 mod program;
@@ -24,7 +25,7 @@ mod subscription;
 mod temporary;
 
 use crate::shared::EngineShared;
-use atoll_model::{Catalog, RelationId, Tag, clock};
+use atoll_model::{Catalog, RelationId, StandbyPhase, Tag, clock};
 use atoll_ports::counters;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::scheduler;
@@ -68,10 +69,17 @@ impl RunningJobs {
     }
 
     /// Starts the jobs that run on a standby too. Each job returns when it is no longer needed.
-    fn start_common(&mut self, _catalog: &Catalog, _is_coordinator: bool) {
+    fn start_common(&mut self, catalog: &Catalog, is_coordinator: bool) {
         self.tasks.retain(|_, task| !task.is_finished());
         self.ensure("temporary schemas".into(), temporary::run);
         self.ensure("archiving".into(), change_log::run);
+        self.ensure("fence".into(), failover::fence::run);
+        if let Some(standby) = catalog.standby().as_ref().filter(|_| is_coordinator) {
+            self.ensure("retention hold".into(), failover::hold::run);
+            if matches!(standby.phase, StandbyPhase::Promoting(_)) {
+                self.ensure("promotion".into(), failover::promotion::run);
+            }
+        }
     }
 
     /// Starts the jobs of a primary's coordinator, or cancels them on a standby.
@@ -136,6 +144,7 @@ pub(crate) fn start(engine: &Arc<EngineShared>) {
         "Fragments that materialized view refreshes have scanned, or whose cached partial result they have reused"
     );
     describe_counter!("atoll_backup_fragments_total", "Fragments that backups have read, or skipped as unchanged");
+    failover::fence::arm(engine);
     let engine = Arc::downgrade(engine);
     supervisor::spawn("scheduler", move |_| schedule(engine.clone()));
 }

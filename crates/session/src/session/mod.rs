@@ -526,7 +526,8 @@ impl Session for SqlSession {
     fn changed_settings(&mut self) -> Vec<(String, String)> {
         self.block.apply_pending_settings();
         // Check first, because `settings_mut` copies the settings if they are shared.
-        let mut changed = if self.block.settings().has_changed() { self.block.settings_mut().take_changed() } else { vec![] };
+        let mut changed =
+            if self.block.settings().has_changed() { self.block.settings_mut().take_changed() } else { vec![] };
         changed.extend(self.reported_role.take_change(&*self.state.shared.cluster));
         changed
     }

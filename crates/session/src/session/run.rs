@@ -138,6 +138,9 @@ impl Runner<'_> {
         mut declined: RouteSet,
     ) -> Result<Execution> {
         let plan = portal.bound.dml_plan();
+        if portal.bound.plan.as_ref().is_some_and(|plan| plan.locks_rows) {
+            self.block.shared().cluster.catalog().check_primary("lock rows")?;
+        }
         let is_single_read = is_first && plan.is_some_and(|plan| !plan.writes_or_locks() && !plan.is_point());
         let is_single_write = self.block.is_clustered
             && is_first

@@ -11,11 +11,11 @@ mod describe;
 pub(crate) mod modes;
 mod parsed;
 mod role_limits;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod text_search;
 mod units;
-mod standby;
 mod unlisted;
 mod values;
 

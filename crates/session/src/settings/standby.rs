@@ -39,6 +39,7 @@ impl ReportedRole {
             return None;
         }
         let previous = std::mem::replace(self, ReportedRole::new(cluster));
-        (previous.is_standby != self.is_standby).then(|| (IN_HOT_STANDBY.to_owned(), switch(self.is_standby).to_owned()))
+        (previous.is_standby != self.is_standby)
+            .then(|| (IN_HOT_STANDBY.to_owned(), switch(self.is_standby).to_owned()))
     }
 }

@@ -62,20 +62,22 @@ fn change_standby(catalog: &mut Catalog, mut standby: Standby, change: &StandbyC
             return Ok(());
         }
         (
-            StandbyChange::BeginPromotion { target: PromotionTarget::Applied, is_detached: true },
+            StandbyChange::BeginPromotion { target: PromotionTarget::Applied, generation: None },
             Demoting | Fenced(_),
         ) => return promote(catalog, standby.repository, None),
-        (StandbyChange::BeginPromotion { target, is_detached }, Promoting(running))
-            if (running.target, running.is_detached) == (*target, *is_detached) => {}
+        (StandbyChange::BeginPromotion { target, generation }, Promoting(running))
+            if (running.target, running.is_detached) == (*target, generation.is_none()) => {}
         // Only a detachment replaces a promotion, which may be waiting for a repository that is lost.
-        (StandbyChange::BeginPromotion { target, is_detached }, phase @ (Following | Promoting(_)))
-            if *is_detached || phase == Following =>
+        (StandbyChange::BeginPromotion { target, generation }, phase @ (Following | Promoting(_)))
+            if generation.is_none() || phase == Following =>
         {
             let step = match phase {
                 Promoting(Promotion { step: step @ PromotionStep::Applied(_), .. }) => step,
                 _ => PromotionStep::Claiming,
             };
-            standby.phase = Promoting(Promotion { target: *target, is_detached: *is_detached, step });
+            let is_detached = generation.is_none();
+            let generation = generation.unwrap_or_default();
+            standby.phase = Promoting(Promotion { target: *target, is_detached, generation, step });
             standby.failure = None;
         }
         (StandbyChange::Advance(step), Promoting(running)) if is_next(running.step, *step) => {
@@ -86,10 +88,10 @@ fn change_standby(catalog: &mut Catalog, mut standby: Standby, change: &StandbyC
             standby.failure = Some(reason.clone());
         }
         (
-            StandbyChange::Promote { generation },
-            Promoting(Promotion { step: PromotionStep::Applied(end), is_detached, .. }),
-        ) if is_detached == generation.is_none() && (is_detached || end.is_some()) => {
-            let parent = end.zip(*generation).map(|(position, generation)| LogParent { position, generation });
+            StandbyChange::Promote,
+            Promoting(Promotion { step: PromotionStep::Applied(end), is_detached, generation, .. }),
+        ) if is_detached || end.is_some() => {
+            let parent = end.filter(|_| !is_detached).map(|position| LogParent { position, generation });
             return promote(catalog, standby.repository, parent);
         }
         (_, phase) => return Err(not_in_phase(phase)),

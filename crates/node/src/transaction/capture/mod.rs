@@ -61,6 +61,8 @@ pub(super) struct CaptureState {
     has_stream_entries: bool,
     /// Absent for the server's own transactions, and unless the log is archived.
     author: Option<Author>,
+    /// True if the transaction has made a change that only a primary may commit.
+    pub(super) needs_primary: bool,
 }
 
 /// The IDs that are logged with a commit.
@@ -70,8 +72,6 @@ pub(super) struct LoggedIds {
     pub(super) xid: u32,
     /// The value of `pg_current_xact_id()`, if one has been assigned.
     pub(super) public: Option<u64>,
-    /// True if the transaction has made a change that only a primary may commit.
-    pub(super) needs_primary: bool,
 }
 
 impl CaptureState {

@@ -6,7 +6,9 @@
 use super::Entrance;
 use crate::shared::context::NodeContext;
 use crate::transaction::capture::CaptureState;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Footprint, RelationId, Result, SchemaId, Table, TableChange};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Footprint, RelationId, Result, SchemaId, Table, TableChange,
+};
 use parking_lot::Mutex;
 
 impl Entrance<'_> {

@@ -94,7 +94,8 @@ async fn run_alone(
     use ClusterOperation as Op;
     let cluster = &cx.shared.cluster;
     let catalog = cluster.catalog();
-    if catalog.is_following() && matches!(operation, Op::AcceptDataLoss(_) | Op::ReopenSite { accepts_loss: true, .. }) {
+    if catalog.is_following() && matches!(operation, Op::AcceptDataLoss(_) | Op::ReopenSite { accepts_loss: true, .. })
+    {
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, "cannot accept data loss on a standby")
             .detail("The standby would differ from its primary.")
             .hint("Start a new standby, or run PROMOTE WITH (detach) first."));

@@ -3,7 +3,7 @@
 use super::backup::take_flag;
 use super::context::ClusterContext;
 use super::restore::log_end;
-use crate::backups::standby::{await_demotion, await_promotion, change, check_can_follow};
+use crate::backups::standby::{await_demotion, await_promotion, begin_promotion, change, check_can_follow};
 use atoll_backup::log::LogEnd;
 use atoll_model::{Error, PromotionTarget, Result, SiteMapping, StandbyChange, StandbyOptions, StandbyPhase};
 use atoll_sql::syntax::tree::{Name, StandbyAction};
@@ -51,7 +51,7 @@ async fn promote(cx: &ClusterContext<'_>, as_of: Option<&str>, mut given: Vec<(N
         None if is_detached => PromotionTarget::Applied,
         _ => PromotionTarget::Latest,
     };
-    change(cx.shared, StandbyChange::BeginPromotion { target, is_detached }).await?;
+    begin_promotion(cx.shared, target, is_detached).await?;
     if wait { await_promotion(cx.shared).await } else { Ok(()) }
 }
 

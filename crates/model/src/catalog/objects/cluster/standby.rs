@@ -100,6 +100,8 @@ pub struct Promotion {
     pub target: PromotionTarget,
     /// True if the cluster becomes independent, and leaves the repository to the primary.
     pub is_detached: bool,
+    /// The generation of the claim to make. A promotion that resumes late thus cannot displace a newer primary.
+    pub generation: u64,
     /// The step that is running.
     pub step: PromotionStep,
 }
@@ -152,20 +154,17 @@ pub enum StandbyChange {
         /// The position that its rows have.
         origin: LogPosition,
     },
-    /// PROMOTE. With `is_detached`, a demoted or fenced primary becomes writable at once.
+    /// PROMOTE. A demoted or fenced primary can only be detached, which takes effect at once.
     BeginPromotion {
         /// See [`Promotion::target`].
         target: PromotionTarget,
-        /// See [`Promotion::is_detached`].
-        is_detached: bool,
+        /// See [`Promotion::generation`]. `None` detaches the cluster.
+        generation: Option<u64>,
     },
     /// Begins the next step of a promotion.
     Advance(PromotionStep),
     /// Gives up a promotion or a demotion, for this reason.
     Cancel(String),
     /// Ends a promotion, and turns on writes and the log.
-    Promote {
-        /// The generation of the claim to the repository, or `None` for a detached cluster.
-        generation: Option<u64>,
-    },
+    Promote,
 }
