@@ -4,7 +4,7 @@
 //! blob's ID whenever they are written or read.
 
 use crate::job::blocking;
-use crate::manifest::{Chunk, Manifest, hexadecimal};
+use crate::manifest::{Chunk, Manifest, hexadecimal, sha256};
 use crate::store::RepositoryStore;
 use atoll_model::{BLOBS_TABLE, Blob, ClusterId, Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::change_log::LoggedAction;
@@ -121,6 +121,42 @@ pub async fn read(store: &RepositoryStore, cluster: ClusterId, blob: &Blob) -> R
         async move { Err(store.diagnose(&name, bytes, error).await) }
     });
     Ok(checked(content.boxed(), blob, mismatch))
+}
+
+/// Makes a row of the blobs table name an object at a site.
+pub(crate) fn set_location(table: &Table, row: &mut Row, object: String, site: Option<String>) -> Result<()> {
+    for (column, value) in [("object", Value::Text(object)), ("site", site.map_or(Value::Null, Value::Text))] {
+        let position = table.position_of(column);
+        row[position.ok_or_else(|| Error::internal(format!("blobs have no column \"{column}\"")))?] = value;
+    }
+    Ok(())
+}
+
+/// Copies the blob that a row of the primary describes to the store of a standby, and makes the row name the copy.
+pub(crate) async fn copy_to_standby(
+    store: &RepositoryStore,
+    primary: ClusterId,
+    standby: ClusterId,
+    (target, site): (Arc<dyn ObjectStore>, Option<String>),
+    table: &Table,
+    row: &mut Row,
+) -> Result<()> {
+    let blob = from_row(row)?;
+    // A retry finds its earlier copy, and clusters that share a store share no object.
+    let mut copy = sha256(name(standby, &blob.object).as_bytes());
+    copy.truncate(32);
+    let last_byte = blob.bytes.saturating_sub(1)..blob.bytes;
+    let probe = async { target.read(&copy, last_byte).await?.try_next().await };
+    if probe.await.is_err() {
+        match target.write(&copy, read(store, primary, &blob).await?).await {
+            // One blob that the primary could not archive must not stop all tables. Reading it fails, as it does there.
+            Err(error) if error.kind() == ErrorKind::DataCorrupted => {
+                tracing::error!(blob = blob.id, %error, "could not copy a blob to the standby");
+            }
+            written => written?,
+        }
+    }
+    set_location(table, row, copy, site)
 }
 
 /// Passes `content` through, and ends it with `mismatch` unless it has the blob's digest.

@@ -28,6 +28,7 @@ mod listing;
 pub mod log;
 mod manifest;
 pub mod reconcile;
+pub mod replay;
 pub mod restore;
 mod retention;
 pub mod standbys;

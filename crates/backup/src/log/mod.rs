@@ -17,6 +17,7 @@ mod forks;
 mod periods;
 mod reader;
 mod segment;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod times;
@@ -26,7 +27,8 @@ pub use atoll_ports::change_log::LogEvent;
 pub use earlier_rows::{EarlierRow, visit_earlier_rows};
 pub use forks::{Fork, Forks};
 pub use reader::{LogEnd, LogReader};
-pub(crate) use times::MAX_STEP_MICROS;
+pub(crate) use tail::Tail;
+pub(crate) use times::{MAX_STEP_MICROS, time_text};
 
 use crate::envelope;
 use atoll_model::{Error, ErrorKind, Result};

@@ -39,7 +39,7 @@ pub(super) fn jump_error(before: Stamp, after: Stamp) -> Error {
         .hint("Restore to an earlier or a later time.")
 }
 
-pub(super) fn time_text(stamp: Stamp) -> String {
+pub(crate) fn time_text(stamp: Stamp) -> String {
     text::to_text(&SqlType::TimestampTz(None), &Value::TimestampTz(stamp.time))
 }
 

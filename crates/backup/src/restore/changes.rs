@@ -168,10 +168,10 @@ pub(super) fn visit_log(table: &Table, log: &Spool, mut visit: impl FnMut(Image)
 }
 
 /// A key that is compared as in SQL, so `1.0` equals `1.00`.
-pub(super) struct Key(pub(super) Vec<Value>);
+pub(crate) struct Key(pub(crate) Vec<Value>);
 
 impl Key {
-    fn hash_code(&self) -> u64 {
+    pub(crate) fn hash_code(&self) -> u64 {
         hash_values(&self.0.iter().collect::<Vec<_>>())
     }
 }
@@ -264,12 +264,12 @@ impl LastImages {
     }
 }
 
-pub(super) fn row_bytes(row: &[Value]) -> usize {
+pub(crate) fn row_bytes(row: &[Value]) -> usize {
     row.iter().map(Value::size).sum()
 }
 
 /// Completes an image with the values of the one before it.
-pub(super) fn take_unread_values(row: &mut [Value], previous: Row) {
+pub(crate) fn take_unread_values(row: &mut [Value], previous: Row) {
     for (value, kept) in row.iter_mut().zip(previous) {
         if value.is_unread() {
             *value = kept;

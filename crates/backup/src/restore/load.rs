@@ -119,7 +119,9 @@ impl TableLoader {
         if let Some(conversion) = &self.conversion {
             conversion.convert(table, rows)?;
         }
-        if let (true, [position]) = (table.has_hidden_key(), table.key_positions().as_slice()) {
+        if let (true, [position]) =
+            (table.has_hidden_key() && self.target.standby.is_none(), table.key_positions().as_slice())
+        {
             let first = self.target.cluster.sequences().row_ids(rows.len() as u32);
             rows.iter_mut().zip(first..).for_each(|(row, id)| row[*position] = Value::Int8(id));
         }
@@ -133,6 +135,11 @@ impl TableLoader {
 
     async fn copy_blob(&self, row: &mut Row) -> Result<()> {
         let (store, site) = self.target.blobs.clone()?;
+        if self.target.standby.is_some() {
+            let own = self.target.cluster.backups().cluster();
+            let input = &self.input;
+            return blobs::copy_to_standby(&input.store, input.cluster, own, (store, site), &input.table, row).await;
+        }
         let blob = blobs::from_row(row)?;
         let name = format!("{:032x}", rand::random::<u128>());
         let holder = blobs::find(&self.input.store, &self.input.successors, &blob).await?.unwrap_or(self.input.cluster);
@@ -141,11 +148,7 @@ impl TableLoader {
             Err(error) if self.input.is_salvaged && error.kind() == ErrorKind::DataCorrupted => {}
             written => written?,
         }
-        for (column, value) in [("object", Value::Text(name)), ("site", site.map_or(Value::Null, Value::Text))] {
-            let position = self.input.table.position_of(column);
-            row[position.ok_or_else(|| Error::internal(format!("blobs have no column \"{column}\"")))?] = value;
-        }
-        Ok(())
+        blobs::set_location(&self.input.table, row, name, site)
     }
 
     async fn begin(&self) -> Result<OpenTransaction> {
@@ -226,7 +229,7 @@ async fn add_rows(mut parts: Partitions<Lineage>, origin: Origin, rows: Vec<Row>
 }
 
 /// Returns the rows that the rekey of `table` has made of `rows`, with the columns of a later definition.
-fn project(table: &Table, rows: Vec<Row>, later: &Table) -> Result<Vec<Row>> {
+pub(crate) fn project(table: &Table, rows: Vec<Row>, later: &Table) -> Result<Vec<Row>> {
     let incomplete = || {
         let message = format!("the change log lacks a part of the rewrite of table \"{}\"", table.name);
         Error::new(ErrorKind::DataCorrupted, message)

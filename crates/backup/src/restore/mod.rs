@@ -4,18 +4,19 @@
 //! Invariant: nothing is visible before that commit. After a crash or a cancellation, the staging tables are dropped
 //! like the temporary tables of any session that has ended.
 
-mod changes;
+pub(crate) mod changes;
 mod history;
 mod lineage;
 mod load;
 mod object_ids;
 mod source;
-mod spool;
+pub(crate) mod spool;
 mod target;
 
+pub(crate) use load::project;
 pub use object_ids::ObjectNamer;
 pub use source::{RestoreSource, SourceOptions};
-pub use target::RestoreTarget;
+pub use target::{RestoreTarget, StandbyCopy};
 
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, CatalogCommand, Column, DatabaseId, Error, ErrorKind, Fragmentation, NamespaceCommand,
@@ -183,7 +184,10 @@ impl Restore<'_> {
             })?;
             self.target.cluster.sequences().set_sequence(new.id, value, is_called).await?;
         }
-        txn.commit().await.map(drop)
+        match &self.target.standby {
+            Some(copy) => copy.commit(&*txn).await,
+            None => txn.commit().await.map(drop),
+        }
     }
 
     /// Drops the staging tables, and the replica groups that `plan` has created.
@@ -201,7 +205,7 @@ impl Restore<'_> {
 }
 
 /// Counts the tables from which a table's fragmentation is derived.
-fn ancestors(catalog: &Catalog, table: &Table) -> usize {
+pub(crate) fn ancestors(catalog: &Catalog, table: &Table) -> usize {
     let Fragmentation::Derived { parent, .. } = &table.fragmentation else { return 0 };
     catalog.tables().get(parent).map_or(0, |parent| 1 + ancestors(catalog, parent))
 }

@@ -1,7 +1,7 @@
 //! Sequences of values in temporary files. Any number of them share one file, which has no name and therefore
 //! disappears with the process.
 //!
-//! Invariant: only [`Spool::push`] is free of blocking I/O.
+//! Invariant: the methods that flush or return values do blocking I/O.
 
 use atoll_model::{Error, ErrorKind, Result};
 use serde::Serialize;
@@ -14,21 +14,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// An append-only temporary file.
-pub(super) struct SpoolFile {
+pub(crate) struct SpoolFile {
     directory: PathBuf,
     file: File,
     length: AtomicU64,
 }
 
 impl SpoolFile {
-    pub(super) fn create(directory: PathBuf) -> Result<Arc<Self>> {
+    pub(crate) fn create(directory: PathBuf) -> Result<Arc<Self>> {
         let file = tempfile::tempfile_in(&directory).map_err(file_error)?;
         Ok(Arc::new(SpoolFile { directory, file, length: AtomicU64::new(0) }))
     }
 }
 
 /// A sequence of values of one type.
-pub(super) struct Spool {
+pub(crate) struct Spool {
     file: Arc<SpoolFile>,
     /// The offset and length of each compressed block.
     blocks: Vec<(u64, usize)>,
@@ -37,24 +37,24 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    pub(super) fn new(file: &Arc<SpoolFile>) -> Self {
+    pub(crate) fn new(file: &Arc<SpoolFile>) -> Self {
         Spool { file: file.clone(), blocks: vec![], buffer: vec![] }
     }
 
     /// Creates another file in the same directory.
-    pub(super) fn new_file(&self) -> Result<Arc<SpoolFile>> {
+    pub(crate) fn new_file(&self) -> Result<Arc<SpoolFile>> {
         SpoolFile::create(self.file.directory.clone())
     }
 
     /// Appends a value in memory, and returns its size.
-    pub(super) fn push(&mut self, value: &impl Serialize) -> Result<usize> {
+    pub(crate) fn push(&mut self, value: &impl Serialize) -> Result<usize> {
         let before = self.buffer.len();
         self.buffer = postcard::to_extend(value, std::mem::take(&mut self.buffer)).map_err(codec_error)?;
         Ok(self.buffer.len() - before)
     }
 
     /// Moves the values in memory to the file, if they have more than `threshold` bytes.
-    pub(super) fn flush_above(&mut self, threshold: usize) -> Result<()> {
+    pub(crate) fn flush_above(&mut self, threshold: usize) -> Result<()> {
         if self.buffer.len() > threshold {
             let block = zstd::bulk::compress(&std::mem::take(&mut self.buffer), 1).map_err(file_error)?;
             let offset = self.file.length.fetch_add(block.len() as u64, Ordering::Relaxed);
@@ -64,8 +64,33 @@ impl Spool {
         Ok(())
     }
 
+    /// Returns the size of the values in memory.
+    pub(crate) fn buffered(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.blocks.is_empty() && self.buffer.is_empty()
+    }
+
+    /// Removes and returns the first values, which were flushed together.
+    pub(crate) fn take_block<T: DeserializeOwned>(&mut self) -> Result<Vec<T>> {
+        let mut first = Spool::new(&self.file);
+        if self.blocks.is_empty() {
+            first.buffer = std::mem::take(&mut self.buffer);
+        } else {
+            first.blocks.push(self.blocks.remove(0));
+        }
+        let mut values = vec![];
+        first.visit(|value: T| {
+            values.push(value);
+            Ok(true)
+        })?;
+        Ok(values)
+    }
+
     /// Visits the values in order until `visit` returns false. Returns true if it never did.
-    pub(super) fn visit<T: DeserializeOwned>(&self, mut visit: impl FnMut(T) -> Result<bool>) -> Result<bool> {
+    pub(crate) fn visit<T: DeserializeOwned>(&self, mut visit: impl FnMut(T) -> Result<bool>) -> Result<bool> {
         let read = |(offset, length): &(u64, usize)| {
             let mut block = vec![0; *length];
             self.file.file.read_exact_at(&mut block, *offset)?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use atoll_macros::dyn_async;
 use atoll_model::{CatalogCommand, Result};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
@@ -22,12 +23,25 @@ pub struct RestoreTarget {
     pub workers: Handle,
     /// Receives the progress.
     pub progress: Arc<Progress>,
+    /// Set for the first copy of a standby. Its rows keep their hidden keys, to which the change log refers.
+    pub standby: Option<Arc<dyn StandbyCopy>>,
+}
+
+/// Ends the first copy of a standby.
+#[dyn_async]
+pub trait StandbyCopy: Send + Sync {
+    /// Completes and commits the transaction that publishes the restored objects.
+    ///
+    /// # Errors
+    /// Any error from the transaction.
+    async fn commit(&self, txn: &dyn Transaction) -> Result<()>;
 }
 
 impl RestoreTarget {
     pub(super) fn begin(&self) -> Arc<dyn Transaction> {
         // A long transaction of another session must not waste the whole load.
-        self.cluster.begin(BranchOptions { lock_timeout: Duration::ZERO, ..BranchOptions::default() })
+        let is_replay = self.standby.is_some();
+        self.cluster.begin(BranchOptions { is_replay, lock_timeout: Duration::ZERO, ..BranchOptions::default() })
     }
 
     pub(super) async fn commit(&self, commands: Vec<CatalogCommand>) -> Result<()> {

@@ -21,6 +21,7 @@ mod refresh;
 mod replication;
 mod retention;
 mod rounds;
+mod standby;
 mod subscription;
 mod temporary;
 
@@ -76,6 +77,9 @@ impl RunningJobs {
         self.ensure("fence".into(), failover::fence::run);
         if let Some(standby) = catalog.standby().as_ref().filter(|_| is_coordinator) {
             self.ensure("retention hold".into(), failover::hold::run);
+            if standby.phase.follows() {
+                self.ensure("standby".into(), standby::run);
+            }
             if matches!(standby.phase, StandbyPhase::Promoting(_)) {
                 self.ensure("promotion".into(), failover::promotion::run);
             }

@@ -24,6 +24,7 @@ use atoll_ports::session::{Execution, Notice, ResultColumn};
 use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name};
 pub(crate) use context::{ClusterContext, DdlOptions};
 use events::OperationEvents;
+pub(crate) use restore::copy_for_standby;
 
 /// Returns the result columns of an operation.
 pub(crate) fn columns(operation: &ClusterOperation) -> Vec<ResultColumn> {

@@ -5,8 +5,10 @@
 use super::context::ClusterContext;
 use crate::ddl::relations::object_names::restore_index;
 use crate::ddl::{self, Binder, DdlStep};
+use crate::shared::EngineShared;
 use atoll_backup::log::LogEnd;
-use atoll_backup::restore::{Restore, RestoreSource, RestoreTarget, SourceOptions};
+use atoll_backup::replay::ReplayContext;
+use atoll_backup::restore::{Restore, RestoreSource, RestoreTarget, SourceOptions, StandbyCopy};
 use atoll_backup::{Progress, RepositoryStore};
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, CatalogCommand, ClusterId, Column, DatabaseId, Error, ErrorKind, ObjectId, RelationId,
@@ -163,7 +165,41 @@ fn target(cx: &ClusterContext<'_>, progress: &Arc<Progress>) -> RestoreTarget {
         blobs: cx.shared.objects(ObjectStoreRef::Site(site)).map(|store| (store, site.map(|site| site.name.clone()))),
         workers: cx.shared.workers.get().cloned().unwrap_or_else(Handle::current),
         progress: progress.clone(),
+        standby: None,
     }
+}
+
+/// Restores the backup from which a standby starts.
+pub(crate) async fn copy_for_standby(
+    shared: &EngineShared,
+    cx: &ReplayContext,
+    mut source: RestoreSource,
+    copy: Arc<dyn StandbyCopy>,
+    progress: &Arc<Progress>,
+) -> Result<()> {
+    source.catalog = without_temporary_objects(source.catalog, &Interrupt::new(Arc::default()))?;
+    let node = shared.cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
+    let schema = shared.temporary_schemas.register(node);
+    let target = RestoreTarget {
+        cluster: shared.cluster.clone(),
+        blobs: cx.blobs.clone(),
+        workers: shared.workers.get().cloned().unwrap_or_else(Handle::current),
+        progress: progress.clone(),
+        standby: Some(copy),
+    };
+    let keep_texts = |_: &RestorePlan, _: &Catalog, _: &Catalog| -> Result<CatalogCommand> {
+        Ok(CatalogCommand::ReplaceTexts(vec![]))
+    };
+    let restore = Restore {
+        source,
+        target,
+        scope: RestoreScope::Cluster,
+        sites: cx.sites()?,
+        staging: (schema.name.to_string(), schema.key),
+        adapt_texts: &keep_texts,
+        name_objects: Arc::new(|_: &Table, _: &Column, value: Value| -> Result<Value> { Ok(value) }),
+    };
+    Box::pin(restore.run()).await.map(drop)
 }
 
 fn definitions_of(catalog: &Catalog) -> Arc<Definitions> {
