@@ -75,7 +75,7 @@ pub fn default_groups_are_built(catalog: &Catalog, value: impl Fn(&[u8]) -> Opti
         })
     };
     catalog.placement().default_groups_are_complete(&Vec::from_iter(nodes))
-        && catalog.sites().default_groups().all(is_built)
+        && catalog.sites().default_groups().chain(catalog.sites().regional_groups()).all(is_built)
 }
 
 /// Checks that a data directory has no database that joining a cluster would hide.

@@ -59,6 +59,7 @@ mod statement_history;
 mod statistics;
 mod subscriptions;
 mod table;
+mod table_regions;
 mod text;
 mod topics;
 mod transactions;
@@ -187,7 +188,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, vec![role_usage::definition()]),
         (ATOLL, vec![long_work::definition()]),
         (ATOLL, vec![host_rules::definition()]),
-        (ATOLL, vec![regions::table()]),
+        (ATOLL, vec![regions::table(), table_regions::table()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

@@ -11,7 +11,7 @@
 mod admin;
 mod auxiliaries;
 mod binder;
-mod clauses;
+pub(crate) mod clauses;
 mod names;
 mod object;
 mod ownership;

@@ -4,7 +4,7 @@
 //! are built and count towards the commit quorum. An interrupted replacement continues in the background, and repeating
 //! the statement waits for it.
 
-use super::default_groups::ClusterSnapshot;
+use super::default_groups::{ClusterSnapshot, Snapshots};
 use super::topology::Topology;
 use super::{Allocator, POLL_INTERVAL, change_catalog, node_of, set_members};
 use crate::shared::context::NodeContext;
@@ -18,16 +18,20 @@ use tokio::time::{Instant, sleep};
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks that every group can give up its member on `leaving`. Only a default group can do so without a replacement.
-pub(super) async fn check_spare_nodes(allocator: &Allocator, leaving: NodeId) -> Result<()> {
-    let mut snapshot = ClusterSnapshot::take(allocator, false).await?;
-    snapshot.topology.nodes.entry(leaving).and_modify(|state| state.is_drained = true);
-    let ClusterSnapshot { catalog, topology, .. } = &snapshot;
+/// The groups of the region `closing` will be dropped.
+pub(super) async fn check_spare_nodes(allocator: &Allocator, leaving: NodeId, closing: Option<&str>) -> Result<()> {
+    let mut snapshots = Snapshots::take(allocator, false).await?;
+    for snapshot in snapshots.iter_mut() {
+        snapshot.topology.nodes.entry(leaving).and_modify(|state| state.is_drained = true);
+    }
+    let ClusterSnapshot { catalog, topology, .. } = &snapshots.ordinary;
     for group in catalog.sites().groups().filter(|group| group.default_for().is_none()) {
         replacement(catalog, topology, group.id, leaving)?;
     }
-    let Some(owner) = snapshot.planner().group_that_needs(leaving) else { return Ok(()) };
-    let name = catalog.sites().default_group_of(owner).map_or("", |group| group.name.as_str());
-    Err(no_replacement_error(name, leaving)
+    let stays = |own: &&ClusterSnapshot| own.locality.as_ref().is_none_or(|own| Some(own.region.as_str()) != closing);
+    let group = snapshots.iter().filter(stays).find_map(|own| own.group_of(own.planner().group_that_needs(leaving)?));
+    let Some(group) = group else { return Ok(()) };
+    Err(no_replacement_error(&group.name, leaving)
         .detail("Too few of the other nodes are running and not drained.")
         .hint("Start or remove the nodes that are down, or add a node."))
 }
@@ -38,7 +42,7 @@ pub(super) async fn check_spare_nodes(allocator: &Allocator, leaving: NodeId) ->
 /// # Errors
 /// `NotInPrerequisiteState` if there is no spare node or a group has no quorum, or any error from changing the catalog.
 pub(super) async fn replace_members(allocator: &Allocator, epoch: u64, leaving: NodeId) -> Result<()> {
-    let catalog = settle_default_groups(allocator, epoch, false).await?.catalog;
+    let catalog = settle_default_groups(allocator, epoch, false).await?.ordinary.catalog;
     let mut groups: Vec<SiteId> = catalog.sites().groups().map(|group| group.id).collect();
     groups.sort_by_key(|group| !catalog.sites().is_default_group(*group));
     for group in groups {
@@ -52,21 +56,16 @@ pub(super) async fn replace_members(allocator: &Allocator, epoch: u64, leaving: 
 }
 
 /// Changes the members of the default groups until nothing more can be done, and returns the resulting state.
-pub(super) async fn settle_default_groups(
-    allocator: &Allocator,
-    epoch: u64,
-    balances: bool,
-) -> Result<ClusterSnapshot> {
+pub(super) async fn settle_default_groups(allocator: &Allocator, epoch: u64, balances: bool) -> Result<Snapshots> {
     let node = &allocator.node;
     let mut last_progress = Instant::now();
     loop {
         node.role.confirm_coordinator(epoch).await?;
-        let snapshot = ClusterSnapshot::take(allocator, balances).await?;
-        let running = snapshot.planner().changing_owners().next();
-        let running = running.and_then(|owner| snapshot.catalog.sites().default_group_of(owner)).map(|group| group.id);
-        let changed = snapshot.change_members(node).await;
+        let snapshots = Snapshots::take(allocator, balances).await?;
+        let running = snapshots.changing_group();
+        let changed = snapshots.change_members(node).await;
         let progress = match (changed, running) {
-            (Ok(false), None) => return Ok(snapshot),
+            (Ok(false), None) => return Ok(snapshots),
             (Ok(false) | Err(_), Some(group)) => check_progress(node, group).await,
             (changed, _) => changed.map(drop),
         };
@@ -91,6 +90,8 @@ fn replacement(
         let nodes = members.iter().filter_map(|member| node_of(catalog, *member));
         let others: Vec<NodeId> = nodes.filter(|node| *node != leaving).collect();
         let spares = topology.eligible_nodes().filter(|node| *node != leaving && !others.contains(node));
+        let region = catalog.sites().region_of(group).filter(|_| catalog.sites().is_confined(group));
+        let spares = spares.filter(|node| region.is_none() || topology.region_of(*node) == region);
         let spare = spares.min_by_key(|node| (topology.count_in_zone(*node, &others), memberships(*node)));
         let spare = spare.ok_or_else(|| no_spare_node_error(&catalog.sites().name_of(group), leaving))?;
         members[position] = topology.nodes[&spare].site;

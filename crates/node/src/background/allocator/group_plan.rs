@@ -62,6 +62,8 @@ pub(super) struct GroupPlanner<'a> {
     groups: &'a Groups,
     policy: GroupPolicy,
     leader_region: Option<&'a str>,
+    /// The only region whose nodes get a group.
+    owner_region: Option<&'a str>,
     /// The number of groups with a member on each node.
     memberships: BTreeMap<NodeId, usize>,
 }
@@ -72,12 +74,17 @@ impl<'a> GroupPlanner<'a> {
         for node in groups.values().flat_map(|group| &group.members) {
             *memberships.entry(*node).or_default() += 1;
         }
-        GroupPlanner { topology, groups, policy, leader_region: None, memberships }
+        GroupPlanner { topology, groups, policy, leader_region: None, owner_region: None, memberships }
     }
 
     /// Gives each group a member in `region`, and more there than elsewhere if the regions cannot have equally many.
     pub(super) fn led_from(self, region: Option<&'a str>) -> Self {
         GroupPlanner { leader_region: region, ..self }
+    }
+
+    /// Plans groups that belong to `region`. Only its nodes get one.
+    pub(super) fn owned_by(self, region: &'a str) -> Self {
+        GroupPlanner { leader_region: Some(region), owner_region: Some(region), ..self }
     }
 
     /// Returns the cost of a member on `node` beside `others`.
@@ -89,7 +96,8 @@ impl<'a> GroupPlanner<'a> {
     /// Returns the possible next steps, the most urgent first. The caller applies one and plans again.
     pub(super) fn steps(&self) -> Vec<GroupStep> {
         let lacks_group = |node: &NodeId| self.policy.creates_groups && !self.groups.contains_key(node);
-        let owners = self.topology.eligible_nodes().filter(lacks_group);
+        let may_own = |node: &NodeId| self.owner_region.is_none_or(|own| self.topology.region_of(*node) == Some(own));
+        let owners = self.topology.eligible_nodes().filter(lacks_group).filter(may_own);
         let mut steps: Vec<GroupStep> =
             owners.map(|owner| GroupStep { owner, members: self.filled(owner, vec![]) }).collect();
         let mut groups: Vec<(NodeId, &GroupState)> = self.groups.iter().map(|(owner, group)| (*owner, group)).collect();

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a fragment moves for balance only while nothing else is being copied.
 
-use super::default_groups::ClusterSnapshot;
+use super::default_groups::{ClusterSnapshot, Snapshots};
 use super::move_plan::{MovePlanner, MoveStep, MoveUnit, Trigger};
 use super::topology::{Liveness, Topology};
 use super::{Allocator, POLL_INTERVAL, change_catalog, families, moves, node_of, units};
@@ -75,11 +75,16 @@ impl Healer {
             return Ok(POLL_INTERVAL);
         }
         self.settled = None;
-        let snapshot = ClusterSnapshot::take(allocator, catalog.cluster_settings().auto_rebalance).await?;
-        let has_changed = match snapshot.change_members(node).await {
-            Ok(false) => super::global_tables::follow_groups(node).await,
-            outcome => outcome,
-        };
+        let snapshots = Snapshots::take(allocator, catalog.cluster_settings().auto_rebalance).await?;
+        let snapshot = &snapshots.ordinary;
+        let mut has_changed = snapshots.change_members(node).await;
+        if matches!(has_changed, Ok(false)) {
+            has_changed = super::regions::extend_tables(node, &snapshot.topology).await;
+        }
+        if matches!(has_changed, Ok(false)) {
+            has_changed = super::global_tables::follow_groups(node).await;
+        }
+        let is_stable = snapshots.iter().all(is_stable);
         if matches!(has_changed, Ok(true)) {
             return Ok(Duration::ZERO);
         }
@@ -89,31 +94,32 @@ impl Healer {
             self.last_search = Some(Instant::now());
             self.attempts.retain(|_, time| time.elapsed() < MOVE_RETRY_DELAY);
             // Member changes that have failed will be retried, so no move for balance may get ahead of them.
-            let running = snapshot.planner().running_changes()
+            let running = snapshots.running_changes()
                 + usize::from(has_changed.is_err())
                 + running_moves(allocator, &snapshot.catalog);
             let is_allowed = |fragment: FragmentId| running == 0 && !self.attempts.contains_key(&fragment);
-            if let Some(step) = families::next_realignment(node, &snapshot, is_allowed) {
+            let realignment = snapshots.iter().find_map(|own| families::next_realignment(node, own, is_allowed));
+            if let Some(step) = realignment {
                 self.attempts.insert(step.fragment.id, Instant::now());
                 start_realignment(node, step).await?;
-            } else if let Some(step) = self.next_move(node, &snapshot, running) {
+            } else if let Some(step) = self.next_move(node, &snapshots, running) {
                 self.attempts.insert(step.unit.id, Instant::now());
-                start_move(node, &snapshot, step).await?;
-            } else if let Some(cancel) = move_to_lost_node(&snapshot) {
+                start_move(node, snapshot, step).await?;
+            } else if let Some(cancel) = move_to_lost_node(snapshot) {
                 change_catalog(node, |_| Ok(vec![cancel])).await?;
-            } else if running == 0 && self.attempts.is_empty() && is_stable(&snapshot) {
+            } else if running == 0 && self.attempts.is_empty() && is_stable {
                 self.settled = state;
             } else {
-                snapshot.drop_retired_group(node).await?;
+                snapshots.drop_retired_group(node).await?;
             }
         }
-        let is_waiting = self.settled.is_none() && snapshot.planner().running_changes() == 0 && !is_stable(&snapshot);
+        let is_waiting = self.settled.is_none() && snapshots.running_changes() == 0 && !is_stable;
         has_changed.map(|_| if is_waiting { MOVE_INTERVAL } else { POLL_INTERVAL })
     }
 
     /// Returns the most urgent move that may start while `running` other changes copy data.
-    fn next_move(&self, node: &NodeContext, snapshot: &ClusterSnapshot, running: usize) -> Option<MoveStep> {
-        let ClusterSnapshot { catalog, topology, .. } = snapshot;
+    fn next_move(&self, node: &NodeContext, snapshots: &Snapshots, running: usize) -> Option<MoveStep> {
+        let ClusterSnapshot { catalog, topology, balances, .. } = &snapshots.ordinary;
         if running >= catalog.cluster_settings().max_concurrent_repairs as usize {
             return None;
         }
@@ -123,16 +129,18 @@ impl Healer {
         if repair.is_some() || running > 0 {
             return repair;
         }
-        let grouped = self.delay_retries(units::in_default_groups(node, catalog));
-        let planner = MovePlanner::new(topology, &grouped, snapshot.target_groups());
-        let retirement = planner.drain_step(|owner| snapshot.is_retiring(owner));
-        if retirement.is_some() || !snapshot.balances || topology.expects_node_back() {
-            return retirement;
+        let balances = *balances && !topology.expects_node_back();
+        let between_groups = snapshots.iter().find_map(|own| {
+            let grouped = self.delay_retries(units::in_default_groups(node, catalog, own.locality.as_ref()));
+            let planner = MovePlanner::new(topology, &grouped, own.target_groups());
+            let retirement = planner.drain_step(|owner| own.is_retiring(owner));
+            if retirement.is_none() && balances { planner.balance_step(Trigger::Automatic) } else { retirement }
+        });
+        if between_groups.is_some() || !balances {
+            return between_groups;
         }
         embedded.retain(|unit| unit.replicas.keys().all(|node| topology.is_up(*node)));
-        planner.balance_step(Trigger::Automatic).or_else(|| {
-            MovePlanner::new(topology, &embedded, units::target_sites(topology)).balance_step(Trigger::Automatic)
-        })
+        MovePlanner::new(topology, &embedded, units::target_sites(topology)).balance_step(Trigger::Automatic)
     }
 
     fn delay_retries(&self, mut units: Vec<MoveUnit>) -> Vec<MoveUnit> {

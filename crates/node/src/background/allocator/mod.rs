@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Decisions, without I/O | [`topology`], [`group_plan`], [`move_plan`] |
 //! | Their inputs and catalog commands | [`default_groups`], [`units`], [`families`] |
-//! | The coordinator's background task | [`healer`], [`global_tables`] |
+//! | The coordinator's background task | [`healer`], [`global_tables`], [`regions`] |
 //! | Statements | [`moves`], [`rebalance`], [`drain`], [`evacuate`] |
 //!
 //! There is no durable state besides the catalog and the rosters. IDs order fragments and sites by age, and automatic
@@ -23,6 +23,7 @@ mod healer;
 mod move_plan;
 mod moves;
 mod rebalance;
+mod regions;
 mod topology;
 mod units;
 

@@ -96,9 +96,14 @@ fn choose_method(catalog: &Catalog, request: &MoveRequest) -> Result<MoveMethod>
         let is_on_node = |member: &SiteId| node_of(catalog, *member) == Some(node);
         let group = catalog
             .sites()
-            .default_group_of(node)
+            .group_of(node, catalog.sites().locality_of(source).as_ref())
             .filter(|own| catalog.sites().storage_sites(own.id).iter().any(is_on_node));
         return group.map(|group| MoveMethod::Repartition(group.id)).ok_or_else(|| {
+            if let Some(region) = catalog.sites().region_of(source) {
+                let message = format!("node {node} does not lead a replica group of region \"{region}\"");
+                return Error::new(ErrorKind::NotInPrerequisiteState, message)
+                    .hint("Use ALTER TABLE … SET (region = …) to move a table or partition to another region.");
+            }
             Error::new(ErrorKind::NotInPrerequisiteState, format!("node {node} does not lead a default replica group"))
                 .detail("The node is new, or was drained or replaced.")
                 .hint("Run REBALANCE, or move the fragment to one of the groups in atoll.groups.")

@@ -3,10 +3,11 @@
 //!
 //! Invariant: a statement that is interrupted leaves all replicas intact, and can be repeated.
 
-use super::default_groups::ClusterSnapshot;
+use super::default_groups::{ClusterSnapshot, Snapshots};
 use super::move_plan::{MovePlanner, MoveStep, Trigger};
 use super::{
-    Allocator, POLL_INTERVAL, change_catalog, drain, embedded_sites_of, evacuate, families, healer, moves, units,
+    Allocator, POLL_INTERVAL, change_catalog, drain, embedded_sites_of, evacuate, families, healer, moves, regions,
+    units,
 };
 use crate::background::replicas;
 use crate::cluster::term::{NodeRequest, term_ended};
@@ -31,7 +32,7 @@ pub(crate) async fn rebalance(allocator: &Arc<Allocator>, request: RebalanceRequ
     let Some(epoch) = role.term.as_ref().and(role.coordinator_epoch()) else {
         return forward(&allocator.node, request).await;
     };
-    let mut task = Rebalance { allocator: allocator.clone(), epoch, request, lost: None };
+    let mut task = Rebalance { allocator: allocator.clone(), epoch, request, lost: None, closed_region: None };
     let prepared = Box::pin(task.prepare()).await;
     if prepared.is_err() {
         return task.forward_if_deposed(prepared).await;
@@ -83,6 +84,8 @@ struct Rebalance {
     request: RebalanceRequest,
     /// The drained node, if it is down and its replicas are marked stale.
     lost: Option<NodeId>,
+    /// The region that ends with the drained node.
+    closed_region: Option<String>,
 }
 
 impl Rebalance {
@@ -96,7 +99,14 @@ impl Rebalance {
         let Some(leaving) = self.request.drained_node else { return Ok(()) };
         let was_suspected = self.request.remove && drain::wait_while_suspected(node, leaving).await;
         let is_lost = drain::is_lost(&node.sites.nodes(), leaving, self.request.remove)?;
-        evacuate::check_spare_nodes(&self.allocator, leaving).await?;
+        let catalog = node.catalog.latest();
+        let topology = self.allocator.topology(&catalog);
+        let closing = regions::closing_region(&catalog, &topology, leaving);
+        evacuate::check_spare_nodes(&self.allocator, leaving, closing).await?;
+        if let Some(region) = closing {
+            Box::pin(regions::close(node, &topology, region)).await?;
+            self.closed_region = Some(region.to_owned());
+        }
         // A node that was only suspected is treated like one that fails during the statement.
         if is_lost && !was_suspected {
             drain::mark_node_lost(node, leaving).await?;
@@ -130,6 +140,9 @@ impl Rebalance {
         let Some(leaving) = self.request.drained_node else { return self.balance().await };
         self.drain_fragments(leaving).await?;
         update_drained_nodes(&allocator.node, |nodes| nodes.extend([leaving])).await?;
+        if let Some(region) = &self.closed_region {
+            Box::pin(regions::drop_groups(&allocator.node, self.epoch, region)).await?;
+        }
         evacuate::replace_members(&allocator, self.epoch, leaving).await?;
         if self.request.remove { remove_node(&allocator.node, leaving).await } else { Ok(()) }
     }
@@ -139,18 +152,20 @@ impl Rebalance {
         let node = &self.allocator.node;
         update_drained_nodes(node, BTreeSet::clear).await?;
         loop {
-            let snapshot = evacuate::settle_default_groups(allocator, self.epoch, true).await?;
+            let snapshots = evacuate::settle_default_groups(allocator, self.epoch, true).await?;
+            let snapshot = &snapshots.ordinary;
             if snapshot.catalog.tables().values().any(|table| moves::is_repartition_running(node, table))
                 || families::is_splitting(&snapshot.catalog)
             {
                 self.pause().await?;
                 continue;
             }
-            if let Some(step) = families::next_realignment(node, &snapshot, |_| true) {
+            let realignment = snapshots.iter().find_map(|own| families::next_realignment(node, own, |_| true));
+            if let Some(step) = realignment {
                 Box::pin(allocator.splits.run(&step.table.name, step.operation, true)).await?;
                 continue;
             }
-            let Some(step) = next_balance_step(node, &snapshot) else { return Ok(()) };
+            let Some(step) = next_balance_step(node, &snapshots) else { return Ok(()) };
             moves::run_step(allocator, &snapshot.catalog, &step).await?;
         }
     }
@@ -219,16 +234,16 @@ impl Rebalance {
     }
 }
 
-fn next_balance_step(node: &NodeContext, snapshot: &ClusterSnapshot) -> Option<MoveStep> {
-    let ClusterSnapshot { catalog, topology, .. } = snapshot;
-    let grouped = units::in_default_groups(node, catalog);
+fn next_balance_step(node: &NodeContext, snapshots: &Snapshots) -> Option<MoveStep> {
+    let ClusterSnapshot { catalog, topology, .. } = &snapshots.ordinary;
+    let between_groups = |own: &ClusterSnapshot| {
+        let grouped = units::in_default_groups(node, catalog, own.locality.as_ref());
+        let groups = MovePlanner::new(topology, &grouped, own.target_groups());
+        groups.drain_step(|owner| own.is_retiring(owner)).or_else(|| groups.balance_step(Trigger::Statement))
+    };
     let embedded = units::on_embedded_sites(node, catalog, Trigger::Statement, |_| false);
-    let groups = MovePlanner::new(topology, &grouped, snapshot.target_groups());
     let sites = MovePlanner::new(topology, &embedded, units::target_sites(topology));
-    groups
-        .drain_step(|owner| snapshot.is_retiring(owner))
-        .or_else(|| groups.balance_step(Trigger::Statement))
-        .or_else(|| sites.balance_step(Trigger::Statement))
+    snapshots.iter().find_map(between_groups).or_else(|| sites.balance_step(Trigger::Statement))
 }
 
 async fn update_drained_nodes(

@@ -7,25 +7,29 @@ use super::move_plan::{MoveUnit, Trigger};
 use super::topology::Topology;
 use super::{families, node_of};
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, Fragment, Fragmentation, NodeId, RelationId, SiteId, Table};
+use atoll_model::{Catalog, Fragment, Fragmentation, Locality, NodeId, RelationId, SiteId, Table};
 use atoll_ports::cluster::SiteInfo as _;
 use std::collections::BTreeMap;
 
 /// Bytes added to the size of each fragment, so that empty fragments are spread as well.
 const FRAGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 
-/// Returns the fragments of default tables that are stored in default groups.
-pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog) -> Vec<MoveUnit> {
+/// Returns the fragments of default tables that are stored in the default groups of a locality.
+pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog, locality: Option<&Locality>) -> Vec<MoveUnit> {
     let mut units = vec![];
-    let homes = catalog.placement().home_groups(None).unwrap_or_default();
+    let homes = catalog.placement().home_groups(locality).unwrap_or_default();
     for set in co_located_sets(catalog).iter().filter(|set| catalog.placement().is_default_table(set.root)) {
         let database = catalog.schemas().database_of(set.root.name.schema());
-        let home = homes.get(&database).copied().filter(|_| catalog.placement().is_unspread(set.root));
+        let home = homes
+            .get(&database)
+            .copied()
+            .filter(|_| catalog.placement().is_unspread(set.root) || set.root.has_one_fragment_per_region());
         let is_serving = |fragment: &Fragment| fragment.joining.is_empty() && fragment.stale_replicas.is_empty();
         let is_idle = set.is_idle() && set.root.fragments.iter().all(is_serving);
         for (position, fragment) in set.root.fragments.iter().enumerate() {
             let [group] = fragment.replicas[..] else { continue };
-            let Some(owner) = catalog.sites().get(&group).and_then(|group| group.default_for()) else { continue };
+            let site = catalog.sites().get(&group).filter(|site| site.has_locality(locality));
+            let Some(owner) = site.and_then(|site| site.default_for()) else { continue };
             let unit = set.unit(node, position, [(owner, group)].into(), is_idle && !node.sites.is_down(group));
             units.push(MoveUnit { home, ..unit });
         }
@@ -108,7 +112,7 @@ impl CoLocatedTables<'_> {
             id: fragment.id,
             replicas,
             is_movable,
-            is_hashed: matches!(self.root.fragmentation, Fragmentation::Hash(_)),
+            is_hashed: matches!(self.root.fragmentation, Fragmentation::Hash(_) | Fragmentation::Regional(_)),
             bytes: self.tables.iter().filter_map(bytes).map(|bytes| bytes + FRAGMENT_OVERHEAD_BYTES).sum(),
             home: None,
         }

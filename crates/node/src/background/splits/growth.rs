@@ -216,15 +216,22 @@ fn large_unspread_fragments(node: &NodeContext, catalog: &Catalog) -> Vec<LargeF
     let Some(max_bytes) = catalog.placement().max_unspread_size().filter(|_| !has_spread_size) else {
         return fragments;
     };
-    for table in catalog.tables().values().filter(|table| catalog.placement().is_unspread(table)) {
-        let bytes = fragment_size(node, catalog, table, 0).bytes;
+    for table in catalog.tables().values().filter(|table| spread::is_unspread(catalog, table)) {
+        let Some((position, bytes)) = largest_fragment(node, catalog, table) else { continue };
         if bytes > max_bytes && table.change_id().is_none() {
-            let fragment = &table.fragments[0];
+            let fragment = &table.fragments[position];
             let sites = fragment.replicas.clone();
             fragments.push(LargeFragment { id: fragment.id, bytes, sites, readiness: Readiness::Ready });
         }
     }
     fragments
+}
+
+/// Returns the position and the size of a table's largest fragment.
+pub(super) fn largest_fragment(node: &NodeContext, catalog: &Catalog, table: &Table) -> Option<(usize, u64)> {
+    let sizes =
+        (0..table.fragments.len()).map(|position| (position, fragment_size(node, catalog, table, position).bytes));
+    sizes.max_by_key(|(_, bytes)| *bytes)
 }
 
 fn ready_tables(catalog: &Catalog, fragments: &[LargeFragment]) -> BTreeSet<RelationId> {
@@ -233,7 +240,10 @@ fn ready_tables(catalog: &Catalog, fragments: &[LargeFragment]) -> BTreeSet<Rela
 }
 
 fn has_halves(fragment: &Fragment) -> bool {
-    matches!(fragment.bounds, FragmentBounds::Hash { .. } | FragmentBounds::Range { .. }) && fragment.adopted.is_empty()
+    matches!(
+        fragment.bounds,
+        FragmentBounds::Hash { .. } | FragmentBounds::Range { .. } | FragmentBounds::Regional { .. }
+    ) && fragment.adopted.is_empty()
 }
 
 /// Returns true if a split of one of a table's fragments would be accepted, and would let the writers continue.

@@ -8,7 +8,7 @@ use super::load::{self, Load};
 use super::policy::{self, Decision, MAX_FRAGMENTS, Policy, SplitObstacle};
 use super::{SplitManager, execute, growth};
 use crate::rows::Describe;
-use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, RelationName, RepartitionOp, Result, Table};
+use atoll_model::{Error, ErrorKind, RelationId, RelationName, RepartitionOp, Result, Table};
 use atoll_ports::join::join_all;
 use atoll_ports::splits::HotFragment;
 use atoll_ports::ticks;
@@ -33,7 +33,7 @@ pub(super) async fn run(manager: Weak<SplitManager>) {
         let Some(manager) = manager.upgrade() else { return };
         let catalog = manager.node.catalog.latest();
         policies.retain(|id, _| catalog.tables().get(id).is_some_and(|table| table.repartitioning.auto));
-        let is_split = |table: &&Arc<Table>| table.repartitioning.auto && !catalog.placement().is_unspread(table);
+        let is_split = |table: &&Arc<Table>| table.repartitioning.auto && !super::spread::is_unspread(&catalog, table);
         let roots: Vec<&Arc<Table>> = catalog.tables().values().filter(is_split).collect();
         let co_located: Vec<_> = roots.iter().map(|root| catalog.placement().co_located_tables(root.id)).collect();
         let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
@@ -67,8 +67,7 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&RelationNam
             vec![catalog.tables().root_of(catalog.table(name).ok_or_else(missing)?)]
         }
         None => {
-            let is_splittable =
-                |t: &&Arc<Table>| matches!(t.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_));
+            let is_splittable = |t: &&Arc<Table>| t.fragmentation.has_halves();
             // Skip tables with a single fragment, which trivially has all of the load.
             let has_several = |t: &&Arc<Table>| {
                 t.fragments.len() > 1 || (t.repartitioning.auto && !catalog.placement().is_unspread(t))

@@ -73,7 +73,8 @@ pub(super) fn hot_fragments(loads: &[f64], min_load: f64) -> Vec<usize> {
 
 pub(super) fn split_obstacle(table: &Table, fragment_index: usize, load: &Load) -> Option<SplitObstacle> {
     match table.fragments[fragment_index].bounds {
-        FragmentBounds::Hash { .. } | FragmentBounds::Range { .. } => {
+        FragmentBounds::Regional { .. } if table.has_one_fragment_per_region() => Some(SplitObstacle::UnsupportedKind),
+        FragmentBounds::Hash { .. } | FragmentBounds::Range { .. } | FragmentBounds::Regional { .. } => {
             let too_many = (table.fragments.len() >= MAX_FRAGMENTS).then_some(SplitObstacle::TooManyFragments);
             too_many.or_else(|| load.dominant_key().map(SplitObstacle::DominantKey))
         }
@@ -83,11 +84,14 @@ pub(super) fn split_obstacle(table: &Table, fragment_index: usize, load: &Load) 
 
 /// Returns the positions of the lower and upper halves of each load-based split, if neither half has been split since.
 fn siblings(table: &Table) -> Vec<(usize, usize)> {
-    use FragmentBounds::{Hash, Range};
+    use FragmentBounds::{Hash, Range, Regional};
     let find = |predicate: &dyn Fn(&FragmentBounds) -> bool| table.fragments.iter().position(|f| predicate(&f.bounds));
     let halves = |merged: &FragmentBounds| {
         let lower = find(&|bounds| match (merged, bounds) {
             (Hash { remainder, .. }, Hash { remainder: own, .. }) => remainder == own,
+            (Regional { remainder, .. }, Regional { remainder: own, .. }) => {
+                remainder == own && merged.region() == bounds.region()
+            }
             (Range { from, .. }, Range { from: own, .. }) => compare_bounds(from, own).is_eq(),
             _ => false,
         })?;

@@ -178,6 +178,10 @@ impl Spreader {
         if is_paused || table.change_id().is_some() {
             return None;
         }
+        if table.has_one_fragment_per_region() {
+            let is_due = catalog.placement().can_spread_within_regions(table) && self.must_spread(node, catalog, table);
+            return (is_due && are_groups_up(node, catalog, table)).then_some(Change::Spread(None));
+        }
         let is_unspread = catalog.placement().is_unspread(table);
         let is_due = if is_unspread {
             self.must_spread(node, catalog, table)
@@ -254,7 +258,7 @@ impl Spreader {
         let catalog = node.catalog.latest();
         // A copy in progress would count as load.
         let is_needed = catalog.cluster_settings().spread_threshold != SpreadThreshold::Off
-            && catalog.tables().values().any(|table| catalog.placement().is_unspread(table))
+            && catalog.tables().values().any(|table| is_unspread(&catalog, table))
             && !catalog.tables().values().any(|table| table.yields_to_clients());
         let mut counters = if is_needed { load::cpu_counters(node) } else { vec![] };
         if !counters.is_empty() {
@@ -291,10 +295,13 @@ async fn led_fragments(node: &Arc<NodeContext>, catalog: &Catalog) -> BTreeMap<N
         for fragment in &table.fragments {
             let leader = fragment.replicas.first().and_then(|group| node.sites.hosts.routed_node(*group));
             let Some((leader, load)) = leader.zip(loads.get(&fragment.id)) else { continue };
-            let is_divisible = load.dominant_key().is_none() && catalog.placement().can_spread(table);
+            let is_divisible = catalog.placement().can_spread_within_regions(table)
+                || (load.dominant_key().is_none() && catalog.placement().can_spread(table));
+            // A database does not move within a region, so its tables there can only spread.
+            let is_movable = catalog.placement().is_unspread(table) && !catalog.placement().is_regional(table);
             by_leader.entry(leader).or_default().push(LedFragment {
                 per_second: load.per_second,
-                database: catalog.placement().is_unspread(table).then_some(database),
+                database: is_movable.then_some(database),
                 divisible_table: is_divisible.then_some(table.id),
             });
         }
@@ -311,12 +318,32 @@ fn can_begin(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
     let is_reshardable = || catalog.shard_keys().may_choose(table) && !table.has_unfinished_parts();
     table.change_id().is_none()
         && (catalog.placement().can_spread(table) || is_reshardable())
-        && catalog.sites().default_groups().all(|group| !node.sites.is_down(group.id))
+        && are_groups_up(node, catalog, table)
+}
+
+/// Returns true if all groups over which a table would spread are available.
+fn are_groups_up(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
+    let mut localities = vec![catalog.placement().locality_of_table(table)];
+    if table.region_column().is_some() {
+        localities = table.fragments.iter().map(|fragment| catalog.placement().locality_of(fragment)).collect();
+    }
+    let mut groups = localities.iter().flat_map(|locality| catalog.sites().groups_of(locality.as_ref()));
+    groups.all(|group| !node.sites.is_down(group.id))
+}
+
+/// Returns true for an unspread table, and for one that has yet to spread within its regions.
+pub(super) fn is_unspread(catalog: &Catalog, table: &Table) -> bool {
+    catalog.placement().is_unspread(table) || table.has_one_fragment_per_region()
 }
 
 /// Estimates the size of a table from the fragments with a member on this node, which knows them without a request. If
 /// there are none, uses what it knows of the first fragment.
 fn stored_size(node: &NodeContext, catalog: &Catalog, table: &Table) -> FragmentStatistics {
+    // The regions differ in size, and the largest decides.
+    if table.has_one_fragment_per_region() {
+        let bytes = super::growth::largest_fragment(node, catalog, table).map_or(0, |(_, bytes)| bytes);
+        return FragmentStatistics { bytes, ..FragmentStatistics::default() };
+    }
     let me = node.coordinator.me().node;
     let is_local = |member: &SiteId| catalog.sites().get(member).is_some_and(|site| site.node() == Some(me));
     let local_replica = |fragment: &Fragment| {

@@ -47,8 +47,6 @@ pub(super) struct Choice<'a> {
 /// Plans for one catalog.
 pub(super) struct SpreadPlanner<'a> {
     catalog: &'a Catalog,
-    /// The default groups that receive new fragments.
-    groups: Vec<SiteId>,
     families: BTreeMap<FamilyId, Family<'a>>,
     /// The families that sharded tables follow: all but single small tables that are sharded by their whole key.
     established: BTreeSet<FamilyId>,
@@ -63,8 +61,13 @@ impl<'a> SpreadPlanner<'a> {
             _ => true,
         };
         let established = families.iter().filter(|(_, family)| is_established(family)).map(|(id, _)| *id).collect();
-        let groups = catalog.placement().groups_for_new_fragments().unwrap_or_default();
-        SpreadPlanner { catalog, groups, families, established }
+        SpreadPlanner { catalog, families, established }
+    }
+
+    /// Returns the default groups that receive the new fragments of a table.
+    fn groups(&self, table: &Table) -> Vec<SiteId> {
+        let placement = self.catalog.placement();
+        placement.groups_in(placement.locality_of_table(table).as_ref()).unwrap_or_default()
     }
 
     /// Returns the plan by which a table follows a related one, whatever its own size is.
@@ -86,7 +89,7 @@ impl<'a> SpreadPlanner<'a> {
     pub(super) fn choose(&self, choices: &[Choice<'a>], sample: Sample<'_>) -> Option<SpreadPlan> {
         choices.iter().find_map(|choice| {
             let hashes = row_hashes(choice.key, sample.rows);
-            if !can_fill(&hashes, self.groups.len()) {
+            if !can_fill(&hashes, self.groups(choice.key.table).len()) {
                 return None;
             }
             match choice.related {
@@ -101,10 +104,12 @@ impl<'a> SpreadPlanner<'a> {
     fn joins(&self, table: &'a Table) -> Vec<Choice<'a>> {
         let own = self.catalog.families().member(table).map(|member| member.family);
         // Under `default_layout = 'spread'`, all tables start as families of one, and most stay small.
-        let leading: Vec<&Family<'a>> = match own {
+        let mut leading: Vec<&Family<'a>> = match own {
             None => self.families.values().collect(),
             Some(_) => self.established.iter().filter_map(|id| self.families.get(id)).collect(),
         };
+        let locality = self.catalog.families().locality_of(table);
+        leading.retain(|family| family.members.iter().all(|member| member.family.locality == locality));
         if leading.is_empty() {
             return vec![];
         }
@@ -131,7 +136,7 @@ impl<'a> SpreadPlanner<'a> {
 
     fn join(&self, key: ShardKey<'_>, related: FamilyMember<'_>) -> Option<SpreadPlan> {
         let family = self.families.get(&related.family)?;
-        let fallback = *self.groups.first()?;
+        let fallback = *self.groups(key.table).first()?;
         let bounds = related.fragments.iter().map(|fragment| &fragment.bounds);
         let hashed = bounds.filter(|bounds| matches!(bounds, FragmentBounds::Hash { .. }));
         let fragments = hashed.map(|bounds| (bounds.clone(), family.group_of(bounds).unwrap_or(fallback))).collect();
@@ -145,7 +150,8 @@ impl<'a> SpreadPlanner<'a> {
             weights[(hash % u64::from(modulus)) as usize] += 1;
         }
         let bounds = (0..modulus).map(|remainder| FragmentBounds::Hash { modulus, remainder });
-        let groups = assign(&weights, self.groups.len()).into_iter().map(|group| self.groups[group]);
+        let available = self.groups(key.table);
+        let groups = assign(&weights, available.len()).into_iter().map(|group| available[group]);
         Some(SpreadPlan { key: key.columns.to_vec(), family: key.table.id, fragments: bounds.zip(groups).collect() })
     }
 }

@@ -332,6 +332,18 @@ impl StorageChange<'_> {
         branch.begin_statement();
         scan_columns(&*branch, &replica, index, positions)
     }
+
+    /// Returns true if a fragment has any row. The caller must hold the table's exclusive lock.
+    pub(crate) async fn has_committed_rows(&self, table: &Arc<Table>, position: usize) -> Result<bool> {
+        self.wait_for_commits_to(table, position).await?;
+        let mut chunks = self.stored_columns(table, position, None, &table.key_positions()).await?;
+        while let Some(chunk) = futures::TryStreamExt::try_next(&mut chunks).await? {
+            if !chunk.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 impl StoredRows for StorageChange<'_> {

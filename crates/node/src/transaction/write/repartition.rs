@@ -102,6 +102,15 @@ pub(crate) fn target_for_row(table: &Table, source: usize, row: &[Value]) -> Res
 
 /// Returns the error for a row that no target accepts. It omits the row, because every role can read it in a view.
 pub(crate) fn misplaced_row_error(table: &Table) -> Error {
+    if table
+        .target_layout()
+        .is_some_and(|layout| matches!(layout.fragmentation, atoll_model::Fragmentation::Regional(_)))
+    {
+        let message = format!("the new region column of table \"{}\" has a value that is not a region", table.name);
+        return Error::new(ErrorKind::CheckViolation, message)
+            .hint("Every row must have one of the regions in atoll.regions, and none may have NULL.")
+            .table(&table.name);
+    }
     if table.target_layout().is_some() {
         let message = format!("no partition of the new layout of relation \"{}\" found for row", table.name);
         return Error::new(ErrorKind::CheckViolation, message)

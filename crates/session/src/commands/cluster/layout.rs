@@ -19,15 +19,20 @@ pub(super) async fn change(
 ) -> Result<Execution> {
     let tag = tags::of_layout_change(change);
     let notice = |message: String| Notice::new("NOTICE", "00000", message);
-    let conversion = {
+    let partition_move = {
         let definitions = cx.shared.definitions(catalog);
         let binder = cx.binder(&definitions);
         if change.if_exists && binder.find_relation(&change.table)?.is_none() {
             notices.push(notice(format!("relation \"{}\" does not exist, skipping", change.table.name)));
             return Ok(Execution::Done { tag, rows: None });
         }
-        bind_conversion(&binder, change)?
+        super::partition_region::bind(&binder, change)?
     };
+    if let Some(partition_move) = partition_move {
+        Box::pin(super::partition_region::run(cx, partition_move)).await?;
+        return Ok(Execution::Done { tag, rows: None });
+    }
+    let conversion = bind_conversion(&cx.binder(&cx.shared.definitions(catalog)), change)?;
     let mut catalog = catalog.clone();
     if !conversion.steps.is_empty() {
         notices.extend(Box::pin(cx.run_ddl(|binder| bind_conversion(binder, change))).await?);

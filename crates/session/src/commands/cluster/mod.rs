@@ -8,6 +8,7 @@ mod context;
 mod events;
 mod host_rules;
 mod layout;
+mod partition_region;
 mod restore;
 mod settings;
 mod splits;

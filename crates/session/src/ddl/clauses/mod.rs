@@ -9,7 +9,7 @@ pub(super) mod leaderless;
 pub(super) mod mutability;
 pub(super) mod not_null;
 pub(super) mod only;
-pub(super) mod options;
+pub(crate) mod options;
 pub(super) mod stored;
 pub(super) mod type_definition;
 pub(super) mod types;

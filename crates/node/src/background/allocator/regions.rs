@@ -1,0 +1,140 @@
+//! Gives the tables with a region column their fragments in a new region, and removes a region with its last node.
+//!
+//! Invariant: the fragments of a region are dropped only if they are empty under the exclusive locks of their tables.
+
+use super::topology::Topology;
+use super::{POLL_INTERVAL, change_catalog, global_tables};
+use crate::shared::context::NodeContext;
+use crate::shared::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, LayoutStep, Locality, NodeId, Result, Site, Table, Tag,
+};
+use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, SchemaChanges as _, TableLock, TableLocks as _};
+use atoll_ports::site::BranchOptions;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Maximum time for which the removal of a region waits for a table's lock, or for global tables to leave.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Adds a region to a table that lacks it. Returns false if no table can get one now.
+///
+/// # Errors
+/// The last error, if all attempts fail.
+pub(super) async fn extend_tables(node: &Arc<NodeContext>, topology: &Topology) -> Result<bool> {
+    let catalog = node.catalog.latest();
+    let placement = catalog.placement();
+    let mut outcome = Ok(false);
+    for (table, region) in placement.missing_regions() {
+        let can_begin = topology.eligible_nodes().any(|node| topology.region_of(node) == Some(region))
+            && placement.check_locality(&Locality::new(region, placement.survival_of(table))).is_ok()
+            && placement.changing_tables(table.id).is_empty()
+            && !placement.co_located_tables(table.id).iter().any(|own| own.has_unfinished_parts());
+        if !can_begin {
+            continue;
+        }
+        match Box::pin(add_region(node, table, region)).await {
+            Ok(()) => return Ok(true),
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+async fn add_region(node: &Arc<NodeContext>, table: &Table, region: &str) -> Result<()> {
+    // The catalog is not locked in advance, because the command may have to create groups.
+    let txn = Txn::begin(node, maintenance_options());
+    let step = LayoutStep::AddRegion(region.to_owned());
+    txn.apply(CatalogCommand::Layout { table: table.name.clone(), step }).await?;
+    txn.commit().await?;
+    tracing::info!(table = %table.name, region, "added a region to a table");
+    Ok(())
+}
+
+/// Returns the region of `leaving`, if it has groups but no other node that can store replicas.
+pub(super) fn closing_region<'t>(catalog: &Catalog, topology: &'t Topology, leaving: NodeId) -> Option<&'t str> {
+    let region = topology.region_of(leaving).filter(|region| catalog.sites().regions().contains(*region))?;
+    let mut others = topology.eligible_nodes().filter(|node| *node != leaving);
+    others.all(|node| topology.region_of(node) != Some(region)).then_some(region)
+}
+
+/// Drops the empty fragments of a region, and records its nodes as drained, so that it takes no new rows.
+///
+/// # Errors
+/// `DependentObjects` if the region has rows, or a table or partition belongs to it.
+pub(super) async fn close(node: &Arc<NodeContext>, topology: &Topology, region: &str) -> Result<()> {
+    let txn = Txn::begin(node, BranchOptions { lock_timeout: REMOVAL_TIMEOUT, ..BranchOptions::default() });
+    txn.lock_definitions(&[]).await?;
+    let catalog = txn.catalog();
+    check_no_table_belongs(&catalog, region)?;
+    let tables: Vec<_> = catalog.tables().values().filter(|table| table.regions().contains(region)).cloned().collect();
+    for table in &tables {
+        txn.lock_table(table, TableLock::Exclusive).await?;
+        for position in 0..table.fragments.len() {
+            // A co-located table has no rows without its parent rows.
+            if table.fragments[position].bounds.region() == Some(region)
+                && txn.storage().has_committed_rows(table, position).await?
+            {
+                return Err(in_use_error(
+                    region,
+                    format!("Table \"{}\" has rows there.", catalog.display_name(&table.name)),
+                )
+                .hint("Update their region or delete them first."));
+            }
+        }
+        let step = LayoutStep::DropRegion(region.to_owned());
+        txn.apply(CatalogCommand::Layout { table: table.name.clone(), step }).await?;
+    }
+    let mut settings = catalog.cluster_settings().clone();
+    settings.drained_nodes.extend(topology.nodes.keys().filter(|node| topology.region_of(**node) == Some(region)));
+    txn.apply(CatalogCommand::SetClusterSettings(settings)).await?;
+    txn.commit().await.map(drop)
+}
+
+/// Checks that only global tables and those with a region column use the groups of a region.
+fn check_no_table_belongs(catalog: &Catalog, region: &str) -> Result<()> {
+    let is_there =
+        |fragment: &Fragment| fragment.all_replicas().any(|site| catalog.sites().region_of(site) == Some(region));
+    let belongs = |table: &&Arc<Table>| {
+        let has_region = catalog.placement().locality_of_table(table).is_some_and(|own| own.region == region);
+        let is_stored =
+            table.fragments.iter().any(is_there) && catalog.tables().root_of(table).region_column().is_none();
+        has_region || (!table.is_global() && (is_stored || table.target_fragments().iter().any(is_there)))
+    };
+    let Some(table) = catalog.tables().values().find(belongs) else { return Ok(()) };
+    Err(in_use_error(region, format!("Table \"{}\" is stored there.", catalog.display_name(&table.name)))
+        .hint("Move the table or its partitions with ALTER TABLE … SET (region = …), or drop them."))
+}
+
+fn in_use_error(region: &str, detail: String) -> Error {
+    Error::new(ErrorKind::DependentObjects, format!("cannot remove region \"{region}\" because it still stores rows"))
+        .detail(detail)
+}
+
+/// Drops the groups of a closed region, once the global tables have given up their copies there.
+pub(super) async fn drop_groups(node: &Arc<NodeContext>, epoch: u64, region: &str) -> Result<()> {
+    let mut last_progress = Instant::now();
+    loop {
+        node.role.confirm_coordinator(epoch).await?;
+        let catalog = node.catalog.latest();
+        let is_used = groups_of(&catalog, region).any(|group| catalog.tags().any(Tag::StoredAt(group.id)));
+        // After the timeout, DROP SITE reports what is left.
+        if !is_used || last_progress.elapsed() >= REMOVAL_TIMEOUT {
+            break;
+        }
+        if matches!(global_tables::follow_groups(node).await, Ok(true)) {
+            last_progress = Instant::now();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    change_catalog(node, |catalog| {
+        Ok(groups_of(catalog, region).map(|group| CatalogCommand::DropSite { name: group.name.clone() }).collect())
+    })
+    .await
+}
+
+fn groups_of<'c>(catalog: &'c Catalog, region: &'c str) -> impl Iterator<Item = &'c Site> {
+    catalog.sites().regional_groups().filter(move |group| group.region() == Some(region))
+}
