@@ -22,7 +22,7 @@ const injectedName = `"${INJECTION.replaceAll('"', '""')}"`;
 
 /** The screens of each section. */
 const SECTIONS = {
-  Health: ['Overview', 'Nodes', 'Replication'],
+  Health: ['Overview', 'Nodes', 'Regions', 'Replication'],
   Data: ['Tables', 'Placement'],
   Performance: ['Statements', 'Sessions', 'Progress', 'Load', 'Indexes'],
   Backups: ['Backups'],

@@ -69,6 +69,7 @@ Exit codes: 0 the cluster was initialized or already exists, 1 failure, 2 usage 
 atoll demo                       load the news data into a temporary directory\n  \
 atoll demo --scale 0.01 --exit   run a small demo and exit\n  \
 atoll demo --nodes 3             run a cluster of three processes\n  \
+atoll demo --regions             run it in three simulated regions\n  \
 atoll demo --data news           keep the data for the next run\n  \
 atoll demo --site beijing=postgres://app:secret@db/news\n                                   \
 store one site in an external database")]

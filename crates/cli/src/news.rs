@@ -46,6 +46,9 @@ pub struct Batch {
     pub lines: Vec<u64>,
 }
 
+/// The regions of [`Table::UsersInRegions`].
+pub const REGIONS: [&str; 3] = ["beijing", "hongkong", "singapore"];
+
 /// A generated table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
@@ -55,6 +58,10 @@ pub enum Table {
     Articles,
     /// One row for each time a user read an article.
     Reads,
+    /// The readers, who take turns among the [`REGIONS`].
+    UsersInRegions,
+    /// The reads, each with the region of its reader.
+    ReadsInRegions,
 }
 
 impl Table {
@@ -64,30 +71,31 @@ impl Table {
     /// Returns the table name.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Users => "users",
+            Self::Users | Self::UsersInRegions => "users",
             Self::Articles => "articles",
-            Self::Reads => "reads",
+            Self::Reads | Self::ReadsInRegions => "reads",
         }
     }
 
     /// Returns the number of rows at `scale`.
     pub fn rows(self, scale: Scale) -> u64 {
         match self {
-            Self::Users => scale.users,
+            Self::Users | Self::UsersInRegions => scale.users,
             Self::Articles => scale.articles,
-            Self::Reads => scale.reads,
+            Self::Reads | Self::ReadsInRegions => scale.reads,
         }
     }
 
     /// Returns the COPY statement that loads the table.
     pub fn copy_statement(self) -> Arc<str> {
         let columns = match self {
-            Self::Users => {
+            Self::Users | Self::UsersInRegions => {
                 "uid, name, gender, email, phone, dept, grade, language, region, role, prefer_tags, \
                  obtained_credits, created"
             }
             Self::Articles => "aid, title, category, abstract, tags, authors, language, text, image, video, created",
             Self::Reads => "rid, uid, aid, read_at, read_time_s, agree, comment, share",
+            Self::ReadsInRegions => "region, rid, uid, aid, read_at, read_time_s, agree, comment, share",
         };
         format!("COPY {} ({columns}) FROM STDIN WITH (FORMAT csv)", self.name()).into()
     }
@@ -110,14 +118,20 @@ impl Table {
     fn write_row(self, n: u64, scale: Scale, out: &mut Vec<u8>) -> std::io::Result<()> {
         let mut random = Random::new(self as u64, n);
         match self {
-            Self::Users => write_user(n, &mut random, out),
+            Self::Users => write_user(n, None, &mut random, out),
+            Self::UsersInRegions => write_user(n, Some(region_of(n)), &mut random, out),
             Self::Articles => write_article(n, &mut random, out),
-            Self::Reads => write_read(n, scale, &mut random, out),
+            Self::Reads => write_read(n, scale, false, &mut random, out),
+            Self::ReadsInRegions => write_read(n, scale, true, &mut random, out),
         }
     }
 }
 
-fn write_user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
+fn region_of(user: u64) -> &'static str {
+    REGIONS[user as usize % REGIONS.len()]
+}
+
+fn write_user(n: u64, region: Option<&str>, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     let beijing = random.chance(60);
     let given = random.pick(&GIVEN);
     let family = random.pick(&FAMILY);
@@ -129,7 +143,7 @@ fn write_user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result
         random.below(20),
         random.below(4) + 1,
         if beijing == random.chance(80) { "zh" } else { "en" },
-        if beijing { "Beijing" } else { "Hong Kong" },
+        region.unwrap_or(if beijing { "Beijing" } else { "Hong Kong" }),
         random.below(3),
         random.pick(&TOPICS),
         random.pick(&TOPICS),
@@ -158,16 +172,19 @@ fn write_article(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Res
     )
 }
 
-fn write_read(n: u64, scale: Scale, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
+fn write_read(n: u64, scale: Scale, has_region: bool, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     // Reads are roughly in time order. Article popularity is skewed toward a few articles.
     let span = DAYS * SECONDS_PER_DAY;
     let read_at_seconds = (n * (span - 3600) / scale.reads.max(1) + random.below(3600)).min(span - 1);
     let skewed = random.fraction().powi(3);
     let aid = ((skewed * scale.articles as f64) as u64).min(scale.articles - 1);
+    let user = random.below(scale.users);
+    if has_region {
+        write!(out, "{},", region_of(user))?;
+    }
     writeln!(
         out,
-        "{n},u{},a{aid},{},{},{},{},{}",
-        random.below(scale.users),
+        "{n},u{user},a{aid},{},{},{},{},{}",
         timestamp(read_at_seconds, 0),
         5 + random.below(300),
         flag(random.chance(33)),

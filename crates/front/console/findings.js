@@ -160,6 +160,20 @@ function* jobFindings({ moves, consumers, views, feeds, archives, jobs }) {
   }
 }
 
+/** @param {Views} views */
+function* expiryFindings({ expiry = [] }) {
+  for (const { object, last_error: message } of expiry) {
+    yield { level: 'warn', title: `Could not delete the expired rows of ${object}`, message };
+  }
+}
+
+/** @param {Views} views */
+function* regionFindings({ violations = [] }) {
+  if (!violations.length) return;
+  const title = `The placement of ${formatTables(distinct(violations, 'table_name'))} is violated`;
+  yield { level: 'warn', title, message: violations[0].violation, link: ['regions', 'View regions'] };
+}
+
 /**
  * Reports missing, failed and overdue backups.
  * @param {Views} views `repositories` is undefined unless the role may see them.
@@ -261,7 +275,7 @@ export function findings(views) {
   if (views.isCutOff) return [...diskFindings(views)];
   const checks = [
     siteFindings, replicaFindings, diskFindings, damageFindings, jobFindings, backupFindings, transactionFindings,
-    blockedFindings,
+    blockedFindings, expiryFindings, regionFindings,
   ];
   const all = checks.flatMap((find) => [...find(views)]);
   return all.sort((a, b) => a.level.localeCompare(b.level));

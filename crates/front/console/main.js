@@ -7,7 +7,8 @@ import { isLoggedIn, logIn, logOut, refresh, useQuery } from './server.js';
 
 /** Each section has a name, a heading, and the titles of its screens by ID. The ID names the screen's module. */
 const SECTIONS = [
-  ['Health', 'Is it healthy?', { overview: 'Overview', nodes: 'Nodes', replication: 'Replication' }],
+  ['Health', 'Is it healthy?',
+    { overview: 'Overview', nodes: 'Nodes', regions: 'Regions', replication: 'Replication' }],
   ['Data', 'Where is my data?', { tables: 'Tables', placement: 'Placement' }],
   ['Performance', 'What is slow?',
     { statements: 'Statements', sessions: 'Sessions', progress: 'Progress', load: 'Load', indexes: 'Indexes' }],

@@ -4,33 +4,31 @@
 //! The demo is an ordinary client. It creates the schema with SQL, loads through COPY, and queries over the wire
 //! protocol.
 
+mod network;
 mod nodes;
+mod regions;
 mod replicas;
+mod steps;
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use atoll_cli::news::{self, Scale, Table};
 use clap::Args;
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
 
 use crate::{build_info, logging, serve};
-use atoll_cli::client::{Client, ClientError, QueryResult, Target};
+use atoll_cli::client::{Client, Target};
 use atoll_cli::signals::StopSignals;
 use atoll_cli::term;
-use atoll_server::config::{ConfigError, LogConfig, ServeConfig};
+use atoll_server::config::{LogConfig, ServeConfig};
 use atoll_server::memory;
-use atoll_server::wiring::{self, RunningServer, StartError};
-use atoll_tools::load::pipeline::{Batch, Counters, LoadError, Loader, Reject, RejectSink};
-use atoll_tools::load::progress::{Measure, Progress};
-use atoll_tools::placement::{self, Placement, SiteArg, SiteError};
-use atoll_tools::sql::{Format, Piece, Printer, Splitter, Style};
-use nodes::{NodeError, Nodes};
+use atoll_server::wiring::{self, RunningServer};
+use atoll_tools::placement::{self, Placement, SiteArg};
+use nodes::Nodes;
+use steps::{DemoError, JOBS, load_table, report, rows_in, run_queries, statements};
 
 const SCHEMA: &str = include_str!("news/schema.sql");
 const DERIVE: &str = include_str!("news/derive.sql");
@@ -38,10 +36,6 @@ const QUERIES: &str = include_str!("news/queries.sql");
 
 /// The default scale. An unoptimized build loads less data, so that it still starts quickly.
 const DEFAULT_SCALE: f64 = if build_info::IS_OPTIMIZED { 1.0 } else { 0.05 };
-/// Number of parallel load connections.
-const JOBS: usize = 2;
-/// Maximum number of result rows shown.
-const SHOWN_ROWS: usize = 10;
 
 /// Arguments of `atoll demo`.
 #[derive(Args, Debug)]
@@ -58,6 +52,12 @@ pub struct DemoArgs {
     /// Start a cluster of this many processes, and query the last node
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
+    /// Divide the nodes, at least three, among three simulated regions that can be cut off
+    #[arg(long, conflicts_with = "sites")]
+    regions: bool,
+    /// The round trip between the regions, in milliseconds
+    #[arg(long, value_name = "N", default_value_t = 100, requires = "regions", value_parser = clap::value_parser!(u16).range(0..=300))]
+    round_trip_ms: u16,
     /// Exit after the example queries instead of continuing to serve
     #[arg(long)]
     exit: bool,
@@ -77,29 +77,6 @@ fn scale(text: &str) -> Result<f64, String> {
         Ok(n) if n > 0.0 && n <= 1000.0 => Ok(n),
         _ => Err("expected a number greater than 0 and at most 1000".into()),
     }
-}
-
-/// An error that ends the demo.
-#[derive(Debug, thiserror::Error)]
-enum DemoError {
-    #[error(transparent)]
-    Site(#[from] SiteError),
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    #[error("could not start the server: {0}")]
-    Start(#[from] StartError),
-    #[error(transparent)]
-    Node(#[from] NodeError),
-    #[error("{action}: {source}")]
-    Statement { action: String, source: ClientError },
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    #[error("could not load {table}: {source}")]
-    Load { table: &'static str, source: LoadError },
-    #[error("{0} contains an incompletely loaded demo; remove the directory and start again")]
-    HalfLoaded(String),
-    #[error("{0}")]
-    Io(#[from] io::Error),
 }
 
 /// Runs the demo.
@@ -156,7 +133,7 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     };
     config.validate()?;
     logging::init(&config)?;
-    let server = tokio::select! {
+    let mut server = tokio::select! {
         // Check signals first. Ctrl-C in a shell also stops the node processes, and their exit must then not be
         // reported as an error.
         biased;
@@ -173,11 +150,14 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
             server.stop(&mut signals).await;
             return Ok(());
         }
-        result = load_and_query(&args, &placement, server.sql_addr()) => result,
+        result = server.load_and_query(&args, &placement) => result,
     };
     if let (Ok(survives_node_loss), false) = (&result, args.exit) {
         print_connection_info(&args, &placement, &server, *survives_node_loss)?;
-        signals.next().await;
+        tokio::select! {
+            _ = signals.next() => {}
+            () = server.follow_commands() => {}
+        }
         term::eprint_line("stopping");
     }
     server.stop(&mut signals).await;
@@ -194,23 +174,47 @@ enum DemoServer {
 
 impl DemoServer {
     async fn start(args: &DemoArgs, config: ServeConfig) -> Result<DemoServer, DemoError> {
-        Ok(match args.nodes {
+        let count = if args.regions { args.nodes.max(news::REGIONS.len() as u16) } else { args.nodes };
+        let round_trip_ms = args.regions.then_some(args.round_trip_ms);
+        Ok(match count {
             1 => DemoServer::Standalone(Box::new(wiring::start(&config).await?), Box::new(config)),
-            nodes => DemoServer::Cluster(Nodes::start(nodes, &config).await?),
+            nodes => DemoServer::Cluster(Nodes::start(nodes, round_trip_ms, &config).await?),
         })
+    }
+
+    /// Returns true if the data would survive the loss of one node.
+    async fn load_and_query(&self, args: &DemoArgs, placement: &Placement) -> Result<bool, DemoError> {
+        match self {
+            DemoServer::Cluster(nodes) if args.regions => {
+                regions::load_and_query(args.scale, args.data.as_deref(), nodes.all()[0].sql, nodes.all()[1].sql)
+                    .await
+                    .map(|()| false)
+            }
+            _ => load_and_query(args, placement, self.sql_addr()).await,
+        }
+    }
+
+    /// Lets the user cut regions off, if there are any. It never returns.
+    async fn follow_commands(&mut self) {
+        if let DemoServer::Cluster(nodes) = self
+            && let Some(network) = nodes.network()
+        {
+            regions::follow_commands(network).await;
+        }
+        std::future::pending().await
     }
 
     fn sql_addr(&self) -> SocketAddr {
         match self {
             DemoServer::Standalone(server, _) => server.sql_addr(),
-            DemoServer::Cluster(nodes) => nodes.last().sql,
+            DemoServer::Cluster(nodes) => nodes.shown().sql,
         }
     }
 
     fn http_addr(&self) -> SocketAddr {
         match self {
             DemoServer::Standalone(server, _) => server.http_addr(),
-            DemoServer::Cluster(nodes) => nodes.last().http,
+            DemoServer::Cluster(nodes) => nodes.shown().http,
         }
     }
 
@@ -246,7 +250,7 @@ async fn load_and_query(args: &DemoArgs, placement: &Placement, server: SocketAd
     } else {
         load(args, placement, &target, &mut client).await?;
     }
-    run_queries(&mut client).await?;
+    run_queries(&mut client, QUERIES).await?;
     let survives_node_loss = replicas::survives_node_loss(&mut client, args.nodes).await?;
     client.close().await;
     Ok(survives_node_loss)
@@ -327,104 +331,6 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
     Ok(())
 }
 
-/// Generates a table and loads it, through the same pipeline as `atoll load`.
-pub async fn copy_table(
-    table: Table,
-    scale: Scale,
-    target: &Target,
-    jobs: usize,
-    counters: Arc<Counters>,
-) -> Result<(), LoadError> {
-    let (sender, receiver) = mpsc::channel(jobs);
-    let stop = counters.clone();
-    let generator = tokio::task::spawn_blocking(move || {
-        for news::Batch { data, ends, lines } in table.batches(scale) {
-            let batch = Batch { statement: table.copy_statement(), data, ends, lines, raw: None };
-            let stopped = stop.stop.load(std::sync::atomic::Ordering::Acquire);
-            if stopped || sender.blocking_send(batch).is_err() {
-                return;
-            }
-        }
-    });
-    let rejected: Arc<Mutex<Option<String>>> = Arc::default();
-    let sink: Arc<RejectSink> = {
-        let rejected = rejected.clone();
-        Arc::new(move |r: &Reject<'_>| {
-            rejected.lock().get_or_insert_with(|| format!("row {}: {} (SQLSTATE {})", r.line, r.reason, r.sqlstate));
-            Ok(())
-        })
-    };
-    let loader = Loader { target: target.clone(), jobs, max_errors: 0 };
-    let outcome = loader.run(receiver, counters, sink).await;
-    // The generator cannot fail, and it stops when the loader does.
-    let _ = generator.await;
-    if let Some(failure) = outcome.failure {
-        return Err(failure);
-    }
-    match rejected.lock().take() {
-        Some(row) => Err(LoadError::RowRejected(row)),
-        None => Ok(()),
-    }
-}
-
-async fn load_table(table: Table, scale: Scale, target: &Target, jobs: usize) -> Result<(), DemoError> {
-    let counters = Arc::new(Counters::default());
-    let progress = Progress::start(table.name(), Measure::Rows(table.rows(scale)), counters.clone());
-    let copied = copy_table(table, scale, target, jobs, counters).await;
-    let summary = progress.finish();
-    copied.map_err(|source| DemoError::Load { table: table.name(), source })?;
-    report(table.name(), &summary);
-    Ok(())
-}
-
-fn report(label: &str, text: &str) {
-    term::eprint_line(format_args!("  {label:<14} {text}"));
-}
-
-fn rows_in(rows: u64, elapsed: Duration) -> String {
-    format!("{} rows in {:.2} s", term::thousands(rows), elapsed.as_secs_f64())
-}
-
-/// Runs the example queries, and prints each one's result, duration and plan.
-async fn run_queries(client: &mut Client) -> Result<(), DemoError> {
-    let colour = term::supports_colour(&io::stdout());
-    let style = Style { format: Format::Aligned, expanded: false, tuples_only: false, null: String::new() };
-    let mut out = io::stdout().lock();
-    for (title, sql) in statements(QUERIES) {
-        let fail = |source| DemoError::Statement { action: title.clone(), source };
-        writeln!(out, "\n{}", term::bold(&title, colour))?;
-        for line in sql.lines() {
-            writeln!(out, "  {line}")?;
-        }
-        writeln!(out)?;
-        let (result, first_ms) = timed(client, &sql).await.map_err(fail)?;
-        let (_, second_ms) = timed(client, &sql).await.map_err(fail)?;
-        let mut printer = Printer::begin(&style, result.columns.clone(), &mut out)?;
-        for row in result.rows.iter().take(SHOWN_ROWS) {
-            printer.row(row, &mut out)?;
-        }
-        printer.end(&mut out)?;
-        writeln!(
-            out,
-            "{:.1} ms, {:.1} ms on the second run. The plan shows the work sent to each site:",
-            first_ms, second_ms
-        )?;
-        let plan = client.query(&format!("EXPLAIN {sql}")).await.map_err(fail)?;
-        for line in plan.rows.iter().filter_map(|r| r.get(0)) {
-            writeln!(out, "{}", term::dim(format_args!("    {line}"), colour))?;
-        }
-    }
-    writeln!(out)?;
-    out.flush()?;
-    Ok(())
-}
-
-async fn timed(client: &mut Client, sql: &str) -> Result<(QueryResult, f64), ClientError> {
-    let start = Instant::now();
-    let result = client.query(sql).await?;
-    Ok((result, start.elapsed().as_secs_f64() * 1e3))
-}
-
 fn print_connection_info(
     args: &DemoArgs,
     placement: &Placement,
@@ -448,13 +354,17 @@ fn print_connection_info(
         for node in nodes.all() {
             writeln!(
                 out,
-                "  node {}, process {}: psql -h {} -p {} -U atoll atoll",
+                "  node {}{}, process {}: psql -h {} -p {} -U atoll atoll",
                 node.id,
+                node.region.map(|region| format!(" in {region}")).unwrap_or_default(),
                 node.process(),
                 node.sql.ip(),
                 node.sql.port()
             )?;
         }
+    }
+    if args.regions {
+        writeln!(out, "{}", regions::usage())?;
     }
     match &args.data {
         Some(data) => writeln!(out, "Ctrl-C stops it; the data stays in {}.", data.display())?,
@@ -467,30 +377,6 @@ fn print_connection_info(
 /// Returns the names of the sites that the schema creates.
 fn site_names() -> Vec<String> {
     statements(SCHEMA).iter().filter_map(|(_, sql)| placement::created_site_name(sql)).collect()
-}
-
-/// Splits a script into statements, each with the comment lines that precede it.
-fn statements(script: &str) -> Vec<(String, String)> {
-    let mut splitter = Splitter::default();
-    let mut title = String::new();
-    let mut parsed = Vec::new();
-    for line in script.lines() {
-        if splitter.is_empty() && line.trim().is_empty() {
-            title.clear();
-        }
-        if let Some(comment) = line.strip_prefix("-- ").filter(|_| splitter.is_empty()) {
-            title.push_str(if title.is_empty() { "" } else { " " });
-            title.push_str(comment);
-            continue;
-        }
-        for piece in splitter.push(line) {
-            if let Piece::Statement(sql, _) = piece {
-                let sql = sql.trim_end_matches(';').to_owned();
-                parsed.push((std::mem::take(&mut title), sql));
-            }
-        }
-    }
-    parsed
 }
 
 #[cfg(test)]

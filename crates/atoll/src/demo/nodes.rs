@@ -13,10 +13,13 @@ use tokio::process::{Child, Command};
 
 use atoll_cli::client::{ClientError, Target};
 use atoll_cli::free_port::free_port;
+use atoll_cli::news::REGIONS;
 use atoll_cli::term;
 use atoll_server::config::ServeConfig;
 use atoll_server::memory;
 use atoll_server::units::ByteSize;
+
+use super::network::Network;
 
 /// The timeout for the nodes to form a cluster.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,6 +50,9 @@ pub enum NodeError {
     /// No free port was found.
     #[error("could not find a free port: {0}")]
     Port(#[from] io::Error),
+    /// The file of the simulated network could not be written.
+    #[error("could not describe the network: {0}")]
+    Network(io::Error),
 }
 
 /// One process of the cluster.
@@ -57,6 +63,8 @@ pub struct Node {
     pub sql: SocketAddr,
     /// The address for HTTP clients.
     pub http: SocketAddr,
+    /// The region, if the demo has regions.
+    pub region: Option<&'static str>,
     process: Child,
 }
 
@@ -72,6 +80,7 @@ impl Node {
         memory: ByteSize,
         cluster: SocketAddr,
         founder_address: Option<SocketAddr>,
+        network: Option<&Network>,
     ) -> Result<Node, NodeError> {
         let process_error = |source| NodeError::Process { id, source };
         let (sql, http) = if id == 1 {
@@ -90,32 +99,52 @@ impl Node {
         if let Some(founder_address) = founder_address {
             command.arg("--join").arg(founder_address.to_string());
         }
+        let region = network.map(|_| region_of(id));
+        if let Some((network, region)) = network.zip(region) {
+            command.args(["--region", region, "--zone", &format!("{region}-{id}")]);
+            command.arg("--simulated-network").arg(network.path());
+        }
         let process = command.stdin(Stdio::null()).kill_on_drop(true).spawn().map_err(process_error)?;
-        Ok(Node { id, sql, http, process })
+        Ok(Node { id, sql, http, region, process })
     }
 }
 
 /// The processes of the demo cluster.
-pub struct Nodes(Vec<Node>);
+pub struct Nodes {
+    nodes: Vec<Node>,
+    network: Option<Network>,
+}
 
 impl Nodes {
-    /// Starts a cluster, and waits until every node has a site and accepts clients.
-    pub async fn start(count: u16, config: &ServeConfig) -> Result<Nodes, NodeError> {
-        term::eprint_line(format_args!("Starting a cluster of {count} processes."));
-        let founder_address = free_address()?;
+    /// Starts a cluster, and waits until every node has a site and accepts clients. With `round_trip_ms`, the nodes are
+    /// in regions that are so far apart.
+    pub async fn start(count: u16, round_trip_ms: Option<u16>, config: &ServeConfig) -> Result<Nodes, NodeError> {
+        let distance = round_trip_ms.map(|millis| format!(" in {} regions, {millis} ms apart", REGIONS.len()));
+        term::eprint_line(format_args!("Starting a cluster of {count} processes{}.", distance.unwrap_or_default()));
+        let addresses = (0..count).map(|_| free_address()).collect::<io::Result<Vec<SocketAddr>>>()?;
+        let located = addresses.iter().copied().zip((1..=count).map(region_of)).collect();
+        let network = round_trip_ms.map(|millis| Network::create(&config.data, millis, located));
+        let network = network.transpose().map_err(NodeError::Network)?;
         let share = memory::share(count);
-        let mut nodes = Nodes(vec![Node::start(1, config, share, founder_address, None)?]);
-        for id in 2..=count {
-            nodes.0.push(Node::start(id, config, share, free_address()?, Some(founder_address))?);
+        let mut nodes = vec![];
+        for (id, address) in (1..=count).zip(&addresses) {
+            let founder_address = (id > 1).then_some(addresses[0]);
+            nodes.push(Node::start(id, config, share, *address, founder_address, network.as_ref())?);
         }
+        let mut nodes = Nodes { nodes, network };
         nodes.wait_until_formed(Instant::now() + STARTUP_TIMEOUT).await?;
         Ok(nodes)
+    }
+
+    /// Returns the network between the regions, if there are any.
+    pub fn network(&mut self) -> Option<&mut Network> {
+        self.network.as_mut()
     }
 
     async fn wait_until_formed(&mut self, deadline: Instant) -> Result<(), NodeError> {
         let mut last_error = None;
         while Instant::now() < deadline {
-            for node in &mut self.0 {
+            for node in &mut self.nodes {
                 let exit_status =
                     node.process.try_wait().map_err(|source| NodeError::Process { id: node.id, source })?;
                 if let Some(status) = exit_status {
@@ -123,7 +152,7 @@ impl Nodes {
                 }
             }
             match self.min_site_count().await {
-                Ok(sites) if sites >= self.0.len() => return Ok(()),
+                Ok(sites) if sites >= self.nodes.len() => return Ok(()),
                 Ok(_) => {}
                 Err(error) => last_error = Some(error),
             }
@@ -135,7 +164,7 @@ impl Nodes {
     /// Returns the lowest count of nodes with a site that any node reports.
     async fn min_site_count(&self) -> Result<usize, ClientError> {
         let mut min_count = usize::MAX;
-        for node in &self.0 {
+        for node in &self.nodes {
             min_count = min_count.min(self.count_nodes_with_sites(node.sql).await?);
         }
         Ok(min_count)
@@ -151,23 +180,28 @@ impl Nodes {
 
     /// Returns all nodes in order of their IDs.
     pub fn all(&self) -> &[Node] {
-        &self.0
+        &self.nodes
     }
 
-    /// Returns the node with the highest ID.
-    pub fn last(&self) -> &Node {
-        self.0.last().expect("a cluster has at least one node")
+    /// Returns the node to which the demo directs its user: one in the primary region, or else the last one.
+    pub fn shown(&self) -> &Node {
+        let node = if self.network.is_some() { self.nodes.first() } else { self.nodes.last() };
+        node.expect("a cluster has at least one node")
     }
 
     /// Stops all processes gracefully, or immediately once `force` completes.
     pub async fn stop<T>(mut self, force: impl Future<Output = T>) {
+        // A node that is cut off would wait for the others.
+        if let Some(Err(error)) = self.network.as_mut().map(Network::heal) {
+            tracing::warn!(%error, "could not reconnect the regions");
+        }
         // Forward the signal to the nodes. A shell signals all processes of the demo, but a service manager signals
         // only this one.
-        for id in self.0.iter().filter_map(|node| node.process.id()) {
+        for id in self.nodes.iter().filter_map(|node| node.process.id()) {
             terminate(id).await;
         }
         let wait_for_all = async {
-            for node in &mut self.0 {
+            for node in &mut self.nodes {
                 // The process may have exited already.
                 let _ = node.process.wait().await;
             }
@@ -186,6 +220,10 @@ async fn terminate(id: u32) {
     if let Err(error) = sent {
         tracing::warn!(process = id, %error, "could not send SIGTERM to a node");
     }
+}
+
+fn region_of(id: u16) -> &'static str {
+    REGIONS[usize::from(id - 1) % REGIONS.len()]
 }
 
 fn data_dir(base: &Path, id: u16) -> std::path::PathBuf {

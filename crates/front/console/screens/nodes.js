@@ -23,6 +23,8 @@ function Node({ node, cluster: { nodes, sites }, placement }) {
   const isOffline = !node.isReachable;
   const facts = [
     node.address,
+    node.region && `region ${node.region}`,
+    node.is_witness && 'witness',
     node.zone && `zone ${node.zone}`,
     !isOffline && node.is_coordinator && 'coordinator',
     !isOffline && node.is_leader && 'catalog leader',

@@ -20,7 +20,9 @@ const REMOTE = {
   archives: 'SELECT repository, error FROM atoll.change_log WHERE error IS NOT NULL',
   // Other findings cover the jobs of single objects and archiving. A few failures are normal during a restart.
   jobs: `SELECT DISTINCT kind, last_error FROM atoll.jobs WHERE last_error IS NOT NULL
-AND (panics > 0 OR failures >= 20 AND object IS NULL AND kind <> 'archiving')`,
+AND (panics > 0 OR failures >= 20 AND (kind = 'cron' OR object IS NULL AND kind <> 'archiving'))`,
+  expiry: "SELECT object, last_error FROM atoll.jobs WHERE kind = 'expiry' AND failures >= 3",
+  violations: 'SELECT table_name, violation FROM atoll.table_regions WHERE violation IS NOT NULL',
   damage: `SELECT found_at, node, site, fragment, state, detail FROM atoll.damage
 WHERE state <> 'repaired' OR found_at > now() - interval '1 day' ORDER BY found_at DESC LIMIT 10`,
   inDoubt: 'SELECT site, gid, age_ms, decision FROM atoll.in_doubt',
@@ -86,7 +88,8 @@ function allClear({ sites, repositories }) {
 export default function Overview({ cluster }) {
   const [placement, resources] = [usePlacement(cluster), useQuery(RESOURCES, { period: 5000 })];
   // Without a majority these queries would fail, and count as errors of clients.
-  const remote = Object.values(REMOTE).map((sql) => useQuery(!cluster.isCutOff && sql, { period: 10000 }));
+  const isNeeded = (sql) => !cluster.isCutOff && (sql !== REMOTE.violations || cluster.nodes.some((one) => one.region));
+  const remote = Object.values(REMOTE).map((sql) => useQuery(isNeeded(sql) && sql, { period: 10000 }));
   const checks = [resources, ...placement.queries, ...remote.filter((query) => query.sql)];
   const rows = Object.fromEntries(Object.keys(REMOTE).map((key, at) => [key, remote[at].data ?? []]));
   const isComplete = checks.every((query) => query.data && !query.error);

@@ -54,6 +54,7 @@ const FILES: &[(&str, &str)] = files![
     "screens/streams.js",
     "screens/api.js",
     "screens/nodes.js",
+    "screens/regions.js",
 ];
 
 const CONSOLE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' blob:; \

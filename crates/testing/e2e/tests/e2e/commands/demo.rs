@@ -5,7 +5,7 @@ use atoll_e2e::repository;
 use atoll_e2e::server::atoll_command;
 use atoll_e2e::wire::{Client, Error, Row};
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -34,12 +34,16 @@ struct Demo {
 impl Demo {
     /// Starts the demo and waits until it has printed its final message.
     fn start() -> Result<Demo, Box<dyn std::error::Error>> {
+        Demo::start_with(&[])
+    }
+
+    fn start_with(options: &[&str]) -> Result<Demo, Box<dyn std::error::Error>> {
         let directory = tempfile::Builder::new().prefix("atoll-demo-").tempdir()?;
         let output = File::create(directory.path().join("output"))?;
         let mut command = atoll_command()?;
         command.args(["demo", "--nodes", &NODES.to_string(), "--scale", "0.01", "--data"]);
         command.arg(directory.path().join("data")).args(["--sql-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"]);
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).process_group(0);
+        command.args(options).stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output).process_group(0);
         let mut demo = Demo { process: command.spawn()?, nodes: vec![], directory };
         let started = Instant::now();
         while !demo.output().contains("Ctrl-C stops it") {
@@ -127,6 +131,41 @@ fn demo_survives_loss_of_any_node() -> TestResult {
             Client::connect(node.sql, "atoll", "atoll")?.query("UPDATE users SET grade = 'x'")?;
         }
     }
+    Ok(())
+}
+
+/// Repeats a statement on a node until it returns `expected`, or fails if that is `None`.
+fn await_result(node: &Node, sql: &str, expected: Option<&str>) {
+    let started = Instant::now();
+    loop {
+        let client = Client::connect(node.sql, "atoll", "atoll");
+        let reply = client.and_then(|mut client| client.query(&format!("SET statement_timeout = '5s'; {sql}")));
+        if reply.as_ref().ok().map(|reply| reply.scalar().unwrap_or_default()) == expected {
+            return;
+        }
+        assert!(started.elapsed() < TIMEOUT, "{sql}: {:?}", reply.map(|reply| reply.rows));
+        atoll_e2e::pause_polling(started);
+    }
+}
+
+#[test]
+#[ignore = "long tier: loads the data across simulated distance"]
+fn a_region_is_cut_off_and_returns() -> TestResult {
+    let mut demo = Demo::start_with(&["--regions", "--round-trip-ms", "20"])?;
+    let mut input = demo.process.stdin.take().ok_or("the demo has no input")?;
+    let update = |region: &str, user: &str| {
+        format!("UPDATE users SET grade = 'x' WHERE region = '{region}' AND uid = '{user}' RETURNING uid")
+    };
+    let hongkong = &demo.nodes[1];
+    await_result(hongkong, &update("singapore", "u2"), Some("u2"));
+
+    writeln!(input, "cut singapore")?;
+    await_result(hongkong, &update("singapore", "u2"), None);
+    await_result(hongkong, &update("hongkong", "u1"), Some("u1"));
+    await_result(hongkong, "SELECT count(*) FROM articles", Some("100"));
+
+    writeln!(input, "heal")?;
+    await_result(&demo.nodes[2], &update("singapore", "u2"), Some("u2"));
     Ok(())
 }
 

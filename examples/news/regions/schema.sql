@@ -1,0 +1,1 @@
+../../../crates/atoll/src/demo/news/regions/schema.sql
