@@ -168,6 +168,23 @@ groups:
         annotations:
           summary: "the change log has a gap"
           description: "The times from the gap to the next backup cannot be restored. SELECT * FROM atoll.backups shows whether that backup exists."
+      - alert: AtollStandbyLagging
+        expr: max without (instance) (atoll_standby_lag_seconds - atoll_standby_delay_seconds) > 60
+        for: 5m
+        annotations:
+          summary: "the standby is {{ $value | humanizeDuration }} further behind its primary than its delay"
+          description: "A failover could lose these commits, or wait for them. Compare atoll.standby with atoll.change_log on the primary."
+      - alert: AtollStandbyFailing
+        expr: max without (instance) (atoll_standby_failing) > 0
+        for: 2m
+        annotations:
+          summary: "the standby cannot apply the change log"
+          description: "SELECT problem FROM atoll.standby shows the cause."
+      - alert: AtollPrimaryFenced
+        expr: max without (instance) (atoll_standby_fenced) > 0
+        annotations:
+          summary: "another cluster has been promoted in place of this one"
+          description: "This cluster rejects writes. Send clients to the new primary, and let this cluster follow it."
       - alert: AtollReplicationSlotLagging
         expr: max without (instance) (atoll_replication_slot_lag_bytes) > max without (instance) (atoll_replication_slot_limit_bytes) / 2
         for: 5m

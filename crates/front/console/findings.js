@@ -3,6 +3,7 @@
 import { hasMajority, isDown } from './cluster.js';
 import { formatTables, impactOfLoss } from './copies.js';
 import { distinct, formatCount, formatNumber, formatList } from './parts.js';
+import { isStandby, standbyFindings } from './standby.js';
 
 /** Seconds that an event may wait, or a transaction may stay prepared, before it is reported. */
 const MAX_WAIT_SECONDS = 30;
@@ -178,8 +179,9 @@ function* regionFindings({ violations = [] }) {
  * Reports missing, failed and overdue backups.
  * @param {Views} views `repositories` is undefined unless the role may see them.
  */
-export function* backupFindings({ repositories }) {
-  if (!repositories) return;
+export function* backupFindings({ repositories, standby }) {
+  // The primary takes the backups.
+  if (!repositories || isStandby(standby)) return;
   const link = ['backups', 'View backups'];
   if (!repositories.some((repository) => repository.last_backup_at)) {
     const advice = repositories.length ? 'No repository has received one yet.' : 'Add a repository.';
@@ -275,7 +277,7 @@ export function findings(views) {
   if (views.isCutOff) return [...diskFindings(views)];
   const checks = [
     siteFindings, replicaFindings, diskFindings, damageFindings, jobFindings, backupFindings, transactionFindings,
-    blockedFindings, expiryFindings, regionFindings,
+    blockedFindings, expiryFindings, regionFindings, standbyFindings,
   ];
   const all = checks.flatMap((find) => [...find(views)]);
   return all.sort((a, b) => a.level.localeCompare(b.level));

@@ -4,11 +4,14 @@ import { html } from '../vendor/preact.js';
 import { REPOSITORIES, backupFindings } from '../findings.js';
 import { Action, Finding, Listing, Panel, formatNumber, size } from '../parts.js';
 import { literal, name, useQuery } from '../server.js';
+import { STANDBY, describeStandby, isStandby, standbyFindings } from '../standby.js';
 
 const IS_SUPERUSER = "SELECT current_setting('is_superuser')::bool AS is_superuser";
 
 const JOBS = `SELECT started_at, kind, repository, state, phase, rows, total_rows, bytes, error
 FROM atoll.backup_jobs ORDER BY started_at DESC LIMIT 10`;
+
+const OMISSIONS = 'SELECT * FROM atoll.standby_omissions ORDER BY kind, name';
 
 const BACKUPS = `SELECT repository, backup, taken_at, tables, rows, bytes AS size, written_bytes AS written,
   coalesce(problem, CASE WHEN salvaged THEN 'Salvaged, and possibly inconsistent' END) AS problem
@@ -90,9 +93,11 @@ function Contents() {
       empty="None. Restoring to a point in time needs a backup in a repository with log 'on'." />`;
 }
 
-/** @type {(repositories: object[]) => import('../parts.js').FindingProps[]} */
-function verdict(repositories) {
-  const problems = [...backupFindings({ repositories })].map(({ link, ...finding }) => finding);
+/** @type {(repositories: object[], standby: object[]) => import('../parts.js').FindingProps[]} */
+function verdict(repositories, standby) {
+  const found = [...backupFindings({ repositories, standby }), ...standbyFindings({ standby })];
+  const problems = found.map(({ link, ...finding }) => finding);
+  if (isStandby(standby)) return [...problems, describeStandby(standby)].filter(Boolean);
   if (problems.length) return problems;
   const latest = repositories.filter((one) => one.last_backup_at)
     .reduce((a, b) => (Date.parse(a.last_backup_at) > Date.parse(b.last_backup_at) ? a : b));
@@ -105,7 +110,8 @@ function verdict(repositories) {
 }
 
 function Repositories() {
-  const [repositories, jobs] = [REPOSITORIES, JOBS].map((sql) => useQuery(sql));
+  const [repositories, jobs, standby] = [REPOSITORIES, JOBS, STANDBY].map((sql) => useQuery(sql));
+  const omissions = useQuery(OMISSIONS, { period: 10000 });
   const backUp = (repository) => html`
     <${Action} title="Back up now" note="The database remains available. Only changed data is written."
       sql="BACKUP TO ${name(repository.name)} WITH (wait = false)" />`;
@@ -113,14 +119,16 @@ function Repositories() {
     ${job.state === 'running' && html`<progress max=${job.total_rows} value=${job.rows} />`} ${formatNumber(job.rows)}`;
   const finished = jobs.data?.filter((job) => job.state !== 'running').map((job) => job.started_at).join();
   return html`
-    ${repositories.data && !repositories.error && html`
-      <section>${verdict(repositories.data).map((finding) => html`<${Finding} ...${finding} />`)}</section>`}
+    ${repositories.data && !repositories.error && standby.data && html`
+      <section>${verdict(repositories.data, standby.data).map((one) => html`<${Finding} ...${one} />`)}</section>`}
     <${Listing} title="Repositories" of=${{ ...repositories, columns: repositories.columns?.slice(0, -1) }}
       tools=${html`<${Action} ...${ADD_REPOSITORY} />`}
       cells=${{ log: (row) => (row.log ? 'on' : 'off'), last_error: failure('last_error') }} action=${backUp}
       empty="There is no repository, so no backups are scheduled." />
     <${Listing} title="Jobs" of=${jobs} empty="No recent jobs."
       cells=${{ rows, bytes: (job) => size(job.bytes), error: failure('error') }} />
+    ${omissions.data?.length > 0 && repositories.data?.some((repository) => repository.log) && html`
+      <${Listing} title="Not in the change log" of=${omissions} />`}
     ${repositories.data?.length > 0 && html`<${Contents} key=${finished} />`}`;
 }
 

@@ -6,6 +6,7 @@ import { BLOCKED, REPOSITORIES, findings, unreplicated } from '../findings.js';
 import { History, LAG, STATEMENT_PLOTS, inUnit } from '../history.js';
 import { Finding, Panel, formatCount, size } from '../parts.js';
 import { useQuery } from '../server.js';
+import { STANDBY, describeStandby, isStandby } from '../standby.js';
 
 const RESOURCES = 'SELECT * FROM atoll.node_resources';
 
@@ -27,6 +28,7 @@ AND (panics > 0 OR failures >= 20 AND (kind = 'cron' OR object IS NULL AND kind 
 WHERE state <> 'repaired' OR found_at > now() - interval '1 day' ORDER BY found_at DESC LIMIT 10`,
   inDoubt: 'SELECT site, gid, age_ms, decision FROM atoll.in_doubt',
   blocked: BLOCKED,
+  standby: STANDBY,
 };
 
 /** @type {import('../history.js').Plot[]} */
@@ -74,13 +76,13 @@ function NodeTable({ nodes, resources }) {
 }
 
 /** @type {(views: import('../findings.js').Views) => import('../parts.js').FindingProps} */
-function allClear({ sites, repositories }) {
+function allClear({ sites, repositories, standby }) {
   const latest = Math.max(...(repositories ?? []).map((repository) => Date.parse(repository.last_backup_at) || 0));
   const backups = repositories ? `The latest backup is from ${new Date(latest).toLocaleString()}.`
     : 'Backups, damage and background jobs were not checked, because only superusers can see them.';
   const message = `${formatCount(sites.length, 'site')}, none reported down.
     There are no lagging replicas, stuck consumers, blocked sessions or in-doubt transactions.
-    ${backups}`;
+    ${isStandby(standby) ? '' : backups}`;
   return { level: 'good', title: repositories ? 'No problems found' : 'No problems that this role can see', message };
 }
 
@@ -97,7 +99,9 @@ export default function Overview({ cluster }) {
   const views = { ...cluster, ...rows, placement, repositories, resources: resources.data ?? [] };
   const found = findings(views);
   const singleCopies = !cluster.isCutOff && unreplicated(cluster.sites, placement.replicas);
+  const role = describeStandby(rows.standby);
   const show = () => html`
+    ${role && html`<${Finding} ...${role} />`}
     ${found.map((finding) => html`<${Finding} ...${finding} />`)}
     ${!found.length && isComplete && !cluster.outage && html`<${Finding} ...${allClear(views)} />`}
     ${singleCopies && html`<${Finding} ...${singleCopies} />`}

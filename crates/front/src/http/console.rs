@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = files![
     "plot.js",
     "plan.js",
     "findings.js",
+    "standby.js",
     "screens/overview.js",
     "screens/tables.js",
     "screens/replication.js",

@@ -55,6 +55,7 @@ mod segments;
 mod sequences;
 mod sessions;
 mod show_create;
+mod standby;
 mod statement_history;
 mod statistics;
 mod subscriptions;
@@ -189,6 +190,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, vec![long_work::definition()]),
         (ATOLL, vec![host_rules::definition()]),
         (ATOLL, vec![regions::table(), table_regions::table()]),
+        (ATOLL, standby::tables()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

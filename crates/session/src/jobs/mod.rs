@@ -22,6 +22,7 @@ mod replication;
 mod retention;
 mod rounds;
 mod standby;
+mod standby_metrics;
 mod subscription;
 mod temporary;
 
@@ -75,6 +76,9 @@ impl RunningJobs {
         self.ensure("temporary schemas".into(), temporary::run);
         self.ensure("archiving".into(), change_log::run);
         self.ensure("fence".into(), failover::fence::run);
+        if catalog.is_standby() {
+            self.ensure("standby metrics".into(), standby_metrics::run);
+        }
         if let Some(standby) = catalog.standby().as_ref().filter(|_| is_coordinator) {
             self.ensure("retention hold".into(), failover::hold::run);
             if standby.phase.follows() {
@@ -148,6 +152,7 @@ pub(crate) fn start(engine: &Arc<EngineShared>) {
         "Fragments that materialized view refreshes have scanned, or whose cached partial result they have reused"
     );
     describe_counter!("atoll_backup_fragments_total", "Fragments that backups have read, or skipped as unchanged");
+    standby_metrics::register();
     failover::fence::arm(engine);
     let engine = Arc::downgrade(engine);
     supervisor::spawn("scheduler", move |_| schedule(engine.clone()));
