@@ -8,6 +8,7 @@ mod default_groups;
 mod default_sites;
 mod exact_types;
 mod families;
+mod follow;
 mod global_indexes;
 mod groups;
 mod incremental;

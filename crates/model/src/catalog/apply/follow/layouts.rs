@@ -10,7 +10,8 @@ use super::sites::SiteChooser;
 use crate::catalog::apply::errors::check_all_serve;
 use crate::catalog::apply::tables::fragments::derived_fragment;
 use crate::{
-    Allocation, Catalog, Column, ColumnId, Follow, Fragment, FragmentId, Fragmentation, RepartitionState, Result, ShardKey, Table,
+    Allocation, Catalog, Column, ColumnId, Follow, Fragment, FragmentId, Fragmentation, RepartitionState, Result,
+    ShardKey, Table,
 };
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 
 use crate::catalog::apply::tables::fragments::{resolve_allocation, round_robin_sites};
 use crate::{
-    Allocation, Catalog, DefaultReplication, Error, ErrorKind, Follow, Fragment, FragmentBounds, Fragmentation, Locality, Survival, Replication, Result, SiteEngine,
-    SiteId, SiteMapping, Table, Topology,
+    Allocation, Catalog, DefaultReplication, Error, ErrorKind, Follow, Fragment, FragmentBounds, Fragmentation,
+    Locality, Replication, Result, SiteEngine, SiteId, SiteMapping, Survival, Table, Topology,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

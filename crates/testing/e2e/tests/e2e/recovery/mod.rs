@@ -3,4 +3,5 @@
 mod backup;
 mod restore;
 pub(crate) mod salvage;
+mod standby_definitions;
 mod verify;
