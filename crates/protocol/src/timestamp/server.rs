@@ -347,4 +347,21 @@ mod tests {
         assert!(server.step(now, Input::Persisted(500)).is_empty());
         assert_eq!(server.clock, 0);
     }
+
+    #[test]
+    fn restarted_server_waits_for_the_longest_promise_that_it_makes() {
+        let servers = ServerCount::new(3).expect("three servers should be valid");
+        let holder = crate::Incarnation { node: NodeId(1), number: 1 };
+        let lease = crate::timestamp::lease::LeaseId { holder, number: 1 };
+        let long = crate::timestamp::lease::LONG_DURATION;
+        for (max_lease, free_at) in [(MAX_DURATION, Time(512)), (long, Time(1532))] {
+            let options = Options { max_lease, ..Options::default() };
+            let (mut server, _) = Server::open(Time(0), servers, ServerId(0), 100, options);
+            server.await_earlier_lease(Time(0), Duration::ZERO);
+            assert_eq!(server.wake_at(), Some(free_at));
+            let claim = Claim { lease, sent_at: 0, duration: long, clock: 0, ceiling: 0 };
+            let effects = server.step(free_at, Input::Claim(claim));
+            assert_eq!(effects.iter().any(|effect| matches!(effect, Effect::Answer(_, Some(_)))), max_lease == long);
+        }
+    }
 }

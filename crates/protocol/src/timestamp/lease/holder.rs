@@ -323,4 +323,27 @@ mod tests {
         assert_eq!(step(500, request), [release, Effect::Decline(session)]);
         assert!(step(501, answer(0, 10, 30)).is_empty());
     }
+
+    #[test]
+    fn tenure_decides_on_the_lease_whoever_asks() {
+        let me = Incarnation { node: NodeId(1), number: 1 };
+        let holder = Holder::new(me, ServerCount::new(3).expect("three servers should be valid"));
+        let mut holder = holder.with_max_duration(super::super::LONG_DURATION);
+        let mut step = |now, input| holder.step(Time(now), Timestamp(0), input);
+        let [Effect::Claim(claim)] = step(0, Input::SetTenure(Tenure::Always))[..] else { panic!("expected a claim") };
+        assert_eq!(claim.duration, Duration::from_millis(1500));
+        for server in [0, 1] {
+            step(1, Input::Answer(ServerId(server), claim, Some(Promise { floor: 0, ceiling: 1000 })));
+        }
+        for number in 1..100 {
+            let session = SessionId { client: Incarnation { node: NodeId(2), number: 1 }, number };
+            let effects = step(2, Input::Request(Request { session, above: 0, count: NonZeroU16::MIN }));
+            assert!(matches!(effects[..], [Effect::Issue(_)]), "{effects:?}");
+        }
+        assert!(matches!(step(3, Input::Answer(ServerId(2), claim, None))[..], [Effect::Release(_)]));
+        assert!(step(1002, Input::Tick).is_empty(), "the client that has recalled the lease needs time");
+        assert!(matches!(step(1003, Input::Tick)[..], [Effect::Claim(_)]));
+        assert!(matches!(step(1004, Input::SetTenure(Tenure::Never))[..], [Effect::Release(_)]));
+        assert!([0, 1, 2].into_iter().all(|server| step(5000, Input::Offer(ServerId(server))).is_empty()));
+    }
 }

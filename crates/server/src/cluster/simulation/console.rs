@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use super::client::{Client, number};
 use super::fixture::Cluster;
+use super::node::NodeOptions;
 use super::world::World;
 
 /// The virtual time after which a wait fails.
@@ -51,15 +52,21 @@ pub struct Console {
 impl Console {
     /// Starts the nodes, gives them the settings of a new cluster, and waits until each leads its default group.
     pub fn start(world: World, size: u16) -> Result<Console, String> {
+        let mut console = Console::launch(world, size, NodeOptions::member)?;
+        console.await_default_groups(1)?;
+        Ok(console)
+    }
+
+    /// Like [`Console::start`] with other options for each node, but does not wait for the groups.
+    pub fn launch(world: World, size: u16, options: fn(u16) -> NodeOptions) -> Result<Console, String> {
         let mailboxes: Arc<[Mailbox]> = (0..size).map(|_| Mailbox::default()).collect();
         let shared = mailboxes.clone();
-        let cluster = Cluster::start(world, size, async move |handle| {
+        let cluster = Cluster::start_with(world, size, options, async move |handle| {
             shared[usize::from(handle.node) - 1].serve(handle.client()).await;
         });
         let mut console = Console { cluster, mailboxes };
         console.await_number(1, "SELECT count(DISTINCT node) FROM atoll.sites", size.into())?;
         console.query(1, "ALTER CLUSTER RESET ALL")?;
-        console.await_default_groups(1)?;
         Ok(console)
     }
 

@@ -41,10 +41,20 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the nodes. Each process of a node runs `clients` once it is up.
     pub fn start(world: World, size: u16, clients: impl AsyncFn(NodeHandle) + Send + Sync + 'static) -> Cluster {
+        Cluster::start_with(world, size, NodeOptions::member, clients)
+    }
+
+    /// Like [`Cluster::start`], with other options for each node.
+    pub fn start_with(
+        world: World,
+        size: u16,
+        options: fn(u16) -> NodeOptions,
+        clients: impl AsyncFn(NodeHandle) + Send + Sync + 'static,
+    ) -> Cluster {
         let clients = Arc::new(clients);
         let launcher: Launcher = Box::new(move |world, node| {
             let clients = clients.clone();
-            node::start(world, node, NodeOptions::member(node), move |handle| async move { clients(handle).await });
+            node::start(world, node, options(node), move |handle| async move { clients(handle).await });
         });
         let mut cluster = Cluster { world, launcher, seen_running_at: BTreeMap::new() };
         for node in 1..=size {

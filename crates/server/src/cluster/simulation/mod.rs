@@ -29,6 +29,7 @@ mod operator;
 mod partial_commits;
 mod prepared;
 mod recorder;
+mod regions;
 mod replica_order;
 mod round_trips;
 mod scale;

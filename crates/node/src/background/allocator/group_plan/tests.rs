@@ -148,3 +148,24 @@ fn converges_after_random_faults() {
         }
     }
 }
+
+#[test]
+fn members_spread_over_regions_and_include_the_leader_region() {
+    for (regions, expected) in [("aaaapc", "acp"), ("aaappp", "app")] {
+        let mut model = Model::grown("xyzxyz");
+        for (state, region) in model.topology.nodes.values_mut().zip(regions.chars()) {
+            state.region = Some(region.to_string());
+        }
+        for _ in 0..100 {
+            let steps = model.planner().led_from(Some("p")).steps();
+            let Some(GroupStep { owner, members }) = steps.into_iter().next() else { break };
+            model.groups.insert(owner, GroupState { voters: members.iter().copied().collect(), members });
+        }
+        for group in model.groups.values() {
+            let mut found: Vec<&str> =
+                group.members.iter().filter_map(|node| model.topology.region_of(*node)).collect();
+            found.sort_unstable();
+            assert_eq!(found.concat(), expected, "{regions}: {group:?}");
+        }
+    }
+}

@@ -26,6 +26,9 @@ use crate::cluster::simulation::world::DiskFaults;
 
 const MAX_FAULTS_PER_STRIKE: usize = 4;
 
+/// The share of the faults that affect the whole region of their first victim, in thousandths.
+const WHOLE_REGION_SHARE: usize = 400;
+
 /// The longest time for which a strike waits for the cluster to serve clients.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -342,7 +345,14 @@ impl Nemesis {
         let trigger = self.rng.pick(hits).map(|hit| hit.node);
         let running: Vec<u16> = nodes.iter().copied().filter(|node| machines.world.is_running(*node)).collect();
         let candidates = if running.is_empty() { nodes } else { &running };
-        let victims = self.strike.victims.choose(role, trigger, &self.surveys.latest(), candidates, &mut self.rng);
+        let mut victims = self.strike.victims.choose(role, trigger, &self.surveys.latest(), candidates, &mut self.rng);
+        let regions = self.plan.regions;
+        if regions > 0 && self.rng.chance(WHOLE_REGION_SHARE) {
+            let first = victims[0];
+            victims.truncate(1);
+            victims
+                .extend(candidates.iter().copied().filter(|node| *node != first && node % regions == first % regions));
+        }
         let others: Vec<u16> = nodes.iter().copied().filter(|node| !victims.contains(node)).collect();
         let duration = self.draw_duration(kind);
         tracing::info!(?kind, ?role, ?victims, ?duration, "fault begins");

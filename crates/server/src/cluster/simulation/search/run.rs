@@ -106,6 +106,7 @@ impl Run {
 
     fn inject_faults(&mut self) -> Result<(), String> {
         tracing::info!("the faults begin");
+        self.machines.world.set_distance(self.scenario.distance);
         let Scenario { duration, load, faults, workloads, .. } = &self.scenario;
         if faults
             .kinds
@@ -155,6 +156,8 @@ impl Run {
         self.complete_on_all_nodes(&Job::Write, WRITE_TIMEOUT)?;
         self.complete_on_any_node(&Job::CheckAvailable, healed_at + WRITE_TIMEOUT)?;
         self.report.longest_recovery = self.now() - healed_at;
+        // The checks have too many statements for their timeouts at a distance.
+        self.machines.world.set_distance(None);
         self.run_last_steps()?;
         self.wait_for_steps()
     }
@@ -327,6 +330,7 @@ impl Run {
         let mut options = NodeOptions::member(node);
         options.config.default_replication = DefaultReplication::Quorum;
         options.config.cluster.election = self.scenario.election;
+        options.config.region = self.scenario.distance.map(|distance| world::region_name(node, distance.regions));
         // The first node founds the cluster.
         if node > 1 {
             let others = self.roster.nodes().into_iter().filter(|other| *other != node);

@@ -13,7 +13,7 @@ use super::faults::FaultKind;
 use super::probe::ProbeShares;
 use super::workload::Shape;
 use super::workloads::{self, NamedWorkload};
-use crate::cluster::simulation::world::Latency;
+use crate::cluster::simulation::world::{Distance, Latency};
 use crate::config::Election;
 
 /// The sizes of the clusters of consecutive seeds, so that a short search has several. Zero is a standalone server.
@@ -21,10 +21,15 @@ use crate::config::Election;
 /// so that each size meets each workload.
 const SIZES: [u16; 19] = [5, 3, 0, 3, 5, 3, 4, 5, 3, 2, 3, 5, 3, 0, 6, 3, 5, 1, 7];
 
+/// The first seed that may draw regions. The fixed seeds are lower.
+const FIRST_REGIONAL_SEED: u64 = 1000;
+
 #[derive(Debug)]
 pub struct Scenario {
     pub shape: Shape,
     pub latency: Latency,
+    /// The paths between the regions while the faults last.
+    pub distance: Option<Distance>,
     pub flush_latency: Duration,
     pub lock_timeout: Duration,
     pub election: Election,
@@ -60,10 +65,13 @@ pub struct FaultPlan {
     pub stalling_share: usize,
     /// The share of the other strikes that hold one commit at a participant, in thousandths.
     pub holding_share: usize,
+    /// See [`Shape::regions`].
+    pub regions: u16,
 }
 
 impl Scenario {
-    /// Draws a scenario. `ATOLL_SIM_NODES`, `ATOLL_SIM_WORKLOADS` and `ATOLL_SIM_FAULTS` replace parts of it.
+    /// Draws a scenario. `ATOLL_SIM_NODES`, `ATOLL_SIM_REGIONS`, `ATOLL_SIM_WORKLOADS` and `ATOLL_SIM_FAULTS` replace
+    /// parts of it.
     pub fn draw(seed: u64, rng: &mut Rng) -> Result<Scenario, String> {
         let drawn_size = SIZES[(seed % SIZES.len() as u64) as usize];
         let size = match env::var("ATOLL_SIM_NODES") {
@@ -71,11 +79,14 @@ impl Scenario {
             Err(_) => drawn_size,
         };
         let may_lose_node = rng.chance(300) && size >= 3;
-        let shape = Shape { nodes: size.max(1), is_standalone: size == 0, may_lose_node };
+        let distance = draw_distance(seed, size)?;
+        let regions = distance.map_or(0, |distance| distance.regions);
+        let shape = Shape { nodes: size.max(1), is_standalone: size == 0, may_lose_node, regions };
         let (workloads, shape) = workloads::draw(seed, shape, selection("ATOLL_SIM_WORKLOADS").as_deref(), rng)?;
         let fastest = duration_between(rng, Duration::from_micros(50), Duration::from_millis(2));
         Ok(Scenario {
             shape,
+            distance,
             latency: Latency { min: fastest, max: fastest * one_of(rng, &[1, 2, 5, 10]) },
             flush_latency: duration_between(rng, Duration::from_micros(100), Duration::from_millis(8)),
             lock_timeout: millis_between(rng, 100, 5000),
@@ -127,8 +138,25 @@ impl FaultPlan {
             stalling_share,
             // Fewer nodes stop altogether without the client's node.
             holding_share: if shape.nodes >= 3 { one_of(rng, &[250, 400, 500]) } else { 0 },
+            regions: shape.regions,
         })
     }
+}
+
+/// Draws the regions from a generator of their own, so that they change nothing else in a seed's scenario.
+fn draw_distance(seed: u64, nodes: u16) -> Result<Option<Distance>, String> {
+    let rng = &mut Rng::new(seed.rotate_left(32));
+    let drawn: u16 = if seed >= FIRST_REGIONAL_SEED { one_of(rng, &[0, 0, 0, 0, 0, 2, 3, 3]) } else { 0 };
+    let regions = match env::var("ATOLL_SIM_REGIONS") {
+        Ok(text) => text.parse::<u16>().map_err(|error| format!("ATOLL_SIM_REGIONS={text}: {error}"))?,
+        Err(_) => drawn,
+    };
+    let distance = Distance {
+        regions: regions.min(nodes),
+        round_trip: Duration::from_millis(one_of(rng, &[10, 60, 100, 200])),
+        losses_per_mille: one_of(rng, &[0, 1, 10]),
+    };
+    Ok((distance.regions > 1).then_some(distance))
 }
 
 /// Returns the names that a variable lists, if it is set.

@@ -83,6 +83,8 @@ pub struct Shape {
     pub is_standalone: bool,
     /// True if a node may die for good. All tables must then survive that.
     pub may_lose_node: bool,
+    /// The number of regions, to which the nodes are dealt out in turn, or 0.
+    pub regions: u16,
 }
 
 /// What a workload can use on one node.

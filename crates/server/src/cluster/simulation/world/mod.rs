@@ -23,7 +23,7 @@ pub use disk::{DiskFaults, has_failed_reads, has_failed_writes};
 use library::{Command, NO_MACHINE, call, nanoseconds};
 pub use library::{compile as compile_library, now};
 use network::Network;
-pub use network::{Latency, Link, Received};
+pub use network::{Distance, Latency, Link, Received, region_name};
 use parking_lot::Mutex;
 use streams::network;
 pub use streams::{address, sockets};
@@ -143,6 +143,11 @@ impl World {
 
     pub fn step_wall_clock(&mut self, node: u16, micros: i64) {
         call(Command::StepWallClock, node, &[micros]);
+    }
+
+    /// Sets the paths between regions. Without any, all nodes are close to each other.
+    pub fn set_distance(&mut self, distance: Option<Distance>) {
+        network().set_distance(distance);
     }
 
     /// Changes one direction of the link between two nodes.

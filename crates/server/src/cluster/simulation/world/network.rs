@@ -37,6 +37,19 @@ pub struct Latency {
     pub max: Duration,
 }
 
+/// The paths between regions. The nodes are dealt out to the regions in turn.
+#[derive(Clone, Copy, Debug)]
+pub struct Distance {
+    pub regions: u16,
+    pub round_trip: Duration,
+    pub losses_per_mille: usize,
+}
+
+/// Returns the region of a node, among so many.
+pub fn region_name(node: u16, regions: u16) -> String {
+    format!("region{}", (node - 1) % regions + 1)
+}
+
 /// What happens to the segments from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
@@ -69,6 +82,7 @@ struct Backlog {
 pub struct Network {
     rng: Rng,
     latency: Latency,
+    distance: Option<Distance>,
     links: BTreeMap<(u16, u16), Link>,
     /// The nodes without power, which neither receive nor refuse anything.
     silent_nodes: BTreeSet<u16>,
@@ -85,6 +99,7 @@ impl Network {
         Network {
             rng,
             latency,
+            distance: None,
             links: BTreeMap::new(),
             silent_nodes: BTreeSet::new(),
             listeners: BTreeMap::new(),
@@ -105,6 +120,10 @@ impl Network {
             self.arrivals.pop_first();
             self.deliver_from(id, now);
         }
+    }
+
+    pub fn set_distance(&mut self, distance: Option<Distance>) {
+        self.distance = distance;
     }
 
     pub fn set_link(&mut self, from: u16, to: u16, link: Link) {
@@ -177,7 +196,21 @@ impl Network {
             Link::Slow(delay) => delay,
             _ => Duration::ZERO,
         };
-        now() + Duration::from_micros(micros) + delay
+        now() + Duration::from_micros(micros) + delay + self.draw_distant_delay(id)
+    }
+
+    /// Returns the time that a segment needs between regions, including the repetitions after it is lost.
+    fn draw_distant_delay(&mut self, id: SocketId) -> Duration {
+        let (from, to) = self.route(id);
+        let is_crossed = |distance: &Distance| from % distance.regions != to % distance.regions;
+        let Some(distance) = self.distance.filter(is_crossed) else { return Duration::ZERO };
+        let mut delay = distance.round_trip / 2;
+        let mut timeout = FIRST_RETRANSMISSION + distance.round_trip;
+        while self.rng.chance(distance.losses_per_mille) {
+            delay += timeout;
+            timeout *= 2;
+        }
+        delay
     }
 
     fn send(&mut self, id: SocketId, segment: Segment) {

@@ -8,6 +8,7 @@ use atoll_sim::Rng;
 use super::{EXTRA_SITES, catalog, check_settled, draw_partitions};
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::workload::{self, Context, Failure, Shape, Verdict, is_transient};
+use crate::cluster::simulation::world::region_name;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -22,6 +23,10 @@ pub async fn set_up_cluster(shape: Shape, cx: &mut Context) -> Verdict {
     wait_until_formed(cx).await?;
     for setting in draw_settings(shape, &mut cx.rng) {
         cx.client.query(&format!("ALTER CLUSTER SET {setting}")).await?;
+    }
+    if shape.regions > 0 && cx.rng.chance(800) {
+        let region = region_name(cx.rng.between(1, shape.regions.into()) as u16, shape.regions);
+        cx.client.query(&format!("ALTER CLUSTER SET primary_region = '{region}'")).await?;
     }
     set_limits(cx).await?;
     if cx.rng.chance(150) {
