@@ -3,5 +3,6 @@
 mod backup;
 mod restore;
 pub(crate) mod salvage;
+mod standby;
 mod standby_definitions;
 mod verify;

@@ -38,7 +38,7 @@ impl Vault {
     }
 }
 
-fn now(client: &mut Client) -> String {
+pub(super) fn now(client: &mut Client) -> String {
     rows(client, "SELECT clock_timestamp()").concat()
 }
 
@@ -48,7 +48,7 @@ fn await_archive(client: &mut Client) {
 }
 
 /// Creates one object of each kind.
-fn create_objects(server: &dyn Server) -> Client {
+pub(super) fn create_objects(server: &dyn Server) -> Client {
     let mut client = connect(server);
     include_str!("objects.sql").split_terminator(";\n").for_each(|sql| run(&mut client, sql));
     await_query_result(&mut client, "SELECT count(*) FROM clicked", &["2"]);
@@ -56,7 +56,7 @@ fn create_objects(server: &dyn Server) -> Client {
 }
 
 /// Returns the permanent objects of the current database and their rows.
-fn state(client: &mut Client) -> Vec<String> {
+pub(super) fn state(client: &mut Client) -> Vec<String> {
     let is_permanent = "c.oid >= 16384 AND relpersistence = 'p' AND relnamespace <> 'atoll'::regnamespace";
     let relations =
         format!("SELECT oid::regclass FROM pg_class c WHERE {is_permanent} AND relkind IN ('r','p','v','m')");
@@ -76,12 +76,12 @@ fn state(client: &mut Client) -> Vec<String> {
 }
 
 /// Checks that rows are in the right fragments, and that replicas agree.
-fn verify(client: &mut Client) {
+pub(super) fn verify(client: &mut Client) {
     assert_eq!(verify_findings(client, "VERIFY"), [""; 0]);
 }
 
 /// Checks that the restored objects of `objects.sql` work.
-fn use_objects(client: &mut Client) {
+pub(super) fn use_objects(client: &mut Client) {
     verify(client);
     assert_eq!(rows(client, "INSERT INTO customers (region, name) VALUES (0, 'New') RETURNING id"), ["10"]);
     assert_eq!(rows(client, "SELECT count(*) FROM notes"), ["10"]);
