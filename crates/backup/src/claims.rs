@@ -145,7 +145,7 @@ impl Claims {
             }
         }
         let generation = match self.claims.last() {
-            _ if take_over => next_generation(&self.store).await?,
+            _ if take_over => generation_after(&self.store, &self.claims).await?,
             _ if self.writers.len() > 1 => 0,
             last => last.map_or(1, |claim| claim.generation.saturating_add(1)),
         };
@@ -190,9 +190,13 @@ impl Standing {
 /// # Errors
 /// Any error from the store.
 pub async fn next_generation(store: &RepositoryStore) -> Result<u64> {
+    generation_after(store, &list(store).await?).await
+}
+
+async fn generation_after(store: &RepositoryStore, claims: &BTreeSet<Claim>) -> Result<u64> {
+    let announced = intents(store).await?;
     let abandoned_before = clock::now() - INTENT_TIMEOUT_MICROS;
-    let abandoned = intents(store).await?.into_iter().filter(|(_, written_at)| *written_at < abandoned_before);
-    let claims = list(store).await?;
+    let abandoned = announced.iter().filter(|(_, written_at)| *written_at < abandoned_before);
     let generations = abandoned.map(|(intent, _)| intent).chain(claims).map(|claim| claim.generation);
     Ok(generations.max().unwrap_or(0).saturating_add(1))
 }
@@ -306,5 +310,93 @@ impl ObjectStore for GuardedDirectory {
         let confirmation =
             stream::once(async move { this.check().await.map(|()| stream::empty::<Result<ObjectEntry>>()) });
         self.store.list(prefix).chain(confirmation.try_flatten()).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::MemoryStore;
+    use futures::future::join;
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+    /// Lets other futures run for a random number of steps before each request.
+    struct Interleaving(Arc<MemoryStore>, parking_lot::Mutex<StdRng>);
+
+    impl Interleaving {
+        fn open(seed: u64) -> RepositoryStore {
+            let random = parking_lot::Mutex::new(StdRng::seed_from_u64(seed));
+            RepositoryStore::new("memory", Arc::new(Interleaving(Arc::default(), random)))
+        }
+
+        fn pause(&self) -> impl Future<Output = ()> + Send + use<> {
+            let steps: u32 = self.1.lock().random_range(0..12);
+            async move {
+                for _ in 0..steps {
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    }
+
+    #[dyn_async]
+    impl ObjectStore for Interleaving {
+        async fn check(&self) -> Result<()> {
+            Ok(())
+        }
+
+        async fn write(&self, name: &str, bytes: ObjectBytes) -> Result<()> {
+            self.pause().await;
+            self.0.write(name, bytes).await
+        }
+
+        async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectBytes> {
+            self.0.read(name, range).await
+        }
+
+        async fn remove(&self, name: &str) -> Result<()> {
+            self.pause().await;
+            self.0.remove(name).await
+        }
+
+        fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectEntry>> {
+            let store = self.0.clone();
+            let prefix = prefix.to_owned();
+            let entries = stream::once(self.pause()).flat_map(move |()| store.list(&prefix));
+            entries.map_ok(|entry| ObjectEntry { written_at: clock::now(), ..entry }).boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn two_simultaneous_takeovers_do_not_both_succeed() -> Result<()> {
+        let race = async |seed: u64| -> Result<usize> {
+            let store = Interleaving::open(seed);
+            Claims::read(&store, ClusterId(1)).await?.acquire(false).await?;
+            let first = Claims::read(&store, ClusterId(2)).await?;
+            let second = Claims::read(&store, ClusterId(3)).await?;
+            let (first, second) = join(first.acquire(true), second.acquire(true)).await;
+            assert_eq!(Standing::read(&store, ClusterId(1)).await?, Standing::Current);
+            Ok(usize::from(first.is_ok()) + usize::from(second.is_ok()))
+        };
+        let winners = futures::future::try_join_all((0..300).map(race)).await?;
+        assert_eq!(winners.into_iter().max(), Some(1));
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn promotion_can_be_repeated_until_it_is_superseded() -> Result<()> {
+        let store = Interleaving::open(0);
+        let [primary, standby, other] = [1, 2, 3].map(ClusterId);
+        Claims::read(&store, primary).await?.acquire(false).await?;
+        let generation = next_generation(&store).await?;
+        let claim = claim_for_promotion(&store, standby, generation).await?;
+        assert_eq!(claim_for_promotion(&store, standby, generation).await?, claim);
+        assert_eq!(Standing::read(&store, primary).await?, Standing::Superseded(standby));
+        assert_eq!(Standing::read(&store, other).await?, Standing::Unclaimed);
+        let kind = |result: Result<Claim>| result.err().map(|error| error.kind());
+        assert_eq!(kind(claim_for_promotion(&store, other, generation).await), Some(ErrorKind::ObjectInUse));
+        claim_for_promotion(&store, other, generation + 1).await?;
+        assert_eq!(kind(claim_for_promotion(&store, standby, generation).await), Some(ErrorKind::ObjectInUse));
+        Ok(())
     }
 }

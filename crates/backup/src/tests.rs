@@ -1,5 +1,6 @@
 //! Tests of writing, verifying and expiring backups, with a snapshot and a store in memory.
 
+use crate::standbys::Hold;
 use crate::testing::MemoryStore;
 use crate::{BackupOptions, BackupSummary, Progress, RepositoryStore, apply_retention, chunk, envelope};
 use arrow_array::{ArrayRef, BinaryArray, Int32Array, RecordBatch};
@@ -212,6 +213,21 @@ async fn failed_attempt_is_invisible_and_is_resumed_unless_the_disk_was_full() -
         assert_eq!(backup.written_bytes < backup.bytes, remaining > 0);
         assert_eq!(verify_all(&store).await?, 1);
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn standby_holds_back_retention_within_a_limit() -> Result<()> {
+    let (_, store) = MemoryStore::open();
+    let mut backups = vec![];
+    for (second, key) in [(0, 1), (10, 2), (20, 3), (30, 4)] {
+        backups.push(back_up(&store, (1, second), [key]).await?);
+    }
+    Hold { cluster: ClusterId(2), time: 15 * SECOND }.publish(&store).await?;
+    assert_eq!(apply_retention(&store, &backups[3], Duration::ZERO, Duration::from_secs(20)).await?, 1);
+    assert_eq!(store.backups().await?, backups[1..]);
+    assert_eq!(apply_retention(&store, &backups[3], Duration::ZERO, Duration::from_secs(10)).await?, 2);
+    assert_eq!(Hold::list(&store).await?, []);
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the defenses against data loss: backups, restores, salvage and VERIFY.
 
 mod backup;
+mod failover;
 mod restore;
 pub(crate) mod salvage;
 mod standby;
