@@ -339,7 +339,15 @@ impl Cluster {
     /// # Errors
     /// Fails if the node cannot be started or added.
     pub fn add(&mut self) -> io::Result<()> {
-        self.start_node(&|_| vec![(SPARE_VARIABLE, "true".to_owned())])?;
+        self.add_with(&|_| vec![])
+    }
+
+    /// Like [`Cluster::add`], with settings for the node.
+    ///
+    /// # Errors
+    /// Fails if the node cannot be started or added.
+    pub fn add_with(&mut self, settings: &dyn Fn(&Node) -> Settings) -> io::Result<()> {
+        self.start_node(&|node| [settings(node), vec![(SPARE_VARIABLE, "true".to_owned())]].concat())?;
         let id = self.size();
         self.wait_for_log_line(id, &["waiting for a cluster"])?;
         let added = self

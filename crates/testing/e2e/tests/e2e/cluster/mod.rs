@@ -20,6 +20,7 @@ mod large_transactions;
 mod prepared;
 mod read_locks;
 mod readiness;
+mod regional_tables;
 mod regions;
 mod relay;
 mod removal;

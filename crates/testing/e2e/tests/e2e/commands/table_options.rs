@@ -14,6 +14,11 @@ fn set_up(client: &mut Client) {
     run(client, "CREATE TABLE users (id int PRIMARY KEY) WITH (fragments = 2)");
 }
 
+/// Returns all options but those about regions, which `cluster/regional_tables.rs` tests.
+fn standalone_options() -> impl Iterator<Item = &'static TableOption> {
+    TABLE_OPTIONS.iter().filter(|option| !matches!(option.name, "region" | "region_column" | "survive"))
+}
+
 /// A relation that accepts an option.
 struct Relation {
     option: &'static TableOption,
@@ -84,7 +89,7 @@ impl Relation {
 fn every_option_survives_show_create_and_a_dump() {
     let (broker, source, mut client) = kafka::start(1);
     set_up(&mut client);
-    let relations: Vec<Relation> = TABLE_OPTIONS.iter().map(Relation::new).collect();
+    let relations: Vec<Relation> = standalone_options().map(Relation::new).collect();
     for relation in &relations {
         relation.create(&mut client, &relation.whole_example());
         let definition = relation.definition(&mut client);
@@ -109,7 +114,7 @@ fn every_option_survives_show_create_and_a_dump() {
 fn every_option_is_altered_as_its_definition_says() {
     let (_broker, _server, mut client) = kafka::start(1);
     set_up(&mut client);
-    for option in TABLE_OPTIONS {
+    for option in standalone_options() {
         let relation = Relation::new(option);
         if option.is_valid_in_layout_change() {
             relation.create(&mut client, "");
