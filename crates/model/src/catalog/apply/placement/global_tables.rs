@@ -1,7 +1,7 @@
 //! Checks the definitions of global tables, and gives each of their copies the ID under which it is stored.
 //!
 //! Invariants:
-//! - A global table has one fragment, whose replicas are all in default groups.
+//! - A global table has one fragment, and Atoll alone chooses the sites of its replicas.
 //! - A copy keeps its ID for as long as it exists, and no other copy ever has that ID.
 
 use crate::catalog::apply::errors::invalid;
@@ -70,15 +70,13 @@ fn check(catalog: &Catalog, before: &Catalog, table: &Table, command: &CatalogCo
     if !table.is_global() && !becomes_global {
         return Ok(());
     }
-    if table.is_global() && matches!(command, CatalogCommand::BeginMove { .. }) {
+    if table.is_global() && (matches!(command, CatalogCommand::BeginMove { .. }) || table.is_moving_by_repartition()) {
         return Err(Error::unsupported(format!("cannot move a copy of global table \"{}\"", table.name))
             .detail("A global table has a copy in every default replica group."));
     }
     let target_scheme = table.target_layout().filter(|_| becomes_global).map(|layout| &layout.fragmentation);
     let scheme = target_scheme.unwrap_or(&table.fragmentation);
-    let is_misplaced = |fragment: &Fragment| {
-        !fragment.adopted.is_empty() || fragment.all_replicas().any(|site| !catalog.sites.is_default_group(site))
-    };
+    let is_adopted = |fragment: &Fragment| !fragment.adopted.is_empty();
     let reason = if matches!(scheme, Fragmentation::Derived { .. }) {
         "A table cannot be co-located with a global table, and needs only a foreign key to it."
     } else if *scheme != Fragmentation::None {
@@ -87,8 +85,8 @@ fn check(catalog: &Catalog, before: &Catalog, table: &Table, command: &CatalogCo
         "It is temporary."
     } else if catalog.topics.contains_key(&table.id) {
         "It is a topic."
-    } else if global_fragments(table).any(is_misplaced) {
-        "The copies of a global table are stored in the default replica groups."
+    } else if global_fragments(table).any(is_adopted) {
+        "It is adopted from an external database."
     } else {
         return Ok(());
     };

@@ -14,6 +14,7 @@ mod exchange;
 mod failover;
 mod following;
 mod global_indexes;
+mod global_tables;
 mod healing;
 mod hosts;
 mod large_transactions;

@@ -25,7 +25,8 @@ pub(crate) fn plan(
     request: &LayoutRequest,
 ) -> Result<(TargetLayout, Vec<Fragment>)> {
     check_can_change(catalog, table)?;
-    if request.replication == Some(Replication::Global) {
+    let stays_global = table.is_global() && request.replication.is_none() && !places_rows(request);
+    if stays_global || request.replication == Some(Replication::Global) {
         return plan_global(catalog, table, request);
     }
     if table.is_global() {
@@ -113,8 +114,8 @@ fn plan_without_regions(
     Ok((layout, fragments))
 }
 
-/// Plans a copy in each default group. The copies of a table that is already global stay where they are.
-fn plan_global(catalog: &Catalog, table: &Table, request: &LayoutRequest) -> Result<(TargetLayout, Vec<Fragment>)> {
+/// Returns true if a request asks for fragments or sites, of which a global table leaves no choice.
+fn places_rows(request: &LayoutRequest) -> bool {
     let plain = LayoutRequest {
         fragmentation: request.fragmentation.clone().filter(|scheme| *scheme == NewFragmentation::Replicated),
         replication: request.replication.clone(),
@@ -122,7 +123,12 @@ fn plan_global(catalog: &Catalog, table: &Table, request: &LayoutRequest) -> Res
         down_sites: request.down_sites.clone(),
         ..LayoutRequest::default()
     };
-    if *request != plain {
+    *request != plain
+}
+
+/// Plans a copy in each default group. The copies of a table that is already global stay where they are.
+fn plan_global(catalog: &Catalog, table: &Table, request: &LayoutRequest) -> Result<(TargetLayout, Vec<Fragment>)> {
+    if places_rows(request) {
         return Err(invalid("cannot specify a layout with replication = 'global'")
             .detail("A global table has one fragment, with a copy in every default replica group."));
     }
@@ -153,12 +159,15 @@ fn plan_leaving_global(
     request: &LayoutRequest,
 ) -> Result<(TargetLayout, Vec<Fragment>)> {
     let mut plain = Table { replication: Replication::All, on_replica_down: OnReplicaDown::Refuse, ..table.clone() };
-    let mut home = catalog.placement().groups_for_new_fragments()?;
+    let default_groups = catalog.placement().groups_for_new_fragments().ok();
+    let has_default_groups = default_groups.is_some();
+    let mut home = default_groups.map_or_else(|| catalog.global_tables().groups(), Ok)?;
     home.truncate(1);
     for fragment in &mut plain.fragments {
         *fragment = Fragment::serving(fragment.id, fragment.name.clone(), fragment.bounds.clone(), home.clone());
     }
-    let is_default = request.sites.is_empty()
+    let is_default = has_default_groups
+        && request.sites.is_empty()
         && request.group.is_empty()
         && request.replicas.is_none()
         && matches!(request.replication, None | Some(Replication::Quorum));

@@ -8,7 +8,7 @@ mod setup;
 
 use std::sync::Arc;
 
-use atoll_model::Catalog;
+use atoll_model::{Catalog, Table};
 use atoll_sim::Rng;
 
 pub use health::{check_available, check_settled, check_writable, verify};
@@ -127,6 +127,14 @@ pub fn draw_partitions(table: &SharedTable, rng: &mut Rng) -> String {
     let partition = |(number, bounds): (usize, &String)| format!("PARTITION {}_p{number} {bounds}", table.name);
     let partitions: Vec<String> = bounds.iter().enumerate().map(partition).collect();
     format!("PARTITION BY {strategy} ({}) ({})", table.key, partitions.join(", "))
+}
+
+/// Sometimes returns the statement that makes a table global. Scenarios without regions draw nothing here.
+pub fn draw_global(catalog: &Catalog, table: &Table, rng: &mut Rng) -> Option<String> {
+    let is_alone = catalog.placement().co_located(table.id).len() == 1;
+    let has_regions = catalog.sites().regional_groups().next().is_some();
+    (has_regions && is_alone && rng.chance(300))
+        .then(|| format!("ALTER TABLE {} SET (replication = 'global')", table.name))
 }
 
 /// Returns the node's current catalog. It costs far less than a query of the system views.

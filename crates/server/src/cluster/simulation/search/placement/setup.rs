@@ -5,7 +5,7 @@ use std::time::Duration;
 use atoll_model::{Fragmentation, NodeId, RelationName};
 use atoll_sim::Rng;
 
-use super::{EXTRA_SITES, catalog, check_settled, draw_partitions};
+use super::{EXTRA_SITES, catalog, check_settled, draw_global, draw_partitions};
 use crate::cluster::simulation::search::draw::one_of;
 use crate::cluster::simulation::search::workload::{self, Context, Failure, Shape, Verdict, is_transient};
 use crate::cluster::simulation::world::region_name;
@@ -38,7 +38,8 @@ pub async fn set_up_cluster(shape: Shape, cx: &mut Context) -> Verdict {
     wait_until_formed(cx).await
 }
 
-/// Gives some of the shared tables range or list partitions, which `CREATE TABLE` cannot declare by itself.
+/// Gives some of the shared tables range or list partitions, which `CREATE TABLE` cannot declare by itself, and
+/// makes others global.
 pub async fn partition_tables(cx: &mut Context) -> Verdict {
     for table in cx.tables.clone().iter() {
         let catalog = catalog(cx).await?;
@@ -47,6 +48,8 @@ pub async fn partition_tables(cx: &mut Context) -> Verdict {
         if has_own_layout && cx.rng.chance(120) {
             let partitions = draw_partitions(table, &mut cx.rng);
             cx.client.query(&format!("ALTER TABLE {} {partitions}", table.name)).await?;
+        } else if let Some(statement) = definition.and_then(|own| draw_global(&catalog, own, &mut cx.rng)) {
+            cx.client.query(&statement).await?;
         }
     }
     Ok(())

@@ -29,6 +29,10 @@ impl FragmentChange {
         if catalog.sites().named("(withheld)").is_some() {
             return None;
         }
+        // The copies of a global table follow the default groups.
+        if table.is_global() {
+            return None;
+        }
         let fragment = rng.pick(&table.fragments)?;
         let name = qualified_name(table, fragment);
         let wait = rng.chance(600);

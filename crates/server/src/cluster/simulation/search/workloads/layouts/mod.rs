@@ -120,7 +120,8 @@ impl Layouts {
             }
             _ if matches!(table.fragmentation, Fragmentation::Derived { .. }) => None,
             Action::Replicate if self.shape.nodes > 1 || self.shape.is_standalone => {
-                Some(format!("ALTER TABLE {name} SET ({}, wait = {wait})", self.draw_replication(rng)))
+                placement::draw_global(catalog, table, rng)
+                    .or_else(|| Some(format!("ALTER TABLE {name} SET ({}, wait = {wait})", self.draw_replication(rng))))
             }
             Action::Partition => {
                 let column = one_of(rng, &[[shared.key].as_slice(), shared.indexable.as_slice()].concat());
