@@ -6,4 +6,5 @@ mod restore;
 pub(crate) mod salvage;
 mod standby;
 mod standby_definitions;
+mod undo;
 mod verify;
