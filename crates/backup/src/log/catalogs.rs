@@ -87,6 +87,14 @@ impl LogArchive {
         catalog.ok_or_else(|| damaged(&self.catalog_name(stamp), "it does not match the catalog that it follows"))
     }
 
+    /// Reads the catalog that applies at a stamp.
+    pub(crate) async fn catalog_at(&self, stamp: Stamp) -> Result<Catalog> {
+        let prefix = format!("{}catalogs/", self.prefix());
+        let entries: Vec<ObjectEntry> = self.store.list(&prefix).try_collect().await?;
+        let last = entries.iter().filter_map(stamp_of).filter(|own| *own <= stamp).max();
+        self.catalog(last.ok_or_else(|| damaged(&prefix, format_args!("it has no catalog for {stamp}")))?).await
+    }
+
     /// Writes the catalog that applies at a stamp again, with the others of its period. They then have the current key.
     pub(crate) async fn rewrite_catalogs(&self, stamp: Stamp) -> Result<()> {
         let entries: Vec<ObjectEntry> = self.store.list(&format!("{}catalogs/", self.prefix())).try_collect().await?;

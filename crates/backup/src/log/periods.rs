@@ -5,11 +5,12 @@ use atoll_model::Result;
 use atoll_ports::change_log::{Span, Stamp};
 
 impl LogArchive {
-    /// Reads the retained segments that can have a commit between two times. They can also have other commits.
+    /// Reads the retained segments that can have a commit between two times, but only after the stamp `start` and up to
+    /// `end`. They can also have commits at other times.
     ///
     /// # Errors
     /// Any error from the store.
-    pub async fn read_period(&self, since: i64, until: i64) -> Result<LogReader> {
+    pub async fn read_period(&self, since: i64, until: i64, start: Stamp, end: Stamp) -> Result<LogReader> {
         let segments = self.segments(None).await?;
         // The times of a span descend if the clock has gone back.
         let overlaps = |span: &Span| {
@@ -18,7 +19,7 @@ impl LogArchive {
         let spans = segments.iter().map(|segment| segment.span).filter(overlaps);
         let after = spans.clone().map(|span| span.after).min().unwrap_or(self.log);
         let through = spans.map(|span| span.through).max().unwrap_or(self.log);
-        Ok(self.read(after, LogEnd::Stamp(through)))
+        Ok(self.read(after.max(start), LogEnd::Stamp(through.min(end))))
     }
 
     /// Reads only the transaction with a stamp. The reader returns nothing if no retained segment has one.

@@ -16,7 +16,7 @@ mod triggers;
 pub use advice::FilterColumns;
 pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
-pub use change_log::ChangeLogAccess;
+pub use change_log::{ChangeLogAccess, History};
 pub use random::RandomGenerator;
 pub use settings::{SettingDescription, check_reads_setting};
 pub use short_addresses::ShortAddresses;

@@ -1,16 +1,17 @@
-//! Reads whole transactions from this cluster's archived change log.
+//! Reads whole transactions from the archived change log.
 //!
 //! Invariant: a reader finds every commit that was acknowledged before it began, or fails.
 
 use super::save;
 use crate::shared::EngineShared;
 use atoll_backup::RepositoryStore;
-use atoll_backup::log::{LogArchive, LogEvent, LogReader};
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result};
+use atoll_backup::log::{Fork, Forks, LogArchive, LogEvent, LogReader};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, StandbyPhase};
 use atoll_ports::change_log::{Author, LogPosition, LoggedAction, LoggedChange, LoggedRows, Stamp};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::site::RowChange;
 use atoll_ports::spool::{self, Codec, Rows, SpillSpace, Spool};
+use atoll_ports::standby::ReplayStatus;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -32,10 +33,10 @@ pub(crate) async fn awaited_stamp(cluster: &dyn Cluster) -> Result<Stamp> {
 /// Waits until the archive has all acknowledged commits, or until its end satisfies `is_enough`. Returns that end.
 pub(crate) async fn await_archived(
     cluster: &dyn Cluster,
-    is_enough: &(dyn Fn(Stamp) -> bool + Sync),
+    is_enough: &(dyn Fn(LogPosition) -> bool + Sync),
 ) -> Result<LogPosition> {
     let status = cluster.change_log().status().await?.ok_or_else(log_is_off)?;
-    if is_enough(status.archived.stamp) {
+    if is_enough(status.archived) {
         return Ok(status.archived);
     }
     let target = cluster.change_log().position().await?.ok_or_else(log_is_off)?;
@@ -47,10 +48,11 @@ pub(crate) async fn await_archived(
     loop {
         let status = cluster.change_log().status().await?.filter(|status| status.archived.log == target.log);
         let status = status.ok_or_else(log_is_off)?;
-        if status.archived.stamp >= target.stamp || is_enough(status.archived.stamp) {
+        if status.archived.stamp >= target.stamp || is_enough(status.archived) {
             return Ok(status.archived);
         }
-        if status.error.is_none() {
+        // A fenced primary stores no errors, and archives nothing until the promotion has finished.
+        if status.error.is_none() && (status.pending.is_some() || !cluster.catalog().is_standby()) {
             healthy_at = Instant::now();
         } else if healthy_at.elapsed() > FAILURE_TIMEOUT {
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, "the latest commits could not be archived")
@@ -67,7 +69,7 @@ fn log_is_off() -> Error {
 
 /// A committed transaction.
 pub(crate) struct LoggedTransaction {
-    pub(crate) stamp: Stamp,
+    pub(crate) position: LogPosition,
     /// The definitions after it.
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) has_ddl: bool,
@@ -80,59 +82,100 @@ pub(crate) struct LoggedTransaction {
     pub(crate) rewritten: BTreeSet<RelationId>,
 }
 
-/// A log in a repository.
+/// The transactions of one log after the stamp `start`, and up to `end`.
+#[derive(Clone, Copy)]
+struct LogPart {
+    log: Stamp,
+    start: Stamp,
+    end: Stamp,
+}
+
+/// The end of a part that includes all archived transactions.
+const NO_END: Stamp = Stamp { run: u32::MAX, time: i64::MAX };
+
+/// Some history in a repository. It continues across promotions.
 pub(crate) struct ArchivedLog {
     pub(crate) store: RepositoryStore,
-    pub(crate) log: Stamp,
-    archive: LogArchive,
+    /// The parts that have not been opened, newest first.
+    parts: Vec<LogPart>,
+    /// The log that is being read.
+    reader: Option<(Stamp, LogReader)>,
     /// The catalog that was read last.
-    catalog: Option<(Stamp, Arc<Catalog>)>,
+    catalog: Option<(LogPosition, Arc<Catalog>)>,
 }
 
 impl ArchivedLog {
-    pub(crate) fn new(store: RepositoryStore, log: Stamp) -> Self {
-        ArchivedLog { archive: LogArchive::new(store.objects().clone(), log), store, log, catalog: None }
+    /// Opens the transactions that have led to the cluster's state. A primary first [waits](await_archived) for them.
+    pub(crate) async fn open(engine: &EngineShared, is_enough: &(dyn Fn(LogPosition) -> bool + Sync)) -> Result<Self> {
+        let end = if engine.cluster.catalog().is_following() {
+            let applied = ReplayStatus::load(&*engine.cluster).await?.applied;
+            let is_copying =
+                || Error::new(ErrorKind::NotInPrerequisiteState, "the standby's first copy is not complete");
+            applied.ok_or_else(is_copying)?.position
+        } else {
+            await_archived(&*engine.cluster, is_enough).await?
+        };
+        let (store, forks) = open_repository(engine).await?;
+        let ends = std::iter::once(end).chain(forks.ancestry(end.log).into_iter().map(|fork| fork.parent));
+        let parts = ends.map(|end| LogPart { log: end.log, start: end.log, end: end.stamp }).collect();
+        Ok(ArchivedLog { store, parts, reader: None, catalog: None })
     }
 
-    /// Opens the cluster's own log, after [`await_archived`].
-    pub(crate) async fn open(engine: &EngineShared, is_enough: &(dyn Fn(Stamp) -> bool + Sync)) -> Result<Self> {
-        let end = await_archived(&*engine.cluster, is_enough).await?;
-        let catalog = engine.cluster.catalog();
-        let repository = catalog.repositories().logged().ok_or_else(log_is_off)?;
-        Ok(ArchivedLog::new(engine.repository(repository).await?, end.log))
+    /// Opens the transactions that former primaries have committed after the points at which they were replaced.
+    pub(crate) async fn open_missed(engine: &EngineShared) -> Result<Self> {
+        let (store, forks) = open_repository(engine).await?;
+        let mut starts: Vec<LogPosition> = forks.timeline().into_iter().map(|fork| fork.parent).collect();
+        let phase = engine.cluster.catalog().standby().as_ref().map(|standby| standby.phase);
+        if matches!(phase, Some(StandbyPhase::Fenced(_))) {
+            let (fork, _) = await_abandoned_log(&*engine.cluster, &forks).await?;
+            // This cluster's own promotion may have been overtaken.
+            if !starts.contains(&fork.parent) {
+                starts.insert(0, fork.parent);
+            }
+        }
+        let parts =
+            starts.into_iter().map(|start| LogPart { log: start.log, start: start.stamp, end: NO_END }).collect();
+        Ok(ArchivedLog { store, parts, reader: None, catalog: None })
     }
 
-    /// Returns a reader for [`ArchivedLog::next`] that covers a period.
-    pub(crate) async fn read_period(&self, times: &RangeInclusive<i64>) -> Result<LogReader> {
-        self.archive.read_period(*times.start(), *times.end()).await
+    fn archive(&self, log: Stamp) -> LogArchive {
+        LogArchive::new(self.store.objects().clone(), log)
     }
 
     /// Reads the transaction with a stamp.
     pub(crate) async fn find(&mut self, stamp: Stamp, space: &dyn SpillSpace) -> Result<LoggedTransaction> {
-        let mut reader = self.archive.read_transaction(stamp).await?;
-        let found = self.next(&mut reader, &(stamp.time..=stamp.time), space).await?;
-        found.ok_or_else(|| {
-            Error::new(ErrorKind::UndefinedObject, format!("transaction \"{stamp}\" is not in the change log"))
-                .hint(LISTING_HINT)
-        })
+        for LogPart { log, start, end } in std::mem::take(&mut self.parts) {
+            if start < stamp && stamp <= end {
+                self.reader = Some((log, self.archive(log).read_transaction(stamp).await?));
+                if let Some(found) = self.next(&(stamp.time..=stamp.time), space).await? {
+                    return Ok(found);
+                }
+            }
+        }
+        let message = format!("transaction \"{stamp}\" is not in the change log");
+        Err(Error::new(ErrorKind::UndefinedObject, message).hint(LISTING_HINT))
     }
 
-    /// Reads the next transaction that has committed within `times`.
+    /// Reads the next transaction that has committed within `times`, which must be the same in all calls.
     pub(crate) async fn next(
         &mut self,
-        reader: &mut LogReader,
         times: &RangeInclusive<i64>,
         space: &dyn SpillSpace,
     ) -> Result<Option<LoggedTransaction>> {
         let mut current: Option<LoggedTransaction> = None;
-        while let Some(event) = reader.next().await? {
-            // The events of a fetched frame never wait, but the statement must remain cancellable.
-            tokio::task::coop::consume_budget().await;
-            match event {
-                LogEvent::Begin { stamp, catalog } if times.contains(&stamp.time) => {
+        loop {
+            let Some((log, reader)) = &mut self.reader else {
+                let Some(LogPart { log, start, end }) = self.parts.pop() else { return Ok(None) };
+                self.reader =
+                    Some((log, self.archive(log).read_period(*times.start(), *times.end(), start, end).await?));
+                continue;
+            };
+            let log = *log;
+            match reader.next().await? {
+                Some(LogEvent::Begin { stamp, catalog }) if times.contains(&stamp.time) => {
                     current = Some(LoggedTransaction {
-                        stamp,
-                        catalog: self.catalog(catalog).await?,
+                        position: LogPosition { log, stamp },
+                        catalog: self.catalog(LogPosition { log, stamp: catalog }).await?,
                         has_ddl: catalog == stamp,
                         author: None,
                         rows: Spool::default(),
@@ -140,28 +183,49 @@ impl ArchivedLog {
                         rewritten: BTreeSet::new(),
                     });
                 }
-                LogEvent::Change(change) => {
+                Some(LogEvent::Change(change)) => {
                     if let Some(transaction) = &mut current {
                         transaction.add(change, space)?;
                     }
                 }
-                LogEvent::Commit if current.is_some() => {
+                Some(LogEvent::Commit) if current.is_some() => {
                     return Ok(current.map(|own| LoggedTransaction { author: reader.author().cloned(), ..own }));
                 }
-                LogEvent::Begin { .. } | LogEvent::Commit => {}
+                Some(LogEvent::Begin { .. } | LogEvent::Commit) => {}
+                None => self.reader = None,
             }
+            // The events of a fetched frame never wait, but the statement must remain cancellable.
+            tokio::task::coop::consume_budget().await;
         }
-        Ok(None)
     }
 
-    async fn catalog(&mut self, stamp: Stamp) -> Result<Arc<Catalog>> {
-        if let Some((_, catalog)) = self.catalog.as_ref().filter(|(own, _)| *own == stamp) {
+    async fn catalog(&mut self, position: LogPosition) -> Result<Arc<Catalog>> {
+        if let Some((_, catalog)) = self.catalog.as_ref().filter(|(own, _)| *own == position) {
             return Ok(catalog.clone());
         }
-        let catalog = Arc::new(self.archive.catalog(stamp).await?);
-        self.catalog = Some((stamp, catalog.clone()));
+        let catalog = Arc::new(self.archive(position.log).catalog(position.stamp).await?);
+        self.catalog = Some((position, catalog.clone()));
         Ok(catalog)
     }
+}
+
+async fn open_repository(engine: &EngineShared) -> Result<(RepositoryStore, Forks)> {
+    let catalog = engine.cluster.catalog();
+    let repository = catalog.standby_repository().or(catalog.repositories().logged()).ok_or_else(log_is_off)?;
+    let store = engine.repository(repository).await?;
+    let forks = Forks::read(store.objects()).await?;
+    Ok((store, forks))
+}
+
+/// Waits until a fenced primary has archived its last commit. Returns the fork that has left its log, and its end.
+pub(crate) async fn await_abandoned_log(cluster: &dyn Cluster, forks: &Forks) -> Result<(Fork, Stamp)> {
+    let status = cluster.change_log().status().await?.ok_or_else(log_is_off)?;
+    let fork = forks.successor(status.archived.log).ok_or_else(|| {
+        Error::new(ErrorKind::NotInPrerequisiteState, "no other cluster has continued this cluster's change log").hint(
+            "Wait until the promotion has finished. If that cluster has another history, this one needs a full copy.",
+        )
+    })?;
+    Ok((fork, await_archived(cluster, &|_| false).await?.stamp))
 }
 
 impl LoggedTransaction {

@@ -42,12 +42,13 @@ pub(super) async fn run(cx: &StatementContext, id: &str, options: &[(Name, Strin
         ));
     }
     let run = cx.run_context();
-    let mut log = ArchivedLog::open(&cx.shared, &|end| end >= stamp).await?;
+    let mut log = ArchivedLog::open(&cx.shared, &|end| end.stamp >= stamp).await?;
     let transaction = log.find(stamp, &run).await?;
     let logged = transaction.catalog.clone();
+    let position = transaction.position;
     let mut changes = collect(cx, &run, transaction).await?;
     check_tables(cx, &logged, &changes)?;
-    add_removed_values(&run, &log, LogPosition { log: log.log, stamp }, &mut changes).await?;
+    add_removed_values(&run, &log, position, &mut changes).await?;
     lock_tables(cx, &logged, &changes).await?;
 
     let definitions = cx.definitions();

@@ -1,4 +1,4 @@
-//! The functions `atoll.logged_transactions` and `atoll.logged_changes`.
+//! The functions that list logged or missed transactions, and their changes.
 //!
 //! Invariant: every row of a result has passed a [`TableView`], so a transaction that has changed nothing which the
 //! role may read does not appear. Only a superuser sees the transactions that have no more than DDL.
@@ -7,10 +7,12 @@ use super::StatementContext;
 use super::view::SessionView;
 use crate::backups::logged::{ArchivedLog, LoggedTransaction, parse_stamp};
 use crate::ddl::table_name;
+use crate::privileges;
 use atoll_macros::dyn_async;
 use atoll_model::{BLOBS_TABLE, Catalog, DatabaseId, Error, RelationId, Result, Table, large_object_tables};
+use atoll_ports::change_log::LogPosition;
 use atoll_ports::site::RowChange;
-use atoll_query::access::ChangeLogAccess;
+use atoll_query::access::{ChangeLogAccess, History};
 use atoll_query::names;
 use atoll_query::row::undo::{Caller, RowCounts, TableView};
 use atoll_query::row::{BindOptions, RowSpool, RunContext};
@@ -83,6 +85,7 @@ struct Listing {
     cx: StatementContext,
     run: RunContext,
     definitions: Arc<Definitions>,
+    history: History,
     /// The catalog of the last transaction, and the views of its tables so far.
     catalog: Option<Arc<Catalog>>,
     views: BTreeMap<RelationId, Option<Arc<TableView>>>,
@@ -90,11 +93,11 @@ struct Listing {
 }
 
 impl Listing {
-    fn new(view: &SessionView) -> Self {
+    fn new(view: &SessionView, history: History) -> Self {
         let cx = StatementContext::new(view.clone());
         let run = cx.run_context();
         let definitions = cx.definitions();
-        Listing { cx, run, definitions, catalog: None, views: BTreeMap::new(), rows: RowSpool::default() }
+        Listing { cx, run, definitions, history, catalog: None, views: BTreeMap::new(), rows: RowSpool::default() }
     }
 
     fn caller(&self) -> Caller<'_> {
@@ -113,16 +116,33 @@ impl Listing {
         let is_listed = match TableKind::of(catalog, table, self.cx.identity().database) {
             TableKind::Ordinary | TableKind::Blobs | TableKind::Topic => true,
             TableKind::LargeObjects => self.cx.is_superuser(),
-            TableKind::Internal | TableKind::OtherDatabase => false,
+            TableKind::Internal => false,
+            // The current primary may lack that database too.
+            TableKind::OtherDatabase => matches!(self.history, History::Missed),
         };
         let view = if is_listed { TableView::new(self.caller(), catalog, table)?.map(Arc::new) } else { None };
         self.views.insert(id, view.clone());
         Ok(view)
     }
 
+    fn is_in_database(&self, catalog: &Catalog, table: &Table) -> bool {
+        let database = catalog.schemas().database_of(table.name.schema());
+        table.name.system_name().is_some() || database == self.cx.identity().database
+    }
+
+    fn name(&self, catalog: &Catalog, table: &Table) -> String {
+        let name = qualified_name(catalog, table);
+        if self.is_in_database(catalog, table) {
+            return name;
+        }
+        let database = catalog.schemas().database_of(table.name.schema());
+        format!("{}.{name}", quote_identifier(catalog.databases().name_of(database)))
+    }
+
     /// Adds a row for each table that a transaction has changed.
     async fn add_summary(&mut self, transaction: LoggedTransaction) -> Result<()> {
-        let LoggedTransaction { stamp, catalog, has_ddl, author, rows, emptied, rewritten } = transaction;
+        let LoggedTransaction { position, catalog, has_ddl, author, rows, emptied, rewritten } = transaction;
+        let stamp = position.stamp;
         let mut tables = BTreeMap::<RelationId, RowCounts>::new();
         for entry in rows {
             let (id, rows) = entry?;
@@ -145,7 +165,7 @@ impl Listing {
         for (id, counts) in tables {
             if let Some(view) = self.view(&catalog, id)? {
                 let is_known = !emptied.contains(&id) && !rewritten.contains(&id);
-                listed.push((Some(qualified_name(&catalog, &view.logged)), is_known.then_some(counts)));
+                listed.push((Some(self.name(&catalog, &view.logged)), is_known.then_some(counts)));
             }
         }
         if listed.is_empty() && has_ddl && author.is_some() && self.cx.is_superuser() {
@@ -177,7 +197,7 @@ impl Listing {
             let (id, rows) = entry?;
             let is_first = !self.views.contains_key(&id);
             let Some(view) = self.view(&catalog, id)? else { continue };
-            let name = qualified_name(&catalog, &view.logged);
+            let name = self.name(&catalog, &view.logged);
             if rewritten.contains(&id) {
                 return Err(Error::unsupported(format!(
                     "cannot show the rows of a transaction that rewrote table {name}"
@@ -204,7 +224,8 @@ impl Listing {
     /// Makes the audit log record a read of the shown columns.
     fn audit(&self, view: &TableView) -> Result<()> {
         let catalog = self.definitions.catalog();
-        let Some(table) = catalog.tables().get(&view.logged.id) else { return Ok(()) };
+        let table = catalog.tables().get(&view.logged.id).filter(|table| self.is_in_database(catalog, table));
+        let Some(table) = table else { return Ok(()) };
         let positions = view.columns().filter_map(|column| table.position(column.id));
         let columns = positions.map(|position| build::column(&table.columns[position].name));
         let query = build::select(columns, build::table(table_name(catalog, &table.name)), None);
@@ -212,23 +233,40 @@ impl Listing {
     }
 }
 
+impl SessionView {
+    async fn open_log(
+        &self,
+        history: History,
+        is_enough: &(dyn Fn(LogPosition) -> bool + Sync),
+    ) -> Result<ArchivedLog> {
+        match history {
+            History::Own => ArchivedLog::open(self.shared(), is_enough).await,
+            History::Missed => {
+                // Today's privileges say nothing about the columns and tables of another history.
+                let context = self.authorization_context();
+                privileges::check_superuser(context.current(), self.role(), "read missed transactions")?;
+                ArchivedLog::open_missed(self.shared()).await
+            }
+        }
+    }
+}
+
 #[dyn_async]
 impl ChangeLogAccess for SessionView {
-    async fn logged_transactions(&self, since: i64, until: i64) -> Result<RowSpool> {
-        let mut listing = Listing::new(self);
-        let mut log = ArchivedLog::open(self.shared(), &|end| end.time > until).await?;
+    async fn transactions(&self, history: History, since: i64, until: i64) -> Result<RowSpool> {
+        let mut listing = Listing::new(self, history);
+        let mut log = self.open_log(history, &|end| end.stamp.time > until).await?;
         let times = since..=until;
-        let mut reader = log.read_period(&times).await?;
-        while let Some(transaction) = log.next(&mut reader, &times, &listing.run).await? {
+        while let Some(transaction) = log.next(&times, &listing.run).await? {
             listing.add_summary(transaction).await?;
         }
         Ok(listing.rows)
     }
 
-    async fn logged_changes(&self, transaction: &str) -> Result<RowSpool> {
+    async fn changes(&self, history: History, transaction: &str) -> Result<RowSpool> {
         let stamp = parse_stamp(transaction)?;
-        let mut listing = Listing::new(self);
-        let mut log = ArchivedLog::open(self.shared(), &|end| end >= stamp).await?;
+        let mut listing = Listing::new(self, history);
+        let mut log = self.open_log(history, &|end| end.stamp >= stamp).await?;
         let transaction = log.find(stamp, &listing.run).await?;
         listing.add_changes(transaction).await?;
         Ok(listing.rows)

@@ -1,6 +1,7 @@
 //! The functions that read the archived change log. Their results can exceed the memory.
 
 use super::context::{Call, CallContext};
+use crate::access::History;
 use atoll_model::Result;
 use atoll_sql::functions::Rows;
 use atoll_sql::types::{Datum, Record, TimestampTz};
@@ -9,14 +10,17 @@ use atoll_sql::types::{Datum, Record, TimestampTz};
 #[derive(Clone, Copy)]
 pub(super) enum LogFunction {
     Transactions,
-    Changes,
+    MissedTransactions,
+    Changes(History),
 }
 
 impl LogFunction {
     pub(super) fn named(name: &str) -> Option<Self> {
         Some(match name {
             "logged_transactions" => LogFunction::Transactions,
-            "logged_changes" => LogFunction::Changes,
+            "logged_changes" => LogFunction::Changes(History::Own),
+            "missed_transactions" => LogFunction::MissedTransactions,
+            "missed_changes" => LogFunction::Changes(History::Missed),
             _ => return None,
         })
     }
@@ -25,9 +29,10 @@ impl LogFunction {
         let log = cx.session.change_log();
         let rows = match self {
             LogFunction::Transactions => {
-                log.logged_transactions(unix_micros(call.argument(0)?), unix_micros(call.argument(1)?)).await?
+                log.transactions(History::Own, unix_micros(call.argument(0)?), unix_micros(call.argument(1)?)).await?
             }
-            LogFunction::Changes => log.logged_changes(call.argument(0)?).await?,
+            LogFunction::MissedTransactions => log.transactions(History::Missed, i64::MIN, i64::MAX).await?,
+            LogFunction::Changes(history) => log.changes(history, call.argument(0)?).await?,
         };
         let row_type = call.row_type();
         let record = move |values: Vec<Datum>| vec![Datum::Record(Record::new(row_type.clone(), values))];

@@ -9,6 +9,7 @@ mod events;
 mod host_rules;
 mod layout;
 mod partition_region;
+mod rejoin;
 mod restore;
 mod settings;
 mod splits;
@@ -161,7 +162,7 @@ async fn run_alone(
         Op::SplitHotFragments(table) => return splits::split_hot(cx, table.as_ref()).await,
         Op::ResetFragmentStatistics => cluster.splitter().reset_loads().await?,
         Op::Backup(action, location) => return Box::pin(backup::run(cx, action, location, notices)).await,
-        Op::Standby(action) => Box::pin(standby::run(cx, action)).await?,
+        Op::Standby(action) => Box::pin(standby::run(cx, action, notices)).await?,
         Op::Verify(tables) => return verify::start(cx, &catalog, tables),
     }
     Ok(Execution::Done { tag: command, rows: None })

@@ -2,10 +2,12 @@
 
 use super::backup::take_flag;
 use super::context::ClusterContext;
+use super::rejoin;
 use super::restore::log_end;
 use crate::backups::standby::{await_demotion, await_promotion, begin_promotion, change, check_can_follow};
 use atoll_backup::log::LogEnd;
 use atoll_model::{Error, PromotionTarget, Result, SiteMapping, StandbyChange, StandbyOptions, StandbyPhase};
+use atoll_ports::session::Notice;
 use atoll_sql::syntax::tree::{Name, StandbyAction};
 
 /// Returns the command tag, and the action that a permission error reports.
@@ -17,27 +19,25 @@ pub(super) fn describe(action: &StandbyAction) -> (&'static str, &'static str) {
     }
 }
 
-pub(super) async fn run(cx: &ClusterContext<'_>, action: &StandbyAction) -> Result<()> {
+pub(super) async fn run(cx: &ClusterContext<'_>, action: &StandbyAction, notices: &mut Vec<Notice>) -> Result<()> {
     match action {
-        StandbyAction::Start { repository, options } => start(cx, repository, options).await,
+        StandbyAction::Start { repository, options } => start(cx, repository, options, notices).await,
         StandbyAction::Promote { as_of, options } => promote(cx, as_of.as_deref(), options.clone()).await,
         StandbyAction::Demote(options) => demote(cx, options.clone()).await,
     }
 }
 
-async fn start(cx: &ClusterContext<'_>, name: &str, given: &[(Name, String)]) -> Result<()> {
+async fn start(cx: &ClusterContext<'_>, name: &str, given: &[(Name, String)], notices: &mut Vec<Notice>) -> Result<()> {
     let options = options(given, "START STANDBY")?;
     let catalog = cx.shared.cluster.catalog();
-    cx.shared.check_repository(catalog.repositories().require(name)?).await?;
-    if catalog.standby().as_ref().is_some_and(|standby| matches!(standby.phase, StandbyPhase::Fenced(_))) {
+    let repository = catalog.repositories().require(name)?;
+    cx.shared.check_repository(repository).await?;
+    if let Some(standby) = catalog.standby().as_ref().filter(|standby| matches!(standby.phase, StandbyPhase::Fenced(_)))
+    {
         check_can_follow(cx.shared).await?;
-        return rejoin();
+        return rejoin::run(cx.shared, standby, repository, options, notices).await;
     }
     change(cx.shared, StandbyChange::Start { repository: name.to_owned(), options }).await
-}
-
-fn rejoin() -> Result<()> {
-    Err(Error::unsupported("a fenced primary cannot become a standby").hint("Start the standby on a new cluster."))
 }
 
 async fn promote(cx: &ClusterContext<'_>, as_of: Option<&str>, mut given: Vec<(Name, String)>) -> Result<()> {

@@ -348,3 +348,74 @@ fn switchover_stops_all_nodes_and_keeps_leaderless_writes() -> io::Result<()> {
     await_query_result(primary, IDS, &["1"]);
     Ok(())
 }
+
+/// Commits statements on a primary that cannot archive them, promotes the standby, and lets the primary find that out.
+fn fail_over(vault: &Vault, primary: &mut Client, standby: &mut Client, missed: &[&str]) -> io::Result<()> {
+    await_archive(primary);
+    vault.mount("primary", "empty")?;
+    await_query_result(primary, "SELECT error IS NOT NULL FROM atoll.change_log", &["t"]);
+    missed.iter().for_each(|sql| run(primary, sql));
+    run(standby, "PROMOTE");
+    await_archive(standby);
+    vault.mount("primary", "disk")?;
+    await_recovery(primary, "t");
+    Ok(())
+}
+
+#[test]
+fn former_primary_lists_and_reverses_its_missed_commits() -> io::Result<()> {
+    let vault = Vault::new()?;
+    let [first, second] = [(); 2].map(|()| Atoll::start());
+    let primary = &mut vault.start_primary(&first, "")?;
+    let large = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 2000) n)";
+    run(primary, &format!("INSERT INTO t VALUES (2, {large}), (3, {large}); CREATE ROLE ann"));
+    run(primary, "CREATE TABLE ranks (name text, rank int UNIQUE) WITH (fragments = 2)");
+    run(primary, "INSERT INTO ranks VALUES ('a', 1), ('b', 2)");
+    let standby = &mut vault.start_standby(&second, "standby", "")?;
+    let missed = [
+        "INSERT INTO t VALUES (4, 'missed')",
+        "DELETE FROM t WHERE id = 2; UPDATE t SET note = 'short' WHERE id = 3",
+        "UPDATE ranks SET rank = 3 - rank",
+        "CREATE TABLE later AS SELECT 1 AS n; GRANT SELECT ON t TO ann",
+    ];
+    fail_over(&vault, primary, standby, &missed)?;
+    let list = "SELECT table_name, inserted, updated, deleted, has_ddl FROM atoll.missed_transactions()";
+    let expected = ["public.t,1,0,0,f", "public.t,0,1,1,f", "public.ranks,0,2,0,f", "public.later,1,0,0,t"];
+    assert_eq!(rows(primary, list), expected);
+    assert_eq!(rows(standby, list), expected);
+    let first_change = "SELECT operation, new_row ->> 'note'
+        FROM atoll.missed_changes((SELECT min(transaction) FROM atoll.missed_transactions()))";
+    assert_eq!(rows(standby, first_change), ["INSERT,missed"]);
+    assert_eq!(expect_sql_error(standby, &format!("SET LOCAL ROLE ann; {list}")).0, "42501");
+
+    run(primary, "START STANDBY FROM vault");
+    assert!(primary.notices().concat().contains("4 transactions"), "{:?}", primary.notices());
+    let state = "SELECT (SELECT string_agg(id || ':' || md5(coalesce(note, '')), ' ' ORDER BY id) FROM t),
+        (SELECT string_agg(name || rank, ' ' ORDER BY name) FROM ranks),
+        to_regclass('later'), has_table_privilege('ann', 't', 'SELECT')";
+    assert_eq!(rows(primary, state), rows(standby, state));
+    assert_eq!(rows(primary, list), expected);
+
+    // The new primary can undo a transaction of the old one, which then follows.
+    let insertion = "SELECT transaction FROM atoll.logged_transactions('-infinity') WHERE table_name = 'public.ranks'";
+    let insertion = rows(standby, insertion).concat();
+    run(standby, &format!("UNDO TRANSACTION '{insertion}'; INSERT INTO t VALUES (4, 'new')"));
+    await_query_result(primary, "SELECT note, (SELECT count(*) FROM ranks) FROM t WHERE id = 4", &["new,0"]);
+    assert_eq!(rows(primary, state), rows(standby, state));
+    Ok(())
+}
+
+#[test]
+fn former_primary_needs_a_copy_after_a_missed_truncation() -> io::Result<()> {
+    let vault = Vault::new()?;
+    let [first, second] = [(); 2].map(|()| Atoll::start());
+    let primary = &mut vault.start_primary(&first, "")?;
+    let standby = &mut vault.start_standby(&second, "standby", "")?;
+    fail_over(&vault, primary, standby, &["TRUNCATE t", "INSERT INTO t VALUES (2)"])?;
+    let (sqlstate, message) = expect_sql_error(primary, "START STANDBY FROM vault");
+    assert_eq!(sqlstate, "55000");
+    assert!(message.contains("needs a full copy"), "{message}");
+    assert!(primary.detail_and_hint().contains("truncated or refreshed table \"t\""), "{}", primary.detail_and_hint());
+    assert_eq!(rows(primary, IDS), ["2"]);
+    Ok(())
+}
