@@ -39,8 +39,10 @@ pub enum Release {
 /// What a node of a primary has found when it checked whether a standby has been promoted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FenceCheck {
-    /// No check is needed.
+    /// The cluster is a standby, or archives no log.
     #[default]
+    NotPrimary,
+    /// No check is needed now.
     Idle,
     /// The first check since the node has started is running.
     Starting,
@@ -48,7 +50,7 @@ pub enum FenceCheck {
     Clear(tokio::time::Instant),
     /// The repository could not be read.
     Failed,
-    /// This other cluster has been promoted.
+    /// This other cluster has been promoted. Only [`FenceCheck::NotPrimary`] replaces this.
     Superseded(atoll_model::ClusterId),
 }
 

@@ -70,6 +70,14 @@ impl LogArchive {
         Ok(backups.iter().map(|backup| (backup.time, restorable_until(&segments, *backup))).collect())
     }
 
+    /// Returns the stamp up to which the log is archived.
+    ///
+    /// # Errors
+    /// Any error from the store.
+    pub async fn end(&self) -> Result<Stamp> {
+        Ok(self.segments(None).await?.iter().map(|segment| segment.span.through).max().unwrap_or(self.log))
+    }
+
     fn prefix(&self) -> String {
         format!("log/{}/", self.log)
     }

@@ -10,7 +10,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::private_storage;
 use crate::transaction::prepared;
 use atoll_macros::dyn_async;
-use atoll_model::{DatabaseId, Error, ErrorKind, RelationName, Result, SiteId};
+use atoll_model::{ClusterId, DatabaseId, Error, ErrorKind, RelationName, Result, SiteId};
 use atoll_ports::cluster::{FenceCheck, Maintenance, MoveRequest, PreparedTransaction, RebalanceRequest, Release};
 use atoll_ports::group::GroupElection;
 use atoll_ports::repair::Repair;
@@ -53,6 +53,13 @@ impl Maintenance for Admin {
 
     fn report_fence(&self, check: FenceCheck) {
         self.node.fence.report(check);
+    }
+
+    async fn stop_commits(&self, by: ClusterId) {
+        self.node.fence.report(FenceCheck::Superseded(by));
+        if let Some(term) = self.node.role.term.as_ref().filter(|_| self.node.role.all_nodes_run(Release::V0_6)) {
+            term.broadcast(&NodeRequest::Superseded(by)).await;
+        }
     }
 
     async fn purge_private(&self, is_open: Box<dyn Fn(u64) -> bool + Send + Sync>) -> Result<()> {

@@ -67,6 +67,10 @@ impl RpcHandler for Node {
             NodeRequest::Monitor(request) => Box::pin(self.monitor.respond(epoch, request)).await,
             NodeRequest::Stamp => wire::encode(epoch, &node.commits.commit_stamp().await?),
             NodeRequest::Slots(request) => wire::encode(epoch, &Box::pin(self.slots.respond(request)).await?),
+            NodeRequest::Superseded(by) => {
+                node.fence.report(atoll_ports::cluster::FenceCheck::Superseded(by));
+                wire::encode(epoch, &())
+            }
             NodeRequest::DrainCommits => wire::encode(epoch, &change_log::drain_local(node).await?),
             NodeRequest::UncapturedWriters(log) => wire::encode(epoch, &change_log::has_uncaptured_writers(node, log)),
             NodeRequest::Hosts(request) => Box::pin(hosts::respond(&node.sites.hosts, epoch, request)).await,

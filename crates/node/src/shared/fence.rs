@@ -27,7 +27,7 @@ impl FenceState {
     fn is_undecided(&self, is_strict: bool) -> bool {
         match self.last {
             FenceCheck::Starting => true,
-            FenceCheck::Idle | FenceCheck::Clear(_) => is_strict && !self.has_lease(),
+            FenceCheck::NotPrimary | FenceCheck::Idle | FenceCheck::Clear(_) => is_strict && !self.has_lease(),
             FenceCheck::Failed | FenceCheck::Superseded(_) => false,
         }
     }
@@ -45,10 +45,13 @@ impl Default for Fence {
 impl Fence {
     pub(crate) fn report(&self, check: FenceCheck) {
         self.0.send_modify(|state| {
+            if matches!(state.last, FenceCheck::Superseded(_)) && check != FenceCheck::NotPrimary {
+                return;
+            }
             state.last = check;
             match check {
                 FenceCheck::Clear(end) => state.lease_end = Some(end),
-                FenceCheck::Idle | FenceCheck::Superseded(_) => state.lease_end = None,
+                FenceCheck::NotPrimary | FenceCheck::Idle | FenceCheck::Superseded(_) => state.lease_end = None,
                 FenceCheck::Starting | FenceCheck::Failed => {}
             }
         });
@@ -120,6 +123,8 @@ mod tests {
         assert_eq!(admits(FenceCheck::Clear(Instant::now() + Duration::from_secs(3600))), (true, true));
         assert_eq!(admits(FenceCheck::Failed), (true, true));
         assert_eq!(admits(FenceCheck::Superseded(ClusterId(1))), (false, false));
+        assert_eq!(admits(FenceCheck::Idle), (false, false));
+        assert_eq!(admits(FenceCheck::NotPrimary), (false, true));
         assert_eq!(admits(FenceCheck::Clear(Instant::now())), (false, true));
         Ok(())
     }

@@ -235,7 +235,10 @@ impl Committer<'_> {
         branches: &BranchList,
         ddl: Option<&CatalogOverlay>,
     ) -> Result<(Option<ServingGuard<'_>>, Option<CommitTicket>)> {
-        let needs_primary = self.capture.state.lock().needs_primary;
+        let needs_primary = {
+            let captured = self.capture.state.lock();
+            captured.needs_primary || (captured.has_rows() && !self.options.is_replay)
+        };
         let must_wait = needs_primary && self.node.fence.must_wait(&self.node.catalog.current.load());
         if must_wait {
             Box::pin(standby::await_fence(self.node)).await;

@@ -237,6 +237,10 @@ pub trait Maintenance: Send + Sync {
     /// Tells this node the result of a check, on which its commits depend.
     fn report_fence(&self, check: super::FenceCheck);
 
+    /// Reports [`FenceCheck::Superseded`](super::FenceCheck::Superseded) to all nodes. Unlike a change of the catalog,
+    /// this waits for no transaction.
+    async fn stop_commits(&self, by: atoll_model::ClusterId);
+
     /// Deletes the rows of this node's private tables that were dropped, or whose session is no longer open.
     ///
     /// # Errors

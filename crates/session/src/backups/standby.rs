@@ -3,14 +3,18 @@
 //! Invariant: a statement only records what it wants. The coordinator's jobs do the work, so it survives crashes.
 
 use crate::shared::EngineShared;
+use atoll_backup::RepositoryStore;
+use atoll_backup::log::{Forks, LogArchive};
 use atoll_model::{
-    CatalogCommand, Error, ErrorKind, LogPosition, PromotionTarget, Result, StandbyChange, StandbyPhase, clock,
+    CatalogCommand, Error, ErrorKind, LogPosition, PromotionTarget, Result, StandbyChange, StandbyPhase,
 };
 use atoll_ports::site::BranchOptions;
 use atoll_ports::standby::ReplayStatus;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+const DETACH_HINT: &str = "If the repository is lost, PROMOTE WITH (detach) keeps what the standby has applied.";
 
 /// Commits a change in a transaction of its own.
 ///
@@ -36,36 +40,52 @@ pub(crate) async fn applied_position(engine: &EngineShared) -> Result<Option<Log
 /// # Errors
 /// `NotInPrerequisiteState`, or any error from the repository.
 pub(crate) async fn begin_promotion(engine: &EngineShared, target: PromotionTarget, is_detached: bool) -> Result<()> {
-    let refusal = |message: &'static str| Error::new(ErrorKind::NotInPrerequisiteState, message);
     let catalog = engine.cluster.catalog();
+    // In any other phase, the catalog rejects the change or continues the running promotion.
     let mut generation = (!is_detached).then_some(0);
     let is_following = catalog.standby().as_ref().is_some_and(|standby| standby.phase == StandbyPhase::Following);
-    if let Some(repository) = catalog.standby_repository().filter(|_| is_following) {
-        let applied = ReplayStatus::load(&*engine.cluster).await?.applied;
-        if applied.is_none() && target != PromotionTarget::Applied {
-            return Err(refusal("cannot promote a standby before its first copy is complete")
-                .hint("Wait until atoll.standby shows a position. PROMOTE WITH (detach) gives up the copy."));
+    if let Some(repository) =
+        catalog.standby_repository().filter(|_| is_following && target != PromotionTarget::Applied)
+    {
+        let store = engine.repository(repository).await.map_err(|error| error.hint(DETACH_HINT))?;
+        let next = atoll_backup::next_generation(&store).await.map_err(|error| error.hint(DETACH_HINT))?;
+        if next == 1 {
+            return Err(refusal("the repository of the standby is missing from its location").hint(DETACH_HINT));
         }
-        if let PromotionTarget::Time(time) = target {
-            if time > clock::now() {
-                return Err(refusal("cannot promote a standby as of a time in the future"));
-            }
-            if applied.and_then(|applied| applied.last_commit).is_some_and(|last| last > time) {
-                return Err(refusal("the standby has already applied later commits")
-                    .hint("Restore that time into a new cluster. A standby with a delay can be promoted earlier."));
-            }
-        }
-        if !is_detached {
-            let read = async { atoll_backup::next_generation(&engine.repository(repository).await?).await };
-            let hint = "If the repository is lost, PROMOTE WITH (detach) keeps what the standby has applied.";
-            let next = read.await.map_err(|error| error.hint(hint))?;
-            if next == 1 {
-                return Err(refusal("the repository of the standby is missing from its location").hint(hint));
-            }
-            generation = Some(next);
-        }
+        Box::pin(check_target(engine, &store, target)).await?;
+        generation = generation.and(Some(next));
     }
     change(engine, StandbyChange::BeginPromotion { target, generation }).await
+}
+
+/// Checks that a standby can be expected to reach a point of the log.
+async fn check_target(engine: &EngineShared, store: &RepositoryStore, target: PromotionTarget) -> Result<()> {
+    let ReplayStatus { applied, problem, .. } = ReplayStatus::load(&*engine.cluster).await?;
+    let applied = applied.ok_or_else(|| {
+        refusal("cannot promote a standby before its first copy is complete")
+            .hint("Wait until atoll.standby shows the state following. PROMOTE WITH (detach) gives up the copy.")
+    })?;
+    let PromotionTarget::Time(time) = target else {
+        return problem.map_or(Ok(()), |problem| {
+            Err(refusal("cannot promote a standby that has stopped applying the log")
+                .detail(format!("Its problem is: {problem}."))
+                .hint("Remove the cause, or use PROMOTE AS OF with a time before it."))
+        });
+    };
+    if applied.last_commit.is_some_and(|last| last > time) {
+        return Err(refusal("the standby has already applied later commits")
+            .hint("Restore that time into a new cluster. A standby with a delay can be promoted earlier."));
+    }
+    let forks = Forks::read(store.objects()).await?.after(applied.position);
+    let log = forks.last().map_or(applied.position.log, |fork| fork.log);
+    if LogArchive::new(store.objects().clone(), log).end().await?.time < time {
+        return Err(refusal("the archived change log ends before that time").hint("Omit AS OF to apply all of it."));
+    }
+    Ok(())
+}
+
+fn refusal(message: &'static str) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, message)
 }
 
 /// Implements `pg_promote`. Returns false if the promotion has not ended within `wait`.
@@ -116,18 +136,17 @@ pub(crate) async fn await_promotion(engine: &EngineShared) -> Result<()> {
 /// # Errors
 /// `NotInPrerequisiteState` if it was canceled, or overtaken by a promotion.
 pub(crate) async fn await_demotion(engine: &EngineShared) -> Result<()> {
-    let failed = |message: &'static str| Error::new(ErrorKind::NotInPrerequisiteState, message);
     loop {
         let phase = engine.cluster.catalog().standby().as_ref().map(|standby| standby.phase);
         match phase {
             Some(StandbyPhase::Demoting) => tokio::time::sleep(POLL_INTERVAL).await,
             Some(StandbyPhase::Following | StandbyPhase::Promoting(_)) => return Ok(()),
             Some(StandbyPhase::Fenced(_)) => {
-                return Err(failed("another cluster was promoted before this one had handed over")
+                return Err(refusal("another cluster was promoted before this one had handed over")
                     .detail("This cluster is fenced. The new primary may lack its last commits."));
             }
             None => {
-                return Err(failed("the demotion was canceled, and this cluster remains the primary")
+                return Err(refusal("the demotion was canceled, and this cluster remains the primary")
                     .hint("The server log has the reason."));
             }
         }

@@ -37,6 +37,7 @@ pub(crate) async fn run(
     if is_in_block && !matches!(action, SubscriptionAction::Enable(_)) {
         return Err(Error::new(ErrorKind::ActiveTransaction, format!("{tag} cannot run inside a transaction block")));
     }
+    cx.shared.cluster.catalog().check_primary(format!("execute {tag}"))?;
     if cx.txn.options().read_only {
         let message = format!("cannot execute {tag} in a read-only transaction");
         return Err(Error::new(ErrorKind::ReadOnlyTransaction, message));

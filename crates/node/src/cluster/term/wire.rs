@@ -234,6 +234,8 @@ pub(crate) enum NodeRequest {
     TransactionIds(Incarnation, IdRequest),
     /// Prepares or confirms a read of the node's member of a group.
     Member(SiteId, MemberRequest),
+    /// Stops the node's commits, because this other cluster has been promoted.
+    Superseded(atoll_model::ClusterId),
 }
 
 /// A request of a node that reads another node's member of a group.
@@ -401,6 +403,7 @@ impl NodeRequest {
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,
+            NodeRequest::Superseded(_) => 14,
             NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
             NodeRequest::Hosts(atoll_protocol::hosts::HostRequest::Demand(_)) => 13,
             NodeRequest::Hosts(_) => 11,

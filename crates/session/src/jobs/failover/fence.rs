@@ -4,6 +4,7 @@
 //! Invariant: a lease counts from before the claims are read.
 
 use crate::backups::standby::change;
+use crate::jobs::rounds::POLL_INTERVAL;
 use crate::shared::EngineShared;
 use atoll_backup::Standing;
 use atoll_backup::standbys::{LEASE, announce_leases};
@@ -15,7 +16,6 @@ use std::sync::Weak;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-const IDLE_INTERVAL: Duration = Duration::from_millis(300);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A check that takes longer counts as failed. Another one then fits into the same lease.
@@ -32,47 +32,52 @@ pub(in crate::jobs) fn arm(engine: &EngineShared) {
 pub(in crate::jobs) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
     let mut needs_check = true;
     let mut announced = None;
-    let mut superseded_by: Option<ClusterId> = None;
     loop {
         let Some(engine) = engine.upgrade() else { return };
         let catalog = engine.cluster.catalog();
-        let repository = catalog.repositories().logged().filter(|_| !catalog.is_standby());
-        let Some(repository) = repository.filter(|repository| needs_check || repository.has_strict_fence()).cloned()
-        else {
-            engine.cluster.maintenance().report_fence(FenceCheck::Idle);
-            job.record_success();
-            needs_check = false;
-            superseded_by = None;
-            drop((engine, catalog));
-            ticks::pause(IDLE_INTERVAL).await;
-            continue;
-        };
+        let repository = catalog.repositories().logged().filter(|_| !catalog.is_standby()).cloned();
         let started_at = Instant::now();
-        let standing = timeout(CHECK_TIMEOUT, Box::pin(read(&engine, &repository, &mut announced))).await;
-        let standing = standing.unwrap_or_else(|_| Err(timeout_error(&repository)));
-        let check = match standing {
-            Ok(Standing::Current) if repository.has_strict_fence() => FenceCheck::Clear(started_at + LEASE),
-            // The archiver is about to claim a new repository.
-            Ok(Standing::Unclaimed) if announced != Some(repository.id) => FenceCheck::Idle,
-            Ok(Standing::Current) => FenceCheck::Idle,
-            Ok(Standing::Superseded(by)) => FenceCheck::Superseded(by),
-            Ok(Standing::Unclaimed) | Err(_) => superseded_by.map_or(FenceCheck::Failed, FenceCheck::Superseded),
+        let (check, result) = match repository {
+            Some(repository) if needs_check || repository.has_strict_fence() => {
+                Box::pin(check_repository(&engine, &repository, &mut announced)).await
+            }
+            Some(_) => (FenceCheck::Idle, Ok(())),
+            None => (FenceCheck::NotPrimary, Ok(())),
         };
         engine.cluster.maintenance().report_fence(check);
-        superseded_by = if let FenceCheck::Superseded(by) = check { Some(by) } else { None };
-        needs_check = superseded_by.is_some();
-        let result = match superseded_by {
-            Some(by) if !engine.cluster.catalog().is_standby() => Box::pin(stop(&engine, by)).await,
-            _ => standing.map(drop),
+        needs_check = matches!(check, FenceCheck::Superseded(_));
+        let result = match check {
+            FenceCheck::Superseded(by) if !engine.cluster.catalog().is_standby() => Box::pin(stop(&engine, by)).await,
+            _ => result,
         };
         drop((engine, catalog));
-        match result {
-            Ok(()) => job.record_success(),
-            Err(error) => _ = job.record_failure(&error),
+        let delay = job.record_round(result, RENEWAL_INTERVAL).min(RENEWAL_INTERVAL);
+        match check {
+            FenceCheck::Idle | FenceCheck::NotPrimary => ticks::pause(POLL_INTERVAL).await,
+            _ => sleep(delay.saturating_sub(started_at.elapsed())).await,
         }
-        let interval = if check == FenceCheck::Idle { IDLE_INTERVAL } else { RENEWAL_INTERVAL };
-        sleep(interval.saturating_sub(started_at.elapsed())).await;
     }
+}
+
+/// Returns what the node's commits should be told, and the error if the check has failed.
+async fn check_repository(
+    engine: &EngineShared,
+    repository: &Repository,
+    announced: &mut Option<RelationId>,
+) -> (FenceCheck, Result<()>) {
+    let started_at = Instant::now();
+    let standing = timeout(CHECK_TIMEOUT, read(engine, repository, announced)).await;
+    let check = match standing.unwrap_or_else(|_| Err(unavailable(repository, "does not respond"))) {
+        Ok(Standing::Current) if repository.has_strict_fence() => FenceCheck::Clear(started_at + LEASE),
+        Ok(Standing::Unclaimed) if repository.has_strict_fence() && *announced == Some(repository.id) => {
+            return (FenceCheck::Failed, Err(unavailable(repository, "is missing from its location")));
+        }
+        // The archiver has yet to claim a new repository.
+        Ok(Standing::Current | Standing::Unclaimed) => FenceCheck::Idle,
+        Ok(Standing::Superseded(by)) => FenceCheck::Superseded(by),
+        Err(error) => return (FenceCheck::Failed, Err(error)),
+    };
+    (check, Ok(()))
 }
 
 /// Reads the cluster's standing. `announced` is the repository in which this node has announced its leases.
@@ -88,8 +93,8 @@ async fn read(engine: &EngineShared, repository: &Repository, announced: &mut Op
     Standing::read(&store, cluster).await
 }
 
-fn timeout_error(repository: &Repository) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("repository \"{}\" did not respond in time", repository.name))
+fn unavailable(repository: &Repository, problem: &str) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, format!("repository \"{}\" {problem}", repository.name))
 }
 
 /// Fences the primary if a standby has been promoted. Returns true if it has.
@@ -102,6 +107,8 @@ pub(in crate::jobs) async fn stop_if_superseded(engine: &EngineShared, repositor
 }
 
 async fn stop(engine: &EngineShared, by: ClusterId) -> Result<()> {
+    // The change of the catalog may have to wait for DDL.
+    engine.cluster.maintenance().stop_commits(by).await;
     change(engine, StandbyChange::Fence(by)).await?;
     tracing::error!("cluster {:016x} has been promoted, so this cluster is fenced and rejects writes", by.0);
     Ok(())

@@ -28,7 +28,7 @@ impl RestorePlan {
     pub fn new(mut source: Catalog, scope: RestoreScope, target: &Catalog, mapping: &SiteMapping) -> Result<Self> {
         if target.is_standby() && scope == RestoreScope::Cluster {
             // The log continues the online changes that are in progress, so their hidden columns must be copied.
-            cluster::check_empty(target, None)?;
+            check_empty(target, None)?;
             let follow = Follow::new(&source, target, mapping, &RemovedRows::default())?;
             let source = follow::with_definitions(target, &follow)?;
             return Ok(RestorePlan { source, scope, new_groups: vec![], warnings: BTreeSet::new() });
@@ -90,7 +90,7 @@ pub(super) fn apply(catalog: &mut Catalog, plan: &RestorePlan, step: RestoreStep
         RestoreStep::ReserveIds => catalog.next_id = catalog.next_id.max(plan.source.next_id),
         RestoreStep::Stage(schema) => {
             if plan.scope == RestoreScope::Cluster {
-                cluster::check_empty(catalog, Some(schema))?;
+                check_empty(catalog, Some(schema))?;
             }
             staging::create(catalog, plan, schema)?;
         }

@@ -228,6 +228,7 @@ fn failover_fences_a_primary_that_returns_and_restores_follow_the_fork() -> io::
     first.kill();
 
     assert_eq!(expect_sql_error(standby, "PROMOTE AS OF '2000-01-01'").0, "55000");
+    assert_eq!(expect_sql_error(standby, "PROMOTE AS OF '2200-01-01'").0, "55000");
     run(standby, &format!("PROMOTE AS OF '{before_mistake}'"));
     let promoted_at = now(standby);
     run(standby, "INSERT INTO t VALUES (4)");
@@ -270,6 +271,23 @@ fn strict_fence_stops_an_isolated_primary_before_the_promotion_ends() -> io::Res
     assert_eq!(expect_sql_error(primary, "UPDATE t SET note = 'late'").0, READ_ONLY);
     assert_eq!(rows(primary, "SELECT pg_is_in_recovery()"), ["f"]);
     vault.mount("primary", "disk")?;
+    await_recovery(primary, "t");
+    Ok(())
+}
+
+#[test]
+fn open_ddl_does_not_keep_a_replaced_primary_writable() -> io::Result<()> {
+    let vault = Vault::new()?;
+    let cluster = Cluster::start(3);
+    let server = Atoll::start();
+    let primary = &mut vault.start_primary(&cluster, "")?;
+    let standby = &mut vault.start_standby(&server, "standby", "")?;
+    run(primary, "BEGIN; CREATE TABLE u (id int)");
+    run(standby, "PROMOTE");
+    for id in 1..=3 {
+        await_outcome(&mut connect(cluster.node(id)), "UPDATE t SET note = 'late'", Some(READ_ONLY));
+    }
+    assert_eq!(expect_sql_error(primary, "COMMIT").0, READ_ONLY);
     await_recovery(primary, "t");
     Ok(())
 }
