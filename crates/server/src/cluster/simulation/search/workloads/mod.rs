@@ -24,6 +24,7 @@ mod savepoints;
 mod schema_changes;
 mod slots;
 mod transfers;
+mod undo;
 mod unique;
 
 use std::fmt;
@@ -45,7 +46,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 23] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 24] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -69,6 +70,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 23] = [
     ("slots", Role::Application, 500, slots::draw),
     ("changefeeds", Role::Application, 200, changefeeds::draw),
     ("restores", Role::Application, 150, restores::draw),
+    ("undo", Role::Application, 60, undo::draw),
 ];
 
 /// The number of seeds after which the workloads form other combinations.
