@@ -84,8 +84,8 @@ struct Rebalance {
     request: RebalanceRequest,
     /// The drained node, if it is down and its replicas are marked stale.
     lost: Option<NodeId>,
-    /// The region that ends with the drained node.
-    closed_region: Option<String>,
+    /// The region whose groups end with the drained node, and its nodes that count as drained only until then.
+    closed_region: Option<(String, Vec<NodeId>)>,
 }
 
 impl Rebalance {
@@ -105,7 +105,8 @@ impl Rebalance {
         evacuate::check_spare_nodes(&self.allocator, leaving, closing).await?;
         if let Some(region) = closing {
             Box::pin(regions::close(node, &topology, region)).await?;
-            self.closed_region = Some(region.to_owned());
+            let stays = |other: &NodeId| *other != leaving && topology.region_of(*other) == Some(region);
+            self.closed_region = Some((region.to_owned(), topology.eligible_nodes().filter(stays).collect()));
         }
         // A node that was only suspected is treated like one that fails during the statement.
         if is_lost && !was_suspected {
@@ -138,11 +139,13 @@ impl Rebalance {
         let allocator = self.allocator.clone();
         let _shared = allocator.statements.read().await;
         let Some(leaving) = self.request.drained_node else { return self.balance().await };
+        if let Some((region, staying)) = &self.closed_region {
+            let outcome = Box::pin(regions::drop_groups(&allocator.node, self.epoch, region)).await;
+            update_drained_nodes(&allocator.node, |nodes| nodes.retain(|node| !staying.contains(node))).await?;
+            outcome?;
+        }
         self.drain_fragments(leaving).await?;
         update_drained_nodes(&allocator.node, |nodes| nodes.extend([leaving])).await?;
-        if let Some(region) = &self.closed_region {
-            Box::pin(regions::drop_groups(&allocator.node, self.epoch, region)).await?;
-        }
         evacuate::replace_members(&allocator, self.epoch, leaving).await?;
         if self.request.remove { remove_node(&allocator.node, leaving).await } else { Ok(()) }
     }

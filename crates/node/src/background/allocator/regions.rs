@@ -3,7 +3,7 @@
 //! Invariant: the fragments of a region are dropped only if they are empty under the exclusive locks of their tables.
 
 use super::topology::Topology;
-use super::{POLL_INTERVAL, change_catalog, global_tables};
+use super::{POLL_INTERVAL, change_catalog, global_tables, node_of};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
@@ -53,11 +53,19 @@ async fn add_region(node: &Arc<NodeContext>, table: &Table, region: &str) -> Res
     Ok(())
 }
 
-/// Returns the region of `leaving`, if it has groups but no other node that can store replicas.
+/// Returns the region of `leaving`, if its groups must be dropped. Either no other node there can store replicas, or
+/// the groups store nothing and one of them has lost its majority. The remaining nodes then get new ones.
 pub(super) fn closing_region<'t>(catalog: &Catalog, topology: &'t Topology, leaving: NodeId) -> Option<&'t str> {
     let region = topology.region_of(leaving).filter(|region| catalog.sites().regions().contains(*region))?;
     let mut others = topology.eligible_nodes().filter(|node| *node != leaving);
-    others.all(|node| topology.region_of(node) != Some(region)).then_some(region)
+    let lacks_majority = |group: &Site| {
+        let members = catalog.sites().storage_sites(group.id);
+        let nodes: Vec<NodeId> = members.into_iter().filter_map(|member| node_of(catalog, member)).collect();
+        nodes.contains(&leaving) && 2 * nodes.iter().filter(|node| topology.is_up(**node)).count() <= nodes.len()
+    };
+    let is_unused = |group: &Site| catalog.tags().tables(Tag::StoredAt(group.id)).all(|table| table.is_global());
+    let is_stuck = groups_of(catalog, region).any(lacks_majority) && groups_of(catalog, region).all(is_unused);
+    (is_stuck || others.all(|node| topology.region_of(node) != Some(region))).then_some(region)
 }
 
 /// Drops the empty fragments of a region, and records its nodes as drained, so that it takes no new rows.
