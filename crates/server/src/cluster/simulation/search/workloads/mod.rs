@@ -17,6 +17,7 @@ mod leaderless;
 mod lists;
 mod membership;
 mod partitions;
+mod regional_rows;
 mod restores;
 mod rewrites;
 mod row_locks;
@@ -46,7 +47,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 24] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 25] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -65,6 +66,7 @@ const WORKLOADS: [(&str, Role, usize, Draw); 24] = [
     ("indexes", Role::Application, 500, indexes::draw),
     ("partitions", Role::Application, 150, partitions::draw),
     ("leaderless", Role::Application, 100, leaderless::draw),
+    ("regional_rows", Role::Application, 600, regional_rows::draw),
     ("layouts", Role::Operator, 400, layouts::draw),
     ("membership", Role::Operator, 150, membership::draw),
     ("slots", Role::Application, 500, slots::draw),
@@ -108,12 +110,16 @@ pub fn draw(
     let mut phases = Rng::new(seed / SEEDS_PER_ROTATION);
     loop {
         let mut chosen = WORKLOADS.to_vec();
+        chosen.retain(|(name, ..)| *name != "regional_rows" || shape.regions > 0);
         chosen.retain(|(name, _, share, _)| {
             let is_drawn = (phases.below(1000) + turn * share) % 1000 < *share;
             names.map_or(is_drawn, |names| names.iter().any(|other| other == name))
         });
         // Only this workload loses nodes. Without it, the tables can have any layout.
-        let may_lose_node = shape.may_lose_node && chosen.iter().any(|(name, ..)| *name == "membership");
+        let changes_nodes = chosen.iter().any(|(name, ..)| *name == "membership");
+        let may_lose_node = shape.may_lose_node && changes_nodes;
+        // A region that has rows cannot lose its last node.
+        chosen.retain(|(name, ..)| *name != "regional_rows" || !changes_nodes);
         let shape = Shape { may_lose_node, ..shape };
         let mut drawn = vec![];
         for (name, role, _, draw) in chosen {

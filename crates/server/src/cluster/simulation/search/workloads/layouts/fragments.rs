@@ -93,7 +93,7 @@ fn move_targets(catalog: &Catalog, table: &Table, fragment: &Fragment, from: Sit
             sites.is_group(site.id) || sites.storage_sites(from).contains(&site.id)
         }
     };
-    let suitable = sites.values().filter(|site| is_suitable(site)).map(|site| site.id);
+    let suitable = sites.values().filter(|site| is_suitable(site) && site.region().is_none()).map(|site| site.id);
     suitable.filter(|site| fragment.all_replicas().all(|own| own != *site)).collect()
 }
 
