@@ -289,6 +289,11 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn promote(&self, wait: Option<std::time::Duration>) -> BoxFuture<'_, Result<bool>>;
     /// Returns true if the cluster is a standby now, whatever the statement's catalog says.
     fn is_in_recovery(&self) -> bool;
+    /// Returns the time of the last commit that a standby has applied, in microseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// An error of the home site.
+    fn last_replayed_commit(&self) -> BoxFuture<'_, Result<Option<i64>>>;
     /// Implements `atoll.cancel_backup_job(…)`. Returns false if no such job is running.
     ///
     /// # Errors

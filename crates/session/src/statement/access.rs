@@ -385,6 +385,13 @@ impl SessionAccess for SessionView {
         self.shared().cluster.catalog().is_standby()
     }
 
+    fn last_replayed_commit(&self) -> BoxFuture<'_, Result<Option<i64>>> {
+        Box::pin(async move {
+            let status = atoll_ports::standby::ReplayStatus::load(&*self.shared().cluster).await?;
+            Ok(status.applied.and_then(|applied| applied.last_commit))
+        })
+    }
+
     fn cancel_backup_job<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             privileges::check_superuser(self.authorization_context().current(), self.role(), "cancel a backup job")?;

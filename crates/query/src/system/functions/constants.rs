@@ -32,15 +32,19 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
                 .detail("The configuration parameter \"track_commit_timestamp\" is always off."))
         },
         // As on a primary server of PostgreSQL.
-        "pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn" | "pg_last_xact_replay_timestamp" => {
-            |_, _| Ok(Datum::Null)
-        }
+        "pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn" => |_, _| Ok(Datum::Null),
         "pg_get_wal_replay_pause_state"
         | "pg_is_wal_replay_paused"
         | "pg_wal_replay_pause"
-        | "pg_wal_replay_resume" => |_, _| {
-            Err(Error::new(ErrorKind::NotInPrerequisiteState, "recovery is not in progress")
-                .hint("Recovery control functions can only be executed during recovery."))
+        | "pg_wal_replay_resume" => |cx, call| match call.function.name {
+            _ if !cx.session.is_in_recovery() => {
+                Err(Error::new(ErrorKind::NotInPrerequisiteState, "recovery is not in progress")
+                    .hint("Recovery control functions can only be executed during recovery."))
+            }
+            "pg_get_wal_replay_pause_state" => Ok("not paused".into()),
+            "pg_is_wal_replay_paused" => Ok(false.into()),
+            _ => Err(Error::unsupported("pausing a standby is not supported")
+                .hint("Run START STANDBY with the option delay.")),
         },
         // Monitoring tools list these directories, which Atoll does not have.
         "pg_ls_tmpdir" | "pg_ls_waldir" => |_, call| Ok(call.records(Vec::new())),

@@ -41,6 +41,7 @@ pub(super) enum Operation {
     CurrentSnapshot,
     ResolveTransaction,
     Promote,
+    LastReplayedCommit,
     CancelBackupJob,
     CancelRebuild,
     ResumeRebuild,
@@ -75,6 +76,7 @@ impl Operation {
             "pg_tablespace_size" => Operation::SiteSize,
             "locate" => Operation::Locate,
             "pg_promote" => Operation::Promote,
+            "pg_last_xact_replay_timestamp" => Operation::LastReplayedCommit,
             "cancel_backup_job" => Operation::CancelBackupJob,
             "cancel_rebuild" => Operation::CancelRebuild,
             "resume_rebuild" => Operation::ResumeRebuild,
@@ -122,6 +124,9 @@ impl Operation {
             Operation::SiteSize => Box::pin(sizes::site_size(cx, call)).await,
             Operation::Locate => locate(cx, call).await,
             Operation::Promote => promote(cx, call).await,
+            Operation::LastReplayedCommit => {
+                Ok(cx.session.last_replayed_commit().await?.map(TimestampTz::from_unix_micros).into())
+            }
             Operation::CancelBackupJob => {
                 let id: &str = call.argument(0)?;
                 cx.session.cancel_backup_job(id).await.map(Datum::from)
