@@ -10,8 +10,8 @@ use super::sites::SiteChooser;
 use crate::catalog::apply::errors::check_all_serve;
 use crate::catalog::apply::tables::fragments::derived_fragment;
 use crate::{
-    Allocation, Catalog, Column, ColumnId, Follow, Fragment, FragmentId, Fragmentation, RepartitionState, Result,
-    ShardKey, Table,
+    Allocation, Catalog, Column, ColumnId, Follow, Fragment, FragmentId, Fragmentation, Index, RepartitionState,
+    Result, ShardKey, Table,
 };
 use std::sync::Arc;
 
@@ -237,7 +237,9 @@ fn reads_rows_of(source: &Table, own: &Table) -> bool {
         let Some(old) = own.position(new.id).map(|position| &own.columns[position]) else { return true };
         new.widened_from == old.widened_from || (new.is_widened_version_of(old) && !own.widening_changes_keys(old))
     };
-    source.key == own.key && source.columns.iter().all(keeps_coding)
+    // A former primary can have some entries of an unfinished index, which its build would not remove.
+    let is_half_built = |index: &Index| index.invalid && index.is_ready() && source.index(index.id).is_some();
+    source.key == own.key && source.columns.iter().all(keeps_coding) && !own.indexes.iter().any(is_half_built)
 }
 
 /// Returns for each partition of `table` the position of the partition of `earlier` that has the same rows.

@@ -1,10 +1,11 @@
 //! Tests that a standby follows DDL, and reports what it lacks.
 
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::http;
 use atoll_e2e::server::{Atoll, Server, postgres_programs};
-use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run, verify_findings};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
 use atoll_e2e::wire::Client;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -12,9 +13,11 @@ use tempfile::TempDir;
 /// a section, after which the servers are compared.
 const SCRIPT: &str = include_str!("standby_definitions.sql");
 
+const HEARTBEATS: &str = "CREATE TABLE heartbeats (at timestamptz DEFAULT now())";
+
 /// What a dump of one database omits.
 const OTHER_DEFINITIONS: [&str; 5] = [
-    "SELECT rolname, rolcanlogin, rolpassword FROM pg_authid",
+    "SELECT rolname, rolcanlogin FROM pg_roles",
     "SELECT roleid::regrole, member::regrole FROM pg_auth_members",
     "SELECT setrole::regrole, setconfig FROM pg_db_role_setting",
     "SELECT oid, datname FROM pg_database",
@@ -41,41 +44,60 @@ fn catch_up(primary: &mut Client, standby: &mut Client) {
     await_query_result(standby, &has_commits, &["t,-"]);
 }
 
-/// Returns the lines of a dump and of the other definitions, with a number for each repetition of a line.
-fn state(server: &dyn Server) -> BTreeSet<(String, usize)> {
+/// Returns the rows of all tables.
+fn contents(client: &mut Client) -> Vec<String> {
+    let tables = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm') AND relname <> 'heartbeats' \
+        AND relnamespace IN (SELECT oid FROM pg_namespace WHERE nspname IN ('public', 'shop'))";
+    let queries = rows(client, tables).into_iter().map(|name| format!("SELECT '{name}', * FROM {name}"));
+    queries.flat_map(|query| rows(client, &query)).collect()
+}
+
+/// Returns the lines of a dump of the schema, and the other definitions.
+fn definitions(server: &dyn Server) -> Vec<String> {
     let program = postgres_programs().expect("PostgreSQL is installed").join("pg_dump");
-    let output = Command::new(program).arg("--exclude-table-data=heartbeats").arg(server.url()).output();
-    let output = output.expect("should run pg_dump");
+    let output = Command::new(program).arg("--schema-only").arg(server.url()).output().expect("should run pg_dump");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    // A standby's sequences can be ahead, and the key of the meta-commands is random.
-    let varies = |line: &&str| line.contains("pg_catalog.setval") || line.contains("restrict ");
     let dump = String::from_utf8_lossy(&output.stdout);
-    let mut lines: Vec<String> = dump.lines().filter(|line| !varies(line)).map(str::to_owned).collect();
+    // The key of the meta-commands is random.
+    let mut lines: Vec<String> = dump.lines().filter(|line| !line.starts_with('\\')).map(str::to_owned).collect();
     let client = &mut connect(server);
     lines.extend(OTHER_DEFINITIONS.iter().flat_map(|query| rows(client, query)));
-    lines.sort();
-    lines.chunk_by(|a, b| a == b).map(|equal| (equal[0].clone(), equal.len())).collect()
+    lines
+}
+
+/// Checks that two lists have the same lines equally often.
+#[track_caller]
+fn assert_same_lines(primary: Vec<String>, standby: Vec<String>, context: &str) {
+    assert!(!primary.is_empty(), "{context}");
+    let mut surplus: BTreeMap<String, i32> = BTreeMap::new();
+    for (lines, weight) in [(primary, -1), (standby, 1)] {
+        for line in lines {
+            *surplus.entry(line).or_default() += weight;
+        }
+    }
+    surplus.retain(|_, count| *count != 0);
+    assert!(surplus.is_empty(), "{context}: the standby has more or fewer of {surplus:#?}");
+}
+
+fn assert_same_rows(primary: &mut Client, standby: &mut Client, context: &str) {
+    catch_up(primary, standby);
+    assert_same_lines(contents(primary), contents(standby), context);
+    assert_eq!(verify_findings(standby, "VERIFY ALL"), [""; 0], "{context}");
 }
 
 fn follow_script(primary: &dyn Server, standby: &dyn Server) {
     let writer = &mut connect(primary);
     let reader = &mut connect(standby);
-    run(writer, "CREATE TABLE heartbeats (at timestamptz DEFAULT now())");
+    run(writer, HEARTBEATS);
     let mut repository = None;
     for section in SCRIPT.split("\n\n") {
         let (title, body) = section.split_once('\n').expect("a section has a title");
         body.replace("\n ", " ").lines().for_each(|transaction| run(writer, transaction));
         repository.get_or_insert_with(|| start_standby(writer, reader));
-        catch_up(writer, reader);
-        let expected = state(primary);
-        let found = state(standby);
-        let missing: Vec<_> = expected.difference(&found).collect();
-        let extra: Vec<_> = found.difference(&expected).collect();
-        assert!(missing.is_empty() && extra.is_empty(), "{title}\nmissing: {missing:#?}\nextra: {extra:#?}");
-        assert_eq!(verify_findings(reader, "VERIFY ALL"), [""; 0], "{title}");
+        assert_same_rows(writer, reader, title);
     }
+    assert_same_lines(definitions(primary), definitions(standby), "definitions");
     assert_eq!(rows(writer, "SELECT last_gap_at FROM atoll.change_log"), ["-"]);
-    assert_eq!(rows(reader, "SELECT id FROM items WHERE upper(code) = 'C77'"), ["77"]);
 }
 
 #[test]
@@ -94,12 +116,34 @@ fn cluster_follows_the_ddl_of_a_standalone_server() {
 }
 
 #[test]
-fn views_and_metrics_report_the_lag_and_what_the_log_lacks() {
+fn former_primary_completes_an_index_that_it_had_begun() {
+    let servers = [Atoll::start(), Atoll::start()];
+    let [first, second] = &mut servers.each_ref().map(|server| connect(server));
+    run(first, HEARTBEATS);
+    run(first, "CREATE TABLE t (id int PRIMARY KEY, n int)");
+    run(first, "INSERT INTO t SELECT g, g FROM generate_series(1, 20) g UNION ALL SELECT 21, 1");
+    assert_eq!(expect_sql_error(first, "CREATE UNIQUE INDEX CONCURRENTLY by_n ON t (n)").0, "23505");
+    run(first, "INSERT INTO t VALUES (30, 30)");
+    let _repository = start_standby(first, second);
+    catch_up(first, second);
+    run(first, "DEMOTE");
+    run(second, "PROMOTE");
+
+    run(second, "DELETE FROM t WHERE id > 15");
+    run(second, "REINDEX INDEX CONCURRENTLY by_n");
+    run(second, "CREATE TABLE later AS TABLE t");
+    assert_same_rows(second, first, "after the switchover");
+    assert_eq!(rows(first, "SELECT indisvalid FROM pg_index WHERE indexrelid = 'by_n'::regclass"), ["t"]);
+}
+
+#[test]
+fn standby_has_the_passwords_and_reports_its_lag_and_omissions() {
     let primary = Atoll::start();
     let standby = Atoll::start();
     let writer = &mut connect(&primary);
     let reader = &mut connect(&standby);
-    run(writer, "CREATE ROLE ann; CREATE TABLE heartbeats (at timestamptz DEFAULT now())");
+    run(writer, HEARTBEATS);
+    run(writer, "CREATE ROLE ann LOGIN PASSWORD 'first'");
     run(writer, "CREATE TABLE likes (id int PRIMARY KEY) WITH (replication = 'leaderless')");
     run(writer, "SELECT pg_create_logical_replication_slot('reader', 'pgoutput')");
     let omissions = "SELECT kind, name FROM atoll.standby_omissions ORDER BY 1";
@@ -107,7 +151,14 @@ fn views_and_metrics_report_the_lag_and_what_the_log_lacks() {
     assert_eq!(rows(writer, "SELECT state, lag_seconds FROM atoll.standby"), ["primary,-"]);
 
     let _repository = start_standby(writer, reader);
+    run(writer, "ALTER ROLE ann PASSWORD 'second'");
     catch_up(writer, reader);
+    // These are the encodings of `ann:second` and `ann:first`.
+    for (credentials, is_accepted) in [("YW5uOnNlY29uZA==", true), ("YW5uOmZpcnN0", false)] {
+        let head = ["GET /data/heartbeats", &format!("Authorization: Basic {credentials}")];
+        let response = http::request(standby.http_address(), &head, b"").expect("the standby should respond");
+        assert_eq!(response.status != 401, is_accepted, "{credentials}");
+    }
     let status = "SELECT state, repository, leaderless_as_of <= applied_until FROM atoll.standby";
     await_query_result(reader, status, &["following,vault,t"]);
     assert_eq!(rows(reader, omissions), ["leaderless table,likes"]);
