@@ -9,7 +9,6 @@ pub(crate) mod damaged_sites;
 pub(crate) mod fence;
 pub(crate) mod fragment_versions;
 pub(crate) mod home;
-pub(crate) mod lost_groups;
 pub(crate) mod meter;
 pub(crate) mod notifications;
 pub(crate) mod orphans;

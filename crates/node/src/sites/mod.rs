@@ -5,6 +5,7 @@ pub(crate) mod damage;
 pub(crate) mod groups;
 pub(crate) mod hosts;
 pub(crate) mod leaderless;
+pub(crate) mod lost_groups;
 pub(crate) mod ownership;
 pub(crate) mod registry;
 pub(crate) mod route;

@@ -11,8 +11,8 @@ use crate::cluster::term::wire::Access;
 use crate::concurrency::table_locks::{TableLockRequest, is_ddl_lock};
 use crate::metadata::prepared_registry::PreparedRecord;
 use crate::shared::context::NodeContext;
-use crate::shared::lost_groups::has_lost_quorum;
 use crate::shared::orphans::{has_unprepared_orphan, may_have_orphans, settle_group};
+use crate::sites::lost_groups::has_lost_all_members;
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, probes};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
@@ -144,7 +144,7 @@ impl Locker<'_> {
         }
         for site in sites {
             // Each group that cannot respond would cost a timeout, while the table's writers wait.
-            while !has_lost_quorum(self.node, &self.node.catalog.latest(), site)
+            while !has_lost_all_members(self.node.role.term.as_ref(), &self.node.catalog.latest(), site)
                 && has_unprepared_orphan(self.node, site).await
             {
                 probes::rare("locks: an exclusive lock waits for the commit of a failed node");

@@ -8,8 +8,8 @@
 
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
-use crate::shared::lost_groups::has_lost_quorum;
 use crate::shared::serving::maintenance_options;
+use crate::sites::lost_groups::has_lost_all_members;
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag, probes};
 use atoll_ports::cluster::{CatalogAccess as _, CommitControl as _, NodeInfo, SchemaChanges as _};
@@ -46,7 +46,7 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
         let Ok(open) = node.sites.get(site) else { continue };
         // Check whether the site responds.
         if damaged_sites::is_damaged(node, &definitions, site)
-            || has_lost_quorum(node, &definitions, site)
+            || has_lost_all_members(node.role.term.as_ref(), &definitions, site)
             || open.site.in_doubt().await.is_err()
         {
             continue;
@@ -70,7 +70,7 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
     if !definitions.placement().can_mark_site_stale(site, false) {
         return Ok(());
     }
-    if has_lost_quorum(node, &definitions, site) {
+    if has_lost_all_members(node.role.term.as_ref(), &definitions, site) {
         return mark_lost_groups_stale(node).await;
     }
     // The outage may already be over.
@@ -88,13 +88,15 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
     Ok(())
 }
 
-/// Marks the replicas in all groups without a quorum stale. The groups of a region fail together.
+/// Marks the replicas in all groups without members stale. The groups of a region fail together.
 async fn mark_lost_groups_stale(node: &Arc<NodeContext>) -> Result<()> {
     let txn = Txn::begin_queueing(node, maintenance_options());
     txn.lock_definitions(&[]).await?;
     let catalog = txn.catalog();
     let mut names = vec![];
-    for group in catalog.sites().groups().filter(|group| has_lost_quorum(node, &catalog, group.id)) {
+    for group in
+        catalog.sites().groups().filter(|group| has_lost_all_members(node.role.term.as_ref(), &catalog, group.id))
+    {
         names.push((group.id, group.name.clone()));
     }
     for (group, name) in &names {
@@ -104,7 +106,7 @@ async fn mark_lost_groups_stale(node: &Arc<NodeContext>) -> Result<()> {
     }
     commit_replica_change(node, txn).await?;
     let groups: Vec<&str> = names.iter().map(|(_, name)| name.as_str()).collect();
-    tracing::warn!(?groups, "replica groups have lost their quorum; their replicas were marked stale");
+    tracing::warn!(?groups, "replica groups have lost their members; their replicas were marked stale");
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use super::closed::FollowerState;
 use super::context::{HostSites, HostView};
 use crate::cluster::term::term_ended;
 use crate::sites::groups::{GroupSite, unavailable};
+use crate::sites::lost_groups::has_lost_all_members;
 use atoll_model::{Catalog, Cause, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId, probes};
 use atoll_ports::site::Site;
 use parking_lot::RwLock;
@@ -13,11 +14,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum time that a request waits for a host. Once a host has been unreachable for longer, requests fail at once.
 pub(super) const HOST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a group whose region is lost. The request's transaction may hold locks that other regions need.
+const LOST_REGION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before a request is repeated although the route has not changed.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
@@ -118,6 +121,8 @@ pub(super) struct Router {
     route: watch::Sender<Route>,
     /// The members, if they are external databases.
     external_members: RwLock<Vec<SiteId>>,
+    /// True if all members are in one region.
+    is_confined: AtomicBool,
     pub(super) follower: RwLock<FollowerState>,
     /// The branches and point reads of this node since [`Router::take_requests`].
     requests: AtomicU64,
@@ -127,9 +132,19 @@ impl Router {
     pub(super) fn new(definition: &Definition, hosts: Weak<dyn HostView>) -> Router {
         let route = watch::Sender::new(Route::Undefined);
         let external_members = RwLock::default();
+        let is_confined = AtomicBool::new(false);
         let follower = RwLock::default();
         let requests = AtomicU64::new(0);
-        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, follower, requests }
+        Router {
+            id: definition.id,
+            name: definition.name.clone(),
+            hosts,
+            route,
+            external_members,
+            is_confined,
+            follower,
+            requests,
+        }
     }
 
     pub(super) fn count_request(&self) {
@@ -149,7 +164,32 @@ impl Router {
         self.hosts()?.context()?.sites.upgrade().ok_or_else(term_ended)
     }
 
+    /// Returns true if the group is confined to another region, and all its members have left the term.
+    pub(super) fn is_region_lost(&self) -> bool {
+        if !self.is_confined.load(Ordering::Relaxed) {
+            return false;
+        }
+        let (Ok(hosts), Ok(sites)) = (self.hosts(), self.sites()) else { return false };
+        hosts.catalog().is_ok_and(|catalog| {
+            catalog.sites().region_of(self.id) != sites.regions().local()
+                && has_lost_all_members(hosts.assigning_term(), &catalog, self.id)
+        })
+    }
+
+    /// Waits briefly for a lost region. The group's new host would wait much longer for a leader.
+    async fn wait_for_region(&self) -> Result<()> {
+        let mut wait = Wait::new(LOST_REGION_TIMEOUT);
+        while self.is_region_lost() {
+            if wait.is_over() {
+                return Err(unavailable(&self.name, "its region is unreachable"));
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+
     pub(super) fn set_members(&self, catalog: &Catalog) {
+        self.is_confined.store(catalog.sites().is_confined(self.id), Ordering::Relaxed);
         let mut members = catalog.sites().storage_sites(self.id);
         members.retain(|member| catalog.sites().get(member).is_some_and(|site| site.engine != SiteEngine::Embedded));
         *self.external_members.write() = members;
@@ -184,16 +224,31 @@ impl Router {
     where
         F: Future<Output = Result<T>>,
     {
-        self.call_within(HOST_TIMEOUT, request).await
+        self.call_host(HOST_TIMEOUT, true, request).await
     }
 
-    /// Like [`Router::call`], but waits at most `limit` for a host.
+    /// Like [`Router::call`], for a request that the host can answer without any member. It waits at most `limit`.
     pub(super) async fn call_within<T, F>(&self, limit: Duration, request: impl Fn(Arc<Destination>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        self.call_host(limit, false, request).await
+    }
+
+    async fn call_host<T, F>(
+        &self,
+        limit: Duration,
+        needs_members: bool,
+        request: impl Fn(Arc<Destination>) -> F,
+    ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
         let mut wait = Wait::new(limit);
         loop {
+            if needs_members && self.is_region_lost() {
+                Box::pin(self.wait_for_region()).await?;
+            }
             let destination = match self.current() {
                 Some(destination) => destination,
                 None => Box::pin(self.wait_for_host(&mut wait)).await?,

@@ -72,6 +72,7 @@ impl Site for RoutedSite {
 
     fn is_down(&self) -> bool {
         match self.router.route() {
+            Route::Host(_) | Route::Unassigned if self.router.is_region_lost() => true,
             Route::Host(host) => host.is_down(),
             Route::Unassigned | Route::TermEnded => false,
             Route::Undefined | Route::Dropped => true,

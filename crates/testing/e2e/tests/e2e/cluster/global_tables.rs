@@ -162,7 +162,7 @@ fn unique_values_and_sequences_of_a_regional_table_span_the_nodes_of_all_regions
 
     // A probe waits for an uncommitted value, also for one that is on its way to another region.
     run(&mut europe, "BEGIN; INSERT INTO users (region, email) VALUES ('europe', 'bob')");
-    run(&mut europe, "UPDATE users SET region = 'america' WHERE email = 'europe2'");
+    run(&mut europe, "UPDATE users SET region = 'america', id = -3 WHERE email = 'europe2'");
     run(&mut asia, "SET lock_timeout = '200ms'");
     for email in ["bob", "europe2"] {
         let insert = format!("INSERT INTO users (region, email) VALUES ('asia', '{email}')");
