@@ -4,6 +4,8 @@
 //! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
 //! latest version of the row that it locks, and never has to start again.
 
+mod regional;
+
 use super::authorized::AuthorizedPlan;
 use super::bound::history;
 use super::bound::plan::RowPlan;
@@ -144,7 +146,8 @@ impl<'a> Run<'a> {
         let stored = earlier.as_ref().unwrap_or(&self.point.table);
         let (key, fragments) = self.locate(stored)?;
         if fragments.len() > 1
-            && let Some((_, row)) = Box::pin(self.find_in_region(stored, (&key, fragments.clone()), positions)).await?
+            && let Some((_, row)) =
+                Box::pin(self.find_key_in_region(stored, (&key, fragments.clone()), positions)).await?
         {
             return self.result(None, Some(row), positions);
         }
@@ -228,66 +231,23 @@ impl<'a> Run<'a> {
         };
         let fragment = self.point.table.fragment(0);
         self.plan.declare_reads(txn, false);
-        let Some(rows) = self.search_index(&fragment, index, key, positions).await? else { return Ok(None) };
+        let rows = self.search_index(&fragment, index, key, positions).await?;
         self.count_lookup(Some(index), !rows.is_empty());
         metrics::record_statement(1);
-        Ok(Some(rows))
+        rows.into_iter()
+            .map(|values| self.result_row(positions, values.into_iter()))
+            .collect::<Result<Vec<_>>>()
+            .map(Some)
     }
 
-    /// Searches the fragments of this node's region, each at its own time. A row that has the values is the only one at
-    /// that time. Otherwise the evaluator asks all fragments in one snapshot, because the row may have moved.
-    async fn select_in_region(&self, index: IndexId, positions: &[usize]) -> Result<Option<Vec<Row>>> {
-        let stored = &*self.point.table;
-        let txn = self.cx.txn;
-        let is_usable = self.plan.can_use_all_indexes(txn) && stored.earlier_layout(txn).is_none();
-        let key = is_usable.then(|| self.index_key(index)).flatten();
-        let Some(key) = key.filter(|key| !key.iter().any(Value::is_null)) else { return Ok(None) };
-        for position in self.fragments_in_region(stored, stored.positions()) {
-            txn.set_reads_announced(true);
-            let rows = self.search_index(&stored.fragment(position), index, key.clone(), positions).await?;
-            if let Some(rows) = rows.filter(|rows| !rows.is_empty()) {
-                self.count_lookup(Some(index), true);
-                metrics::record_statement(1);
-                return Ok(Some(rows));
-            }
-            // The search has opened a snapshot without a timestamp.
-            txn.begin_statement().await?;
-        }
-        Ok(None)
-    }
-
-    /// Returns those of several fragments that belong to this node's region.
-    fn fragments_in_region(&self, stored: &StoredTable, fragments: Range<usize>) -> Vec<usize> {
-        let regions = self.cx.cluster.regions();
-        let Some(local) = regions.local() else { return Vec::new() };
-        let placement = self.plan.catalog.placement();
-        fragments.filter(|position| placement.region_of(&stored.table.fragments[*position]) == Some(local)).collect()
-    }
-
-    /// Looks for a key in this node's region, like [`Run::select_in_region`]. Returns the fragment and the row.
-    async fn find_in_region(
-        &self,
-        stored: &StoredTable,
-        (key, fragments): (&[Value], Range<usize>),
-        positions: &[usize],
-    ) -> Result<Option<(usize, Row)>> {
-        for position in self.fragments_in_region(stored, fragments) {
-            if let Some(row) = self.cx.txn.get_single_row(&stored.fragment(position), key, positions).await? {
-                return Ok(Some((position, row)));
-            }
-            self.cx.txn.begin_statement().await?;
-        }
-        Ok(None)
-    }
-
-    /// Returns the rows of a fragment that have the values of a unique index, unless the evaluator must decode them.
+    /// Searches a unique index, and returns the stored values at `positions`.
     async fn search_index(
         &self,
         fragment: &FragmentRef,
         index: IndexId,
         key: Vec<Value>,
         positions: &[usize],
-    ) -> Result<Option<Vec<Row>>> {
+    ) -> Result<Vec<Row>> {
         let txn = self.cx.txn;
         txn.site_for_read(fragment);
         let columns = positions.to_vec();
@@ -297,12 +257,15 @@ impl<'a> Run<'a> {
         let mut chunks = txn.scan_rows(fragment, request, ColumnMask::ALL)?;
         let mut rows = Vec::new();
         while let Some(chunk) = chunks.try_next().await? {
-            let RowChunk::Decoded { rows: found, .. } = chunk else { return Ok(None) };
-            for values in found {
-                rows.push(self.result_row(positions, values.into_iter())?);
+            match chunk {
+                RowChunk::Decoded { rows: found, .. } => rows.extend(found),
+                RowChunk::Batch(batch) => {
+                    let types = Vec::from_iter(positions.iter().map(|at| fragment.table.columns[*at].ty.clone()));
+                    rows.extend(crate::rows::from_batch(&batch, &types)?);
+                }
             }
         }
-        Ok(Some(rows))
+        Ok(rows)
     }
 
     /// Returns the stored values to search in an index. Errors and values that no row can have are left to the
@@ -388,6 +351,11 @@ impl<'a> Run<'a> {
             self.count_lookup(None, is_found);
             u64::from(is_found)
         };
+        if let Access::RegionalIndex(index) = self.point.access {
+            let changed = Box::pin(self.change_in_region(index)).await;
+            let is_changed = changed.map_err(|error| self.plan.redact(error, self.cx.txn))?;
+            return Ok(is_changed.then(|| route.count()).map(|()| 1));
+        }
         let count = match &self.point.operation {
             Operation::Select(_) => Err(Error::internal("a query changes no rows")),
             Operation::Insert(rows, constraints) => Box::pin(self.insert(rows, constraints)).await,
@@ -425,10 +393,14 @@ impl<'a> Run<'a> {
     }
 
     async fn update(&self, update: &Update) -> Result<bool> {
+        let (key, fragments) = self.locate(&self.point.table)?;
+        let Some(old) = self.lock(key, fragments, LockMode::NoKeyExclusive).await? else { return Ok(false) };
+        self.update_locked(update, old).await.map(|()| true)
+    }
+
+    async fn update_locked(&self, update: &Update, old: Row) -> Result<()> {
         let stored = &*self.point.table;
         let table = &self.point.table.table;
-        let (key, fragments) = self.locate(stored)?;
-        let Some(old) = self.lock(key, fragments, LockMode::NoKeyExclusive).await? else { return Ok(false) };
         let environment = self.environment();
         let mut backend = Detached;
         let mut new = old.clone();
@@ -439,7 +411,7 @@ impl<'a> Run<'a> {
         }
         change::normalize(table, &mut new);
         update.constraints.check(&mut evaluator, stored, std::slice::from_ref(&new), self.cx.interrupt).await?;
-        self.cx.txn.write(table, vec![RowChange::Update { old, new }], WriteMode::Plain).await.map(|()| true)
+        self.cx.txn.write(table, vec![RowChange::Update { old, new }], WriteMode::Plain).await
     }
 
     /// Lets the site compute the new values. Returns whether the row exists, or `None` if that is not possible.
@@ -484,15 +456,9 @@ impl<'a> Run<'a> {
         let needed = self.plan.large_values.locked;
         txn.check_writable(&stored.table)?;
         txn.lock_table(&stored.table, TableLock::Write).await?;
-        // A lock on a missing key in another region would make that region take part in the commit.
-        let mut likely = None;
-        if fragments.len() > 1 {
-            let found = Box::pin(self.find_in_region(stored, (&keys[0], fragments.clone()), &stored.key)).await?;
-            likely = found.map(|(position, _)| position);
-        }
         let mut restarts = Restarts::default();
         loop {
-            for position in likely.take().into_iter().chain(fragments.clone()) {
+            for position in fragments.clone() {
                 let mut locked = match txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait, needed).await {
                     Ok(locked) => locked,
                     Err(error) => {

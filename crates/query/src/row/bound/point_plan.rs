@@ -38,7 +38,7 @@ pub(crate) struct Point {
     pub(crate) limit: Option<Box<Limit>>,
 }
 
-/// How a point plan finds its row. A change always has [`Access::Key`].
+/// How a point plan finds its row. A change has [`Access::Key`] or [`Access::RegionalIndex`].
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
     /// By the primary key.
@@ -49,8 +49,8 @@ pub(crate) enum Access {
     GlobalIndex(Option<IndexId>),
     /// By a unique index of a table with one fragment.
     LocalIndex(IndexId),
-    /// By a unique index of a regional table, if the row is in this node's region.
-    RegionalIndex(IndexId),
+    /// By a unique index of a regional table, or else by its primary key, if the row is in this node's region.
+    RegionalIndex(Option<IndexId>),
 }
 
 pub(crate) enum Operation {
@@ -89,7 +89,7 @@ impl Point {
         let Relation::Project(input, output) = root else { return None };
         match &**input {
             Relation::Modify(input, modify) if output.is_empty() => {
-                change(input, modify, sources).filter(|point| point.can_run(root))
+                change(input, modify, sources, catalog).filter(|point| point.can_run(root))
             }
             _ => query(root, input, output, sources, catalog),
         }
@@ -113,7 +113,10 @@ impl Point {
             Access::LockedKey(..) => self.table.is_placed_by_key(),
             Access::GlobalIndex(_) => table.is_placed_by_values(),
             Access::LocalIndex(_) => table.fragments.len() == 1,
-            Access::RegionalIndex(id) => table.index(id).is_some_and(|index| !table.is_fragment_local(&index.columns)),
+            Access::RegionalIndex(None) => !self.table.is_placed_by_key(),
+            Access::RegionalIndex(Some(id)) => {
+                table.index(id).is_some_and(|index| !table.is_fragment_local(&index.columns))
+            }
         };
         let may_take_long = matches!(self.access, Access::LocalIndex(_) | Access::RegionalIndex(_));
         let allows = |call: &FunctionCall| {
@@ -141,15 +144,23 @@ fn query(
     }
     let (scan, _) = algebra::filtered_scan(query.input)?;
     let table = &sources.find_stored(&scan.table)?.table;
+    let global = table.global_indexes.iter().map(|global| Access::GlobalIndex(global.index));
+    let is_regional = has_regional_fragments(table, catalog);
+    let by_index = |id| if is_regional { Access::RegionalIndex(Some(id)) } else { Access::LocalIndex(id) };
+    let local = searchable_indexes(scan).map(by_index);
+    let mut accesses = [Access::Key].into_iter().chain(global).chain(local);
+    accesses.find_map(|access| with_access(&query, access))
+}
+
+fn searchable_indexes(scan: &Scan) -> impl Iterator<Item = IndexId> {
     let is_searchable = |index: &&algebra::Index| {
         index.kind == IndexKind::Entries && index.is_unique && index.keys.iter().all(|key| key.is_exact)
     };
-    let global = table.global_indexes.iter().map(|global| Access::GlobalIndex(global.index));
-    let is_regional = table.fragments.len() > 1 && catalog.placement().is_regional(table);
-    let by_index = if is_regional { Access::RegionalIndex } else { Access::LocalIndex };
-    let local = scan.table.indexes.iter().filter(is_searchable).map(|index| by_index(IndexId(index.id)));
-    let mut accesses = [Access::Key].into_iter().chain(global).chain(local);
-    accesses.find_map(|access| with_access(&query, access))
+    scan.table.indexes.iter().filter(is_searchable).map(|index| IndexId(index.id))
+}
+
+fn has_regional_fragments(table: &Table, catalog: &Catalog) -> bool {
+    table.fragments.len() > 1 && catalog.placement().is_regional(table)
 }
 
 /// Returns true for an INSERT that would have a point plan if it needed no identity values.
@@ -196,8 +207,8 @@ impl<'a> Unwrapped<'a> {
 fn select(query: &Unwrapped<'_>, sources: &Sources, access: Access) -> Option<Point> {
     let index = match access {
         Access::Key | Access::LockedKey(..) => None,
-        Access::GlobalIndex(index) => index,
-        Access::LocalIndex(index) | Access::RegionalIndex(index) => Some(index),
+        Access::GlobalIndex(index) | Access::RegionalIndex(index) => index,
+        Access::LocalIndex(index) => Some(index),
     };
     let (scan, table, key) = keyed_scan(query.input, sources, index)?;
     let mut positions = Vec::new();
@@ -211,7 +222,7 @@ fn select(query: &Unwrapped<'_>, sources: &Sources, access: Access) -> Option<Po
     Some(Point { table, access, key, operation: Operation::Select(positions), limit: query.limit.clone() })
 }
 
-fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point> {
+fn change(input: &Relation, modify: &Modify, sources: &Sources, catalog: &Catalog) -> Option<Point> {
     if !modify.generated.is_empty() || !modify.row_checks.is_empty() || needs_hidden_values(modify) {
         return None;
     }
@@ -220,12 +231,19 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
         let table = sources.find_stored(&modify.table)?.clone();
         return Some(Point { table, access: Access::Key, key: Vec::new(), operation, limit: None });
     }
-    let (scan, table, key) = keyed_scan(input, sources, None)?;
+    let (scan, _) = algebra::filtered_scan(input)?;
+    let is_regional = has_regional_fragments(&sources.find_stored(&scan.table)?.table, catalog);
+    let by_index = |index: Option<IndexId>| Some((index, keyed_scan(input, sources, index)?));
+    let (index, (scan, table, key)) =
+        by_index(None).or_else(|| searchable_indexes(scan).filter(|_| is_regional).map(Some).find_map(by_index))?;
     let operation = match modify.actions.as_slice() {
         [(None, Action::Update(assignments))] => Operation::Update(update(assignments, modify, scan, &table)?),
         [(None, Action::Delete)] => Operation::Delete,
         _ => return None,
     };
+    if is_regional && (index.is_some() || !table.is_placed_by_key()) {
+        return Some(Point { table, access: Access::RegionalIndex(index), key, operation, limit: None });
+    }
     // Locking a key in several fragments pays off only for counters, whose updates would often have to start again.
     let is_counter = matches!(&operation, Operation::Update(update) if update.formulas.is_some());
     (table.is_placed_by_key() || is_counter).then_some(Point {

@@ -284,6 +284,7 @@ impl RowPlan {
         let is_postgres =
             |site: &SiteId| self.catalog.sites().get(site).is_some_and(|own| own.engine == SiteEngine::Postgres);
         update.formulas.is_some()
+            && matches!(point.access, Access::Key)
             && self.sources.sites.iter().any(is_postgres)
             && table
                 .fragments

@@ -159,6 +159,11 @@ fn unique_values_and_sequences_of_a_regional_table_span_the_nodes_of_all_regions
     assert_eq!(expect_sql_error(&mut asia, "INSERT INTO users (region, email) VALUES ('asia', 'ann')").0, "23505");
     assert_eq!(rows(&mut asia, "SELECT region FROM users WHERE email = 'ann'"), ["europe"]);
     assert_eq!(rows(&mut asia, "SELECT product FROM orders WHERE id = 1"), ["8"]);
+    run(&mut asia, "UPDATE users SET balance = 5 WHERE email = 'ann'");
+    run(&mut europe, "UPDATE users SET balance = balance + 1 WHERE email = 'ann'; DELETE FROM orders WHERE id = 1");
+    assert_eq!(rows(&mut europe, "SELECT balance FROM users WHERE email = 'ann'"), ["6"]);
+    run(&mut europe, "DELETE FROM users WHERE email = 'ann'");
+    assert_eq!(rows(&mut asia, "SELECT count(*) FROM users WHERE email = 'ann'"), ["0"]);
 
     // A probe waits for an uncommitted value, also for one that is on its way to another region.
     run(&mut europe, "BEGIN; INSERT INTO users (region, email) VALUES ('europe', 'bob')");
@@ -220,6 +225,7 @@ fn nodes_of_other_regions_continue_when_one_is_cut_off_during_commits() -> TestR
         await_rows(&cluster, id, "SELECT sum(price) FROM products", &["200"])?;
     }
     await_rows(&cluster, 2, "UPDATE users SET balance = balance WHERE region = 'europe' AND id = -1", &[])?;
+    await_rows(&cluster, 2, "UPDATE users SET balance = 100 WHERE email = 'europe2'", &[])?;
     await_rows(&cluster, 2, "SELECT id FROM users WHERE email = 'europe2'", &["-2"])?;
     await_rows(&cluster, 2, "UPDATE products SET price = 1000 WHERE id = 20", &[])?;
     await_rows(&cluster, 1, SERVING_COPIES, &["5,6"])?;
