@@ -2,17 +2,23 @@
 //!
 //! Invariant: a statement only records what it wants. The coordinator's jobs do the work, so it survives crashes.
 
+use super::access::open_for_log;
+use super::save;
 use crate::shared::EngineShared;
 use atoll_backup::RepositoryStore;
 use atoll_backup::log::{Forks, LogArchive};
 use atoll_model::{
-    CatalogCommand, Error, ErrorKind, LogPosition, PromotionTarget, Result, StandbyChange, StandbyPhase,
+    CatalogCommand, CatalogVersion, Error, ErrorKind, LogPosition, PromotionTarget, Result, StandbyChange,
+    StandbyOptions, StandbyPhase,
 };
 use atoll_ports::site::BranchOptions;
 use atoll_ports::standby::ReplayStatus;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The key of the [ID](atoll_model::Standby::id) of the last demotion that was asked to stop.
+const CANCELED_DEMOTION_KEY: &str = "standby/canceled_demotion";
 
 const DETACH_HINT: &str = "If the repository is lost, PROMOTE WITH (detach) keeps what the standby has applied.";
 
@@ -40,6 +46,9 @@ pub(crate) async fn applied_position(engine: &EngineShared) -> Result<Option<Log
 /// # Errors
 /// `NotInPrerequisiteState`, or any error from the repository.
 pub(crate) async fn begin_promotion(engine: &EngineShared, target: PromotionTarget, is_detached: bool) -> Result<()> {
+    if !is_detached && target == PromotionTarget::Latest && cancel_demotion(engine).await? {
+        return Ok(());
+    }
     let catalog = engine.cluster.catalog();
     // In any other phase, the catalog rejects the change or continues the running promotion.
     let mut generation = (!is_detached).then_some(0);
@@ -56,6 +65,53 @@ pub(crate) async fn begin_promotion(engine: &EngineShared, target: PromotionTarg
         generation = generation.and(Some(next));
     }
     change(engine, StandbyChange::BeginPromotion { target, generation }).await
+}
+
+/// Asks a demotion in progress to stop, unless it has handed over. Returns true if the cluster is the primary again.
+async fn cancel_demotion(engine: &EngineShared) -> Result<bool> {
+    let Some(id) = running_demotion(engine) else { return Ok(false) };
+    save(&*engine.cluster.job_store(), CANCELED_DEMOTION_KEY, &id).await?;
+    while running_demotion(engine) == Some(id) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(!engine.cluster.catalog().is_standby())
+}
+
+fn running_demotion(engine: &EngineShared) -> Option<CatalogVersion> {
+    let standby = engine.cluster.catalog().standby().clone()?;
+    (standby.phase == StandbyPhase::Demoting).then_some(standby.id)
+}
+
+/// Checks that the demotion in progress should continue.
+///
+/// # Errors
+/// `NotInPrerequisiteState` if it should be canceled, or any error from the job store.
+pub(crate) async fn check_demotion(engine: &EngineShared) -> Result<()> {
+    let stored = engine.cluster.job_store().get(CANCELED_DEMOTION_KEY).await?;
+    let canceled: Option<CatalogVersion> = stored.and_then(|json| serde_json::from_slice(&json).ok());
+    if canceled.is_some() && canceled == running_demotion(engine) {
+        return Err(refusal("PROMOTE was run before the handover"));
+    }
+    check_can_follow(engine).await
+}
+
+/// Starts a demotion. What can be known to hold it up is refused here, because writes stop at once.
+///
+/// # Errors
+/// `NotInPrerequisiteState`, `SiteUnavailable`, or any error from the repository.
+pub(crate) async fn begin_demotion(engine: &EngineShared, options: StandbyOptions) -> Result<()> {
+    let catalog = engine.cluster.catalog();
+    if let Some(repository) = catalog.repositories().logged().filter(|_| !catalog.is_standby()) {
+        check_can_follow(engine).await?;
+        Box::pin(open_for_log(engine, repository)).await?;
+        let replicas = engine.cluster.views().leaderless_replicas().await;
+        if let Some(replica) = replicas.iter().find(|replica| replica.counts.is_none()) {
+            let message = format!("cannot demote while site \"{}\" is down", catalog.sites().name_of(replica.site));
+            return Err(Error::new(ErrorKind::SiteUnavailable, message)
+                .detail("It may have writes to leaderless tables that no other site has."));
+        }
+    }
+    change(engine, StandbyChange::Demote(options)).await
 }
 
 /// Checks that a standby can be expected to reach a point of the log.

@@ -4,7 +4,9 @@ use super::backup::take_flag;
 use super::context::ClusterContext;
 use super::rejoin;
 use super::restore::log_end;
-use crate::backups::standby::{await_demotion, await_promotion, begin_promotion, change, check_can_follow};
+use crate::backups::standby::{
+    await_demotion, await_promotion, begin_demotion, begin_promotion, change, check_can_follow,
+};
 use atoll_backup::log::LogEnd;
 use atoll_model::{Error, PromotionTarget, Result, SiteMapping, StandbyChange, StandbyOptions, StandbyPhase};
 use atoll_ports::session::Notice;
@@ -58,8 +60,7 @@ async fn promote(cx: &ClusterContext<'_>, as_of: Option<&str>, mut given: Vec<(N
 async fn demote(cx: &ClusterContext<'_>, mut given: Vec<(Name, String)>) -> Result<()> {
     let wait = take_flag(&mut given, "wait")?.unwrap_or(true);
     let options = options(&given, "DEMOTE")?;
-    check_can_follow(cx.shared).await?;
-    change(cx.shared, StandbyChange::Demote(options)).await?;
+    begin_demotion(cx.shared, options).await?;
     if wait { await_demotion(cx.shared).await } else { Ok(()) }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the handover is written only when the archive has every commit, and nothing is archived after it.
 
-use crate::backups::standby::{change, check_can_follow};
+use crate::backups::standby::{change, check_demotion};
 use crate::backups::{BackupFlags, Job, back_up, standby_needs_backup};
 use crate::shared::EngineShared;
 use atoll_backup::RepositoryStore;
@@ -25,12 +25,13 @@ impl Demotion<'_> {
     /// Returns the stamp that the archive must reach, or `None` if the demotion has ended.
     pub(in crate::jobs) async fn prepare(&self, status: &LogStatus) -> Result<Option<Stamp>> {
         let engine = self.engine;
-        if let Some(end) = handover(&engine.repository(self.repository).await?, status.archived.log).await? {
-            return self.follow(end).await.map(|()| None);
+        // A deposed coordinator may have written an earlier handover for a demotion that was canceled.
+        if handover(&engine.repository(self.repository).await?, status.archived.log).await? == Some(status.archived) {
+            return self.follow(status.archived).await.map(|()| None);
         }
         // The statement's own commit may not have reached all nodes yet.
         change(engine, StandbyChange::Demote(self.options.clone())).await?;
-        match check_can_follow(engine).await {
+        match check_demotion(engine).await {
             Err(error) if error.kind() == ErrorKind::NotInPrerequisiteState => {
                 tracing::warn!(%error, "canceled a demotion");
                 return change(engine, StandbyChange::Cancel(error.message().to_owned())).await.map(|()| None);

@@ -7,7 +7,7 @@ use crate::backups::access::record_claim;
 use crate::backups::standby::{applied_position, change};
 use crate::jobs::rounds::next_round;
 use crate::shared::EngineShared;
-use atoll_backup::log::Forks;
+use atoll_backup::log::{Forks, LogArchive};
 use atoll_backup::standbys::{LEASE_WAIT, clusters_with_leases, handover};
 use atoll_backup::{RepositoryStore, claim_for_promotion};
 use atoll_model::{
@@ -90,7 +90,10 @@ async fn exclude_primary(engine: &EngineShared, store: &RepositoryStore) -> Resu
     if let Some(position) = applied_position(engine).await? {
         let forks = Forks::read(store.objects()).await?;
         let log = forks.after(position).last().map_or(position.log, |fork| fork.log);
-        if forks.successor(log).is_none() && handover(store, log).await?.is_some() {
+        if forks.successor(log).is_none()
+            && let Some(end) = handover(store, log).await?
+            && LogArchive::new(store.objects().clone(), log).end().await? == end.stamp
+        {
             return Ok(true);
         }
     }

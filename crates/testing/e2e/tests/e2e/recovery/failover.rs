@@ -212,6 +212,24 @@ fn switchover_and_the_way_back_lose_no_commit() -> io::Result<()> {
 }
 
 #[test]
+fn demotion_that_cannot_end_is_refused_or_canceled() -> io::Result<()> {
+    let vault = Vault::new()?;
+    let server = Atoll::start();
+    let primary = &mut vault.start_primary(&server, "")?;
+    vault.mount("primary", "empty")?;
+    assert_eq!(expect_sql_error(primary, "DEMOTE").0, "55000");
+    run(primary, "INSERT INTO t VALUES (2)");
+    vault.mount("primary", "disk")?;
+    // This promotion cancels the demotion or reverses it, depending on how far that has come.
+    run(primary, "DEMOTE WITH (wait = false)");
+    run(primary, "PROMOTE");
+    run(primary, "INSERT INTO t VALUES (3)");
+    await_archive(primary);
+    assert_eq!(vault.restore(&mut connect(&Atoll::start()), "latest"), ["1", "2", "3"]);
+    Ok(())
+}
+
+#[test]
 fn failover_fences_a_primary_that_returns_and_restores_follow_the_fork() -> io::Result<()> {
     let vault = Vault::new()?;
     let [mut first, second, third] = [(); 3].map(|()| Atoll::start());
