@@ -58,13 +58,15 @@ impl<'a> Layouts<'a> {
     fn place_root(&mut self, source: &Table) -> Result<Placed> {
         let chooser = SiteChooser { own: self.own, follow: self.follow, source };
         let is_partitioned = self.follow.source.placement().has_declared_fragments(source);
+        let fresh = chooser.allocation();
+        let stored = self.own.allocations.get(&source.id);
         let earlier = self.earlier(source).filter(|own| {
             !is_derived(own)
                 && self.own.placement().has_declared_fragments(own) == is_partitioned
                 && (is_partitioned || self.keeps_sharding(own, source))
+                && (fresh.region.is_none() || stored.is_some_and(|own| own.region == fresh.region))
         });
-        let allocation = earlier.and_then(|own| self.own.allocations.get(&own.id).cloned());
-        let allocation = allocation.unwrap_or_else(|| chooser.allocation());
+        let allocation = earlier.and(stored).cloned().unwrap_or(fresh);
         let mut table = source.without_shards();
         let origins: Vec<Option<usize>>;
         if let Some(own) = earlier.filter(|_| !is_partitioned) {
@@ -74,7 +76,11 @@ impl<'a> Layouts<'a> {
             origins = (0..own.fragments.len()).map(Some).collect();
         } else {
             table.fragments.retain(|fragment| fragment.bounds.salted_key().is_none());
-            origins = matching_partitions(&table, earlier);
+            let stays = |at: &usize, theirs: &Fragment| {
+                earlier.is_some_and(|own| chooser.keeps_region(theirs, &own.fragments[*at]))
+            };
+            let matches = matching_partitions(&table, earlier).into_iter().zip(&table.fragments);
+            origins = matches.map(|(origin, theirs)| origin.filter(|at| stays(at, theirs))).collect();
             table.fragments = self.mirror(&table, earlier, &origins, &chooser, &allocation)?.into();
             if let Some(own) = earlier {
                 self.keep_shards(&mut table, own, &origins);

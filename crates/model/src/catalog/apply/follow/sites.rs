@@ -76,6 +76,13 @@ impl SiteChooser<'_> {
         [theirs, in_zones].into_iter().find(|own| !self.own.sites.groups_of(Some(own)).is_empty())
     }
 
+    /// Returns false if the primary stores a partition in a region that the standby has, but does not use for it.
+    pub(super) fn keeps_region(&self, theirs: &Fragment, own: &Fragment) -> bool {
+        let wanted = self.follow.source.placement().locality_of(theirs).and_then(|theirs| self.locality(theirs));
+        self.counterparts(&theirs.replicas).is_some()
+            || wanted.is_none_or(|wanted| self.own.placement().region_of(own) == Some(wanted.region.as_str()))
+    }
+
     /// Returns what a table with a region column survives on the standby, or `None` if that lacks one of its regions.
     fn survival(&self) -> Option<Survival> {
         let regions = self.source.regions();
