@@ -3,7 +3,7 @@
 //! A row of a derived table is stored with its parent row. To *write* such a row, the transaction takes a key share
 //! lock on the parent row. The parent then cannot be deleted, nor moved, because a move deletes it from its fragment.
 //! The lookup can therefore be cached ([`LockedParents`]). To *find* an existing row, the transaction's snapshot is
-//! enough, because locking the row later reveals whether it has changed.
+//! enough, because locking the row later reveals whether it has changed. A write confirms the fragment of a locked row.
 
 use super::branches::Branches;
 use super::catalog::CatalogView;

@@ -12,6 +12,7 @@ mod cascade;
 mod cascade_order;
 mod child_rows;
 mod children;
+mod colocated;
 mod copies;
 mod entries;
 pub(super) mod event_buffer;
@@ -153,16 +154,24 @@ impl Writer<'_> {
     /// Determines the fragments of the old and the new rows.
     async fn place(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<Vec<PlacedChange>> {
         let placement_positions = table.placement_positions();
-        let mut placed = Vec::with_capacity(changes.len());
+        let mut placed: Vec<PlacedChange> = Vec::with_capacity(changes.len());
+        let mut located: Vec<Option<usize>> = vec![];
+        if self.may_have_followed_parent(table) {
+            located = Box::pin(self.locate_locked(table, &changes)).await?;
+        }
         for change in changes {
-            let (from, to) = match &change {
-                RowChange::Insert(row) => (None, Some(self.placement.place_for_write(table, row).await?)),
-                RowChange::Delete(row) => (Some(self.placement.place_in_snapshot(table, row).await?), None),
-                RowChange::Update { old, new } => {
-                    let from = self.placement.place_in_snapshot(table, old).await?;
-                    let keeps_fragment = placement_positions.iter().all(|p| old[*p].matches(&new[*p]));
-                    let to = if keeps_fragment { from } else { self.placement.place_for_write(table, new).await? };
-                    (Some(from), Some(to))
+            let from = match (&change, located.get(placed.len()).copied().flatten()) {
+                (RowChange::Insert(_), _) => None,
+                (_, Some(position)) => Some(position),
+                (RowChange::Update { old, .. } | RowChange::Delete(old), None) => {
+                    Some(self.placement.place_in_snapshot(table, old).await?)
+                }
+            };
+            let to = match &change {
+                RowChange::Delete(_) => None,
+                RowChange::Update { old, new } if placement_positions.iter().all(|p| old[*p].matches(&new[*p])) => from,
+                RowChange::Insert(new) | RowChange::Update { new, .. } => {
+                    Some(self.placement.place_for_write(table, new).await?)
                 }
             };
             placed.push(PlacedChange { change, from, to });

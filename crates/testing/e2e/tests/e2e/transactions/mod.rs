@@ -2,6 +2,7 @@
 
 mod anomalies;
 mod as_of;
+mod colocated_rows;
 mod column_changes;
 mod concurrent_ddl;
 mod implicit_blocks;
