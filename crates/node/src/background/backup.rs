@@ -26,17 +26,20 @@ use atoll_ports::cluster::{
     SnapshotControl as _, TransactionSettings as _,
 };
 use atoll_ports::digest::whole_rows;
+use atoll_ports::join::join_all;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica};
 use atoll_ports::task::delay_point;
 use atoll_protocol::locks::Mode;
 use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// The number of snapshots that are opened at once between regions, while commits may be paused.
+const MAX_DISTANT_OPENINGS: usize = 64;
 
 pub(crate) struct BackupService {
     node: Arc<NodeContext>,
@@ -176,31 +179,37 @@ fn needs_pause(node: &NodeContext, catalog: &Catalog, replicas: &[Replica]) -> b
 /// Opens mutually consistent snapshots. Returns the branch of each replica, and the time.
 async fn open_branches(txn: &Txn, replicas: &[Replica]) -> Result<(Vec<Arc<dyn Branch>>, i64)> {
     let node = txn.node();
-    let mut opened = BTreeMap::<_, Arc<dyn Branch>>::new();
-    let mut branches = vec![];
     replicas.iter().for_each(|replica| txn.snapshots().announce(replica.site));
     txn.fix_snapshot().await?;
     let time = clock::now();
-    for replica in replicas {
-        // A branch that reads at a timestamp sees the latest leaderless rows, even while their replica is rebuilt.
-        let needs_own_branch = replica.table.leaderless().is_some() && node.role.uses_timestamps();
-        let branch = match opened.entry((replica.site, needs_own_branch)) {
-            Entry::Occupied(entry) => Arc::clone(entry.get()),
-            Entry::Vacant(entry) => {
-                let branch = if needs_own_branch {
-                    let site = node.sites.get(replica.site)?.site;
-                    site.begin(txn.options()).await?
-                } else {
-                    txn.snapshots().branch_for_read(replica.site).await?
-                };
-                branch.take_snapshot().await?;
-                entry.insert(branch.clone());
-                branch
-            }
-        };
-        branches.push(branch);
+    // A branch that reads at a timestamp sees the latest leaderless rows, even while their replica is rebuilt.
+    let key_of =
+        |replica: &Replica| (replica.site, replica.table.leaderless().is_some() && node.role.uses_timestamps());
+    let keys: Vec<(SiteId, bool)> = replicas.iter().map(key_of).collect();
+    let mut seen = BTreeSet::new();
+    let distinct: Vec<(SiteId, bool)> = keys.iter().copied().filter(|key| seen.insert(*key)).collect();
+    let mut opened = BTreeMap::new();
+    for chunk in distinct.chunks(if node.role.is_distant() { MAX_DISTANT_OPENINGS } else { 1 }) {
+        let mut openings = vec![];
+        for (site, needs_own_branch) in chunk {
+            openings.push(open_branch(txn, *site, *needs_own_branch));
+        }
+        for (key, branch) in chunk.iter().zip(join_all(openings).await) {
+            opened.insert(*key, branch?);
+        }
     }
-    Ok((branches, time))
+    Ok((keys.iter().map(|key| opened[key].clone()).collect(), time))
+}
+
+async fn open_branch(txn: &Txn, site: SiteId, needs_own_branch: bool) -> Result<Arc<dyn Branch>> {
+    let branch = if needs_own_branch {
+        let site = txn.node().sites.get(site)?.site;
+        site.begin(txn.options()).await?
+    } else {
+        txn.snapshots().branch_for_read(site).await?
+    };
+    branch.take_snapshot().await?;
+    Ok(branch)
 }
 
 /// Returns true if a site is an external database, or a replica group with such a member.

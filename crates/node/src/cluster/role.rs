@@ -41,6 +41,11 @@ impl ClusterRole {
         self.term.as_ref().is_none_or(|term| term.all_nodes_run(release))
     }
 
+    /// Returns true if the nodes may be in several regions.
+    pub(crate) fn is_distant(&self) -> bool {
+        self.term.as_ref().is_some_and(|term| term.links().is_distant())
+    }
+
     /// Returns true if a node is known to have a damaged store. False on a standalone server.
     pub(crate) fn is_damaged(&self, node: NodeId) -> bool {
         self.term.as_ref().is_some_and(|term| term.links().is_damaged(node))

@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The longest pause of commits.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same between regions, where a pause takes about ten round trips.
+const DISTANT_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A drain that ends within this time has met no long commit. A pause waits for one, up to a number of drains.
 const QUICK_DRAIN: Duration = Duration::from_millis(100);
@@ -202,7 +204,8 @@ pub(crate) async fn pause_at_stamp<T>(
         delay_point("capture: while commits are paused").await;
         open.await.map(|opened| (opened, stamp))
     };
-    let opened = timeout(PAUSE_TIMEOUT, paused).await.map_err(|_| busy())??;
+    let limit = if node.role.is_distant() { DISTANT_PAUSE_TIMEOUT } else { PAUSE_TIMEOUT };
+    let opened = timeout(limit, paused).await.map_err(|_| busy())??;
     // A node that is still a member has held the lock throughout. Commits need not wait for its lease.
     node.role.confirm_term().await?;
     Ok(opened)
