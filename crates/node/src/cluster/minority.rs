@@ -11,7 +11,8 @@
 //!
 //! - The node has the catalog that was current when it left its last term, because it held a shared catalog lock until
 //!   then.
-//! - The node has exclusive use of its sites, and no other node has used them since.
+//! - The node has exclusive use of its sites, and no other node has used them since. If nodes that were cut off
+//!   together with it have, it serves only leaderless tables.
 //! - In-doubt transactions stay in doubt, and the fragments that they affect are not served.
 //!
 //! See Kistler and Satyanarayanan, *Disconnected Operation in the Coda File System*, TOCS 10(1), 1992, for the same
@@ -65,6 +66,14 @@ impl MinorityState {
     /// Excludes fragments that have in-doubt transactions from being served.
     pub fn withhold_fragments(self, in_doubt: BTreeSet<FragmentId>) -> MinorityState {
         MinorityState { in_doubt, ..self }
+    }
+
+    /// Also excludes the fragments of all but leaderless tables.
+    pub fn only_leaderless(mut self) -> MinorityState {
+        for table in self.catalog.tables().values().filter(|table| table.leaderless().is_none()) {
+            self.in_doubt.extend(table.fragments.iter().map(|fragment| fragment.id));
+        }
+        self
     }
 
     fn serves(&self, table: &Table, fragment: &Fragment) -> bool {

@@ -16,6 +16,9 @@ pub(super) const INVITE_VERSION: u8 = 2;
 /// The protocol version that introduced [`ConsensusRequest::Lease`] and [`ConsensusRequest::TakeOver`].
 pub(super) const LEASE_VERSION: u8 = 3;
 
+/// The protocol version that introduced [`ConsensusRequest::MayBeFenced`].
+pub(super) const REGIONS_VERSION: u8 = 6;
+
 /// A request from one replica to another.
 #[derive(Serialize, Deserialize)]
 pub(super) enum ConsensusRequest {
@@ -39,6 +42,9 @@ pub(super) enum ConsensusRequest {
     Lease { voter: u64, request: LeaseRequest },
     /// The leader's request to start an election now. The response is true if the node has done so.
     TakeOver,
+    /// Asks whether the node has applied the fence of an incarnation, or the end of its term. The response is false
+    /// only if it certainly never has. Only the nodes of a distant cluster send this.
+    MayBeFenced { epoch: u64, incarnation_id: u64 },
 }
 
 /// A request of [`atoll_protocol::lease`].

@@ -435,6 +435,9 @@ impl RpcHandler for Consensus {
             ConsensusRequest::Identify => wire::encode(node_id),
             ConsensusRequest::Invite(members) => wire::encode(&self.accept_invitation(members)?),
             ConsensusRequest::Cluster => wire::encode(&self.cluster()),
+            ConsensusRequest::MayBeFenced { epoch, incarnation_id } => {
+                wire::encode(&self.may_have_applied_fence(epoch, incarnation_id))
+            }
             ConsensusRequest::Lease { voter, request } => wire::encode(&self.leases.handle(from, voter, request)),
         }
     }

@@ -4,9 +4,16 @@
 
 use super::Consensus;
 use super::entry::Command;
-use atoll_model::Result;
+use super::message::{ConsensusRequest, REGIONS_VERSION};
+use crate::wire;
+use atoll_model::{NodeId, Result};
 use atoll_ports::site::Site;
+use atoll_ports::transport::Service;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for a node to say whether it knows of a fence.
+const FENCE_INQUIRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The current term, as applied on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,6 +42,21 @@ impl Consensus {
     /// Returns true if this node has applied the end of the term `epoch`, or the fence of the incarnation.
     pub fn is_fenced(&self, epoch: u64, incarnation_id: u64) -> bool {
         self.peer.replica.read(|state| state.head.is_fenced(epoch, incarnation_id))
+    }
+
+    /// Like [`Consensus::is_fenced`], but also true until this process has applied all that an earlier one may have.
+    pub(super) fn may_have_applied_fence(&self, epoch: u64, incarnation_id: u64) -> bool {
+        let is_replaying = self.peer.last_entry_at_start.is_some_and(|last| self.applied_index() < last.index);
+        is_replaying || self.is_fenced(epoch, incarnation_id)
+    }
+
+    /// Returns true if another node confirms that it has never known of the fence of an incarnation, nor of the end of
+    /// the term `epoch`. All nodes must run release 0.6.0.
+    pub async fn is_unfenced_at(&self, node: NodeId, epoch: u64, incarnation_id: u64) -> bool {
+        let request = wire::encode_since(REGIONS_VERSION, &ConsensusRequest::MayBeFenced { epoch, incarnation_id });
+        let (Some(address), Ok(request)) = (self.address(node), request) else { return false };
+        let response = self.peer.transport.call(&address, Service::Consensus, request, FENCE_INQUIRY_TIMEOUT).await;
+        response.is_ok_and(|response| matches!(wire::decode::<bool>(&response), Ok(false)))
     }
 
     /// Returns the cluster metadata for the coordinator of `epoch`. Reads and writes fail once it has been replaced.

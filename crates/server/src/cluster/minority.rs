@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::Instant;
 
 use atoll_front::Availability;
 use atoll_macros::dyn_async;
@@ -103,6 +102,26 @@ async fn until_coordinator_or_removed(role: &mut watch::Receiver<Role>, is_remov
     }
 }
 
+/// Returns true if other nodes have used this node's sites since its lease expired.
+///
+/// The nodes of a region that is cut off go on using each other's sites for a while. That leaves the replicas of
+/// leaderless tables intact, unless one of them is a coordinator that has removed this node, and may have purged them.
+///
+/// # Errors
+/// Fails if this cannot be ruled out.
+async fn check_late_users(terms: &TermManager, state: &MinorityState) -> Result<bool> {
+    let mut users = terms.sites.last_uses();
+    users.retain(|(_, last_used)| *last_used > state.lease_expiry());
+    let writer = *terms.joined_as.borrow();
+    for (node, _) in &users {
+        if !terms.consensus.is_distant() || !terms.consensus.is_unfenced_at(*node, state.epoch(), writer).await {
+            let reason = "other nodes have used this node's sites since it left the term";
+            return Err(Error::new(ErrorKind::CannotConnectNow, reason));
+        }
+    }
+    Ok(!users.is_empty())
+}
+
 /// A node running in minority mode.
 struct MinorityNode {
     node: Arc<Node>,
@@ -123,18 +142,14 @@ impl MinorityNode {
         let state =
             last_node.minority_state().ok_or_else(|| cannot_enter("the catalog may have changed without this node"))?;
         let epoch = state.epoch();
-        let check = |last_used: Option<Instant>| match last_used {
-            Some(last_used) if last_used > state.lease_expiry() => {
-                Err(cannot_enter("other nodes have used this node's sites since it left the term"))
-            }
-            _ => Ok(()),
-        };
         // Also check before closing the sites, to avoid aborting other nodes' transactions needlessly.
-        check(terms.sites.last_used())?;
+        check_late_users(terms, &state).await?;
         let closed_sites = ClosedSitesGuard { terms: terms.clone(), has_ended: Arc::default() };
-        check(terms.sites.close(epoch).await?)?;
+        terms.sites.close(epoch).await?;
+        let has_late_users = check_late_users(terms, &state).await?;
         let in_doubt = terms.engine.store().in_doubt_fragments().into_iter().map(FragmentId).collect();
         let state = state.withhold_fragments(in_doubt);
+        let state = if has_late_users { state.only_leaderless() } else { state };
         tracing::warn!(
             fragments = state.served_fragments(),
             "no majority is reachable; serving only the data that is stored solely on this node"

@@ -14,8 +14,8 @@ use std::time::Duration;
 /// The number of new locks after which a node gives up those that it does not use.
 const MAX_CACHE_GROWTH: usize = 16_384;
 
-/// The time after a recall at which a distant node requests a shared lock again. A script of DDL statements on one table
-/// thus need not recall it for each.
+/// The time after a recall at which a distant node requests a shared lock again. A script of DDL statements on one
+/// table thus need not recall it for each.
 const RETAKE_DELAY: Duration = Duration::from_millis(500);
 
 /// A cluster-wide lock that a transaction holds or requests.

@@ -31,8 +31,9 @@
 //! - The server whose number v uses issues no value between the floor and that ceiling or last value.
 //!
 //! A grant is not stored. Its ceiling is within the server's durable limit, and a restarted server waits for
-//! [`max_wait`], as if it had just granted a lease to an unknown node. The longest duration is therefore fixed for a set
-//! of servers. A sealed server reports its final clock only after its grant has ended, so no lease outlasts that set.
+//! [`max_wait`], as if it had just granted a lease to an unknown node. The longest duration is therefore fixed for a
+//! set of servers. A sealed server reports its final clock only after its grant has ended, so no lease outlasts the
+//! set.
 //!
 //! Like [`crate::lease`], this assumes that the rates of the nodes' monotonic clocks are within 1% of real time.
 

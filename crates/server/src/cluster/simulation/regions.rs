@@ -37,6 +37,9 @@ fn commits_take_at_most_one_round_trip(console: &mut Console) -> Result<(), Stri
     for node in 1..=NODES {
         let statement = format!("UPDATE t{node} SET n = n + 1 WHERE id = 1");
         console.query(node, &statement)?;
+        // This recalls the node's lock on the table, which it must take again by itself.
+        console.query(node % NODES + 1, &format!("ALTER TABLE t{node} ADD COLUMN note text"))?;
+        console.cluster.run_for(Duration::from_secs(3));
         let started_at = console.cluster.elapsed();
         console.query(node, &statement)?;
         let time = console.cluster.elapsed() - started_at;

@@ -60,7 +60,7 @@ impl SiteServer {
             fenced: tokio::sync::Mutex::default(),
             closed: watch::Sender::default(),
             started_at: Instant::now(),
-            last_used_micros: AtomicU64::new(0),
+            last_uses: parking_lot::Mutex::default(),
             offload_reads_until: AtomicU64::new(0),
             offload_branches_until: AtomicU64::new(0),
         })))
@@ -83,21 +83,24 @@ impl SiteServer {
     /// Rejects requests from all other nodes until the server is [reopened](SiteServer::open). `epoch` is the latest
     /// epoch that this node has seen.
     ///
-    /// When this method returns, other nodes' transactions have ended unless they are prepared. Returns the time at
-    /// which another node last used the sites, or `None` if no node has.
+    /// When this method returns, other nodes' transactions have ended unless they are prepared.
     ///
     /// # Errors
     /// `CoordinatorChanged` if the sites have been used in a newer epoch.
-    pub async fn close(&self, epoch: u64) -> Result<Option<Instant>> {
+    pub async fn close(&self, epoch: u64) -> Result<()> {
         self.0.closed.send_replace(true);
         self.0.host.admit(epoch).await?;
-        Ok(self.last_used())
+        Ok(())
     }
 
-    /// Returns the time at which another node last used the sites.
-    pub fn last_used(&self) -> Option<Instant> {
-        let micros = self.0.last_used_micros.load(Ordering::Relaxed);
-        (micros > 0).then(|| self.0.started_at + Duration::from_micros(micros))
+    /// Returns the nodes that have used the sites, each with the time at which it last did.
+    pub fn last_uses(&self) -> Vec<(NodeId, Instant)> {
+        let mut uses = vec![];
+        for (node, last_use) in &*self.0.last_uses.lock() {
+            let micros = last_use.load(Ordering::Relaxed);
+            uses.extend((micros > 0).then(|| (*node, self.0.started_at + Duration::from_micros(micros))));
+        }
+        uses
     }
 
     /// Resumes serving other nodes.
@@ -129,8 +132,8 @@ impl RpcHandler for SiteServer {
         Ok(response.into())
     }
 
-    async fn handle_stream(&self, _: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
-        let (sender, mut session, opening) = StreamSession::open(&self.0, opening)?;
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
+        let (sender, mut session, opening) = StreamSession::open(&self.0, from, opening)?;
         let server = self.0.clone();
         let is_shared = session.is_shared();
         let role = session.take_role();

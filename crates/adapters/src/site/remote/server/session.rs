@@ -17,7 +17,7 @@ use crate::site::remote::frames::{Inbox, Outbox};
 use crate::site::remote::wire::{
     self, BranchStatus, Command, Greeting, NO_BRANCH, Notification, ReplicaRef, Request, SenderHeader, StreamHeader,
 };
-use atoll_model::{Error, Result, SiteEngine, probes};
+use atoll_model::{Error, NodeId, Result, SiteEngine, probes};
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::scheduler::RoleTerms;
 use atoll_ports::site::{Branch, BranchOptions, RangeScan, Replica, RowStream};
@@ -30,6 +30,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -76,11 +77,17 @@ pub(super) struct StreamSession {
     out: Outbox,
     /// Present while a branch runs on the event loop.
     inline: Option<InlinePermit>,
+    /// The client's entry in [`SharedState::last_uses`].
+    last_use: Arc<AtomicU64>,
 }
 
 impl StreamSession {
     /// Parses the first frame of a stream. Returns the sender's header, the new session and the rest of the message.
-    pub(super) fn open(server: &Arc<SharedState>, mut message: Bytes) -> Result<(SenderHeader, StreamSession, Bytes)> {
+    pub(super) fn open(
+        server: &Arc<SharedState>,
+        from: NodeId,
+        mut message: Bytes,
+    ) -> Result<(SenderHeader, StreamSession, Bytes)> {
         let first = Inbox::default()
             .next_frame(&mut message)?
             .ok_or_else(|| wire::malformed_message(&"the opening frame is missing"))?;
@@ -111,6 +118,7 @@ impl StreamSession {
             reported_owner: None,
             out: Outbox::default(),
             inline: None,
+            last_use: server.last_uses.lock().entry(from).or_default().clone(),
         };
         Ok((sender, session, message))
     }
@@ -139,7 +147,7 @@ impl StreamSession {
     pub(super) async fn serve(mut self, mut message: Bytes, rpc_stream: RpcStream) -> Result<()> {
         let RpcStream { outgoing, mut incoming } = rpc_stream;
         let mut inbox = Inbox::default();
-        self.server.record_use();
+        self.server.record_use(&self.last_use);
         loop {
             while let Some(frame) = inbox.next_frame(&mut message)? {
                 let command: Command<'static> = wire::read(&mut &frame[..])?;
@@ -159,7 +167,7 @@ impl StreamSession {
                 next = incoming.next() => match next {
                     Some(next) => {
                         message = next?;
-                        self.server.record_use();
+                        self.server.record_use(&self.last_use);
                     }
                     None => return Ok(()),
                 },

@@ -1,10 +1,11 @@
 //! The state that all requests to a node's sites share, and the checks that admit a request.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result, SiteId, Timestamp};
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, Timestamp};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -90,8 +91,8 @@ pub(super) struct SharedState {
     /// True if requests from other nodes are rejected.
     pub(super) closed: watch::Sender<bool>,
     pub(super) started_at: Instant,
-    /// The time of the last message on a stream from another node, in microseconds since `started_at`.
-    pub(super) last_used_micros: AtomicU64,
+    /// The time of the last message on a stream from each other node, in microseconds since `started_at`.
+    pub(super) last_uses: parking_lot::Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>,
     /// The time until which point reads are sent to the workers, in microseconds since `started_at`. Set after a slow
     /// read, which probably went to disk.
     pub(super) offload_reads_until: AtomicU64,
@@ -151,8 +152,8 @@ impl SharedState {
     }
 
     /// Records that another node has just used the sites.
-    pub(super) fn record_use(&self) {
-        self.last_used_micros.store(self.now().max(1), Ordering::Relaxed);
+    pub(super) fn record_use(&self, last_use: &AtomicU64) {
+        last_use.store(self.now().max(1), Ordering::Relaxed);
     }
 
     pub(super) fn now(&self) -> u64 {

@@ -11,7 +11,8 @@ use std::io;
 const ROLES: &str = "
     SELECT DISTINCT region FROM atoll.nodes
     WHERE is_coordinator OR is_leader OR holds_timestamp_lease
-       OR 'node' || node IN (SELECT leader FROM atoll.groups WHERE name LIKE 'default%')";
+       OR node IN (SELECT s.node FROM atoll.groups g JOIN atoll.sites s ON s.name = leader
+                   WHERE g.name LIKE 'default%')";
 
 /// Repeats a statement on one node until it returns these rows. It may fail meanwhile.
 fn await_rows(cluster: &Cluster, id: usize, sql: &str, expected: &[&str]) -> io::Result<()> {
@@ -74,6 +75,44 @@ fn witness_stores_nothing_and_keeps_the_majority_of_two_regions() -> TestResult 
 }
 
 #[test]
+#[ignore = "long tier: waits for minority mode in five nodes"]
+fn region_of_several_nodes_serves_leaderless_tables_while_it_is_cut_off() -> TestResult {
+    let (cluster, mut distance) = regions::start(&["a", "b", "b", "c", "c"]);
+    let client = &mut connect(cluster.node(1));
+    let options =
+        "replication = 'leaderless', sites = 'main, node4, node5', replicas = 3, write_quorum = 1, read_quorum = 1";
+    run(client, &format!("CREATE TABLE t (id int PRIMARY KEY) WITH ({options})"));
+    await_rows(&cluster, 1, "SELECT count(*) FROM atoll.nodes WHERE is_voter", &["5"])?;
+    await_rows(&cluster, 4, "SELECT count(*) FROM t", &["0"])?;
+    // A node that is cut off during a change of the catalog, such as one of the allocator, never enters the mode.
+    for attempt in 1.. {
+        let offsets = [4, 5].map(|id| (id, cluster.node(id).log_output().len()));
+        let have_logged =
+            |text: &str| offsets.iter().all(|(id, start)| cluster.node(*id).log_output()[*start..].contains(text));
+        distance.cut("c");
+        let has_decided = |(id, start): &(usize, usize)| {
+            let log = cluster.node(*id).log_output();
+            ["no majority is reachable", "could not enter minority mode"]
+                .iter()
+                .any(|text| log[*start..].contains(text))
+        };
+        cluster.eventually("the nodes have noticed the cut", |_| Ok(offsets.iter().all(has_decided)))?;
+        if have_logged("no majority is reachable") {
+            break;
+        }
+        assert!(attempt < 3, "{}", cluster.node(4).log_output());
+        distance.heal();
+        [4, 5].into_iter().try_for_each(|id| await_rows(&cluster, id, "SELECT txid_current() > 0", &["t"]))?;
+    }
+    for id in [4, 5] {
+        await_rows(&cluster, id, &format!("INSERT INTO t VALUES ({id})"), &[])?;
+    }
+    distance.heal();
+    await_rows(&cluster, 1, "SELECT id FROM t ORDER BY id", &["4", "5"])?;
+    Ok(())
+}
+
+#[test]
 fn existing_node_gets_and_loses_a_region_with_a_restart() -> TestResult {
     let mut cluster = Cluster::start(1);
     let client = &mut connect(cluster.node(1));
@@ -101,7 +140,8 @@ fn voters_and_default_groups_survive_a_region_with_most_of_the_nodes() -> TestRe
     let (mut cluster, _distance) = regions::start(&["a", "a", "a", "a", "b", "c"]);
     await_rows(&cluster, 1, "SELECT region FROM atoll.nodes WHERE is_voter ORDER BY 1", &["a", "b", "c"])?;
     let members = "SELECT DISTINCT string_agg(n.region, '' ORDER BY n.region) FROM atoll.group_members m
-                   JOIN atoll.nodes n ON m.member = 'node' || n.node WHERE group_name LIKE 'default%' GROUP BY group_name";
+                   JOIN atoll.sites s ON s.name = m.member JOIN atoll.nodes n ON n.node = s.node
+                   WHERE group_name LIKE 'default%' GROUP BY group_name";
     await_rows(&cluster, 1, members, &["abc"])?;
     cluster.wait_for_default_groups()?;
     await_rows(&cluster, 1, "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY) WITH (fragments = 6)", &[])?;
