@@ -5,6 +5,7 @@
 
 use super::sites;
 use crate::catalog::apply::services::changefeeds;
+use crate::table_options::DEFAULT_REGION_SETTING;
 use crate::{
     Catalog, DatabaseId, Error, ErrorKind, PersistentMap, Result, SchemaId, Securable, SessionDefault, SiteEngine,
     SiteMapping, Table, new_role_key,
@@ -23,6 +24,13 @@ pub(super) fn prepare(
     if !source.changefeeds.is_empty() {
         warnings.insert("changefeeds are not restored".to_owned());
         changefeeds::remove_changefeeds(source);
+    }
+    let lacks_region = |own: &SessionDefault| {
+        own.name == DEFAULT_REGION_SETTING && !own.value.is_empty() && !target.sites.regions().contains(own.value.as_str())
+    };
+    if source.session_defaults.iter().any(lacks_region) {
+        warnings.insert(format!("{DEFAULT_REGION_SETTING} is not restored where it names a missing region"));
+        source.session_defaults.retain(|own| !lacks_region(own));
     }
     for topic in source.topics.values_mut().filter_map(|topic| topic.broker.as_mut()) {
         let name = mapping.target_of(&topic.site).unwrap_or(&topic.site);
