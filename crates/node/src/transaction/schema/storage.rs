@@ -161,9 +161,21 @@ impl StorageChange<'_> {
             let definition = Arc::new(table.with_target_layout());
             table.target_fragments().iter().for_each(|target| replicas.extend(replicas_of(&definition, target)));
         }
+        // Writers wait meanwhile, and the participants may be in other regions.
+        let mut by_participant: BTreeMap<_, Vec<Replica>> = BTreeMap::new();
         for replica in replicas {
-            self.branches.branch_at(replica.site).await?.define(&replica, None).await?;
+            by_participant.entry(self.node.sites.participant(replica.site)?).or_default().push(replica);
         }
+        let mut definitions = Vec::with_capacity(by_participant.len());
+        for replicas in by_participant.into_values() {
+            definitions.push(async move {
+                for replica in replicas {
+                    self.branches.branch_at(replica.site).await?.define(&replica, None).await?;
+                }
+                Ok::<(), Error>(())
+            });
+        }
+        join_all(definitions).await.into_iter().collect::<Result<()>>()?;
         for (id, table) in next.tables().updated_since(previous.tables()) {
             if table.is_entry_table() && !previous.tables().contains_key(id) {
                 self.define_table(previous, next, None, table).await?;

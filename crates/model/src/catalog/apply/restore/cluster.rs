@@ -26,7 +26,9 @@ pub(super) fn prepare(
         changefeeds::remove_changefeeds(source);
     }
     let lacks_region = |own: &SessionDefault| {
-        own.name == DEFAULT_REGION_SETTING && !own.value.is_empty() && !target.sites.regions().contains(own.value.as_str())
+        own.name == DEFAULT_REGION_SETTING
+            && !own.value.is_empty()
+            && !target.sites.regions().contains(own.value.as_str())
     };
     if source.session_defaults.iter().any(lacks_region) {
         warnings.insert(format!("{DEFAULT_REGION_SETTING} is not restored where it names a missing region"));
