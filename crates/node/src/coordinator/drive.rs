@@ -13,13 +13,12 @@ use super::recover::{finish_branch, prepared_name};
 use super::{Coordinator, TransactionOptions, log};
 use crate::audit;
 use crate::cluster::term::{NodeRequest, Term};
-use crate::sites::groups::decisions;
+use crate::sites::groups::{REGIONAL_DECISION_DELAY, decisions};
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp, invariant, probes};
 use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Site};
 use atoll_ports::task::{self, delay_point};
 use atoll_protocol::commit::{BranchAccess, Commit, Committed, DecisionStorage, Effect, Input, Options, Participant};
-use atoll_protocol::parallel::VERDICT_DELAY;
 use atoll_protocol::{Decision, TransactionId, recovery, snapshot};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -196,7 +195,7 @@ impl CommitDriver {
             let effects = self.machine.step(self.coordinator.now(), input);
             self.apply_effects(effects).await;
             // Locks that must not wait allow only so much time for the decision.
-            if is_decided && self.plan.responds_early && started_at.elapsed() < VERDICT_DELAY * 3 / 4 {
+            if is_decided && self.plan.responds_early && started_at.elapsed() < REGIONAL_DECISION_DELAY * 3 / 4 {
                 self.respond_early();
             }
         }

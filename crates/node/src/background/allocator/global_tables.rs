@@ -36,6 +36,10 @@ pub(super) async fn follow_groups(node: &Arc<NodeContext>) -> Result<bool> {
 
 fn next_command(catalog: &Catalog, table: &Table) -> Option<CatalogCommand> {
     let wanted: BTreeSet<SiteId> = catalog.global_tables().groups().ok()?.into_iter().collect();
+    // A staging table of a restore gets further copies once it is visible.
+    if catalog.schemas().is_temporary(table.name.schema()) {
+        return None;
+    }
     let fragment = table.fragments.first().filter(|fragment| !fragment.lost)?;
     let step = if let Some(change) = &table.repartitioning.replica_change {
         // The change would wait forever for a copy in a group that is gone for good.

@@ -114,5 +114,6 @@ pub(crate) use replication::roster::Roster;
 pub(crate) use replication::setup::DriverContext;
 pub(crate) use replication::writer_pause::WriterPause;
 pub(crate) use site::{GroupSite, not_hosted};
+pub(crate) use transactions::commit::REGIONAL_DECISION_DELAY;
 pub(crate) use transactions::inquiry::{Inquiry, request_status};
 pub(crate) use transactions::status::unavailable_info as unavailable_group;

@@ -77,11 +77,13 @@ fn check(catalog: &Catalog, before: &Catalog, table: &Table, command: &CatalogCo
     let target_scheme = table.target_layout().filter(|_| becomes_global).map(|layout| &layout.fragmentation);
     let scheme = target_scheme.unwrap_or(&table.fragmentation);
     let is_adopted = |fragment: &Fragment| !fragment.adopted.is_empty();
+    // The staging tables of a restore are in a temporary schema too.
+    let is_requested = matches!(command, CatalogCommand::CreateTable(_) | CatalogCommand::Layout { .. });
     let reason = if matches!(scheme, Fragmentation::Derived { .. }) {
         "A table cannot be co-located with a global table, and needs only a foreign key to it."
     } else if *scheme != Fragmentation::None {
         "A global table has one fragment."
-    } else if catalog.schemas.is_temporary(table.name.schema()) {
+    } else if is_requested && catalog.schemas.is_temporary(table.name.schema()) {
         "It is temporary."
     } else if catalog.topics.contains_key(&table.id) {
         "It is a topic."

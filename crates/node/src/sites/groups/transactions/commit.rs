@@ -43,6 +43,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::DropGuard;
 
+/// Like [`VERDICT_DELAY`], for a two-phase commit in a regional group. Its decision takes several distant round trips.
+pub(crate) const REGIONAL_DECISION_DELAY: Duration = Duration::from_secs(2);
+
 /// Time that a logged commit waits for a quorum before the client receives an error with an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a commit waits for a quorum to be available before it is rejected without being logged.
@@ -268,8 +271,12 @@ impl Leader {
             // The client of a two-phase commit across regions need not wait for a regional group either.
             let is_regional = handle.driver.setup.group.region().is_some();
             let may_respond_early = is_regional && prepared_as.is_some_and(|name| !is_held(name));
-            work.writes.verdict_due_at =
-                (!vote.participants.is_empty() || may_respond_early).then(|| Instant::now() + VERDICT_DELAY);
+            let delay = if vote.participants.is_empty() {
+                may_respond_early.then_some(REGIONAL_DECISION_DELAY)
+            } else {
+                Some(VERDICT_DELAY)
+            };
+            work.writes.verdict_due_at = delay.map(|delay| Instant::now() + delay);
             let (pending, proposal) = self.clock.propose(vote.floor, work.writes.clone(), is_prepare);
             costly_invariant!(proposal > vote.floor, "a proposal is above its floor");
             work.ballot = Some(Ballot { vote: Vote { proposal, ..vote }, marker });

@@ -90,6 +90,13 @@ fn global_table_is_a_reference_table_of_a_sharded_cluster() -> TestResult {
     assert_eq!(rows(&mut client, "SELECT count(*) FROM orders"), ["19"]);
     assert_eq!(verify_findings(&mut client, "VERIFY"), [""; 0]);
 
+    let repository = tempfile::tempdir()?;
+    let path = repository.path().display();
+    run(&mut client, &format!("BACKUP TO '{path}'"));
+    run(&mut client, &format!("RESTORE TABLE products AS restored FROM '{path}'"));
+    assert_eq!(rows(&mut other, "SELECT count(*), sum(price) FROM restored"), ["19,190"]);
+    assert_eq!(rows(&mut client, "SELECT replication FROM atoll.tables WHERE name = 'restored'"), ["global"]);
+
     for (sql, sqlstate) in [
         ("CREATE TABLE t (id int) WITH (replication = 'global', fragments = 2)", "22023"),
         ("CREATE TABLE t (id int) PARTITION BY LIST (id) WITH (replication = 'global')", "22023"),
