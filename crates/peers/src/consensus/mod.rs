@@ -21,7 +21,7 @@
 //! | `commit`, `retry` | retry a transaction's writes until their outcome is known |
 //! | `members`, `invitation` | add and remove nodes |
 //! | `topology` | the zones of the nodes, and the choice of voters |
-//! | `regions` | the regions of the nodes |
+//! | `regions`, `region_cache` | the regions of the nodes |
 //! | `resets` | the record of damaged nodes |
 //! | `leases` | the leases that the voters grant to nodes |
 //! | `quorum` | confirms the leader for a read |
@@ -52,6 +52,7 @@ mod options;
 mod peer;
 mod quorum;
 mod record;
+mod region_cache;
 mod regions;
 mod registry;
 mod replica;
@@ -123,7 +124,7 @@ pub struct Consensus {
     invitation: Mutex<Option<oneshot::Sender<Vec<String>>>>,
     /// The decoded ledger of resets, and the applied index at which it was read.
     resets: Mutex<(u64, Arc<Ledger>)>,
-    regions: RwLock<regions::RegionCache>,
+    regions: RwLock<region_cache::RegionCache>,
     primary_region: Mutex<Option<String>>,
 }
 

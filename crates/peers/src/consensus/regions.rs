@@ -39,15 +39,6 @@ pub enum Suitability {
     Witness,
 }
 
-/// The decoded value, which is valid until another entry is applied.
-#[derive(Default)]
-pub(super) struct RegionCache {
-    applied_index: u64,
-    /// The stored value and the index of the membership from which `regions` was derived.
-    source: (Option<Vec<u8>>, u64),
-    regions: Arc<Regions>,
-}
-
 impl Consensus {
     /// Returns the regions of the members, from this node's applied state.
     pub fn regions(&self) -> Arc<Regions> {

@@ -136,8 +136,9 @@ fn sockets(config: &ServeConfig) -> Result<Arc<dyn Sockets>> {
     let address = config.cluster.advertised().parse::<SocketAddr>();
     let address = address.map_err(|_| invalid("this node must advertise an IP address".to_owned()))?;
     let network = SimulatedDistance::open(Arc::new(Tcp), address, path.clone());
+    let network = network.map_err(|error| invalid(error.to_string()))?;
     tracing::warn!("the network between regions is simulated");
-    Ok(Arc::new(network.map_err(|error| invalid(error.to_string()))?))
+    Ok(Arc::new(network))
 }
 
 /// Waits until the node has a reason to reject clients immediately, or has failed.

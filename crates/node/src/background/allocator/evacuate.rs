@@ -92,7 +92,7 @@ fn replacement(
         let spares = topology.eligible_nodes().filter(|node| *node != leaving && !others.contains(node));
         let region = catalog.sites().region_of(group).filter(|_| catalog.sites().is_confined(group));
         let spares = spares.filter(|node| region.is_none() || topology.region_of(*node) == region);
-        let spare = spares.min_by_key(|node| (topology.count_in_zone(*node, &others), memberships(*node)));
+        let spare = spares.min_by_key(|node| (topology.crowding(*node, &others), memberships(*node)));
         let spare = spare.ok_or_else(|| no_spare_node_error(&catalog.sites().name_of(group), leaving))?;
         members[position] = topology.nodes[&spare].site;
         is_changed = true;

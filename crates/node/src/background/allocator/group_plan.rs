@@ -90,7 +90,7 @@ impl<'a> GroupPlanner<'a> {
     /// Returns the cost of a member on `node` beside `others`.
     fn cost(&self, node: NodeId, others: &[NodeId]) -> usize {
         let is_elsewhere = self.leader_region.is_some_and(|region| self.topology.region_of(node) != Some(region));
-        self.topology.count_in_zone(node, others) + if is_elsewhere { OTHER_REGION_COST } else { 0 }
+        self.topology.crowding(node, others) + if is_elsewhere { OTHER_REGION_COST } else { 0 }
     }
 
     /// Returns the possible next steps, the most urgent first. The caller applies one and plans again.

@@ -1,7 +1,7 @@
 //! Chooses fragments to move between nodes, without I/O.
 //!
-//! The first goal of balancing is to keep the replicas of a fragment in different zones. The second is to spread each
-//! table evenly, so that all nodes share its load. The third is to balance total bytes.
+//! The first goal of balancing is to keep the replicas of a fragment in different regions and zones. The second is to
+//! spread each table evenly, so that all nodes share its load. The third is to balance total bytes.
 //!
 //! Invariant: each step advances one goal without harming an earlier one, or removes a replica from a node that is not
 //! a target. The process therefore terminates.
@@ -80,13 +80,13 @@ impl<'a> MovePlanner<'a> {
     pub(super) fn balance_step(&self, trigger: Trigger) -> Option<MoveStep> {
         let mean = self.targets.keys().map(|node| self.bytes[node]).sum::<u64>() / self.targets.len().max(1) as u64;
         let gain = |unit: &'a MoveUnit, nodes: &[NodeId], from: NodeId, to: NodeId| {
-            let zone_gain = self.topology.zone_gain(nodes, from, to)?;
+            let separation_gain = self.topology.separation_gain(nodes, from, to)?;
             let spread_gain = self.fragment_count(unit, from).checked_sub(self.fragment_count(unit, to) + 1);
             let gap = self.bytes[&from].saturating_sub(self.bytes[&to]).saturating_sub(unit.bytes);
             // Sites and fragments take their IDs from the same counter.
             let is_allowed = trigger == Trigger::Statement || self.targets[&to].0 > unit.id.0;
             let is_worthwhile = spread_gain.is_some_and(|gain| gain > 0 || gap > mean / IMBALANCE_DIVISOR);
-            (zone_gain > 0 || (is_allowed && is_worthwhile)).then_some((zone_gain, spread_gain, gap.min(unit.bytes)))
+            (separation_gain > 0 || (is_allowed && is_worthwhile)).then_some((separation_gain, spread_gain, gap.min(unit.bytes)))
         };
         let mut best_gain = None;
         let mut best = None;
@@ -116,7 +116,7 @@ impl<'a> MovePlanner<'a> {
     pub(super) fn move_off(&self, unit: &'a MoveUnit, from: NodeId) -> Option<MoveStep> {
         let rank = |node: &NodeId| {
             let remaining = unit.replicas.keys().filter(|other| **other != from);
-            (self.topology.count_in_zone(*node, remaining), self.fragment_count(unit, *node), self.bytes[node])
+            (self.topology.crowding(*node, remaining), self.fragment_count(unit, *node), self.bytes[node])
         };
         let free = self.targets.keys().copied().filter(|node| !unit.replicas.contains_key(node));
         let to = free.min_by_key(|node| (unit.home != Some(self.targets[node]), rank(node)))?;

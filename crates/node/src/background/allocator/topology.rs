@@ -73,7 +73,7 @@ impl Topology {
 
     /// Returns the cost of the regions and zones that `node` shares with the other nodes in `nodes`. A node without a
     /// region or a zone shares none.
-    pub(super) fn count_in_zone<'a>(&self, node: NodeId, nodes: impl IntoIterator<Item = &'a NodeId>) -> usize {
+    pub(super) fn crowding<'a>(&self, node: NodeId, nodes: impl IntoIterator<Item = &'a NodeId>) -> usize {
         let Some(own) = self.nodes.get(&node) else { return 0 };
         let others = nodes.into_iter().filter(|other| **other != node).filter_map(|other| self.nodes.get(other));
         let cost = |other: &NodeState| {
@@ -85,9 +85,9 @@ impl Topology {
     }
 
     /// Returns how much the cost of shared regions and zones falls if `to` replaces `from`, or `None` if it rises.
-    pub(super) fn zone_gain(&self, nodes: &[NodeId], from: NodeId, to: NodeId) -> Option<usize> {
+    pub(super) fn separation_gain(&self, nodes: &[NodeId], from: NodeId, to: NodeId) -> Option<usize> {
         let remaining = nodes.iter().filter(|node| **node != from);
-        self.count_in_zone(from, nodes).checked_sub(self.count_in_zone(to, remaining))
+        self.crowding(from, nodes).checked_sub(self.crowding(to, remaining))
     }
 }
 
