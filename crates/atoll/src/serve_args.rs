@@ -243,7 +243,7 @@ clients"
         set(&mut c.cluster.ca, self.cluster_ca.map(Some));
         set(&mut c.cluster.cert, self.cluster_cert.map(Some));
         set(&mut c.cluster.key, self.cluster_key.map(Some));
-        set(&mut c.cluster.simulated_network, self.simulated_network.map(Some));
+        set(&mut c.simulated_network, self.simulated_network.map(Some));
         set(&mut c.cluster.heartbeat, self.cluster_heartbeat);
         set(&mut c.cluster.timeout, self.cluster_timeout);
         set(&mut c.cluster.election, self.cluster_election);
@@ -377,6 +377,8 @@ mod tests {
         config.tls.client_crl = Some("l".into());
         config.limits.spill_dir = Some("s".into());
         config.node_id = Some(1);
+        config.region = Some("r".into());
+        config.simulated_network = Some("n".into());
         config.password_file = Some("p".into());
         config.backup_key_file = Some("k".into());
         config.extension_directory = Some("e".into());

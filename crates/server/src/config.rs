@@ -53,6 +53,8 @@ pub struct ServeConfig {
     pub region: Option<String>,
     /// If true, this node only votes, and stores no rows.
     pub witness: bool,
+    /// A file that describes delays and cuts between regions, for demonstrations and tests.
+    pub simulated_network: Option<PathBuf>,
     /// The replication of tables without placement options, in a cluster that this node founds.
     pub default_replication: DefaultReplication,
     /// Settings for communication between nodes.
@@ -101,8 +103,6 @@ pub struct ClusterConfig {
     pub election: Election,
     /// True if this node compresses the messages that it sends to other nodes.
     pub compress: bool,
-    /// A file that describes delays and cuts between regions, for demonstrations and tests.
-    pub simulated_network: Option<PathBuf>,
 }
 
 impl ClusterConfig {
@@ -258,6 +258,7 @@ impl Default for ServeConfig {
             zone: None,
             region: None,
             witness: false,
+            simulated_network: None,
             default_replication: DefaultReplication::Quorum,
             cluster: ClusterConfig::default(),
             lock_timeout: Span::seconds(30),
@@ -283,7 +284,6 @@ impl Default for ClusterConfig {
             cert: None,
             key: None,
             compress: false,
-            simulated_network: None,
             heartbeat: Span::seconds(5),
             timeout: Span::seconds(15),
             election: Election::default(),
@@ -484,7 +484,7 @@ mod tests {
         all.backup_key_file = Some("k".into());
         all.extension_directory = Some("e".into());
         all.cluster.advertise = Some("a".into());
-        all.cluster.simulated_network = Some("n".into());
+        all.simulated_network = Some("n".into());
         all.cluster.ca = Some("a".into());
         all.cluster.cert = Some("c".into());
         all.cluster.key = Some("k".into());

@@ -128,7 +128,7 @@ pub async fn start(
 
 /// Returns the network that connects the nodes.
 fn sockets(config: &ServeConfig) -> Result<Arc<dyn Sockets>> {
-    let Some(path) = &config.cluster.simulated_network else { return Ok(Arc::new(Tcp)) };
+    let Some(path) = &config.simulated_network else { return Ok(Arc::new(Tcp)) };
     let invalid = |reason: String| {
         let message = format!("could not simulate the network of \"{}\": {reason}", path.display());
         Error::new(ErrorKind::InvalidParameterValue, message)

@@ -86,7 +86,11 @@ impl<'a> MovePlanner<'a> {
             // Sites and fragments take their IDs from the same counter.
             let is_allowed = trigger == Trigger::Statement || self.targets[&to].0 > unit.id.0;
             let is_worthwhile = spread_gain.is_some_and(|gain| gain > 0 || gap > mean / IMBALANCE_DIVISOR);
-            (separation_gain > 0 || (is_allowed && is_worthwhile)).then_some((separation_gain, spread_gain, gap.min(unit.bytes)))
+            (separation_gain > 0 || (is_allowed && is_worthwhile)).then_some((
+                separation_gain,
+                spread_gain,
+                gap.min(unit.bytes),
+            ))
         };
         let mut best_gain = None;
         let mut best = None;
