@@ -22,6 +22,7 @@ mod ids;
 mod invariants;
 pub mod jsonb;
 pub mod leaderless;
+mod locality;
 pub mod memory;
 mod output;
 pub mod packed;
@@ -51,6 +52,7 @@ pub use error::{InternalErrorObserver, catch_library_panic, is_expected_panic, o
 pub use fragmentation::*;
 pub use ids::*;
 pub use invariants::{broken_invariant, runs_costly_checks};
+pub use locality::{DEFAULT_REGION_SETTING, Locality, Survival};
 pub use output::{Sink, excerpt};
 pub use persistent_map::{PersistentMap, Revision};
 pub use regions::{NodeRegion, Regions, is_region_name};

@@ -9,9 +9,9 @@ use super::formats::{
 use super::option::{Alteration, Scope, TableOption};
 use crate::ReadBalance::{LeastLoaded, Nearest, RoundRobin};
 use crate::{
-    Catalog, CatalogCommand, Conflict, Fragmentation, LayoutRequest, LeaderlessChange, LeaderlessOptions,
-    MAX_FRAGMENTS, NewTable, OnReplicaDown, ReadBalance, RegionOptions, RegionSource, RelationName, Replication,
-    Result, SiteId, Survival, Table, TableChange, Topology,
+    Catalog, CatalogCommand, Conflict, DEFAULT_REGION_SETTING, Fragmentation, LayoutRequest, LeaderlessChange,
+    LeaderlessOptions, MAX_FRAGMENTS, NewTable, OnReplicaDown, ReadBalance, RegionOptions, RegionSource, RelationName,
+    Replication, Result, SiteId, Survival, Table, TableChange, Topology,
 };
 use std::collections::BTreeMap;
 
@@ -66,9 +66,6 @@ macro_rules! table_options {
         }
     };
 }
-
-/// The setting that gives new tables without placement options a region.
-pub const DEFAULT_REGION_SETTING: &str = "atoll.default_region";
 
 const REPLICA_COUNT: Count = Count(64);
 const LAYOUT: Alteration = Alteration::Layout;

@@ -7,6 +7,6 @@ mod definitions;
 mod formats;
 mod option;
 
-pub use definitions::{DEFAULT_REGION_SETTING, TABLE_OPTIONS, TableOptions};
+pub use definitions::{TABLE_OPTIONS, TableOptions};
 pub use formats::{QuoteName, parse_boolean, topology_text, unrecognized};
 pub use option::{Alteration, Scope, TableOption};

@@ -46,7 +46,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("atoll.cache_ttl", "tables"),
     ("atoll.check_ctid_ranges", "on"),
     (RoleLimit::CpuShare.name(), "100"),
-    (atoll_model::table_options::DEFAULT_REGION_SETTING, ""),
+    (atoll_model::DEFAULT_REGION_SETTING, ""),
     (DISABLED_ROUTES, ""),
     ("atoll.distribute", "auto"),
     ("atoll.executor", "auto"),

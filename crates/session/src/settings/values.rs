@@ -126,7 +126,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             "sqlascii" => Ok("SQL_ASCII".into()),
             _ => Err(invalid().hint("Only the UTF8 client encoding is supported.")),
         },
-        atoll_model::table_options::DEFAULT_REGION_SETTING => match lower.as_str() {
+        atoll_model::DEFAULT_REGION_SETTING => match lower.as_str() {
             "" | "none" => Ok(String::new()),
             region if atoll_model::is_region_name(region) => Ok(region.to_owned()),
             _ => Err(invalid()),

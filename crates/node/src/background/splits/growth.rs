@@ -7,19 +7,19 @@
 
 use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain, delayed_split_error};
 use super::growth_policy::{GrowthPolicy, LargeFragment, Readiness};
+use super::sizes::{fragment_size, largest_fragment};
 use super::{RepartitionId, SplitManager, execute, load, spread};
 use crate::rows::Key;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{
     Catalog, Error, ErrorKind, Family, Fragment, FragmentBounds, FragmentId, NodeId, RelationId, RepartitionOp,
-    RepartitionStep, Result, SiteEngine, SiteId, Table, probes,
+    RepartitionStep, Result, SiteEngine, Table, probes,
 };
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, Release, SchemaChanges as _, SiteInfo as _, TransactionSettings as _,
 };
 use atoll_ports::monitor::Monitor;
-use atoll_ports::site::FragmentStatistics;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::task::delay_point;
 use atoll_ports::ticks;
@@ -227,13 +227,6 @@ fn large_unspread_fragments(node: &NodeContext, catalog: &Catalog) -> Vec<LargeF
     fragments
 }
 
-/// Returns the position and the size of a table's largest fragment.
-pub(super) fn largest_fragment(node: &NodeContext, catalog: &Catalog, table: &Table) -> Option<(usize, u64)> {
-    let sizes =
-        (0..table.fragments.len()).map(|position| (position, fragment_size(node, catalog, table, position).bytes));
-    sizes.max_by_key(|(_, bytes)| *bytes)
-}
-
 fn ready_tables(catalog: &Catalog, fragments: &[LargeFragment]) -> BTreeSet<RelationId> {
     let ready = fragments.iter().filter(|fragment| fragment.readiness == Readiness::Ready);
     ready.filter_map(|fragment| catalog.placement().fragment_by_id(fragment.id)).map(|(table, _)| table.id).collect()
@@ -280,18 +273,6 @@ fn family_of<'a>(catalog: &'a Catalog, table: &'a Table) -> Option<Family<'a>> {
 pub(super) fn combined_bytes(node: &NodeContext, catalog: &Catalog, root: &Table, position: usize) -> u64 {
     let tables = catalog.placement().co_located_tables(root.id);
     tables.iter().map(|table| fragment_size(node, catalog, table, position).bytes).sum()
-}
-
-/// Returns the size of a fragment. A copy on this node tells it without a request.
-fn fragment_size(node: &NodeContext, catalog: &Catalog, table: &Table, position: usize) -> FragmentStatistics {
-    let Some(fragment) = table.fragments.get(position) else { return FragmentStatistics::default() };
-    let me = node.coordinator.me().node;
-    let is_local = |id: &SiteId| catalog.sites().get(id).is_some_and(|site| site.node() == Some(me));
-    let local = fragment.replicas.iter().flat_map(|site| catalog.sites().storage_sites(*site)).find(is_local);
-    match local.and_then(|site| node.sites.get(site).ok()) {
-        Some(open) => open.site.statistics(fragment.id),
-        None => node.sites.statistics(table, fragment.id),
-    }
 }
 
 /// Blocks the ready fragments for whose copy a node of their table has no room.

@@ -40,6 +40,7 @@ mod execute;
 mod policy;
 mod relocation;
 mod saturation;
+mod sizes;
 mod spread;
 mod spread_plan;
 

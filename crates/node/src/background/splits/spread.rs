@@ -341,7 +341,7 @@ pub(super) fn is_unspread(catalog: &Catalog, table: &Table) -> bool {
 fn stored_size(node: &NodeContext, catalog: &Catalog, table: &Table) -> FragmentStatistics {
     // The regions differ in size, and the largest decides.
     if table.has_one_fragment_per_region() {
-        let bytes = super::growth::largest_fragment(node, catalog, table).map_or(0, |(_, bytes)| bytes);
+        let bytes = super::sizes::largest_fragment(node, catalog, table).map_or(0, |(_, bytes)| bytes);
         return FragmentStatistics { bytes, ..FragmentStatistics::default() };
     }
     let me = node.coordinator.me().node;

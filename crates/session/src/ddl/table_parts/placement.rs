@@ -6,10 +6,10 @@ use super::constraint::check_columns_exist;
 use super::index;
 use crate::ddl::Binder;
 use crate::ddl::clauses::options::invalid;
-use atoll_model::table_options::{DEFAULT_REGION_SETTING, TableOptions};
+use atoll_model::table_options::TableOptions;
 use atoll_model::{
-    Catalog, Error, ErrorKind, GroupOptions, NewFragmentation, NewTable, RegionSource, Replication, Result,
-    SYSTEM_SCHEMA,
+    Catalog, DEFAULT_REGION_SETTING, Error, ErrorKind, GroupOptions, NewFragmentation, NewTable, RegionSource,
+    Replication, Result, SYSTEM_SCHEMA,
 };
 use atoll_query::system::definitions::replication;
 use atoll_sql::syntax::tree::{PartitionBy, PartitionStrategy};

@@ -137,7 +137,7 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
         }
         SiteEngine::Quorum => {
             GroupOptions::parse(options)?;
-            crate::Locality::check_options(options)?;
+            GroupOptions::check_locality_options(options)?;
         }
         SiteEngine::S3 => check_s3_options(options)?,
         SiteEngine::Kafka => check_option_names(engine, options, &["url"], &[], "url 'kafka://host:9092'")?,

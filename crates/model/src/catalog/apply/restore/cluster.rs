@@ -5,10 +5,9 @@
 
 use super::sites;
 use crate::catalog::apply::services::changefeeds;
-use crate::table_options::DEFAULT_REGION_SETTING;
 use crate::{
-    Catalog, DatabaseId, Error, ErrorKind, PersistentMap, Result, SchemaId, Securable, SessionDefault, SiteEngine,
-    SiteMapping, Table, new_role_key,
+    Catalog, DEFAULT_REGION_SETTING, DatabaseId, Error, ErrorKind, PersistentMap, Result, SchemaId, Securable,
+    SessionDefault, SiteEngine, SiteMapping, Table, new_role_key,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;

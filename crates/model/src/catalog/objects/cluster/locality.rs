@@ -3,58 +3,17 @@
 //!
 //! Invariant: the locality of a group never changes.
 
-use crate::{Error, GroupOptions, NodeId, Result, Site, SiteEngine, SiteId, Sites, is_region_name};
-use serde::{Deserialize, Serialize};
+use crate::{Error, GroupOptions, Locality, NodeId, Result, Site, SiteEngine, SiteId, Sites, Survival, is_region_name};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The failure that the rows of a region must survive.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Survival {
-    /// All replicas are in the region.
-    #[default]
-    Zone,
-    /// The leader is in the region, and no region has a majority of the replicas.
-    Region,
-}
-
-impl Survival {
-    /// Returns the value's name in SQL.
-    pub fn name(self) -> &'static str {
-        match self {
-            Survival::Zone => "zone",
-            Survival::Region => "region",
-        }
-    }
-
-    /// Returns true for the default value.
-    pub fn is_zone(&self) -> bool {
-        *self == Survival::Zone
-    }
-}
-
-/// The region of a group, and what the group survives. Fragments move freely among the groups of one locality.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Locality {
-    /// The region of the leader.
-    pub region: String,
-    /// The failure that the group survives.
-    pub survive: Survival,
-}
-
-impl Locality {
-    /// Creates a locality.
-    pub fn new(region: &str, survive: Survival) -> Self {
-        Locality { region: region.to_owned(), survive }
-    }
-
+impl GroupOptions {
     /// Checks the two options of a group.
-    pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<()> {
-        let region = options.get(GroupOptions::REGION);
-        let survive = options.get(GroupOptions::SURVIVE).map(String::as_str);
+    pub(crate) fn check_locality_options(options: &BTreeMap<String, String>) -> Result<()> {
+        let region = options.get(Self::REGION);
+        let survive = options.get(Self::SURVIVE).map(String::as_str);
         let is_valid = region.is_some_and(|name| is_region_name(name))
             && matches!(survive, Some("zone" | "region"))
-            && options.contains_key(GroupOptions::DEFAULT_FOR);
+            && options.contains_key(Self::DEFAULT_FOR);
         if is_valid || (region.is_none() && survive.is_none()) {
             return Ok(());
         }

@@ -11,7 +11,6 @@ mod standby;
 
 pub use change_log::{ChangeLog, LogParent, StreamScope, StreamedTables};
 pub use group::{GroupOptions, Quorum, name_in_option, names_in_option, split_option};
-pub use locality::{Locality, Survival};
 pub use repository::{Repositories, Repository, RepositoryChange, normalize_prefix};
 pub use settings::{
     ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication, SnapshotSettings, SpreadThreshold,

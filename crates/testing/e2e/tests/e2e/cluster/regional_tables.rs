@@ -225,6 +225,7 @@ fn region_comes_with_its_first_node_and_goes_only_when_empty() -> TestResult {
 }
 
 #[test]
+#[ignore = "long tier: five nodes, of which one is replaced"]
 fn tables_spread_split_and_heal_within_their_region() -> TestResult {
     let (mut cluster, mut client) = start(&["a", "a", "a", "b"]);
     let client = &mut client;
@@ -263,6 +264,7 @@ fn tables_spread_split_and_heal_within_their_region() -> TestResult {
 }
 
 #[test]
+#[ignore = "long tier: waits until a node is declared down"]
 fn dead_node_is_removed_from_a_region_of_two_that_stores_nothing() -> TestResult {
     let (mut cluster, mut client) = start(&["a", "b", "c", "c"]);
     run(&mut client, "CREATE TABLE products (id int PRIMARY KEY) WITH (replication = 'global')");
