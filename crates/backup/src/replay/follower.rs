@@ -76,6 +76,8 @@ impl Follower {
     /// # Errors
     /// `SerializationFailure` if the position has changed, and any error from the repository or the sites.
     pub async fn step(&mut self, cx: &ReplayContext, limit: Option<i64>, is_final: bool) -> Result<Step> {
+        // The cursor reads ahead to the next transaction, however late that is.
+        self.sequences.may_be_early = limit.is_some();
         if let Some(gap) = self.table_gap.clone() {
             return Box::pin(self.cross_gap(cx, gap, limit, is_final)).await;
         }

@@ -12,9 +12,14 @@ const FAILOVER_MARGIN: i128 = 100_000;
 /// The greatest share of a sequence's remaining values that a failover skips.
 const MAX_SKIPPED_SHARE: i128 = 100;
 
-/// The positions that are known to be stored.
+/// Sets the positions that have changed.
 #[derive(Default)]
-pub(super) struct SequenceCopier(SequencePositions);
+pub(super) struct SequenceCopier {
+    /// The positions that are known to be stored.
+    stored: SequencePositions,
+    /// True if the positions may be those of a later time than the rows. A `setval` must then not turn a sequence back.
+    pub(super) may_be_early: bool,
+}
 
 impl SequenceCopier {
     /// Sets the positions of the sequences that `catalog` has.
@@ -24,21 +29,28 @@ impl SequenceCopier {
         catalog: &Catalog,
         positions: &SequencePositions,
     ) -> Result<()> {
-        self.0.retain(|id, _| catalog.sequences().contains_key(id));
+        self.stored.retain(|id, _| catalog.sequences().contains_key(id));
         let sequences = cluster.sequences();
         for (id, position) in positions {
-            let is_stored = match self.0.get(id) {
-                _ if !catalog.sequences().contains_key(id) => continue,
-                Some(known) => known == position,
-                None => sequences.sequence_position(*id).await? == *position,
+            let Some(sequence) = catalog.sequences().get(id) else { continue };
+            let mut stored = match self.stored.get(id).copied() {
+                Some(known) => known,
+                None => sequences.sequence_position(*id).await?,
             };
-            if !is_stored {
+            if stored != *position && !(self.may_be_early && is_behind(sequence, *position, stored)) {
                 sequences.set_sequence(*id, position.0, position.1).await?;
+                stored = *position;
             }
-            self.0.insert(*id, *position);
+            self.stored.insert(*id, stored);
         }
         Ok(())
     }
+}
+
+fn is_behind(sequence: &Sequence, position: (i64, bool), other: (i64, bool)) -> bool {
+    let progress =
+        |(value, is_called): (i64, bool)| (i128::from(value) * i128::from(sequence.increment.signum()), is_called);
+    !sequence.cycle && progress(position) < progress(other)
 }
 
 /// Advances all sequences beyond the values that the former primary has probably allocated.

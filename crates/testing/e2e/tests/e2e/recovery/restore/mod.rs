@@ -42,7 +42,7 @@ pub(super) fn now(client: &mut Client) -> String {
     rows(client, "SELECT clock_timestamp()").concat()
 }
 
-fn await_archive(client: &mut Client) {
+pub(super) fn await_archive(client: &mut Client) {
     let query = format!("SELECT archived_until >= '{}' FROM atoll.change_log", now(client));
     await_query_result(client, &query, &["t"]);
 }

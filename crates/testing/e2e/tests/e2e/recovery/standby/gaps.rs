@@ -1,9 +1,8 @@
 //! Tests of the changes that a standby can only take from backups.
 
-use super::{catch_up, directory, now, start_log, start_standby, state};
+use super::{await_archive, catch_up, directory, now, start_log, start_standby, state};
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
-use atoll_e2e::wire::Client;
 use std::fs;
 use std::path::PathBuf;
 
@@ -43,10 +42,6 @@ fn stops_at_missing_segments_until_a_backup_follows() {
     standby.kill();
 
     run(writer, "INSERT INTO t DEFAULT VALUES; DROP TABLE dropped; ALTER TABLE t ADD n int DEFAULT 5");
-    let await_archive = |writer: &mut Client| {
-        let archived = format!("SELECT archived_until >= '{}' FROM atoll.change_log", now(writer));
-        await_query_result(writer, &archived, &["t"]);
-    };
     await_archive(writer);
     let children = |path: PathBuf| fs::read_dir(path).expect("should list").map(|entry| entry.expect("entry").path());
     let periods = children(directory.path().join("log")).flat_map(|log| children(log.join("segments")));

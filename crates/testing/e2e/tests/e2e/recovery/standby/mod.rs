@@ -3,7 +3,7 @@
 mod faults;
 mod gaps;
 
-use super::restore::{create_objects, now, state, use_objects, verify};
+use super::restore::{await_archive, create_objects, now, state, use_objects, verify};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::http;
 use atoll_e2e::server::{Atoll, Server};
@@ -193,15 +193,17 @@ fn delayed_standby_is_promoted_at_an_earlier_time() {
     let (_directory, location) = directory();
     let writer = &mut connect(&primary);
     let reader = &mut connect(&standby);
-    run(writer, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)");
+    run(writer, "CREATE TABLE t (id smallserial PRIMARY KEY); INSERT INTO t DEFAULT VALUES");
     start_log(writer, &location);
     run(reader, &format!("CREATE REPOSITORY vault OPTIONS ({location})"));
     run(reader, "START STANDBY FROM vault WITH (delay = '1 hour')");
-    run(writer, "INSERT INTO t VALUES (2)");
+    run(writer, "SELECT setval('t_id_seq', 5000); INSERT INTO t VALUES (2)");
     let before = now(writer);
-    run(writer, "DROP TABLE t");
-    let archived = format!("SELECT archived_until >= '{}' FROM atoll.change_log", now(writer));
-    await_query_result(writer, &archived, &["t"]);
+    await_archive(writer);
+    run(writer, "SELECT setval('t_id_seq', 1)");
+    await_archive(writer);
+    run(writer, "DELETE FROM t");
+    await_archive(writer);
     await_query_result(reader, "SELECT state FROM atoll.standby", &["following"]);
     assert_eq!(rows(reader, "TABLE t"), ["1"]);
 
@@ -209,4 +211,5 @@ fn delayed_standby_is_promoted_at_an_earlier_time() {
     assert_eq!(code, "55000", "{message}");
     run(reader, &format!("PROMOTE AS OF '{before}' WITH (detach)"));
     assert_eq!(rows(reader, "SELECT id, pg_is_in_recovery() FROM t ORDER BY 1"), ["1,f", "2,f"]);
+    assert_eq!(rows(reader, "SELECT nextval('t_id_seq') > 5000"), ["t"]);
 }
