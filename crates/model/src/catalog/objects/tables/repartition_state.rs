@@ -1,4 +1,4 @@
-//! The state of a table's repartitions.
+//! The state of a table's repartitions and replicas that is not part of its definition.
 
 use serde::{Deserialize, Serialize};
 
