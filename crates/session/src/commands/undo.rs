@@ -8,7 +8,9 @@ use crate::ddl::table_name;
 use crate::statement::StatementContext;
 use crate::statement::logged_changes::{TableKind, qualified_name};
 use atoll_backup::log::{EarlierRow, visit_earlier_rows};
-use atoll_model::{Catalog, Column, Error, ErrorKind, RelationId, Result, Row, SqlType, Table, Value, text};
+use atoll_model::{
+    Catalog, Column, Error, ErrorKind, RelationId, Result, Row, SqlType, Table, TriggerFiring, Value, text,
+};
 use atoll_ports::change_log::LogPosition;
 use atoll_ports::cluster::TableLock;
 use atoll_ports::session::{Execution, Notice, ResultColumn};
@@ -153,6 +155,7 @@ fn check_tables(cx: &StatementContext, logged: &Catalog, changes: &NetChanges) -
         }
         undo::check_compatible(&changed.logged, table)?;
         check_changes(cx, &catalog, table, changed)?;
+        check_may_skip_triggers(cx, &catalog, table)?;
         tables.push(table.clone());
     }
     Ok(tables)
@@ -176,6 +179,21 @@ fn check_changes(cx: &StatementContext, catalog: &Catalog, table: &Table, change
         cx.authorize_statement(&build::update(name(), assignments, None).into())?;
     }
     cx.txn.check_writable(table)
+}
+
+/// Checks that the role could disable the table's triggers, which may guard or record its changes.
+fn check_may_skip_triggers(cx: &StatementContext, catalog: &Catalog, table: &Table) -> Result<()> {
+    if catalog.triggers().of(table.id).iter().all(|trigger| trigger.firing == TriggerFiring::Disabled) {
+        return Ok(());
+    }
+    let authorization = cx.authorization();
+    let latest = authorization.current();
+    let owner = latest.security().owner_of(table.id);
+    if latest.security().has_privileges_of_role(&cx.identity().current_user, owner) {
+        return Ok(());
+    }
+    let message = format!("must be owner of table {}", qualified_name(catalog, table));
+    Err(Error::new(ErrorKind::InsufficientPrivilege, message).detail("The table has triggers, which would not run."))
 }
 
 /// Finds the large values that the transaction has removed without logging them.

@@ -281,6 +281,10 @@ fn role_sees_and_undoes_only_what_it_may() {
     run(client, "CREATE POLICY closed ON docs AS RESTRICTIVE FOR INSERT WITH CHECK (false)");
     assert_eq!(expect_sql_error(ann, &undo(&own)).0, "42501");
     run(client, "DROP POLICY closed ON docs");
+    run(client, "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END'");
+    run(client, "CREATE TRIGGER guard BEFORE INSERT ON docs FOR EACH ROW EXECUTE FUNCTION refuse()");
+    assert_eq!(expect_sql_error(ann, &undo(&own)).1, "must be owner of table public.docs");
+    run(client, "ALTER TABLE docs DISABLE TRIGGER guard");
     assert_eq!(rows(ann, &undo(&own)), ["public.docs,1,0,0"]);
 
     run(client, "ALTER TABLE t DROP COLUMN secret");
