@@ -258,6 +258,18 @@ pub(super) fn candidate_fragments(table: &Table, index: Option<IndexId>, values:
     })
 }
 
+/// Returns fragments that include all rows with these values. They are those of one region if the values name it.
+pub(super) fn fragments_by_region(table: &Table, columns: &[ColumnId], values: &[Value]) -> Range<usize> {
+    let all = 0..table.fragments.len();
+    let region_offset = table.region_column().and_then(|region| columns.iter().position(|column| *column == region));
+    let Some(Value::Text(region)) = region_offset.and_then(|offset| values.get(offset)) else { return all };
+    let is_in_region = |position: &usize| table.fragments[*position].bounds.region() == Some(region.as_str());
+    match (all.clone().find(is_in_region), all.clone().rfind(is_in_region)) {
+        (Some(first), Some(last)) => first..last + 1,
+        _ => all,
+    }
+}
+
 /// Returns a row that has only the values of a fragment-local unique index, which are enough to place it. Returns
 /// `None` if no row can have them.
 fn partial_row(table: &Table, columns: &[ColumnId], values: &[Value]) -> Option<Vec<Value>> {

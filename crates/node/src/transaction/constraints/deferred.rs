@@ -14,7 +14,7 @@ use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::foreign_keys::{ParentIndex, visit_matching_keys};
-use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, Placement};
+use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, Placement, fragments_by_region};
 use crate::transaction::row_locks::RowLockSource;
 use crate::transaction::statement::Statements;
 use atoll_model::{
@@ -326,7 +326,9 @@ impl DeferredChecks<'_> {
     }
 
     async fn has_child(&self, child: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
-        let fragments = child.constrained_fragments(&key.name).unwrap_or(0..child.fragments.len());
+        let fragments = child
+            .constrained_fragments(&key.name)
+            .unwrap_or_else(|| fragments_by_region(child, key.compared_columns(), values));
         self.has_row(child, fragments, key.compared_columns(), values).await
     }
 

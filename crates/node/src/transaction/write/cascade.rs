@@ -17,7 +17,7 @@ use super::children::{ChildKeys, ChildQuery, ChildSearch, LostValues, max_set_ro
 use crate::rows::{self, references};
 use crate::transaction::constraints::records::Violation;
 use crate::transaction::foreign_keys::ParentIndex;
-use crate::transaction::placement::PlacedChange;
+use crate::transaction::placement::{PlacedChange, fragments_by_region};
 use atoll_model::{
     ColumnId, ColumnMask, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row,
     Table, Value, probes,
@@ -41,8 +41,7 @@ struct Reference<'a> {
 
 impl Reference<'_> {
     fn query(&self, needed: ColumnMask) -> ChildQuery<'_> {
-        let Reference { child, key, is_co_located, .. } = *self;
-        ChildQuery { child, columns: key.compared_columns(), is_co_located, needed }
+        ChildQuery { child: self.child, columns: self.key.compared_columns(), needed }
     }
 
     /// Returns true if a change of the referencing columns can give a row another key or fragment.
@@ -60,7 +59,13 @@ impl Reference<'_> {
         let parent_fragment = moved_to(parent, child, parent_change).unwrap_or(parent_change.from);
         let only =
             child.constrained_fragments(&key.name).or(is_co_located.then_some(parent_fragment..parent_fragment + 1));
-        Some(LostValues { values, from: parent_change.from, fragments: only.unwrap_or(0..child.fragments.len()) })
+        let fragments = only.unwrap_or_else(|| fragments_by_region(child, key.compared_columns(), &values));
+        let locked_in = if is_co_located {
+            parent_change.from..parent_change.from + 1
+        } else {
+            fragments_by_region(parent, key.compared_parent_columns(), &values)
+        };
+        Some(LostValues { values, locked_in, fragments })
     }
 }
 
@@ -316,12 +321,12 @@ impl<'a> Cascades<'a> {
             targets.push(to);
             lost.push(LostValues {
                 values: vec![parent_change.old[position].clone()],
-                from,
+                locked_in: from..from + 1,
                 fragments: from..from + 1,
             });
         }
         let columns = [column];
-        let query = ChildQuery { child, columns: &columns, is_co_located: true, needed: ColumnMask::ALL };
+        let query = ChildQuery { child, columns: &columns, needed: ColumnMask::ALL };
         let writer = self.writer;
         let keys = search.all(query, &lost).await?;
         let mut children = ChildRows::new(&writer.row_locks, query, &lost, keys, LockMode::Exclusive);

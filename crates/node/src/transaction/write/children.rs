@@ -38,8 +38,6 @@ const MAX_CONCURRENT_SCANS: usize = 16;
 pub(super) struct ChildQuery<'a> {
     pub(super) child: &'a Arc<Table>,
     pub(super) columns: &'a [ColumnId],
-    /// True if the children are co-located with their parent rows.
-    pub(super) is_co_located: bool,
     /// The positions whose large values are needed in the children.
     pub(super) needed: ColumnMask,
 }
@@ -47,8 +45,8 @@ pub(super) struct ChildQuery<'a> {
 /// The referenced values that a parent row has lost.
 pub(super) struct LostValues {
     pub(super) values: Vec<Value>,
-    /// The parent row's former fragment.
-    pub(super) from: usize,
+    /// The fragments in which the writers of its children can have locked it.
+    pub(super) locked_in: Range<usize>,
     /// The fragments that can have its children.
     pub(super) fragments: Range<usize>,
 }
@@ -453,11 +451,8 @@ impl<'a> ChildSearch<'a> {
     /// Returns the participants at which a transaction that wrote a child row may have locked the parent row. The
     /// parent row may have moved since.
     fn lock_participants(&self, set: &ParentSet<'_>) -> Result<Vec<ParticipantId>> {
-        let fragments: BTreeSet<usize> = if set.query.is_co_located {
-            set.parents.iter().map(|parent| parent.from).collect()
-        } else {
-            (0..self.parent.fragments.len()).collect()
-        };
+        let ranges: BTreeSet<_> = set.parents.iter().map(|own| (own.locked_in.start, own.locked_in.end)).collect();
+        let fragments: BTreeSet<usize> = ranges.into_iter().flat_map(|(start, end)| start..end).collect();
         let locking_replicas = if self.parent.is_global() { usize::MAX } else { 1 };
         let routes = fragments.into_iter().filter_map(|own| Route::for_fragment(self.parent, own));
         let sites = routes.flat_map(|route| route.locks.iter().take(locking_replicas));

@@ -96,6 +96,34 @@ fn rows_move_with_their_region_and_stay_there() -> TestResult {
 }
 
 #[test]
+fn foreign_key_with_the_region_needs_no_other_region() -> TestResult {
+    let (mut cluster, mut client) = start(&["a", "b", "c"]);
+    let client = &mut client;
+    for sql in [
+        "CREATE TABLE users (home text, id int, PRIMARY KEY (home, id)) WITH (region_column = 'home')",
+        "CREATE TABLE orders (uid int, home text,
+             FOREIGN KEY (home, uid) REFERENCES users ON DELETE CASCADE ON UPDATE CASCADE)
+         WITH (region_column = 'home')",
+        "CREATE TABLE debts (uid int, home text, FOREIGN KEY (home, uid) REFERENCES users)
+         WITH (region_column = 'home')",
+        "INSERT INTO users SELECT home, id FROM unnest(ARRAY['a', 'b', 'c']) home, generate_series(1, 3) id",
+        "INSERT INTO orders SELECT id, home FROM users; INSERT INTO debts VALUES (3, 'b')",
+    ] {
+        run(client, sql);
+    }
+    cluster.kill(3);
+    retry(&cluster, "DELETE FROM users WHERE home = 'b' AND id = 1")?;
+    retry(&cluster, "UPDATE users SET home = 'a', id = 9 WHERE home = 'b' AND id = 2")?;
+    cluster.eventually("the debt keeps its user", |client| {
+        let outcome = client.query("DELETE FROM users WHERE home = 'b' AND id = 3");
+        Ok(outcome.is_err_and(|error| error.sqlstate() == Some("23503")))
+    })?;
+    cluster.restart(3)?;
+    let orders = "SELECT string_agg(home || uid, ' ' ORDER BY home, uid) = 'a1 a2 a3 a9 b3 c1 c2 c3' FROM orders";
+    Ok(wait_until(&cluster, orders)?)
+}
+
+#[test]
 fn table_converts_under_writes_and_back() -> TestResult {
     let (cluster, mut client) = start(&["a", "b", "c"]);
     let client = &mut client;
