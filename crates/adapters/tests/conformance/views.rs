@@ -13,10 +13,11 @@ use atoll_adapters::transport::memory::Network;
 use atoll_model::{ErrorKind, NodeId, ParticipantId, SiteId};
 use atoll_ports::exchange::{BranchViews, ViewRegistry, ViewToken};
 use atoll_ports::site::{Branch, Isolation, Replica, ScanFilter, Site};
-use futures::TryStreamExt as _;
+use futures::{FutureExt as _, TryStreamExt as _};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, timeout};
 
 const FORMAT: &str = "test";
@@ -154,6 +155,18 @@ async fn a_token_ends_with_its_guard() -> TestResult {
         assert_eq!(error_kind_of(holder.registry.resolve(of_other_process)), Some(ErrorKind::SiteUnavailable));
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_token_ends_even_if_its_cancellation_cannot_be_sent_at_once() -> TestResult {
+    let holder = Holder::start().await?;
+    let accounts = create_accounts(&holder.remote, 1).await?;
+    let branch = begin(&holder.remote, Isolation::ReadCommitted).await?;
+    let BranchViews { tokens, guard, .. } = share(&*branch, &accounts).await?;
+    // A task that has used up its budget can send nothing until it yields.
+    assert!((0..1000).any(|_| consume_budget().now_or_never().is_none()));
+    drop(guard);
+    holder.wait_until_ended(tokens[0]).await
 }
 
 #[tokio::test]

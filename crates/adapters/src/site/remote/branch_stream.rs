@@ -3,7 +3,8 @@
 //!
 //! A stream has no task of its own. Any caller that waits for a response drives the whole stream when it is polled: it
 //! opens the stream, sends queued commands, and routes received frames to their callers. Commands that need no response
-//! are buffered and sent in one message with the next request.
+//! are buffered and sent in one message with the next request. Those that release something are sent at once, by a
+//! temporary task if the transport does not take them immediately.
 //!
 //! Invariants: commands arrive in the order in which they were queued. A caller that is not being polled holds nothing
 //! that others need. All pending I/O is stored in the stream and wakes every waiting caller, so a stalled caller blocks
@@ -17,6 +18,7 @@ use super::wire::{
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::scheduler;
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::RpcStream;
 use atoll_ports::work::{self, Position, WorkCounts};
 use bytes::Bytes;
@@ -67,6 +69,17 @@ enum StreamState {
     Established(Established),
     /// The stream is closed, for the given reason.
     Closed(Error),
+}
+
+impl StreamState {
+    /// Returns true if a message is waiting for the transport.
+    fn is_sending(&self) -> bool {
+        match self {
+            StreamState::Opening(_) => true,
+            StreamState::Established(established) => established.sending.is_some(),
+            StreamState::New | StreamState::Closed(_) => false,
+        }
+    }
 }
 
 struct Established {
@@ -133,7 +146,7 @@ impl BranchStream {
     ///
     /// # Errors
     /// The reason why the stream was closed. The outcome of the request is then unknown.
-    pub(super) async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<BranchResponse<T>> {
+    pub(super) async fn call<T: DeserializeOwned>(self: &Arc<Self>, request: Request<'_>) -> Result<BranchResponse<T>> {
         let shares_message =
             matches!(request, Request::Get(..) | Request::FindUnique(..) | Request::CommitNextCall(..));
         let mut pending = PendingRequest { stream: self, number: self.enqueue_request(request)?, is_complete: false };
@@ -186,7 +199,7 @@ impl BranchStream {
     }
 
     /// Stops waiting for a request, and cancels it if it has not completed.
-    pub(super) fn release_request(&self, number: u64, is_complete: bool) {
+    pub(super) fn release_request(self: &Arc<Self>, number: u64, is_complete: bool) {
         let state = &mut *self.state.lock();
         state.forget_request(number);
         // Clear the reported blockers, because they would not be updated until a caller waits again.
@@ -196,9 +209,9 @@ impl BranchStream {
         }
         // Encoding a frame this small cannot fail.
         let _ = state.outbox.push_frame(|buffer| wire::write(&Command::Cancel(number), buffer));
-        // Try to send the cancellation now, because other transactions may be waiting for this request's locks.
+        // Send the cancellation now, because other transactions may be waiting for this request's locks.
         if !matches!(state.stream_state, StreamState::New) {
-            self.advance(state);
+            self.send_queued(state);
         }
     }
 
@@ -241,11 +254,11 @@ impl BranchStream {
         });
     }
 
-    /// Sends the queued commands of an established stream, as far as possible without blocking.
-    pub(super) fn flush(&self) {
+    /// Sends the queued commands of an established stream, without waiting for them.
+    pub(super) fn flush(self: &Arc<Self>) {
         let state = &mut *self.state.lock();
         if matches!(state.stream_state, StreamState::Established(_)) {
-            self.advance(state);
+            self.send_queued(state);
         }
     }
 
@@ -259,7 +272,7 @@ impl BranchStream {
 
     /// Returns true unless the stream is closed. Polls the stream first, because only polling detects that the server
     /// has closed it.
-    pub(super) fn is_usable(&self) -> bool {
+    pub(super) fn is_usable(self: &Arc<Self>) -> bool {
         self.flush();
         !matches!(self.state.lock().stream_state, StreamState::Closed(_))
     }
@@ -289,6 +302,23 @@ impl BranchStream {
             state.stream_state = StreamState::Closed(reason);
             self.waiters.wake_by_ref();
         }
+    }
+
+    /// Sends the queued commands, even if no caller polls the stream again.
+    fn send_queued(self: &Arc<Self>, state: &mut State) {
+        self.advance(state);
+        if !state.stream_state.is_sending() {
+            return;
+        }
+        // If there is no runtime, the process is exiting.
+        let Some(tasks) = TaskScope::try_current() else { return };
+        let stream = self.clone();
+        tasks.spawn(poll_fn(move |context| {
+            let state = &mut *stream.state.lock();
+            stream.waiters.register(context.waker());
+            stream.advance(state);
+            if state.stream_state.is_sending() { Poll::Pending } else { Poll::Ready(()) }
+        }));
     }
 
     /// Makes as much progress as possible without blocking.
@@ -468,7 +498,7 @@ impl Wake for WakerSet {
 
 /// Guard for a pending request. Dropping it cancels the request unless it has completed.
 struct PendingRequest<'a> {
-    stream: &'a BranchStream,
+    stream: &'a Arc<BranchStream>,
     number: u64,
     is_complete: bool,
 }
