@@ -8,6 +8,7 @@
 pub use atoll_model::RemovedRows;
 
 use crate::blocking;
+use crate::restore::spool::{codec_error, file_error};
 use atoll_model::{
     Catalog, CatalogCommand, ColumnMask, Error, ErrorKind, Follow, Result, Row, RowPlacement, SiteMapping, Table,
 };
@@ -18,7 +19,7 @@ use atoll_ports::site::{KeyRange, RowChange, RowChunk, ScanRequest};
 use futures::TryStreamExt as _;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _, Write as _};
+use std::io::{Read as _, Seek as _, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -152,14 +153,4 @@ fn read_chunk(file: &mut File) -> Result<Vec<Row>> {
     let mut bytes = vec![0; u64::from_le_bytes(length) as usize];
     file.read_exact(&mut bytes).map_err(file_error)?;
     postcard::from_bytes(&bytes).map_err(codec_error)
-}
-
-fn file_error(error: io::Error) -> Error {
-    let kind = if error.kind() == io::ErrorKind::StorageFull { ErrorKind::DiskFull } else { ErrorKind::Io };
-    Error::new(kind, format!("could not use a temporary file: {error}"))
-        .hint("The setting limits.spill_dir names the directory for temporary files.")
-}
-
-fn codec_error(error: postcard::Error) -> Error {
-    Error::internal(format!("invalid row in a temporary file: {error}"))
 }

@@ -111,12 +111,12 @@ impl Spool {
     }
 }
 
-fn file_error(error: io::Error) -> Error {
+pub(crate) fn file_error(error: io::Error) -> Error {
     let kind = if error.kind() == io::ErrorKind::StorageFull { ErrorKind::DiskFull } else { ErrorKind::Io };
     Error::new(kind, format!("could not use a temporary file: {error}"))
         .hint("The setting limits.spill_dir names the directory for temporary files.")
 }
 
-fn codec_error(error: postcard::Error) -> Error {
+pub(crate) fn codec_error(error: postcard::Error) -> Error {
     Error::internal(format!("invalid value in a temporary file: {error}"))
 }
