@@ -37,7 +37,7 @@ const MAX_WAITING: usize = 4096;
 pub enum Tenure {
     /// While it makes nearly all requests.
     OnDemand,
-    /// Whoever makes the requests.
+    /// Regardless of which node makes the requests.
     Always,
     /// Another node should have it.
     Never,
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn tenure_decides_on_the_lease_whoever_asks() {
+    fn tenure_overrides_the_share_of_requests() {
         let me = Incarnation { node: NodeId(1), number: 1 };
         let holder = Holder::new(me, ServerCount::new(3).expect("three servers should be valid"));
         let mut holder = holder.with_max_duration(super::super::LONG_DURATION);

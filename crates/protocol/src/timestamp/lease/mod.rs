@@ -12,7 +12,7 @@
 //! A client that the holder does not serve runs an ordinary session. The servers defer its requests, and *recall* the
 //! lease by rejecting the next claim. A client that knows nothing of leases therefore gets its timestamps too.
 //!
-//! Between regions a session costs one or two long round trips. There the coordinator keeps the lease whoever asks
+//! Between regions a session costs one or two long round trips. There the coordinator always keeps the lease
 //! ([`holder::Tenure`]), and its promises last for [`LONG_DURATION`].
 //!
 //! # Safety

@@ -97,7 +97,7 @@ fn a_role_has_only_its_own_jobs() {
     }
     assert_eq!(expect_sql_error(&mut bob, &format!("SELECT cron.alter_job({id}, command => '')")).0, "42704");
 
-    // A routine schedules for its owner, whoever calls it.
+    // A routine schedules for its owner, not for its caller.
     run(&mut admin, "GRANT CREATE ON SCHEMA public TO ann");
     run(
         &mut ann,
