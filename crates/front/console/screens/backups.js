@@ -112,6 +112,7 @@ function verdict(repositories, standby) {
 function Repositories() {
   const [repositories, jobs, standby] = [REPOSITORIES, JOBS, STANDBY].map((sql) => useQuery(sql));
   const omissions = useQuery(OMISSIONS, { period: 10000 });
+  const canBackUp = standby.data && !isStandby(standby.data);
   const backUp = (repository) => html`
     <${Action} title="Back up now" note="The database remains available. Only changed data is written."
       sql="BACKUP TO ${name(repository.name)} WITH (wait = false)" />`;
@@ -123,7 +124,7 @@ function Repositories() {
       <section>${verdict(repositories.data, standby.data).map((one) => html`<${Finding} ...${one} />`)}</section>`}
     <${Listing} title="Repositories" of=${{ ...repositories, columns: repositories.columns?.slice(0, -1) }}
       tools=${html`<${Action} ...${ADD_REPOSITORY} />`}
-      cells=${{ log: (row) => (row.log ? 'on' : 'off'), last_error: failure('last_error') }} action=${backUp}
+      cells=${{ log: (row) => (row.log ? 'on' : 'off'), last_error: failure('last_error') }} action=${canBackUp ? backUp : undefined}
       empty="There is no repository, so no backups are scheduled." />
     <${Listing} title="Jobs" of=${jobs} empty="No recent jobs."
       cells=${{ rows, bytes: (job) => size(job.bytes), error: failure('error') }} />
