@@ -156,7 +156,7 @@ impl ClusterRole {
         }
     }
 
-    /// Returns true if this node runs the background tasks that change the catalog.
+    /// Returns true if this node runs the cluster's background tasks, which need the current catalog.
     pub(crate) fn runs_maintenance(&self) -> bool {
         self.is_coordinator() && self.minority.is_none()
     }

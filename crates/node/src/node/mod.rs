@@ -479,12 +479,8 @@ impl Cluster for Node {
         !self.context.reader_gates.of(Access::Read(relation)).is_empty()
     }
 
-    fn is_in_minority(&self) -> bool {
-        self.context.role.minority.is_some()
-    }
-
     fn is_cluster_coordinator(&self) -> bool {
-        self.context.role.is_coordinator()
+        self.context.role.runs_maintenance()
     }
 
     fn term(&self) -> u64 {

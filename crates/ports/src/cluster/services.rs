@@ -49,11 +49,9 @@ pub trait Cluster: Send + Sync {
     /// [`TableLocks::exclude_readers`](super::TableLocks::exclude_readers).
     fn blocks_readers(&self, relation: RelationId) -> bool;
 
-    /// Returns true if this node is the cluster coordinator, which runs the cluster-wide tasks.
+    /// Returns true if this node is the cluster coordinator, which runs the cluster-wide tasks. A node in minority mode
+    /// is not: the majority runs those tasks, and may have changed the catalog.
     fn is_cluster_coordinator(&self) -> bool;
-
-    /// Returns true in minority mode, in which this node counts as the coordinator although its catalog may be stale.
-    fn is_in_minority(&self) -> bool;
 
     /// Returns the current cluster term, or 0 on a standalone server. Advisory locks are lost when the term ends.
     fn term(&self) -> u64;

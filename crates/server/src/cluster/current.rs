@@ -57,10 +57,6 @@ impl Cluster for CurrentNode {
         self.0.load().is_cluster_coordinator()
     }
 
-    fn is_in_minority(&self) -> bool {
-        self.0.load().is_in_minority()
-    }
-
     fn term(&self) -> u64 {
         self.0.load().term()
     }

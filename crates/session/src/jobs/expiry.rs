@@ -126,9 +126,7 @@ impl Round<'_> {
 
     fn is_current(&self) -> bool {
         let cluster = &self.engine.cluster;
-        // The majority may have changed the options.
-        !cluster.is_in_minority()
-            && cluster.is_cluster_coordinator()
+        cluster.is_cluster_coordinator()
             && Expiry::of(&cluster.catalog(), self.expiry.id).as_ref() == Some(&self.expiry)
     }
 

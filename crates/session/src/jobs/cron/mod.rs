@@ -45,10 +45,6 @@ pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHand
             Some(Ok(outcome)) = scheduler.tasks.join_next() => (engine.upgrade(), Some(outcome)),
         };
         let Some(engine) = engine else { return };
-        // The majority may have changed the roles.
-        if engine.cluster.is_in_minority() {
-            return;
-        }
         let catalog = engine.cluster.catalog();
         let Some((_, database)) = cron::installation(&catalog).filter(|(own, _)| own.id == id) else { return };
         if let Some(outcome) = ended {

@@ -207,6 +207,8 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
     client.query("INSERT INTO t SELECT g, 0 FROM generate_series(1, 300) g")?;
     client.query("CREATE TABLE copied (id int PRIMARY KEY) WITH (fragments = 1, replicas = 3, replication = 'all', on_replica_down = 'catch_up')")?;
     client.query("INSERT INTO copied VALUES (1)")?;
+    let jobs = "SELECT count(*) FROM atoll.jobs WHERE kind IN ('backup schedule', 'blob cleanup', 'retention')";
+    cluster.eventually("the coordinator runs its jobs", |client| Ok(client.query(jobs)?.scalar() == Some("3")))?;
     // Wait before killing the other nodes. Minority mode requires the shared catalog lock, which a node does not hold
     // immediately after a catalog change.
     std::thread::sleep(Duration::from_secs(3));
@@ -239,6 +241,9 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
         let error = client.query(sql).expect_err("read should fail because other nodes may have changed the data");
         assert_eq!(error.sqlstate(), Some("08006"), "{sql}: {error}");
     }
+
+    // These jobs delete data, which they must not do according to a stale catalog.
+    cluster.eventually("the jobs stop", |client| Ok(client.query(jobs)?.scalar() == Some("0")))?;
 
     [2, 3].into_iter().try_for_each(|id| cluster.launch(id))?;
     cluster.eventually("the cluster recovers", |client| {
