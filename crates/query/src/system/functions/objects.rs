@@ -116,12 +116,16 @@ pub(super) fn relation(cx: &CallContext<'_>, argument: &Datum) -> Result<u32> {
     }
 }
 
-/// Returns the sequence that a `regclass` value refers to.
+/// Returns the sequence of the session's database that a `regclass` value refers to.
 pub(super) fn sequence<'a>(cx: &CallContext<'a>, relation: &Datum) -> Result<&'a Sequence> {
     let oid = relation.get()?;
-    let sequence = cx.catalog.sequences().get(&RelationId(oid)).map(|sequence| &**sequence);
-    sequence.ok_or_else(|| match reader(cx).relation_by_oid(oid) {
-        Some(name) => Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is not a sequence", name.name)),
-        None => Error::new(ErrorKind::UndefinedTable, format!("relation with OID {oid} does not exist")),
-    })
+    let missing = || Error::new(ErrorKind::UndefinedTable, format!("relation with OID {oid} does not exist"));
+    let Some(sequence) = cx.catalog.sequences().get(&RelationId(oid)) else {
+        let name = reader(cx).relation_by_oid(oid).ok_or_else(missing)?;
+        return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is not a sequence", name.name)));
+    };
+    if cx.catalog.schemas().database_of(sequence.name.schema()) != cx.identity.database {
+        return Err(missing());
+    }
+    Ok(&**sequence)
 }

@@ -23,6 +23,14 @@ fn check_databases(server: &dyn Server) {
     run(&mut ann, "CREATE TABLE t AS SELECT 2 AS id; CREATE SCHEMA app; CREATE VIEW v AS SELECT id FROM t");
     assert_eq!(rows(&mut ann, "SELECT current_database() || id FROM app.v WHERE pg_try_advisory_lock(1)"), ["shop2"]);
     assert_eq!(rows(&mut admin, "SELECT count(*) FROM pg_class WHERE relname IN ('t', 'v')"), ["1"]);
+    run(&mut ann, "CREATE SEQUENCE s");
+    let sequence = rows(&mut ann, "SELECT 's'::regclass::oid").concat();
+    for call in ["nextval(o)", "currval(o)", "setval(o, 7)", "pg_sequence_last_value(o)"] {
+        let sql = format!("SELECT {call} FROM CAST({sequence} AS regclass) o");
+        let (sqlstate, message) = expect_sql_error(&mut admin, &sql);
+        assert!(message.contains(&format!("relation with OID {sequence}")), "{sql}: {sqlstate} {message}");
+    }
+    assert_eq!(rows(&mut ann, &format!("SELECT nextval({sequence})")), ["1"]);
     assert_eq!(expect_sql_error(&mut ann, "DROP DATABASE shop").0, "55006");
 
     run(&mut admin, "DROP DATABASE shop WITH (FORCE)");
