@@ -18,17 +18,22 @@ impl Entrance<'_> {
         check_leaderless_keys_unchanged(table, changes)
     }
 
+    fn is_temporary(&self, table: &Table) -> bool {
+        self.catalog().definitions().schemas().is_temporary(table.name.schema())
+    }
+
     fn check_not_read_only(&self, table: &Table) -> Result<()> {
-        if !self.is_read_only || self.catalog().definitions().schemas().is_temporary(table.name.schema()) {
+        if !self.is_read_only || self.is_temporary(table) {
             return Ok(());
         }
         let message = format!("cannot write to \"{}\" in a read-only transaction", table.name);
         Err(Error::new(ErrorKind::ReadOnlyTransaction, message))
     }
 
-    /// Only leaderless tables record request IDs.
+    /// Only leaderless tables record request IDs. A temporary table needs none, because a client that has lost a
+    /// response retries in a new session.
     fn check_supports_request_id(&self, table: &Table) -> Result<()> {
-        if !self.has_request_id || table.leaderless().is_some() {
+        if !self.has_request_id || table.leaderless().is_some() || self.is_temporary(table) {
             return Ok(());
         }
         Err(Error::unsupported(format!("table \"{}\" is not leaderless and does not support request IDs", table.name))

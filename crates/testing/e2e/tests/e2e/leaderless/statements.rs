@@ -99,6 +99,24 @@ fn rejects_request_id_for_non_leaderless_table() {
 }
 
 #[test]
+fn request_may_write_temporary_tables() {
+    const REQUEST_SQL: &str = "BEGIN; INSERT INTO staged VALUES (2); UPDATE t SET n = n + (TABLE staged); COMMIT";
+    let mut server = Standalone::start();
+    let options = format!("{THREE_REPLICAS}, conflict = 'crdt', write_quorum = 3");
+    server.run(&format!("CREATE TABLE t (id int PRIMARY KEY, n counter) WITH ({options})"));
+    server.run("INSERT INTO t VALUES (1, 0)");
+    server.run("CREATE TEMPORARY TABLE staged (n int) ON COMMIT DELETE ROWS");
+    // The commit empties the temporary table, even if the transaction has not used it.
+    server.run("SET atoll.request_id = 'order-17'");
+    server.run("UPDATE t SET n = n + 1");
+    server.run("SET atoll.request_id = 'order-18'");
+    server.run(REQUEST_SQL);
+    assert_eq!(server.error_sqlstate(REQUEST_SQL), "23505");
+    server.run("ROLLBACK");
+    assert_eq!(server.rows("SELECT n, (SELECT count(*) FROM staged) FROM t"), ["3,0"]);
+}
+
+#[test]
 fn commit_reports_number_of_replicas_written() {
     let mut server = Standalone::start();
     server.run(&format!("CREATE TABLE t (id int PRIMARY KEY) WITH ({THREE_REPLICAS}, write_quorum = 3)"));
