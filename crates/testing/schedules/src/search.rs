@@ -1,5 +1,6 @@
 //! Compares the schedules of many seeds, and reports the failures.
 
+use crate::draw::features::{self, Feature};
 use crate::draw::{SEEDS_PER_SCHEMA, draw};
 use crate::history::{Event, Layout, Mismatch};
 use crate::reduce::reduce;
@@ -43,6 +44,8 @@ struct Options {
     reductions_per_kind: Option<usize>,
     /// Settings for all sessions of the subject.
     forced_settings: Vec<String>,
+    /// The features on which all schedules concentrate.
+    forced_theme: Option<Vec<Feature>>,
 }
 
 impl Options {
@@ -58,6 +61,8 @@ impl Options {
             (None, Some(_)) => Rng::fresh_seed() * 1000 * SEEDS_PER_SCHEMA..u64::MAX,
         };
         let settings: String = variable("ATOLL_SCHEDULE_SET").unwrap_or_default();
+        let theme: Option<String> = variable("ATOLL_SCHEDULE_THEME");
+        let feature = |name: &str| features::named(name).unwrap_or_else(|| panic!("\"{name}\" is not a feature"));
         let is_replay = script.is_some() || (seed.is_some() && duration.is_none());
         let scripts = match script {
             Some(path) => files_at(&path),
@@ -71,6 +76,7 @@ impl Options {
             is_replay,
             reductions_per_kind: variable("ATOLL_SCHEDULE_KEEP_GOING"),
             forced_settings: settings.split_terminator(';').map(str::to_owned).collect(),
+            forced_theme: theme.map(|names| names.split(',').map(feature).collect()),
         }
     }
 }
@@ -97,6 +103,7 @@ fn variable<T: FromStr>(name: &str) -> Option<T> {
 /// | `ATOLL_SCHEDULE_SCRIPT=PATH` | Runs only this script, or the scripts of this folder |
 /// | `ATOLL_SCHEDULE_KEEP_GOING=N` | Continues after failures, reduces N of each kind, and lists all by kind |
 /// | `ATOLL_SCHEDULE_SET='a = b; c = d'` | Forces settings in all sessions of the subject |
+/// | `ATOLL_SCHEDULE_THEME=Ddl,Savepoints` | Makes these features of statements frequent in all schedules |
 ///
 /// # Panics
 /// If a script or a schedule fails, or the fixed seeds miss a route or have too few schedules that test anything.
@@ -112,7 +119,7 @@ pub fn search(layout: Layout, fixed_seeds: Range<u64>) {
     let has_time = |_: &u64| options.duration.is_none_or(|duration| started.elapsed() < duration);
     for seed in options.seeds.clone().take_while(has_time) {
         let route = Route::of_seed(seed, layout);
-        let (mut schedule, features) = draw(seed, route);
+        let (mut schedule, features) = draw(seed, route, options.forced_theme.as_deref());
         schedule.sessions.iter_mut().for_each(|session| session.settings.extend_from_slice(&options.forced_settings));
         let comparison = |runner: &mut Runner| runner.compare_with_any_plans(&schedule, WAIT_TIMEOUT);
         let run = testbed.compare(&format!("seed {seed}"), comparison, Run::failure);
@@ -178,7 +185,9 @@ fn compare_scripts(testbed: &mut Testbed, layout: Layout, scripts: &[PathBuf]) -
 fn replay_command(layout: Layout, seed: u64, options: &Options) -> String {
     let settings = options.forced_settings.join(";");
     let settings = if settings.is_empty() { settings } else { format!("ATOLL_SCHEDULE_SET=\"{settings}\" ") };
-    format!("{settings}ATOLL_SCHEDULE_SEED={seed} scripts/test --no-install --test schedules {}", test(layout))
+    let names: Vec<String> = options.forced_theme.iter().flatten().map(|feature| format!("{feature:?}")).collect();
+    let theme = if names.is_empty() { String::new() } else { format!("ATOLL_SCHEDULE_THEME={} ", names.join(",")) };
+    format!("{settings}{theme}ATOLL_SCHEDULE_SEED={seed} scripts/test --no-install --test schedules {}", test(layout))
 }
 
 /// Returns the name of a layout's test.

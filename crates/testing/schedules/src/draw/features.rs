@@ -94,6 +94,11 @@ pub const RECHECK_THEMES: &[&[Feature]] = &[
     &[Feature::Merges, Feature::Subqueries],
 ];
 
+/// Returns the feature of statements that has this name.
+pub fn named(name: &str) -> Option<Feature> {
+    OF_STATEMENTS.iter().map(|(feature, _)| *feature).find(|feature| format!("{feature:?}") == name)
+}
+
 pub fn draw(features: &[(Feature, usize)], rng: &mut Rng) -> Vec<Feature> {
     features.iter().filter(|(_, percent)| rng.chance(*percent)).map(|(feature, _)| *feature).collect()
 }

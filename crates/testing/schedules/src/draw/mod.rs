@@ -32,6 +32,9 @@ const SETTINGS: [&str; 9] = [
     "atoll.read_consistency = follower",
 ];
 
+/// Makes a table of any size count as large, so that DDL reads its rows in side transactions.
+const ONLINE_DDL: &str = "atoll.online_ddl_threshold = 0";
+
 /// The isolation levels that the transactions of a schedule can have. The first entry is the most frequent, because
 /// only at that level does a statement continue with a row that has changed.
 const LEVELS: [&[Isolation]; 8] = [
@@ -46,7 +49,8 @@ const LEVELS: [&[Isolation]; 8] = [
 ];
 
 /// Returns the schedule of a seed, and the features that it may use. Its sessions force `route`, if there is one.
-pub fn draw(seed: u64, route: Option<Route>) -> (Schedule, Vec<Feature>) {
+/// `forced_theme` replaces the theme of the seed.
+pub fn draw(seed: u64, route: Option<Route>, forced_theme: Option<&[Feature]>) -> (Schedule, Vec<Feature>) {
     let schema_rng = &mut Rng::new(!(seed / SEEDS_PER_SCHEMA));
     let mut features = features::draw(features::OF_SCHEMA, schema_rng);
     let schema = schema::draw(&features, schema_rng);
@@ -55,16 +59,20 @@ pub fn draw(seed: u64, route: Option<Route>) -> (Schedule, Vec<Feature>) {
     let levels = rng.choose(&LEVELS);
     features.extend(features::draw(features::OF_STATEMENTS, rng));
     let theme = if rng.chance(70) { rng.choose(features::THEMES) } else { &[] };
+    let theme = forced_theme.unwrap_or(theme);
     features.retain(|feature| !theme.contains(feature));
     features.extend(theme);
     let rows = schema::draw_rows(&schema, rng);
-    let sessions = std::array::from_fn(|_| draw_session(&features, route, rng));
+    let mut sessions: [Session; SESSIONS] = std::array::from_fn(|_| draw_session(&features, route, rng));
     let mut steps = Vec::new();
     // A round in `READ COMMITTED` would exempt a schedule from the check for a serial order.
     if let Some(route) = route.filter(|_| *levels != [Isolation::Serializable]) {
         steps.extend(route_round::draw(route, &schema, rng));
     }
     steps.extend(draw_steps(levels, &mut Statements::new(&schema, &features, theme, rng)));
+    if features.contains(&Feature::Ddl) && rng.chance(60) {
+        sessions.iter_mut().for_each(|session| session.settings.push(ONLINE_DDL.to_owned()));
+    }
     (Schedule { schema, rows, sessions, steps }, features)
 }
 

@@ -39,13 +39,18 @@ const SUBQUERIES: [&str; 7] = [
     "t.v <= (SELECT count(*) FROM @ x WHERE x.v = t.v AND #)",
 ];
 
-const ALTERATIONS: [&str; 8] = [
+const ALTERATIONS: [&str; 13] = [
     "ADD COLUMN extra int DEFAULT 7",
     "ADD COLUMN extra int GENERATED ALWAYS AS (v + 1) STORED",
     "DROP COLUMN g",
     "ALTER COLUMN v SET NOT NULL",
     "ALTER COLUMN p SET DEFAULT 1",
     "ALTER COLUMN u TYPE bigint",
+    "ALTER COLUMN u TYPE int USING u + 1",
+    "ALTER COLUMN v TYPE int USING (v + 1) % 5",
+    "ALTER COLUMN id TYPE int USING id + 1",
+    "ALTER COLUMN g SET EXPRESSION AS (v + id)",
+    "ADD UNIQUE (id, p)",
     "ADD CHECK (v < 4)",
     "ADD CHECK (v <> 2) NOT VALID",
 ];
