@@ -22,6 +22,7 @@ use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, CatalogCommand, Column, DatabaseId, Error, ErrorKind, Fragmentation, NamespaceCommand,
     RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, SessionKey, SiteMapping, Table,
 };
+use atoll_ports::cluster::Transaction;
 use load::TableLoader;
 use object_ids::NameConversion;
 use std::sync::Arc;
@@ -65,17 +66,17 @@ impl Restore<'_> {
     /// # Errors
     /// Any error of the plan, the repository or a site. Unless it is indeterminate, the target is unchanged.
     pub async fn run(mut self) -> Result<Restored> {
-        let plan = self.plan()?;
+        let plan = self.plan(&self.target.cluster.catalog())?;
         let mut warnings: Vec<String> = plan.warnings.iter().cloned().collect();
         for table in plan.tables() {
             warnings.extend(self.source.check_table(&self.with_source_columns(table))?);
         }
         warnings.extend(self.name_conversion().iter().flat_map(NameConversion::warnings));
         self.target.progress.set_total(plan.tables().map(|table| self.source.estimated_rows(table.id)).sum());
-        self.target.commit(plan.new_groups.clone()).await?;
-        let result = Box::pin(self.load_and_publish()).await;
+        let mut new_groups = vec![];
+        let result = Box::pin(self.load_and_publish(&mut new_groups)).await;
         if result.is_err()
-            && let Err(error) = self.clean_up(&plan).await
+            && let Err(error) = self.clean_up(&plan, &new_groups).await
         {
             tracing::warn!(%error, "could not clean up after a failed restore; its tables are dropped later");
         }
@@ -99,21 +100,41 @@ impl Restore<'_> {
         Arc::new(Table { columns, ..Table::clone(table) })
     }
 
-    fn plan(&self) -> Result<Arc<RestorePlan>> {
+    fn plan(&self, target: &Catalog) -> Result<Arc<RestorePlan>> {
         let mut source = self.source.catalog.clone();
-        let target = self.target.cluster.catalog();
         if let Some(conversion) = self.name_conversion() {
             let mut tables = source.tables().clone();
             tables.insert(conversion.table.id, Arc::new(conversion.definition()?));
             source = source.with_tables(tables);
         }
-        RestorePlan::new(source, self.scope.clone(), &target, &self.sites).map(Arc::new)
+        RestorePlan::new(source, self.scope.clone(), target, &self.sites).map(Arc::new)
     }
 
-    async fn load_and_publish(&mut self) -> Result<u64> {
-        let plan = self.plan()?;
+    /// Returns a plan whose replica groups exist, and a transaction whose lock keeps its sites from being dropped.
+    /// Adds the commands that have created groups to `new_groups`.
+    async fn lock_and_plan(
+        &self,
+        new_groups: &mut Vec<CatalogCommand>,
+    ) -> Result<(Arc<dyn Transaction>, Arc<RestorePlan>)> {
+        loop {
+            let txn = self.target.begin();
+            txn.lock_definitions(&[]).await?;
+            let plan = self.plan(&txn.catalog())?;
+            if plan.new_groups.is_empty() {
+                return Ok((txn, plan));
+            }
+            for command in &plan.new_groups {
+                txn.apply(command.clone()).await?;
+            }
+            txn.commit().await?;
+            new_groups.extend_from_slice(&plan.new_groups);
+        }
+    }
+
+    async fn load_and_publish(&mut self, new_groups: &mut Vec<CatalogCommand>) -> Result<u64> {
         self.target.progress.set_phase("creating tables");
-        let schema = self.stage(&plan).await?;
+        let (txn, plan) = self.lock_and_plan(new_groups).await?;
+        let schema = self.stage(txn, &plan).await?;
         let mut tables: Vec<Arc<Table>> = plan.tables().cloned().collect();
         let mut rows: u64 = 0;
         // A co-located row is placed by looking up its parent.
@@ -137,8 +158,7 @@ impl Restore<'_> {
     }
 
     /// Creates the staging tables, and checks that they could be published.
-    async fn stage(&self, plan: &Arc<RestorePlan>) -> Result<SchemaId> {
-        let txn = self.target.begin();
+    async fn stage(&self, txn: Arc<dyn Transaction>, plan: &Arc<RestorePlan>) -> Result<SchemaId> {
         let step = |step| CatalogCommand::Restore(plan.clone(), step);
         let create = NamespaceCommand::CreateSchema {
             database: DatabaseId::DEFAULT,
@@ -190,12 +210,12 @@ impl Restore<'_> {
         }
     }
 
-    /// Drops the staging tables, and the replica groups that `plan` has created.
-    async fn clean_up(&self, plan: &Arc<RestorePlan>) -> Result<()> {
+    /// Drops the staging tables, and the replica groups that `new_groups` have created.
+    async fn clean_up(&self, plan: &Arc<RestorePlan>, new_groups: &[CatalogCommand]) -> Result<()> {
         let schema = self.staging_schema(&self.target.cluster.catalog());
         let mut commands = vec![];
         commands.extend(schema.map(|schema| CatalogCommand::Restore(plan.clone(), RestoreStep::Discard(schema))));
-        for group in &plan.new_groups {
+        for group in new_groups {
             if let CatalogCommand::CreateSite { name, .. } = group {
                 commands.push(CatalogCommand::DropSite { name: name.clone() });
             }

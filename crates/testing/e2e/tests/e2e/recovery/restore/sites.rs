@@ -1,9 +1,10 @@
-//! Tests that a restored copy leaves the original's tables at external databases alone.
+//! Tests the sites that a restore chooses. A copy must leave the original's tables at external databases alone.
 
 use super::Vault;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql};
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use std::thread;
 
 /// `before_restore` runs once the original has its tables.
 fn check_copy_is_rejected(engine: &str, url: &str, other_url: &str, before_restore: impl FnOnce()) {
@@ -54,4 +55,22 @@ fn copy_cannot_use_the_mariadb_database_of_the_original() {
     let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     let [url, other] = [(); 2].map(|()| mariadb.fresh_database().expect("database"));
     check_copy_is_rejected("mysql", &url, &other, || {});
+}
+
+#[test]
+fn restore_avoids_a_site_that_is_dropped_while_it_waits() {
+    let server = Atoll::start();
+    let vault = Vault::new();
+    let admin = &mut connect(&server);
+    run(admin, "CREATE SITE leaving ENGINE embedded");
+    run(admin, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE leaving; INSERT INTO t VALUES (1)");
+    run(admin, &format!("BACKUP TO {}", vault.url));
+    run(admin, "DROP TABLE t");
+    run(admin, "BEGIN; DROP SITE leaving");
+    thread::scope(|scope| {
+        scope.spawn(|| run(&mut connect(&server), &format!("RESTORE TABLE t FROM {}", vault.url)));
+        await_query_result(&mut connect(&server), "SELECT count(*) FROM atoll.backup_jobs WHERE phase = 'creating tables'", &["1"]);
+        run(admin, "COMMIT");
+    });
+    assert_eq!(rows(admin, "TABLE t"), ["1"]);
 }
