@@ -15,6 +15,7 @@ use atoll_model::{Catalog, Error, ErrorKind, Lifetime, RelationId, Result, SqlTy
 use atoll_ports::scheduler;
 use atoll_ports::session::Session as _;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::task::delay_point;
 use atoll_query::names;
 use atoll_sql::syntax::quote_identifier;
 use std::sync::{Arc, Weak};
@@ -115,6 +116,7 @@ impl Round<'_> {
         while self.is_current() {
             let found = self.search(&mut session, &cutoff, kept).await?;
             for batch in found.chunks(BATCH_ROWS) {
+                delay_point("expiry: between the search and a deletion").await;
                 kept += batch.len().saturating_sub(self.delete_parts(&mut session, &cutoff, batch).await?);
             }
             if found.len() < MAX_FOUND_ROWS {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_ports::mailbox::Mailbox;
 use atoll_ports::rows::value_at;
 use atoll_ports::session::{Database, Execution, ReplicationReply, ResultColumn, Session, Startup};
 use futures::TryStreamExt as _;
@@ -139,6 +140,12 @@ impl Client {
 
     pub fn settings(&self) -> &str {
         &self.settings
+    }
+
+    /// Returns the asynchronous messages of the session.
+    pub async fn mailbox(&mut self) -> Result<Arc<Mailbox>> {
+        let session = self.take_session().await?;
+        Ok(self.session.insert(session).mailbox())
     }
 
     /// Runs a replication command, and disconnects after an error.

@@ -8,6 +8,7 @@ mod column_changes;
 mod coordination;
 mod counters;
 mod ddl;
+mod expiry;
 mod foreign_keys;
 mod indexes;
 mod large_statements;
@@ -16,6 +17,7 @@ mod layouts;
 mod leaderless;
 mod lists;
 mod membership;
+mod notifications;
 mod partitions;
 mod regional_rows;
 mod restores;
@@ -47,7 +49,7 @@ pub enum Role {
 }
 
 /// The workloads in the order of their setup, with the thousandths of the scenarios that have them.
-const WORKLOADS: [(&str, Role, usize, Draw); 25] = [
+const WORKLOADS: [(&str, Role, usize, Draw); 27] = [
     ("lists", Role::Application, 500, lists::draw),
     ("counters", Role::Application, 200, counters::draw),
     ("transfers", Role::Application, 400, transfers::draw),
@@ -60,6 +62,8 @@ const WORKLOADS: [(&str, Role, usize, Draw); 25] = [
     ("large_values", Role::Application, 60, large_values::draw),
     ("rewrites", Role::Application, 100, rewrites::draw),
     ("cascades", Role::Application, 80, cascades::draw),
+    ("expiry", Role::Application, 80, expiry::draw),
+    ("notifications", Role::Application, 100, notifications::draw),
     ("ddl", Role::Application, 150, ddl::draw),
     ("schema_changes", Role::Application, 150, schema_changes::draw),
     ("column_changes", Role::Application, 120, column_changes::draw),

@@ -60,8 +60,12 @@ enum Form {
 }
 
 pub fn draw(shape: Shape, rng: &mut Rng) -> Option<Box<dyn Workload>> {
+    let mut application = Application::draw("transfers", rng);
+    if rng.chance(250) {
+        application.allow_asynchronous_commits();
+    }
     Some(Box::new(Transfers {
-        application: Application::draw("transfers", rng),
+        application,
         placements: [(); 3].map(|()| Placement::draw(shape, rng)),
         forms: subset(rng, &[Form::Block, Form::Block, Form::Batch, Form::WithQuery, Form::Procedure]),
         accounts: one_of(rng, &[4, 8, 20]),

@@ -69,7 +69,11 @@ fn restore_avoids_a_site_that_is_dropped_while_it_waits() {
     run(admin, "BEGIN; DROP SITE leaving");
     thread::scope(|scope| {
         scope.spawn(|| run(&mut connect(&server), &format!("RESTORE TABLE t FROM {}", vault.url)));
-        await_query_result(&mut connect(&server), "SELECT count(*) FROM atoll.backup_jobs WHERE phase = 'creating tables'", &["1"]);
+        await_query_result(
+            &mut connect(&server),
+            "SELECT count(*) FROM atoll.backup_jobs WHERE phase = 'creating tables'",
+            &["1"],
+        );
         run(admin, "COMMIT");
     });
     assert_eq!(rows(admin, "TABLE t"), ["1"]);

@@ -1,4 +1,5 @@
-//! The ways in which the clients of one run use transactions. None of them weakens a guarantee of its isolation level.
+//! The ways in which the clients of one run use transactions. Those that it draws keep all guarantees of their
+//! isolation level.
 
 use std::time::Duration;
 
@@ -20,6 +21,9 @@ const SETTINGS: [(&str, usize); 9] = [
     ("atoll.executor = rows", 250),
     ("lock_timeout = 20", 250),
 ];
+
+/// The setting with which a crash can undo a commit.
+pub(super) const ASYNCHRONOUS_COMMITS: &str = "synchronous_commit = off";
 
 /// The thousandths of the runs in which some sessions disable about half of the routes.
 const DISABLES_ROUTES_SHARE: usize = 400;
@@ -46,6 +50,8 @@ impl Isolation {
 pub(super) enum SnapshotSource {
     Present,
     Past,
+    /// `atoll.max_staleness`.
+    Recent,
     /// The transaction imports a snapshot if another has exported one, and otherwise exports its own.
     Shared,
 }
@@ -59,7 +65,8 @@ pub(super) struct Habits {
     pub prepared_share: usize,
     /// The share of the transaction blocks that end with ROLLBACK.
     pub rollback_share: usize,
-    settings: Vec<String>,
+    /// The settings of which each session has about half.
+    pub settings: Vec<String>,
     /// The share of the sessions with a short `statement_timeout`, which cancels a statement at any of its waits.
     timeout_share: usize,
     /// The shares of the statements in a block before which the client pauses.
@@ -76,9 +83,10 @@ impl Habits {
             let routes: Vec<&str> = RouteKind::optional().map(RouteKind::name).collect();
             settings.push(format!("atoll.disabled_routes = '{}'", subset(rng, &routes).join(", ")));
         }
+        let sources = [SnapshotSource::Present, SnapshotSource::Past, SnapshotSource::Recent, SnapshotSource::Shared];
         Habits {
             levels: if rng.chance(500) { vec![one_of(rng, &levels)] } else { subset(rng, &levels) },
-            snapshot_sources: subset(rng, &[SnapshotSource::Present, SnapshotSource::Past, SnapshotSource::Shared]),
+            snapshot_sources: subset(rng, &sources),
             prepared_share: one_of(rng, &[0, 0, 100, 500]),
             rollback_share: one_of(rng, &[0, 50, 150]),
             settings,

@@ -4,13 +4,12 @@
 //! correct wherever a kill stops that client, and a read of uncommitted data is found even if its writer commits later.
 
 use std::fmt::Debug;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use atoll_model::probes;
 use parking_lot::Mutex;
 
 use crate::cluster::simulation::search::workload::{Failure, Outcome, Verdict, ensure};
-use crate::cluster::simulation::world;
 
 /// Numbers the transactions of a workload from 0.
 pub type TransactionId = usize;
@@ -28,6 +27,8 @@ pub struct Record<W> {
     pub write: W,
     pub outcome: Outcome,
     pub acknowledged_at: Option<usize>,
+    /// False if a crash may undo the commit.
+    is_durable: bool,
     submitted_at: Option<usize>,
     /// The instant of the acknowledgement, or of the first read that has returned the write.
     visible_at: Option<usize>,
@@ -40,7 +41,7 @@ impl<W> Record<W> {
     }
 
     pub fn must_be_in(&self, window: Window) -> bool {
-        self.visible_at.is_some_and(|at| at < window.after)
+        self.is_durable && self.visible_at.is_some_and(|at| at < window.after)
     }
 
     /// Returns true if the client had not requested the commit at an instant.
@@ -57,25 +58,37 @@ impl<W> Record<W> {
 /// The transactions of a workload.
 pub(super) struct Outcomes<W> {
     records: Mutex<Vec<Record<W>>>,
-    next_instant: AtomicUsize,
+    /// The true time of each instant.
+    instants: Mutex<Vec<Duration>>,
+    clock: fn() -> Duration,
 }
 
 impl<W: Debug> Outcomes<W> {
-    pub fn new() -> Self {
-        Outcomes { records: Mutex::default(), next_instant: AtomicUsize::new(1) }
+    pub fn new(clock: fn() -> Duration) -> Self {
+        Outcomes { records: Mutex::default(), instants: Mutex::new(vec![Duration::ZERO]), clock }
     }
 
     pub fn now(&self) -> usize {
-        self.next_instant.fetch_add(1, Ordering::SeqCst)
+        let time = (self.clock)();
+        let mut instants = self.instants.lock();
+        instants.push(time);
+        instants.len() - 1
     }
 
-    pub fn open(&self, write: W) -> TransactionId {
+    /// Returns the first instant that is not older than `age`. It may be the next one.
+    pub fn first_within(&self, age: Duration) -> usize {
+        let time = (self.clock)().saturating_sub(age);
+        self.instants.lock().partition_point(|own| *own < time)
+    }
+
+    pub fn open(&self, write: W, is_durable: bool) -> TransactionId {
         let outcome = Outcome::Aborted;
         let mut records = self.records.lock();
         records.push(Record {
             write,
             outcome,
             acknowledged_at: None,
+            is_durable,
             submitted_at: None,
             visible_at: None,
             log: vec![],
@@ -93,7 +106,7 @@ impl<W: Debug> Outcomes<W> {
 
     /// Adds a line to the evidence about a transaction.
     pub fn note(&self, id: TransactionId, event: &str) {
-        self.records.lock()[id].log.push(format!("{:.6?} {event}", world::now()));
+        self.records.lock()[id].log.push(format!("{:.6?} {event}", (self.clock)()));
     }
 
     /// Records that a client is about to request the commit.
@@ -170,8 +183,8 @@ impl<W: Debug> Outcomes<W> {
 
 #[test]
 fn reads_are_checked_against_what_clients_knew() {
-    let outcomes = Outcomes::new();
-    let [writer, reader] = [(); 2].map(|()| outcomes.open(()));
+    let outcomes = Outcomes::new(Duration::default);
+    let [writer, reader] = [(); 2].map(|()| outcomes.open((), true));
     let window = || Window { after: outcomes.now(), before: outcomes.now() };
     let is_writer = |id: TransactionId, (): &()| id == writer;
     let early = window();

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use atoll_e2e::list_append::forms::parse_list;
 use atoll_model::{clock, probes};
@@ -13,13 +14,14 @@ use atoll_sim::Rng;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::habits::{Habits, Isolation, SnapshotSource};
+use super::habits::{ASYNCHRONOUS_COMMITS, Habits, Isolation, SnapshotSource};
 use super::outcomes::{Outcomes, Record, TransactionId, Window};
 use super::prepared::TransactionManager;
 use super::results::{has_sqlstate, text_at};
 use crate::cluster::simulation::client::{Client, Reply};
 use crate::cluster::simulation::search::draw::{millis_between, one_of, scaled_between};
 use crate::cluster::simulation::search::workload::{Context, Failure, Outcome, Verdict, ensure, outcome_of};
+use crate::cluster::simulation::world;
 
 /// Shortly after a start, a commit can count as up to five seconds later than it was.
 const MAX_COMMIT_LEAD_MICROS: i64 = 6_000_000;
@@ -42,7 +44,7 @@ impl<W: Debug> Application<W> {
     pub fn draw(workload: &str, rng: &mut Rng) -> Self {
         Application {
             habits: Habits::draw(rng),
-            outcomes: Outcomes::new(),
+            outcomes: Outcomes::new(world::now),
             manager: TransactionManager::new(workload),
             export: Mutex::default(),
             set_up_by: OnceLock::new(),
@@ -52,6 +54,11 @@ impl<W: Debug> Application<W> {
     /// Makes all transactions use one isolation level.
     pub fn restrict_to(&mut self, isolation: Isolation) {
         self.habits.levels = vec![isolation];
+    }
+
+    /// Lets some sessions commit without waiting for the disk. No snapshot needs to contain their transactions.
+    pub fn allow_asynchronous_commits(&mut self) {
+        self.habits.settings.push(ASYNCHRONOUS_COMMITS.to_owned());
     }
 
     pub async fn set_up(&self, cx: &mut Context, statements: &[String]) -> Verdict {
@@ -83,7 +90,7 @@ impl<W: Debug> Application<W> {
         if cx.rng.chance(300) {
             self.manager.finish_open(&mut cx.client, &self.outcomes).await?;
         }
-        let id = self.outcomes.open(write);
+        let id = self.outcomes.open(write, !cx.client.settings().contains(ASYNCHRONOUS_COMMITS));
         self.outcomes.note(id, &format!("at node {}: {}", cx.node, cx.client.settings()));
         Ok(Transaction { application: self, cx, id, isolation, kind: Kind::Statement, window: None })
     }
@@ -96,6 +103,8 @@ enum Kind {
     ReadOnly,
     /// AS OF SYSTEM TIME.
     Past,
+    /// The snapshot may lack the commits from this instant on.
+    Recent(usize),
 }
 
 pub struct Transaction<'a, W> {
@@ -149,7 +158,8 @@ impl<W: Debug> Transaction<'_, W> {
         let earliest = *self.application.set_up_by.get().expect("the workload is set up");
         match one_of(&mut self.cx.rng, &self.application.habits.snapshot_sources) {
             SnapshotSource::Past if earliest < clock::now() => self.begin_in_past(earliest).await,
-            SnapshotSource::Present | SnapshotSource::Past => {
+            SnapshotSource::Recent if earliest < clock::now() => self.begin_recent(earliest).await,
+            SnapshotSource::Present | SnapshotSource::Past | SnapshotSource::Recent => {
                 let sql = format!("BEGIN ISOLATION LEVEL {} READ ONLY", self.isolation.name());
                 self.command(&sql).await.map(drop)
             }
@@ -160,18 +170,26 @@ impl<W: Debug> Transaction<'_, W> {
     async fn begin_in_past(&mut self, earliest: i64) -> Verdict {
         self.kind = Kind::Past;
         let age = scaled_between(self.rng(), 1000, 15_000_000).cast_signed();
-        if self.rng().chance(300) {
-            self.command("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
-            // The bound keeps the snapshot after the setup.
-            let bound = age.min(clock::now() - earliest).max(0) / 1000;
-            return self.command(&format!("SET LOCAL atoll.max_staleness = '{bound}ms'")).await.map(drop);
-        }
         let micros = (clock::now() - age).max(earliest);
         let result = self.command(&format!("BEGIN AS OF SYSTEM TIME {micros}000")).await;
         if has_sqlstate(&result, "22023") && clock::now() < micros {
             return Err(Failure::Pending("the clock has stepped back".into()));
         }
         result.map(drop)
+    }
+
+    async fn begin_recent(&mut self, earliest: i64) -> Verdict {
+        // The bound keeps the snapshot after the setup.
+        let millis = scaled_between(self.rng(), 64, 8000).min((clock::now() - earliest).unsigned_abs() / 1000);
+        let begin =
+            format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL atoll.max_staleness = '{millis}ms'");
+        // A node keeps a recent snapshot only once a reader has asked for it.
+        self.command(&format!("{begin}; SELECT 1; COMMIT")).await?;
+        sleep(millis_between(self.rng(), 10, 2000)).await;
+        // A node's clock may be slow by a hundredth.
+        let age = Duration::from_millis(millis) * 102 / 100;
+        self.kind = Kind::Recent(self.application.outcomes.first_within(age));
+        self.command(&begin).await.map(drop)
     }
 
     async fn share_snapshot(&mut self) -> Verdict {
@@ -201,8 +219,12 @@ impl<W: Debug> Transaction<'_, W> {
         } else {
             self.pause().await;
         }
-        // The clocks say too little about the past to require any commit after the setup.
-        let after = if self.kind == Kind::Past { 0 } else { outcomes.now() };
+        let after = match self.kind {
+            // The clocks say too little about the past to require any commit after the setup.
+            Kind::Past => 0,
+            Kind::Recent(instant) => instant,
+            Kind::Statement | Kind::Block | Kind::ReadOnly => outcomes.now(),
+        };
         let result = self.send(sql).await;
         if self.isolation == Isolation::ReadCommitted || self.window.is_none() {
             self.window = Some(Window { after, before: outcomes.now() });
@@ -268,7 +290,7 @@ impl<W: Debug> Transaction<'_, W> {
                 return self.prepare().await;
             }
             Kind::Past => probes::rare("workload: reads at a past time"),
-            Kind::Block | Kind::ReadOnly => {}
+            Kind::Block | Kind::ReadOnly | Kind::Recent(_) => {}
         }
         outcomes.submit(self.id);
         let result = self.send("COMMIT").await;
