@@ -34,17 +34,27 @@ enum Pass {
 }
 
 impl Pass {
-    /// An action on something that the statement itself adds comes last.
+    /// Unlike in PostgreSQL, a drop of something that the statement itself adds comes last. `action` is one of `all`.
     fn of(table: &Table, action: &TableAction, all: &[TableAction]) -> Pass {
+        // A drop must not undo an addition that is written after it.
+        let precedes_addition = || {
+            let mut later = all.iter().skip_while(|other| !std::ptr::eq(*other, action));
+            later.any(|other| matches!(other, TableAction::AddColumn { .. } | TableAction::AddConstraint(_)))
+        };
         match action {
             TableAction::DropColumn { name, .. } if all.iter().any(|other| may_convert_from(other, name)) => {
                 Pass::DropSource
             }
-            TableAction::DropColumn { name, if_exists, .. } if *if_exists || table.position_of(name).is_some() => {
+            TableAction::DropColumn { name, if_exists, .. }
+                if *if_exists || table.position_of(name).is_some() || precedes_addition() =>
+            {
                 Pass::Drop
             }
             TableAction::DropConstraint { name, if_exists, .. }
-                if *if_exists || table.has_constraint(name) || not_null::column_of(table, name).is_some() =>
+                if *if_exists
+                    || table.has_constraint(name)
+                    || not_null::column_of(table, name).is_some()
+                    || precedes_addition() =>
             {
                 Pass::Drop
             }
@@ -55,7 +65,7 @@ impl Pass {
                 | ColumnAction::DropNotNull
                 | ColumnAction::DropIdentity { .. }
                 | ColumnAction::DropExpression { .. }
-                    if table.position_of(&name.name).is_some() =>
+                    if table.position_of(&name.name).is_some() || precedes_addition() =>
                 {
                     Pass::Drop
                 }
