@@ -47,6 +47,13 @@ pub fn column_type(catalog: &Catalog, column: &Column) -> Result<Type> {
     column.declared.map_or_else(|| datums::type_of(&column.ty), |declared| resolve(catalog, declared.ty))
 }
 
+/// Like [`column_type`], for a column whose type is not user-defined.
+pub(crate) fn built_in_column_type(column: &Column) -> Result<Type> {
+    column
+        .declared
+        .map_or_else(|| datums::type_of(&column.ty), |declared| with_array(built_in(declared.ty), declared.ty))
+}
+
 /// Returns the text in SQL of a stored value of a column. It has the current labels of an enum type.
 pub fn column_text(catalog: &Catalog, column: &Column, value: &Value) -> String {
     let read = |own: DeclaredType| datums::from_column(value.clone(), column, &resolve(catalog, own.ty)?);
@@ -68,10 +75,19 @@ pub fn named(catalog: &Catalog, schema: SchemaId, name: &str) -> Result<Option<T
 /// 0A000 for the row type of a view or a system table.
 pub fn resolve(catalog: &Catalog, reference: TypeRef) -> Result<Type> {
     let ty = match reference.object() {
-        None => TypeId::from_oid(reference.oid).map(|id| Type::with_modifier(id, reference.modifier)),
+        None => built_in(reference),
         Some(id) if id.0 == reference.oid => defined(catalog, id)?,
         Some(range) => defined(catalog, range)?.and_then(|range| range.multirange()),
     };
+    with_array(ty, reference)
+}
+
+fn built_in(reference: TypeRef) -> Option<Type> {
+    TypeId::from_oid(reference.oid).map(|id| Type::with_modifier(id, reference.modifier))
+}
+
+/// Completes the type of a reference, given that of its OID.
+fn with_array(ty: Option<Type>, reference: TypeRef) -> Result<Type> {
     ty.and_then(|ty| if reference.array { ty.array() } else { Some(ty) })
         .ok_or_else(|| Error::unsupported("the row type of a view or a system table is not supported here"))
 }

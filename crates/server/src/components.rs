@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use atoll_adapters::identity::Providers;
 use atoll_adapters::services::Clients;
+use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::tcp::PeerTls;
 use atoll_front::{FrontConfig, Limits, Tls};
-use atoll_model::{Catalog, Error, NodeId, Site as SiteDefinition, Table};
+use atoll_model::{Catalog, Error, NodeId, ParticipantId, Site as SiteDefinition, Table};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::task::join_error;
 use atoll_query::{Workspace, WorkspaceOptions};
@@ -56,6 +57,15 @@ pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
 /// Returns true if tests want small tables to be treated like large ones.
 fn uses_tiny_segments() -> bool {
     std::env::var_os("ATOLL_TEST_TINY_SEGMENTS").is_some()
+}
+
+/// Creates the engine of a store's embedded sites. `column_cache` is the size of its cache for segments.
+pub(crate) fn embedded_engine(
+    store: &Arc<Store>,
+    participant: ParticipantId,
+    column_cache: u64,
+) -> Result<Arc<EmbeddedEngine>, Error> {
+    EmbeddedEngine::deriving_terms(store.clone(), participant, column_cache, Some(atoll_query::schema::derive_terms))
 }
 
 pub(crate) fn store_options(config: &ServeConfig) -> StoreOptions {

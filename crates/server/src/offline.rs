@@ -50,7 +50,7 @@ async fn open_copy(
         Ok((Arc::new(Store::open(copy, StoreOptions::default())?), losses))
     })
     .await?;
-    let engine = EmbeddedEngine::new(store.clone(), ParticipantId(0), 0)?;
+    let engine = crate::components::embedded_engine(&store, ParticipantId(0), 0)?;
     let node = atoll_peers::marks::owner_of(&store)?;
     let NewestValues { position, values } = match read_home_site(&store, &engine, node).await {
         Ok(values) => values,

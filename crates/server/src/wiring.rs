@@ -210,7 +210,7 @@ pub(crate) struct Standalone {
 
 impl Standalone {
     pub(crate) async fn open(config: &ServeConfig, store: &Arc<Store>) -> atoll_model::Result<Standalone> {
-        let embedded = EmbeddedEngine::new(store.clone(), LOCAL_PARTICIPANT, MemorySizes::of(config).columns.0)?;
+        let embedded = crate::components::embedded_engine(store, LOCAL_PARTICIPANT, MemorySizes::of(config).columns.0)?;
         gauges::watch_segments(Arc::downgrade(&embedded));
         let directory = crate::directory::identity(&config.data);
         let engine = Arc::downgrade(&embedded);

@@ -35,6 +35,7 @@ use self::vectors::GraphSearch;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use super::build_time::BuildTime;
 use atoll_macros::dyn_async;
+use atoll_model::derived_terms::DeriveTerms;
 use atoll_model::vector_search::GraphStatus;
 use atoll_model::{
     ColumnId, ColumnMask, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table,
@@ -105,6 +106,20 @@ impl EmbeddedEngine {
     /// # Errors
     /// Any I/O error from the store.
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
+        Self::deriving_terms(store, participant, column_cache, None)
+    }
+
+    /// Like [`EmbeddedEngine::new`], with the function that the [inverted indexes](atoll_model::derived_terms) of SQL
+    /// tables need.
+    ///
+    /// # Errors
+    /// As `new`.
+    pub fn deriving_terms(
+        store: Arc<Store>,
+        participant: ParticipantId,
+        column_cache: u64,
+        derive_terms: Option<DeriveTerms>,
+    ) -> Result<Arc<Self>> {
         store.use_local_clock(participant == STANDALONE);
         if participant == STANDALONE {
             store.allow_large_values();
@@ -119,6 +134,7 @@ impl EmbeddedEngine {
             meta,
             segments,
             vectors,
+            derive_terms,
             spaces: RwLock::default(),
             codecs: RwLock::default(),
         });

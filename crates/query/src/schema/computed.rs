@@ -4,17 +4,18 @@
 
 use crate::system::definitions::is_embedded;
 use atoll_model::{
-    Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, SORT_KEY_VERSION, Table,
+    Catalog, ColumnId, Deferral, Error, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, SORT_KEY_VERSION,
+    Table, Value, derived_terms,
 };
 use atoll_sql::algebra::{self, ColumnDefault, Computed, ComputedIndex, ComputedKey, KeySearch};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
-use atoll_sql::functions::index_terms::TermKind;
+use atoll_sql::functions::index_terms::{self, TermKind};
 use atoll_sql::syntax::tree::{Expr, ExprKind};
 use atoll_sql::syntax::{build, parse_expression};
 use atoll_sql::types::Type;
 use std::sync::Arc;
 
-use crate::datums;
+use crate::{datums, user_types};
 
 /// A table whose expressions are being bound.
 pub(super) struct ComputedBinder<'a> {
@@ -131,6 +132,24 @@ pub fn has_other_sort_keys(index: &Index, computed: &Computed) -> bool {
             let keys = bound.keys.iter().map(|key| key.collation_key.as_ref().unwrap_or(&key.expr));
             keys.chain(&bound.predicate).any(|expr| expr.any(&mut is_sort_key))
         })
+}
+
+/// Computes the terms of a stored row for its site, with the same result as a statement that writes the row.
+///
+/// # Errors
+/// XX000 if the index has no [inputs](derived_terms::inputs).
+pub fn derive_terms(table: &Table, index: &Index, row: &[Value]) -> Result<Value> {
+    let positions = derived_terms::inputs(table, index)
+        .ok_or_else(|| Error::internal(format!("the terms of index \"{}\" depend on the catalog", index.name)))?;
+    let mut kinds = Vec::with_capacity(positions.len());
+    let mut values = Vec::with_capacity(positions.len());
+    for (key, position) in index.declared().keys.iter().zip(positions) {
+        let column = &table.columns[position];
+        let ty = user_types::built_in_column_type(column)?;
+        kinds.push(term_kind(key, &ty));
+        values.push(datums::from_column(row[position].clone(), column, &ty)?);
+    }
+    index_terms::pack(&kinds, &values)
 }
 
 /// Returns the terms of a key in an index that has terms.

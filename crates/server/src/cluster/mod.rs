@@ -35,7 +35,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::EventLoop;
 use atoll_adapters::transport::detour::Detours;
 use atoll_adapters::transport::distance::SimulatedDistance;
@@ -182,7 +181,8 @@ async fn start_without_listeners(
     let tls = components::peer_tls(config)?;
     let Runtimes { statements, background, event_loop } = runtimes;
     let event_loop_handle = event_loop.as_ref().map(|event_loop| event_loop.handle().clone());
-    let create_engine = || EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0);
+    let create_engine =
+        || components::embedded_engine(&store, participant(me), MemorySizes::of(config).columns.0);
     let engine = statement_runtime::create_on(&statements, create_engine)?;
     crate::gauges::watch_segments(Arc::downgrade(&engine));
     let options = tcp::Options {

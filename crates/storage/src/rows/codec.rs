@@ -15,6 +15,7 @@
 use super::key::{PRESENT, describe, key_prefix, write_escaped};
 use super::key_type::{KeyType, byte_range, extend_prefix};
 use super::row::{RowReader, corrupt, encode_row};
+use atoll_model::derived_terms::{self, DeriveTerms};
 use atoll_model::{
     ColumnId, ColumnMask, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed,
 };
@@ -40,6 +41,7 @@ pub struct TableCodec {
     pub(super) large: Vec<usize>,
     /// Those of them at which a write creates one.
     pub(super) separable: Vec<usize>,
+    pub(super) derive_terms: Option<DeriveTerms>,
 }
 
 pub(crate) struct IndexCodec {
@@ -51,6 +53,8 @@ pub(crate) struct IndexCodec {
     is_inverted: bool,
     /// The position of the packed terms.
     pub(super) terms: Option<usize>,
+    /// The positions from which the terms can be [derived](derived_terms), if any.
+    pub(super) term_inputs: Vec<usize>,
     pub(crate) columns: Vec<(usize, KeyType)>,
     /// The definition, if rows can be [pending](Index::is_pending).
     pub(super) invalid: Option<Index>,
@@ -67,7 +71,7 @@ impl IndexCodec {
     pub(crate) fn reads(&self, position: usize) -> bool {
         self.invalid.is_some()
             || self.covered.contains(&position)
-            || self.terms == Some(position)
+            || self.term_positions().any(|own| own == position)
             || self.columns.iter().any(|(indexed, _)| *indexed == position)
     }
 
@@ -109,6 +113,7 @@ impl TableCodec {
                 is_partial: index.hidden_column(HiddenValue::Member).is_some(),
                 is_inverted: only_terms.is_some(),
                 terms: terms.and_then(|id| table.position(id)),
+                term_inputs: derived_terms::inputs(&table, index).unwrap_or_default(),
                 invalid: (index.invalid && index.removals.is_none()).then(|| index.clone()),
                 removals: index.removals.map(|id| id.0),
                 covered: table.payload_positions(index),
@@ -139,6 +144,7 @@ impl TableCodec {
             indexes,
             large: (0..table.columns.len()).filter(|position| table.columns[*position].ty.may_be_large()).collect(),
             separable: table.separable_positions(),
+            derive_terms: None,
             table,
         })
     }
@@ -241,7 +247,7 @@ impl TableCodec {
     pub(crate) fn entry_keys_differ(&self, index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
         let differs = |position: usize| old.get(position) != new.get(position);
         index.columns.iter().any(|(position, _)| differs(*position))
-            || index.terms.is_some_and(differs)
+            || index.terms_differ(old, new)
             || (index.removals.is_some() && index.covered.iter().any(|at| !old[*at].is_same_as(&new[*at])))
             || self.is_pending(index, old) != self.is_pending(index, new)
     }
@@ -281,12 +287,10 @@ impl TableCodec {
             _ => None,
         };
         let mut of_terms = Vec::new();
-        if let Some(position) = index.terms.filter(|_| !is_pending) {
-            if let Value::Unread(unread) = row[position] {
-                return Err(unread.error());
-            }
+        if index.terms.is_some() && !is_pending {
+            let terms = self.terms_of(index, row)?;
             let row_key = &row_key[key_prefix(fragment, 0).len()..];
-            for term in packed::items(&row[position]) {
+            for term in packed::items(&terms) {
                 let mut key = index.term_prefix(fragment);
                 write_escaped(term, &mut key);
                 of_terms.push(self.shared_entry(index, key, row_key)?);

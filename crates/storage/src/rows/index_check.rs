@@ -53,7 +53,7 @@ impl TableCodec {
             return Ok(vec![]);
         }
         let mut steps = Steps::new();
-        let terms = ColumnMask::of(self.indexes.iter().filter_map(|index| index.terms));
+        let terms = ColumnMask::of(self.indexes.iter().flat_map(IndexCodec::term_positions));
         let mut hashes = Vec::<u64>::new();
         let mut damaged = vec![];
         for stored in self.scan_whole_index(view, fragment, 0)? {

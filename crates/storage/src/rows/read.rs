@@ -342,7 +342,7 @@ impl TableCodec {
     }
 
     /// Starts the search that a plan has in place of a range.
-    fn search_terms(&self, view: &View, fragment: u32, plan: &ScanPlan) -> Result<Option<TermScan>> {
+    fn search_terms(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<Option<TermScan>> {
         let index = self.indexes.iter().find(|index| index.id == plan.index && index.terms.is_some());
         let Some(index) = index else { return Ok(None) };
         let Some(search) = TermSearch::from_bound(&plan.lower) else { return Ok(None) };

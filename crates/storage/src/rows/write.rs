@@ -329,27 +329,23 @@ impl TableCodec {
         row_key: &[u8],
         removed: &mut Vec<Vec<u8>>,
     ) -> Result<()> {
+        let WriteContext { txn, space, .. } = context;
+        let with_terms = match index.unread_terms(row) {
+            Some(needed) => self.read_row(txn.latest(space, row_key)?, needed, || txn.newest_view(space))?,
+            None => None,
+        };
+        let row = with_terms.as_deref().unwrap_or(row);
         if index.removals.is_some() {
             // The future of every write would otherwise have room for this.
             return Box::pin(self.record_removals(context, index, row, row_key, removed)).await;
         }
-        let with_terms = match index.terms {
-            Some(position) if row[position].is_unread() => self.read_terms(context, position, row_key)?,
-            _ => None,
-        };
-        for entry in self.index_entries(index, context.fragment, with_terms.as_deref().unwrap_or(row), row_key)? {
+        for entry in self.index_entries(index, context.fragment, row, row_key)? {
             if entry.exclusive {
                 self.lock_key(context, index.id, &entry.key, LockMode::Exclusive).await?;
             }
             removed.push(entry.key);
         }
         if removed.len() < MAX_REMOVED_ENTRIES { Ok(()) } else { delete_in_order(context, removed) }
-    }
-
-    /// Reads a locked row again, with the packed terms at a position.
-    fn read_terms(&self, context: WriteContext<'_>, position: usize, row_key: &[u8]) -> Result<Option<Row>> {
-        let WriteContext { txn, space, .. } = context;
-        self.read_row(txn.latest(space, row_key)?, ColumnMask::of([position]), || txn.newest_view(space))
     }
 
     async fn add_entries(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use atoll_model::derived_terms::DeriveTerms;
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_ports::site::FragmentStatistics;
 use atoll_storage::rows::TableCodec;
@@ -22,6 +23,7 @@ pub(super) struct SiteStorage {
     pub meta: Arc<Space>,
     pub segments: Segments,
     pub vectors: VectorIndexes,
+    pub derive_terms: Option<DeriveTerms>,
     pub spaces: RwLock<BTreeMap<SiteId, Arc<Space>>>,
     /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
     /// size.
@@ -51,7 +53,7 @@ impl SiteStorage {
         {
             return Ok(codec.clone());
         }
-        let codec = Arc::new(TableCodec::new(table.clone())?);
+        let codec = Arc::new(TableCodec::new(table.clone())?.deriving_terms(self.derive_terms));
         self.codecs.write().insert(table.id, codec.clone());
         Ok(codec)
     }

@@ -17,7 +17,7 @@ use crate::transaction::truncation::has_only_truncated;
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
     Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
-    IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value,
+    IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value, derived_terms,
 };
 use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
@@ -200,8 +200,8 @@ impl StorageChange<'_> {
             let lacks_entries = |index: &&Index| {
                 let has_tree = index.is_btree() || index.collated.is_some();
                 match old.index(index.id) {
-                    // The terms of a new index are indexed when they are written.
-                    None => has_tree,
+                    // Other terms of a new index are indexed when they are written.
+                    None => has_tree || derived_terms::marks_earlier_rows(table, index),
                     Some(old) => {
                         follows && old.invalid && (has_tree || index.hidden_column(HiddenValue::Terms).is_some())
                     }

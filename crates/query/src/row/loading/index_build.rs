@@ -12,7 +12,7 @@ use crate::row::state::context::RunContext;
 use crate::rows;
 use crate::schema::is_embedded;
 use arrow::array::{Array as _, RecordBatch};
-use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value, probes};
+use atoll_model::{ColumnMask, HiddenValue, Index, Result, Row, SqlType, Table, Value, derived_terms, probes};
 use atoll_ports::cluster::{FragmentRef, TableLock, WriteMode};
 use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
@@ -244,7 +244,11 @@ impl<'a> IndexBuild<'a> {
     }
 
     /// Returns the old and the new versions of the rows whose hidden columns are outdated.
-    async fn changes(&self, old: Vec<Row>) -> Result<(Vec<Row>, Vec<Row>)> {
+    async fn changes(&self, mut old: Vec<Row>) -> Result<(Vec<Row>, Vec<Row>)> {
+        let terms = self.index.hidden_column(HiddenValue::Terms).and_then(|id| self.table.position(id));
+        if let Some(terms) = terms.filter(|_| !self.index.invalid) {
+            old.retain(|row| !derived_terms::is_marker(&row[terms]));
+        }
         let mut new = old.clone();
         Computer::new(&self.plan, &self.cx, self.table)?.fill(std::slice::from_ref(self.index), &mut new).await?;
         Ok(old.into_iter().zip(new).filter(|(old, new)| old != new).unzip())

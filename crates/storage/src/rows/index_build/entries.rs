@@ -54,7 +54,7 @@ impl EntryScan {
             let Some(stored) = self.rows.next() else { return Ok(ScannedRows { rows: number, is_last: true }) };
             let (key, stored) = stored?;
             if SplitRow::of(stored.payload())?.is_some() {
-                row = codec.decode_in(&self.view, stored.payload(), ColumnMask::of(index.terms))?;
+                row = codec.decode_in(&self.view, stored.payload(), ColumnMask::of(index.term_positions()))?;
             } else {
                 decode(codec, stored.payload(), &positions, &mut row).map_err(|error| codec.with_table_name(error))?;
             }

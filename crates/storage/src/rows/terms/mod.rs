@@ -8,6 +8,7 @@
 
 mod clause_scan;
 mod cursor;
+mod derived;
 mod intersection;
 
 use super::codec::{IndexCodec, TableCodec};
@@ -17,11 +18,12 @@ use super::row::corrupt;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{Lookups, StoredValue, View};
 use atoll_model::term_search::{TermClause, TermSearch};
-use atoll_model::{Result, SqlType, packed, probes};
+use atoll_model::{ColumnMask, IndexId, KeyEncoding, Result, SqlType, derived_terms, packed, probes};
 use clause_scan::ClauseScan;
 use cursor::TermEntries;
 use fjall::Slice;
 use intersection::Intersection;
+use std::sync::Arc;
 
 /// Maximum number of row keys that are listed from one source.
 const MAX_LISTED_KEYS: usize = 8192;
@@ -30,11 +32,14 @@ const ENTRIES_PER_LISTED_KEY: usize = 8;
 
 /// The rows that a search finds.
 pub(super) struct TermScan {
+    codec: Arc<TableCodec>,
+    index: u16,
+    view: View,
     rows: Lookups,
     values: LargeValues,
     fragment: u32,
-    /// The slot of the packed terms in a row.
-    slot: u16,
+    /// The position of the packed terms, if a row can have several for one key.
+    terms: Option<usize>,
     source: Source,
 }
 
@@ -67,7 +72,7 @@ impl Source {
 impl TermScan {
     /// Starts the search, unless the index has no terms.
     pub(super) fn start(
-        codec: &TableCodec,
+        codec: &Arc<TableCodec>,
         index: &IndexCodec,
         view: &View,
         fragment: u32,
@@ -82,10 +87,20 @@ impl TermScan {
                 None => Source::all(&entries, search),
             };
         }
-        let slot = codec.slots[position].0;
-        let rows = Lookups::new(view.clone(), KEY_PREFIX_LEN);
-        let values = LargeValues::new(view);
-        Ok(sources.into_iter().next().map(|source| TermScan { rows, values, fragment, slot, source }))
+        let definition = codec.table.index(IndexId(index.id)).and_then(|own| own.definition.as_deref());
+        let has_single_terms = definition.is_some_and(|definition| {
+            definition.keys.iter().all(|key| matches!(key.encoding, KeyEncoding::Cells | KeyEncoding::SortTerm))
+        });
+        Ok(sources.into_iter().next().map(|source| TermScan {
+            codec: codec.clone(),
+            index: index.id,
+            view: view.clone(),
+            rows: Lookups::new(view.clone(), KEY_PREFIX_LEN),
+            values: LargeValues::new(view),
+            fragment,
+            terms: (!has_single_terms).then_some(position),
+            source,
+        }))
     }
 
     /// Returns the storage key and the value of the next row.
@@ -104,8 +119,15 @@ impl TermScan {
 
     /// Returns true if an earlier term has led to the row. The row's own terms tell, so no keys need to be kept.
     fn is_repeated(&mut self, row: &StoredValue) -> Result<bool> {
-        let Source::Scanned(scan) = &self.source else { return Ok(false) };
-        let terms = self.values.value_in(row.payload(), self.slot, &SqlType::Bytea)?;
+        let (Source::Scanned(scan), Some(position)) = (&self.source, self.terms) else { return Ok(false) };
+        let codec = &self.codec;
+        let mut terms = self.values.value_in(row.payload(), codec.slots[position].0, &SqlType::Bytea)?;
+        // The row has a term, so it is NULL only if the row predates the column.
+        if terms.is_null() || derived_terms::is_marker(&terms) {
+            let index = codec.index(self.index)?;
+            let row = codec.decode_in(&self.view, row.payload(), ColumnMask::of(index.term_positions()))?;
+            terms = codec.terms_of(index, &row)?.into_owned();
+        }
         Ok(packed::items(&terms).any(|term| scan.has_passed(term)))
     }
 }

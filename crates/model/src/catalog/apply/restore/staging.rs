@@ -8,7 +8,7 @@ use crate::catalog::apply::tables::partition_oids;
 use crate::catalog::objects::limits;
 use crate::{
     Catalog, Column, Error, ErrorKind, FragmentBounds, FragmentId, NamedObject, RelationId, RelationName, RestorePlan,
-    RestoreScope, Result, SchemaId, Table,
+    RestoreScope, Result, SchemaId, Table, derived_terms,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +52,10 @@ fn stored_form(source: &Table, id: RelationId, name: RelationName) -> Table {
         widened_from: column.widened_from.clone(),
         ..Column::new(column.id, &column.name, column.ty.clone())
     };
-    let columns = source.columns.iter().map(column).collect();
+    let mut columns: Vec<Column> = source.columns.iter().map(column).collect();
+    for position in source.indexes.iter().filter_map(|index| derived_terms::inputs(source, index)).flatten() {
+        columns[position].declared = source.columns[position].declared;
+    }
     let (checks, foreign_keys, partition_members, repartitioning) = Default::default();
     let mut table =
         Table { id, name, columns, checks, foreign_keys, partition_members, repartitioning, ..source.clone() };

@@ -12,7 +12,7 @@ use crate::catalog::objects::{limits, names};
 use crate::{
     Catalog, CollatedOrder, Collations, Column, ColumnId, Error, ErrorKind, Fragment, HiddenValue, Index,
     IndexDefinition, IndexId, KeyEncoding, KeySource, NamedObject, NewIndex, RelationId, RelationName, RelationNames,
-    Result, SiteEngine, Table, Value, VectorFormat, choose_name,
+    Result, SiteEngine, Table, Value, VectorFormat, choose_name, derived_terms,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,15 +67,39 @@ pub(super) fn add_index(names: &mut RelationNames, table: &mut Table, new: &NewI
 pub(super) fn maintain_index(catalog: &Catalog, table: &mut Table, id: IndexId) -> Result<()> {
     let Some(index) = table.index(id).filter(|index| !index.is_ready()) else { return Ok(()) };
     let has_entries = index.is_btree() || index.collated.is_some();
-    let is_stored = has_entries && index.hidden.is_empty() && catalog.sites.has_only_embedded_replicas(table);
+    let relatives = Relatives::of(catalog, table);
+    // The terms get another column, so the index would no longer have the numbers of its equal in a relative.
+    let derives_terms =
+        derived_terms::inputs(table, index).is_some() && !table.is_shadow_index(id) && !relatives.have_index(id);
+    let is_stored =
+        (derives_terms || (has_entries && index.hidden.is_empty())) && catalog.sites.has_only_embedded_replicas(table);
     // See `check_unfinished_unique_indexes`.
     if !is_stored || (index.unique && table.fragments.iter().any(has_several_replicas)) {
         return advance_index(catalog, table, id);
     }
-    Relatives::of(catalog, table).skip_indexes(table);
+    if derives_terms {
+        relatives.skip_columns(table);
+        mark_all_rows(table, id)?;
+    }
+    relatives.skip_indexes(table);
     for index in table.indexes.iter_mut().filter(|own| own.id == id || own.is_order_of(Some(id))) {
         index.removals = Some(IndexId(take_number(&mut table.next_index, "index")?));
     }
+    Ok(())
+}
+
+/// Gives all rows the [marker](derived_terms::marker) for the terms of an index. That takes a new column, because the
+/// rows that were updated since the index was declared may have stored NULL in the present one.
+fn mark_all_rows(table: &mut Table, id: IndexId) -> Result<()> {
+    let position = table.indexes.iter().position(|index| index.id == id).ok_or_else(dropped_index_error)?;
+    let mut index = table.indexes[position].clone();
+    let replaced = std::mem::take(&mut index.hidden);
+    table.columns.retain(|column| replaced.iter().all(|(own, _)| *own != column.id));
+    let terms = add_hidden_column(table, &mut index, HiddenValue::Terms)?;
+    for column in table.columns.iter_mut().filter(|column| column.id == terms) {
+        column.missing = derived_terms::marker();
+    }
+    table.indexes[position] = index;
     Ok(())
 }
 

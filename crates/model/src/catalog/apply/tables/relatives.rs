@@ -19,6 +19,11 @@ impl Relatives {
         Relatives(all.filter(|other| other.id != table.id).cloned().collect())
     }
 
+    /// Returns true if a relative has an index with this number.
+    pub(super) fn have_index(&self, id: IndexId) -> bool {
+        self.0.iter().any(|other| other.index(id).is_some())
+    }
+
     /// Makes the table's next column take a number that no relative has used.
     pub(super) fn skip_columns(&self, table: &mut Table) {
         self.0.iter().for_each(|other| table.skip_columns_before(other.next_column));

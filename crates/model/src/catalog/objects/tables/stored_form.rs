@@ -3,7 +3,7 @@
 //! A stored row refers to its columns by number, and so do the keys of index entries. Two tables therefore need the
 //! same numbers for what they share, and a number that only one of them has must have left nothing in the other's rows.
 
-use crate::{Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, SkippedNumbers, Table};
+use crate::{Column, ColumnId, HiddenValue, Index, IndexDefinition, IndexId, SkippedNumbers, Table, derived_terms};
 use std::collections::BTreeSet;
 
 impl SkippedNumbers {
@@ -39,7 +39,8 @@ impl Column {
     fn reads_like(&self, source: &Column) -> bool {
         // A row that lacked such a column would violate its constraint.
         let is_in_all_rows = source.not_null && source.missing.is_null();
-        let missing = if is_in_all_rows { source.missing.clone() } else { self.missing.clone() };
+        let suits_all_rows = self.hidden && derived_terms::is_marker(&self.missing);
+        let missing = if is_in_all_rows || suits_all_rows { source.missing.clone() } else { self.missing.clone() };
         (self.hidden || self.name == source.name)
             && self.expression == source.expression
             && Column { missing, ..self.clone() } == self.with_stored_form_of(source)

@@ -30,10 +30,12 @@ fn builds_under_writes(first: &dyn Server, second: &dyn Server, options: &str) {
     let mut rng = Rng::new(1);
     let mut fresh = ROWS;
     create_table(&mut builder, options);
+    run(&mut builder, "CREATE EXTENSION btree_gist");
     for create in [
         UNIQUE,
         "CREATE INDEX CONCURRENTLY i ON t (s COLLATE \"de-x-icu\", n DESC)",
         "CREATE INDEX CONCURRENTLY i ON t (n) WHERE s < 'c' AND n < 500",
+        "CREATE INDEX CONCURRENTLY i ON t USING gist (n, s)",
     ] {
         thread::scope(|scope| {
             let build = scope.spawn(|| run(&mut builder, create));
@@ -109,4 +111,87 @@ fn works_on_all_members_of_three_groups() {
     run(&mut client, "UPDATE t SET n = NULL WHERE id = 29");
     run(&mut client, "REINDEX INDEX CONCURRENTLY i");
     check_index(&mut client);
+}
+
+/// The keys of inverted indexes, each with a condition that the index serves.
+const INVERTED: [(&str, &str); 5] = [
+    ("gin (doc)", "doc @> '{\"k\": 3}'"),
+    ("gin (words)", "words @@ 'w1:*'"),
+    ("gin (body, tags)", "tags && '{1, 2}'"),
+    ("gist (span)", "span && int4range(10, 40)"),
+    ("gist (spot)", "spot <@ box '(0, 0), (50, 5)'"),
+];
+
+fn check_inverted_indexes(client: &mut Client, table: &str) {
+    assert_eq!(verify_findings(client, &format!("VERIFY TABLE {table}")), Vec::<String>::new());
+    run(client, "SET enable_seqscan = off");
+    for (_, condition) in INVERTED {
+        let query = format!("SELECT id FROM {table} WHERE {condition}");
+        let plan = rows(client, &format!("EXPLAIN {query}")).concat();
+        assert!(plan.contains("_idx"), "{plan}");
+        let mut found = rows(client, &query);
+        let mut expected = rows(client, &format!("SELECT id FROM {table} WHERE ({condition})::int = 1"));
+        found.sort();
+        expected.sort();
+        assert!(!expected.is_empty(), "{condition}");
+        assert_eq!(found, expected, "{condition}");
+    }
+}
+
+/// Builds inverted indexes on rows, of which every twentieth has large values, and then changes those rows.
+fn check_inverted_builds(server: &dyn Server, after_builds: impl FnOnce()) {
+    let mut client = connect(server);
+    run(
+        &mut client,
+        "CREATE EXTENSION btree_gin;
+         CREATE TABLE d (id int PRIMARY KEY, n int, doc jsonb, words tsvector, body text, tags int[], span int4range,
+             spot point)",
+    );
+    run(
+        &mut client,
+        "INSERT INTO d SELECT g, 0, jsonb_build_object('k', g % 7, 'pad', pad),
+             format('w%s w1%s w1x', g % 3, g)::tsvector, md5(g::text) || ' abc ' || pad,
+             CASE WHEN g % 11 > 0 THEN ARRAY[g % 5, g % 3] END, int4range(g, g + g % 4), point(g, g % 9)
+         FROM generate_series(1, 200) g, repeat('xyz ', CASE WHEN g % 20 = 0 THEN 2000 ELSE 1 END) pad",
+    );
+    for (keys, _) in INVERTED {
+        run(&mut client, &format!("CREATE INDEX CONCURRENTLY ON d USING {keys}"));
+    }
+    run(&mut client, "REINDEX TABLE d");
+    after_builds();
+    run(&mut client, "UPDATE d SET n = 1 WHERE id % 2 = 0; DELETE FROM d WHERE id IN (19, 20)");
+    check_inverted_indexes(&mut client, "d");
+    for change in [
+        "UPDATE d SET tags = '{2, 9}' WHERE id BETWEEN 35 AND 45",
+        "UPDATE d SET doc = '{\"k\": 3}', words = NULL, span = 'empty' WHERE id BETWEEN 55 AND 65",
+        "UPDATE d SET id = -id WHERE id BETWEEN 75 AND 85",
+        "UPDATE d SET body = body, doc = doc, spot = point(1, 1) WHERE id BETWEEN 95 AND 105",
+        "DELETE FROM d WHERE id > 150",
+    ] {
+        run(&mut client, change);
+    }
+    check_inverted_indexes(&mut client, "d");
+}
+
+#[test]
+fn inverted_builds_write_no_row() {
+    let atoll = Atoll::start();
+    let updates = || atoll.metric(r#"database_writes_total{site="main",operation="update"}"#);
+    check_inverted_builds(&atoll, || assert_eq!(updates(), 0.0));
+    assert!(updates() > 0.0);
+
+    let mut client = connect(&atoll);
+    run(&mut client, "ALTER TABLE d SET (fragments = 3)");
+    check_inverted_indexes(&mut client, "d");
+
+    let repository = tempfile::tempdir().expect("should create a directory");
+    run(&mut client, &format!("BACKUP TO '{}'", repository.path().display()));
+    run(&mut client, &format!("RESTORE TABLE d AS restored FROM '{}'", repository.path().display()));
+    check_inverted_indexes(&mut client, "restored");
+}
+
+#[test]
+fn derived_terms_reach_all_members() {
+    let cluster = Cluster::start(3);
+    check_inverted_builds(cluster.node(2), || ());
 }

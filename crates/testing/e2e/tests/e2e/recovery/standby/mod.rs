@@ -51,11 +51,15 @@ const CHANGES: [&str; 3] = [
      REFRESH MATERIALIZED VIEW stored_sales",
     // The stored rows satisfy a new index only after the changes, and the changed rows have unread values.
     "CREATE TABLE documents (id int PRIMARY KEY, n int, body text);
-     INSERT INTO documents SELECT g, 0, repeat(md5(g::text), 4000) FROM generate_series(1, 5) g",
+     INSERT INTO documents SELECT g, 0, repeat(md5(g::text), 4000) FROM generate_series(1, 5) g;
+     CREATE TABLE tagged AS SELECT g AS id, ARRAY[g, g % 2] AS tags FROM generate_series(1, 9) g;
+     CREATE INDEX CONCURRENTLY ON tagged USING gin (tags)",
     "UPDATE documents SET n = 1 WHERE id < 3;
      BEGIN | UPDATE documents SET n = id | CREATE UNIQUE INDEX ON documents (n) | ALTER TABLE documents ALTER id TYPE bigint
          | UPDATE documents SET n = n + 1 | COMMIT;
      UPDATE documents SET n = 8 - n;
+     UPDATE tagged SET id = -id, tags = CASE WHEN id < 3 THEN '{7}' ELSE tags END WHERE id < 6;
+     DELETE FROM tagged WHERE id IN (-5, 6);
      UPDATE customers SET region = 1 - region;
      DELETE FROM notes WHERE note = 'changed'",
 ];
