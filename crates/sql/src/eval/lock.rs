@@ -38,7 +38,7 @@ pub(super) async fn open<'a>(
 pub(super) fn with_latest_versions<'a>(input: Cursor<'a>, relation: &'a Relation, row_id: ColumnId) -> Cursor<'a> {
     let recheck = Recheck::new(relation, LockedRows { row_ids: &[row_id], have_lateral_readers: false });
     match recheck.scan(row_id) {
-        Some(scan) => Cursor::new(LatestVersions { input, scan, recheck }),
+        Some(scan) => Cursor::new(LatestVersions { input, scan, recheck, owes_source_row: false }),
         None => input,
     }
 }
@@ -89,12 +89,12 @@ fn add_rechecked<'a>(
                 add(&join.left, is_lateral) && add(&join.right, is_lateral || locked.may_affect_right_input(join))
             }
             _ if is_lateral || locked.may_affect_right_input(join) => false,
-            JoinKind::Left | JoinKind::Right => {
+            JoinKind::Full if locked.have_lateral_readers => false,
+            JoinKind::Left | JoinKind::Right | JoinKind::Full => {
                 !(locked.are_scanned_in(&join.left) && locked.are_scanned_in(&join.right))
                     && add(&join.left, false)
                     && add(&join.right, false)
             }
-            JoinKind::Full => false,
         },
         _ => false,
     };
@@ -116,7 +116,7 @@ impl<'a> Operator<'a> for RowLocks<'a> {
             if !self.input.advance(m).await? {
                 return Ok(false);
             }
-            if self.acquire(m).await? && self.recheck.qualifies(m).await? {
+            if self.acquire(m).await? && self.recheck.verdict(m, true).await? != Verdict::Dropped {
                 return Ok(true);
             }
         }
@@ -150,6 +150,8 @@ struct LatestVersions<'a> {
     /// The scan of the target.
     scan: &'a Scan,
     recheck: Recheck<'a>,
+    /// True if the current row is the first half of a [split](Verdict::Split) one.
+    owes_source_row: bool,
 }
 
 #[dyn_async]
@@ -157,20 +159,39 @@ impl<'a> Operator<'a> for LatestVersions<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         loop {
             self.recheck.restore(m);
-            if !self.input.advance(m).await? {
+            let latest = if self.owes_source_row {
+                Locked::Skipped
+            } else if !self.input.advance(m).await? {
                 return Ok(false);
-            }
-            if let Some(id) = m.row_id(self.scan.row_id)
+            } else if let Some(id) = m.row_id(self.scan.row_id)
                 && let Some(targets) = m.backend.change_targets()
-                && let Some(values) = targets.latest_version(&self.scan.table, &id)?
             {
-                self.recheck.load(m, self.scan, &values);
+                targets.latest_version(&self.scan.table, &id)?
+            } else {
+                Locked::Unchanged
+            };
+            match &latest {
+                Locked::Unchanged => {}
+                Locked::Changed(values) => self.recheck.load(m, self.scan, values),
+                Locked::Skipped => self.recheck.save(m),
             }
-            if self.recheck.qualifies(m).await? {
+            let verdict = self.recheck.verdict(m, !matches!(latest, Locked::Skipped)).await?;
+            self.owes_source_row = verdict == Verdict::Split;
+            if verdict != Verdict::Dropped {
                 return Ok(true);
             }
         }
     }
+}
+
+/// What a recheck makes of a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Kept,
+    Dropped,
+    /// The target and the source row of a MERGE no longer match, and it has actions for both. The row is now the target
+    /// alone.
+    Split,
 }
 
 /// Computes the current row of a relation again, from later versions of its table rows.
@@ -203,25 +224,48 @@ impl<'a> Recheck<'a> {
         if scan.read.iter().all(|index| *m.get(scan.columns[*index]) == values[*index]) {
             return;
         }
-        if self.original.is_none() {
-            let columns = self.relation.written_columns();
-            let row = m.row(&columns);
-            self.original = Some((columns, row));
-        }
+        self.save(m);
         for index in &scan.read {
             m.set(scan.columns[*index], values[*index].clone());
         }
     }
 
-    /// Computes the row again if a later version has been loaded. Returns false if it no longer qualifies.
-    async fn qualifies(&self, m: &mut Machine<'a>) -> Result<bool> {
+    /// Keeps the current row for [`Recheck::restore`], and makes it subject to a recheck.
+    fn save(&mut self, m: &Machine<'a>) {
         if self.original.is_none() {
-            return Ok(true);
+            let columns = self.relation.written_columns();
+            let row = m.row(&columns);
+            self.original = Some((columns, row));
         }
-        let mut qualifies = true;
+    }
+
+    /// Computes the row again if it has been saved. `exists` is false if the locked row has been deleted.
+    async fn verdict(&self, m: &mut Machine<'a>, exists: bool) -> Result<Verdict> {
+        if self.original.is_none() {
+            return Ok(Verdict::Kept);
+        }
+        let mut qualifies = exists;
+        let mut is_split = false;
         for operator in self.operators.iter().copied() {
             qualifies = match operator {
-                Relation::Join(join) if !qualifies => self.can_pad_locked_row(join) && pad(m, join),
+                Relation::Join(join) if join.kind == JoinKind::Full => {
+                    let left = &*join.left;
+                    let right = &*join.right;
+                    let (target, source) = if self.repeats(left) { (left, right) } else { (right, left) };
+                    // The source of such a MERGE has a column that is never NULL.
+                    let has_source = source.written_columns().iter().any(|column| !m.get(*column).is_null());
+                    if !qualifies {
+                        m.set_row(&target.written_columns(), &[]);
+                    } else if has_source && !is_true(m, &join.condition).await? {
+                        m.set_row(&source.written_columns(), &[]);
+                        is_split = true;
+                    }
+                    qualifies || has_source
+                }
+                // Only the target of MERGE can be on the nullable side, and its source row then has no match.
+                Relation::Join(join) if !qualifies => {
+                    nullable_input(join).is_some_and(|input| self.repeats(input)) && pad(m, join)
+                }
                 _ if !qualifies => false,
                 Relation::Filter(_, condition) => is_true(m, condition).await?,
                 Relation::Join(join) => is_true(m, &join.condition).await? || pad(m, join),
@@ -229,13 +273,16 @@ impl<'a> Recheck<'a> {
                 _ => true,
             };
         }
-        Ok(qualifies)
+        Ok(match (qualifies, is_split) {
+            (false, _) => Verdict::Dropped,
+            (true, false) => Verdict::Kept,
+            (true, true) => Verdict::Split,
+        })
     }
 
-    /// Returns true if the locked row is on the nullable side of an outer join. Only the target of MERGE can be there,
-    /// and its source row then has no match.
-    fn can_pad_locked_row(&self, join: &Join) -> bool {
-        nullable_input(join).is_some_and(|input| self.operators.iter().any(|own| std::ptr::eq(*own, input)))
+    /// Returns true if an operator depends on a locked row.
+    fn repeats(&self, operator: &Relation) -> bool {
+        self.operators.iter().any(|own| std::ptr::eq(*own, operator))
     }
 
     /// Restores the registers that the relation has written, before it moves to its next row.

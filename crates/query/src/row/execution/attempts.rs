@@ -184,7 +184,8 @@ async fn repeat(
                 || (!is_overrun && recheck::has_small_tables(plan, &*cx.cluster, &*cx.txn)));
         if keeps_snapshot && !backend.stale_changes.is_empty() {
             let locked = std::mem::take(&mut backend.stale_changes);
-            latest_versions = Box::pin(LatestVersions::of(locked, backend.latest_versions.take(), cx)).await?;
+            let missed = missed_tables.as_deref().filter(|_| backend.must_converge);
+            latest_versions = Box::pin(LatestVersions::of(locked, backend.latest_versions.take(), missed, cx)).await?;
         }
         keeps_snapshot &= latest_versions.is_some();
         if !keeps_snapshot {

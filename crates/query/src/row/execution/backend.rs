@@ -602,10 +602,13 @@ impl ChangeTargets for TransactionBackend<'_> {
         self.latest_versions.is_some()
     }
 
-    fn latest_version(&mut self, table: &algebra::Table, id: &RowId) -> Result<Option<Vec<Datum>>> {
-        let Some(latest) = &mut self.latest_versions else { return Ok(None) };
-        let Some(row) = latest.recheck(table, id)? else { return Ok(None) };
-        self.plan.table(table)?.to_datums(row).map(Some)
+    fn latest_version(&mut self, table: &algebra::Table, id: &RowId) -> Result<Locked> {
+        let Some(latest) = &mut self.latest_versions else { return Ok(Locked::Unchanged) };
+        match latest.recheck(table, id)? {
+            Some(row) => self.plan.table(table)?.to_datums(row).map(Locked::Changed),
+            None if latest.is_deleted(table, id)? => Ok(Locked::Skipped),
+            None => Ok(Locked::Unchanged),
+        }
     }
 
     fn locks_ahead(&self) -> bool {

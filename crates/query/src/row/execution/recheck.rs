@@ -10,8 +10,9 @@
 //! the statement must find it, so it starts again without any limit.
 //!
 //! On a busy table, each attempt of a large statement can meet a change of a row that it is the first to match. After a
-//! few attempts, such a statement must *converge*: it is limited to its matched rows, whatever decides a match. Rows
-//! may then also be missing, but only if their table keeps its keys. The statement [freezes](MissedTables) them for that.
+//! few attempts, such a statement must *converge*: an UPDATE or DELETE is limited to its matched rows, whatever decides
+//! a match, and other statements keep their snapshot. Rows may then also be missing, but only if their table keeps its
+//! keys. The statement [freezes](MissedTables) them for that.
 
 use crate::row::bound::plan::RowPlan;
 use crate::row::bound::statistics_stamp::TableState;
@@ -79,20 +80,24 @@ struct LatestRows {
     key_columns: usize,
     /// Of spilled changes, only the rows that differ from the snapshot. The next attempt reads the others again.
     rows: SpillMap<RowId, Rows>,
+    deleted: SpillMap<RowId, Flags>,
     /// True once the evaluator has asked for a row. It does not if it cannot recheck the operators of the change.
     is_used: bool,
 }
 
 impl LatestVersions {
-    /// Returns the rows of locked changes with the `known` ones of other tables, or `None` if a row is missing.
+    /// Returns the rows of locked changes with the `known` ones of other tables, or `None` if a missing row may have
+    /// moved. `missed` is present if the statement must converge, and has missed a row.
     pub(crate) async fn of(
         locked: Vec<TableChanges>,
         known: Option<Box<LatestVersions>>,
+        missed: Option<&MissedTables>,
         cx: &RunContext,
     ) -> Result<Option<Box<LatestVersions>>> {
         let mut tables = known.map(|known| known.tables).unwrap_or_default();
         for mut changes in locked {
-            if changes.lacks_old_rows() {
+            let accepts_missing = missed.is_some() && keeps_keys(&changes.table, missed);
+            if changes.lacks_old_rows() && !accepts_missing {
                 return Ok(None);
             }
             // The statement's conditions may read large values that its write does not need.
@@ -104,17 +109,22 @@ impl LatestVersions {
             let key_columns = changes.table.key.len();
             let keeps_all = !changes.has_spilled();
             let mut rows = SpillMap::<RowId, Rows>::default();
+            let mut deleted = SpillMap::<RowId, Flags>::default();
             for change in changes.into_parts(cx)?.0 {
                 let change = change?;
-                let Some(row) = change.old else { return Ok(None) };
-                if keeps_all || change.is_stale {
-                    rows.insert((0, key_of(&change.id, key_columns)?), row, cx)?;
+                match change.old {
+                    Some(row) if keeps_all || change.is_stale => {
+                        rows.insert((0, key_of(&change.id, key_columns)?), row, cx)?;
+                    }
+                    Some(_) => {}
+                    None if accepts_missing => deleted.insert((0, key_of(&change.id, key_columns)?), true, cx)?,
+                    None => return Ok(None),
                 }
                 if !keeps_all {
                     cx.interrupt.check()?;
                 }
             }
-            tables.insert(oid, LatestRows { key_columns, rows, is_used: false });
+            tables.insert(oid, LatestRows { key_columns, rows, deleted, is_used: false });
         }
         Ok(Some(Box::new(LatestVersions { tables })))
     }
@@ -131,6 +141,12 @@ impl LatestVersions {
             latest.is_used = true;
         }
         self.rechecked(table, id)
+    }
+
+    /// Returns true if another transaction has deleted a row before the statement could lock it.
+    pub(crate) fn is_deleted(&self, table: &algebra::Table, id: &RowId) -> Result<bool> {
+        let Some(latest) = self.tables.get(&table.oid) else { return Ok(false) };
+        Ok(latest.deleted.get(&(0, key_of(id, latest.key_columns)?))?.is_some())
     }
 
     /// Returns a row if the evaluator has computed its change from it.
@@ -174,12 +190,15 @@ pub(super) fn keeps_keys(table: &Table, missed: Option<&MissedTables>) -> bool {
         || (table.has_hidden_key() && table.placement_positions().iter().all(|position| key.contains(position)))
 }
 
-/// Returns true if a statement may make another attempt on its snapshot. A routine could have renewed that, and an
-/// external database need not keep it.
+/// Returns true if a statement may make another attempt on its snapshot. A routine or a function of the session could
+/// have renewed that, and an external database need not keep it.
 pub(crate) fn may_keep_snapshot(plan: &RowPlan, txn: &dyn TransactionSettings) -> bool {
+    let may_renew = |call: &algebra::FunctionCall| {
+        call.code.is_none() && call.function.volatility == Volatility::Volatile && call.function.name != "nextval"
+    };
     plan.summary.changes_scanned_rows
         && txn.options().isolation == Isolation::ReadCommitted
-        && !(plan.has_effects || plan.summary.calls_routines)
+        && !(plan.summary.calls_routines || (plan.has_effects && plan.any_call(may_renew)))
         && plan.targets.iter().all(|table| crate::schema::is_embedded(&plan.catalog, table))
         && has_one_change_per_table(plan)
 }

@@ -1,6 +1,6 @@
 //! The capabilities of a backend that changes rows.
 
-use super::reads::{RowId, StoredRow};
+use super::reads::{Locked, RowId, StoredRow};
 use crate::algebra::{Modify, Table, UniqueKey};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -66,8 +66,9 @@ pub trait ChangeTargets: Send {
     /// Returns true if [`ChangeTargets::latest_version`] should be called.
     fn has_latest_versions(&self) -> bool;
 
-    /// Returns the values that a row to update or delete has now, if the statement has already locked it.
-    fn latest_version(&mut self, table: &Table, id: &RowId) -> Result<Option<Vec<Datum>>>;
+    /// Returns what has become of a row to update or delete, if the statement has already locked it. A deleted row is
+    /// [`Locked::Skipped`].
+    fn latest_version(&mut self, table: &Table, id: &RowId) -> Result<Locked>;
 
     /// Returns true if [`ChangeTargets::lock_ahead`] should be called.
     fn locks_ahead(&self) -> bool;

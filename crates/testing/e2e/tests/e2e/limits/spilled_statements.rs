@@ -195,17 +195,22 @@ fn rows_that_change_during_a_statement_are_checked_again() {
     }
 }
 
-/// Each attempt of the update is the first to match a row, which is gone by the time that it can be locked. A MERGE
-/// cannot be limited to the rows that it has matched before.
+/// Each attempt of the statement is the first to match a row, which is gone by the time that it can be locked. A MERGE
+/// inserts the source row of the last one.
 #[test]
-fn large_update_ends_although_rows_keep_coming_and_going() {
+fn large_change_ends_although_rows_keep_coming_and_going() {
     const UPDATE: &str = "UPDATE t SET v = v + 1";
     const MERGE: &str = "MERGE INTO t USING (VALUES (1)) s (n) ON true WHEN MATCHED THEN UPDATE SET v = v + n";
+    const SYNCHRONIZE: &str = "
+        MERGE INTO t USING (SELECT generate_series(2, 10003)) s (n) ON id = n WHEN MATCHED THEN UPDATE SET v = 1
+        WHEN NOT MATCHED THEN INSERT VALUES (n, nextval('numbers')) WHEN NOT MATCHED BY SOURCE THEN DELETE";
     let atoll = start();
-    for (key, sql, attempts, expected) in [
-        ("", UPDATE, 3, "UPDATE 10000"),
-        ("PRIMARY KEY", UPDATE, 3, "UPDATE 10000"),
-        ("PRIMARY KEY", MERGE, 11, "40001"),
+    run(&mut connect(&atoll), "CREATE SEQUENCE numbers");
+    for (key, sql, expected) in [
+        ("", UPDATE, "UPDATE 10000"),
+        ("PRIMARY KEY", UPDATE, "UPDATE 10000"),
+        ("PRIMARY KEY", MERGE, "MERGE 10000"),
+        ("PRIMARY KEY", SYNCHRONIZE, "MERGE 10003"),
     ] {
         let [mut large, mut first, mut second, mut observer] = [(); 4].map(|()| connect(&atoll));
         run(&mut first, &format!("DROP TABLE IF EXISTS t; CREATE TABLE t (id int {key}, v int)"));
@@ -213,7 +218,7 @@ fn large_update_ends_although_rows_keep_coming_and_going() {
         run(&mut first, "BEGIN; DELETE FROM t WHERE id = 10001");
         thread::scope(|scope| {
             let update = scope.spawn(|| outcome(&mut large, sql).0);
-            for id in 10_002..10_002 + attempts {
+            for id in 10_002..10_005 {
                 let pid = rows(&mut first, "SELECT pg_backend_pid()").concat();
                 let blocked =
                     format!("SELECT count(*) FROM pg_stat_activity WHERE {pid} = ANY (pg_blocking_pids(pid))");
@@ -227,4 +232,26 @@ fn large_update_ends_although_rows_keep_coming_and_going() {
         });
         run(&mut first, "ROLLBACK");
     }
+}
+
+/// PostgreSQL 15 lacks `NOT MATCHED BY SOURCE`, so the expected rows are those of PostgreSQL 18.
+#[test]
+fn merge_splits_a_pair_that_no_longer_matches() {
+    const MERGE: &str = "
+        MERGE INTO t USING (VALUES (1), (2)) s (n) ON k = n WHEN MATCHED THEN UPDATE SET v = v + 1
+        WHEN NOT MATCHED THEN INSERT VALUES (10 + n, n, 0) WHEN NOT MATCHED BY SOURCE THEN UPDATE SET v = v - 1";
+    let atoll = Atoll::start();
+    let [mut merger, mut writer, mut observer] = [(); 3].map(|()| connect(&atoll));
+    run(&mut writer, "CREATE TABLE t (id int PRIMARY KEY, k int, v int)");
+    run(&mut writer, "INSERT INTO t VALUES (1, 1, 0), (2, 2, 0), (3, 3, 0)");
+    run(&mut writer, "BEGIN; UPDATE t SET k = CASE id WHEN 1 THEN 7 WHEN 2 THEN 2 ELSE 1 END, v = 50");
+    thread::scope(|scope| {
+        let merge = scope.spawn(|| outcome(&mut merger, MERGE).0);
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+        await_query_result(&mut observer, waiting, &["1"]);
+        run(&mut writer, "COMMIT");
+        assert_eq!(merge.join().expect("the MERGE should not panic"), "MERGE 4");
+    });
+    let contents = "SELECT concat_ws(' ', id, k, v) FROM t ORDER BY id";
+    assert_eq!(rows(&mut observer, contents), ["1 7 49", "2 2 51", "3 1 49", "11 1 0"]);
 }
