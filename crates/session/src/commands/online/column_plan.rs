@@ -165,12 +165,10 @@ impl Planner<'_> {
                 continue;
             }
             let new = self.add_index(after, index)?;
-            if !is_new {
-                publication.replaced_indexes.push(index.name.clone());
-            } else if new.declared().primary {
-                return None;
-            } else {
+            if is_new {
                 publication.new_indexes.push(new);
+            } else {
+                publication.replaced_indexes.push(index.name.clone());
             }
         }
         Some(publication)
@@ -250,7 +248,7 @@ impl Planner<'_> {
 
     /// Plans the index that a step has added to `altered`, if it reads a shadow column.
     fn index(&mut self, altered: &Table) -> Option<Publication> {
-        let index = altered.declared_indexes().last().filter(|index| !index.declared().primary)?;
+        let index = altered.declared_indexes().last()?;
         let shadows = &self.planned.plan.shadows.columns;
         shadows.iter().find(|column| reads(altered, index, &column.name))?;
         Some(Publication { new_indexes: vec![self.add_index(altered, index)?], ..Publication::default() })

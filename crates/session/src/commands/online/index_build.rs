@@ -92,7 +92,8 @@ impl Target {
 /// Returns the changes that turn a hidden index, which has all its rows, into `index`.
 pub(super) fn publish_index(id: IndexId, index: &NewIndex) -> Vec<TableChange> {
     let name = index.name.clone().unwrap_or_default();
-    let publish = PreparationStep::PublishIndex { index: id, name, constraint: index.constraint };
+    let primary = index.declared().primary;
+    let publish = PreparationStep::PublishIndex { index: id, name, constraint: index.constraint, primary };
     vec![TableChange::AdvanceIndex(id), TableChange::Preparation(publish)]
 }
 

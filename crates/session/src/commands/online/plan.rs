@@ -107,8 +107,7 @@ impl Planner<'_> {
     fn index(&self, new: &NewIndex) -> Option<Work> {
         let stored = self.altered.declared_indexes().last()?;
         let declared = new.declared();
-        let is_prepared = !declared.primary
-            && declared.columns().all(|name| self.is_unchanged(name))
+        let is_prepared = declared.columns().all(|name| self.is_unchanged(name))
             && stored.expressions().all(|text| self.reads_unchanged(text));
         let index = NewIndex { name: Some(stored.name.clone()), ..new.clone() };
         is_prepared.then(|| Work::Index { index, member: self.member(&stored.name) })

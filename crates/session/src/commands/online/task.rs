@@ -153,7 +153,8 @@ pub(super) async fn declare_index(
     index: &NewIndex,
 ) -> Result<(IndexId, String)> {
     let name = free_name(cx, table, index.name.as_deref().unwrap_or_default(), true)?;
-    let index = NewIndex { name: Some(name.clone()), constraint: false, concurrently: true, ..index.clone() };
+    let mut index = NewIndex { name: Some(name.clone()), constraint: false, concurrently: true, ..index.clone() };
+    index.definition.iter_mut().for_each(|definition| definition.primary = false);
     Ok((reindex::create(cx, table, index, &Progress::default()).await?, name))
 }
 

@@ -267,7 +267,7 @@ pub(crate) fn check_computed_columns(catalog: &Catalog, checked: &Catalog) -> Re
 }
 
 /// Checks that a primary key which is an index is the only one, and makes its columns NOT NULL.
-fn declare_primary_key(table: &mut Table, definition: &IndexDefinition) -> Result<()> {
+pub(super) fn declare_primary_key(table: &mut Table, definition: &IndexDefinition) -> Result<()> {
     if !table.primary_key_columns().is_empty() {
         let message = format!("multiple primary keys for table \"{}\" are not allowed", table.name);
         return Err(Error::new(ErrorKind::InvalidTableDefinition, message));

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an index has a name in its schema exactly if it is not hidden.
 
-use super::indexes::register_index_name;
+use super::indexes::{declare_primary_key, register_index_name};
 use crate::catalog::apply::errors::duplicate_constraint_error;
 use crate::{Error, IndexId, Preparation, PreparationStep, PreparedPart, RelationNames, Result, Table};
 
@@ -18,8 +18,8 @@ pub(super) fn apply(names: &mut RelationNames, table: &mut Table, step: &Prepara
             table.discard_parts(&kept);
             Ok(())
         }
-        PreparationStep::PublishIndex { index, name, constraint } => {
-            publish_index(names, table, *index, name, *constraint)
+        PreparationStep::PublishIndex { index, name, constraint, primary } => {
+            publish_index(names, table, *index, name, *constraint, *primary)
         }
     }
 }
@@ -44,6 +44,7 @@ fn publish_index(
     id: IndexId,
     name: &str,
     constraint: bool,
+    primary: bool,
 ) -> Result<()> {
     let position = table.indexes.iter().position(|index| index.id == id && !index.invalid);
     let Some(position) = position.filter(|_| table.is_hidden_index(id)) else {
@@ -53,6 +54,11 @@ fn publish_index(
         register_index_name(names, table, name)?;
         if constraint && table.has_constraint(name) {
             return Err(duplicate_constraint_error(table, name));
+        }
+        if primary {
+            let definition = table.indexes[position].declared().into_owned();
+            declare_primary_key(table, &definition)?;
+            table.indexes[position].declare_primary();
         }
         let index = &mut table.indexes[position];
         index.name = name.to_owned();

@@ -64,5 +64,8 @@ pub enum PreparationStep {
         name: String,
         /// True if it implements a constraint.
         constraint: bool,
+        /// True if that is the primary key. Its columns must have no NULL.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        primary: bool,
     },
 }
