@@ -117,7 +117,8 @@ impl Planner<'_> {
         let name = choose_name(&self.table.name, column, "not_null", |_| false);
         let expression = schema::not_null_condition(column);
         let change = Box::new(TableChange::AddCheck { name, expression });
-        self.is_unchanged(column).then_some(Work::Constraint { change, parent: None, member: None })
+        // A type that is merely wider leaves the NULLs as they are.
+        self.versions_of(column).map(|_| Work::Constraint { change, parent: None, member: None })
     }
 
     fn constraint(&self, name: &str) -> Option<Work> {
@@ -190,13 +191,16 @@ impl Planner<'_> {
         })
     }
 
+    /// Returns a column as it is before the statement and after the step, unless it has got other values.
+    fn versions_of(&self, name: &str) -> Option<(&Column, &Column)> {
+        let old = &self.table.columns[self.table.position_of(name)?];
+        let new = &self.altered.columns[self.altered.position_of(name)?];
+        (old.id == new.id && self.shadows.iter().all(|own| own != name)).then_some((old, new))
+    }
+
     /// Returns true if the column with this name has the values and the type that it had before the statement.
     fn is_unchanged(&self, name: &str) -> bool {
-        let (Some(old), Some(new)) = (self.table.position_of(name), self.altered.position_of(name)) else {
-            return false;
-        };
-        have_same_values(&self.table.columns[old], &self.altered.columns[new])
-            && self.shadows.iter().all(|own| own != name)
+        self.versions_of(name).is_some_and(|(old, new)| have_same_type(old, new))
     }
 
     fn reads_unchanged(&self, expression: &str) -> bool {
@@ -207,6 +211,6 @@ impl Planner<'_> {
     }
 }
 
-fn have_same_values(old: &Column, new: &Column) -> bool {
-    old.id == new.id && old.ty == new.ty && old.declared == new.declared && old.collation == new.collation
+fn have_same_type(old: &Column, new: &Column) -> bool {
+    old.ty == new.ty && old.declared == new.declared && old.collation == new.collation
 }
