@@ -6,7 +6,7 @@
 use crate::ddl::{self, DdlStep};
 use crate::statement::ddl_events::RunningDdl;
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{Catalog, CatalogCommand, DatabaseId, DdlEvent, ObjectCommand, ObjectId, RelationId, Result};
+use atoll_model::{Catalog, CatalogCommand, DatabaseId, DdlEvent, NewColumn, ObjectCommand, ObjectId, RelationId, Result};
 use atoll_query::access::{FiredEvent, Identity};
 use atoll_query::names::SearchPath;
 use atoll_query::system::Reader;
@@ -119,13 +119,21 @@ pub(super) async fn before_rewrites(cx: &StatementContext, steps: &[DdlStep]) ->
             Some(CatalogCommand::AlterTable { table, .. }) => (table, step.published_columns()),
             _ => continue,
         };
-        if let Some(table) = catalog.table(table).filter(|_| !columns.is_empty()) {
-            let is_retyped = columns.iter().any(|new| table.columns.iter().any(|old| old.name == new.name));
+        let Some(table) = catalog.table(table) else { continue };
+        let is_retyped = columns.iter().any(|new| table.columns.iter().any(|old| old.name == new.name));
+        if is_retyped || columns.iter().any(is_computed) {
             let row = vec![Datum::Oid(table.id.0), Datum::Int4(if is_retyped { NEW_TYPE } else { NEW_DEFAULT })];
             fire(cx, &tag, DdlEvent::TableRewrite, vec![row]).await?;
         }
     }
     Ok(())
+}
+
+/// Returns false for a new column with a constant value. A large table can fill one for the sake of an index.
+fn is_computed(column: &NewColumn) -> bool {
+    // A domain can supply the default.
+    let has_default = column.default.is_some() || column.declared.is_some();
+    column.identity.is_some() || column.expression.is_some() || (has_default && column.missing.is_null())
 }
 
 async fn fire(cx: &StatementContext, tag: &str, event: DdlEvent, rows: Vec<Vec<Datum>>) -> Result<()> {

@@ -38,6 +38,14 @@ pub struct ShadowRules {
     pub checks: Vec<ShadowCheck>,
 }
 
+impl ShadowRules {
+    /// Returns true if each shadow column stays NULL, which the rules accept in any row.
+    pub fn leave_nulls(&self) -> bool {
+        let stays_null = |rule: &ShadowValue| matches!(rule.source, ShadowSource::Constant(Value::Null)) && !rule.not_null;
+        self.checks.is_empty() && self.values.iter().all(stays_null)
+    }
+}
+
 /// The rule for one shadow column.
 #[derive(Debug, PartialEq)]
 pub struct ShadowValue {
@@ -56,6 +64,8 @@ pub enum ShadowSource {
     Written(Expr),
     /// A default or a generation expression.
     Stored(Expr),
+    /// The same value for all rows.
+    Constant(Value),
     /// The values of a sequence that does not exist yet.
     Sequence(NewSequence),
     /// New hidden keys, for a table that loses its primary key.
@@ -174,7 +184,7 @@ impl<'a> ShadowFill<'a> {
             let (schema, syntax) = match &rule.source {
                 ShadowSource::Written(syntax) => (CatalogSchema::new(definitions, identity), syntax),
                 ShadowSource::Stored(syntax) => (CatalogSchema::stored(definitions, identity.database), syntax),
-                ShadowSource::Sequence(_) | ShadowSource::RowId => {
+                ShadowSource::Constant(_) | ShadowSource::Sequence(_) | ShadowSource::RowId => {
                     values.push(None);
                     continue;
                 }
@@ -290,6 +300,15 @@ impl<'a> ShadowFill<'a> {
                     let cx = if rule.runs_as_caller { &self.caller } else { &self.owner };
                     self.current.evaluate(cx, expr, old).await?
                 }
+                (None, ShadowSource::Constant(value)) => {
+                    for row in &mut new {
+                        row[position] = value.clone();
+                    }
+                    if rule.not_null && value.is_null() {
+                        return Err(contains_nulls_error(table, name));
+                    }
+                    continue;
+                }
                 (None, ShadowSource::Sequence(sequence)) => draw(sequence, ty, &mut drawn[number], old.len())?,
                 (None, ShadowSource::RowId) => {
                     // The cast cannot overflow, because a batch is small.
@@ -300,8 +319,7 @@ impl<'a> ShadowFill<'a> {
             };
             for (row, value) in new.iter_mut().zip(&values) {
                 if rule.not_null && value.is_null() {
-                    let message = format!("column \"{name}\" of relation \"{}\" contains null values", table.name);
-                    return Err(Error::new(ErrorKind::NotNullViolation, message).table(&table.name).column(name));
+                    return Err(contains_nulls_error(table, name));
                 }
                 row[position] = datums::to_stored(value, ty)?;
             }
@@ -372,6 +390,11 @@ fn draw(sequence: &NewSequence, ty: &SqlType, last: &mut Option<i64>, count: usi
         values.push(value.ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range")))?);
     }
     Ok(values)
+}
+
+fn contains_nulls_error(table: &Table, column: &str) -> Error {
+    let message = format!("column \"{column}\" of relation \"{}\" contains null values", table.name);
+    Error::new(ErrorKind::NotNullViolation, message).table(&table.name).column(column)
 }
 
 /// The backfill commits in many transactions, so an error could not undo the writes of a routine.

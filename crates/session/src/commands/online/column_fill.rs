@@ -13,7 +13,7 @@ use crate::commands::{data_steps, index_progress, phase, reindex};
 use crate::ddl::{self, Binder, DdlStep};
 use crate::statement::StatementContext;
 use atoll_model::{
-    CatalogCommand, Error, ErrorKind, FragmentId, PreparedPart, RelationId, Result, ShadowStep, Shadows, Table,
+    CatalogCommand, Error, ErrorKind, FragmentId, Index, PreparedPart, RelationId, Result, ShadowStep, Shadows, Table,
     TableChange, Value, probes,
 };
 use atoll_ports::progress::{IndexCommand, Progress, WorkKind};
@@ -127,10 +127,14 @@ impl ColumnWork {
 
     async fn fill_and_index(&self, cx: &StatementContext, table: &Arc<Table>) -> Result<()> {
         let progress = cx.view.session.commands.start_work(WorkKind::SchemaChange, table.id.0);
-        progress.begin_phase("filling columns", index_progress::estimated_rows(cx, table));
-        self.pass(cx, table.id, Rows::All, &progress).await?;
+        let indexes = &shadows_of(table)?.indexes;
+        let fills_index = indexes.iter().any(|(id, _)| table.index(*id).is_some_and(Index::is_ready));
+        if fills_index || !self.plan.rules.leave_nulls() {
+            progress.begin_phase("filling columns", index_progress::estimated_rows(cx, table));
+            self.pass(cx, table.id, Rows::All, &progress).await?;
+        }
         delay_point("shadow columns: after the first pass").await;
-        for (index, _) in &shadows_of(table)?.indexes {
+        for (index, _) in indexes {
             if table.index(*index).is_some_and(|index| !index.is_ready()) {
                 self.build_index(cx, Target { table: table.id, index: *index }, &progress).await?;
             }

@@ -1,5 +1,6 @@
 //! Plans the rewrites of a statement as [shadow columns](atoll_model::Shadows): those that add computed columns, and
-//! those that convert values. The plan includes the statement's indexes and constraints on these columns.
+//! those that convert values. The plan includes the statement's indexes and constraints on these columns. A new column
+//! with a constant value is a shadow column too, if such an index or constraint must read it in each row.
 //!
 //! If the rows keep their keys and fragments, the switch publishes these columns. Otherwise they only supply the values
 //! for a [rekey](super::rekey_plan).
@@ -81,6 +82,11 @@ fn plan_as(table: &Table, steps: &[DdlStep], catalogs: &[Catalog], is_rekey: boo
                 }
                 (REWRITE_STEPS, Some(planner.publication(&rewrite)?))
             }
+            DdlStep::Apply(CatalogCommand::AlterTable { table: name, change: TableChange::AddColumn(column) })
+                if *name == table.name && planner.is_scanned(&column.name, result, &steps[position..]) =>
+            {
+                (1, planner.add_constant(column, result).filter(|_| !is_rekey))
+            }
             DdlStep::Apply(CatalogCommand::CreateIndex { table: name, .. }) if *name == table.name && !is_rekey => {
                 (1, planner.index(catalogs[position + 1].tables().get(&table.id)?))
             }
@@ -149,6 +155,43 @@ impl Planner<'_> {
         self.planned.plan.rules.values.extend(values);
         self.planned.plan.shadows.columns.extend(columns.iter().cloned());
         Some(())
+    }
+
+    /// Returns true if an index of `result`, or a validation among the `later` steps, reads a new column in each row.
+    fn is_scanned(&self, column: &str, result: &Table, later: &[DdlStep]) -> bool {
+        let is_validated = |step: &DdlStep| match step {
+            DdlStep::Check { subject: Validated::NotNull(name), .. } => name == column && !self.is_rekey,
+            DdlStep::Check { subject: Validated::Constraint(name), .. } => {
+                let check = result.checks.iter().find(|check| check.name == *name);
+                let key = result.foreign_keys.iter().find(|key| key.name == *name);
+                check.is_some_and(|check| mentions_column(result, &check.expression, column))
+                    || key.is_some_and(|key| result.column_names(&key.columns).contains(&column))
+            }
+            _ => false,
+        };
+        // The copy of a rekey builds the other indexes.
+        let indexes = if self.is_rekey {
+            rekey_plan::required_indexes(self.table, result, &self.converted)
+        } else {
+            result.declared_indexes().cloned().collect()
+        };
+        indexes.iter().any(|index| reads(result, index, column)) || later.iter().any(is_validated)
+    }
+
+    /// Plans the shadow column of a new column that has the same value in all rows.
+    fn add_constant(&mut self, column: &NewColumn, result: &Table) -> Option<Publication> {
+        let stored = visible_column(result, &column.name).filter(|stored| !stored.holds_object_ids())?;
+        // Such a column can be added only to an empty table.
+        let lacks_values =
+            column.identity.is_some() || column.expression.is_some() || (column.not_null && column.missing.is_null());
+        if lacks_values || self.table.position_of(&column.name).is_some() {
+            return None;
+        }
+        let source = ShadowSource::Constant(column.missing.clone());
+        self.converted.push(stored.id);
+        self.planned.plan.rules.values.push(ShadowValue { source, runs_as_caller: false, not_null: column.not_null });
+        self.planned.plan.shadows.columns.push(column.clone());
+        Some(Publication { columns: vec![column.clone()], ..Publication::default() })
     }
 
     /// Plans the indexes of a rewrite. Returns `None` if it changes the keys or the fragments of rows.
