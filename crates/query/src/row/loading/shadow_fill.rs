@@ -36,6 +36,8 @@ pub struct ShadowRules {
     pub values: Vec<ShadowValue>,
     /// The CHECK constraints that read shadow columns.
     pub checks: Vec<ShadowCheck>,
+    /// The converted columns for which [`FilledRows::has_changed_value`] is computed. They must be inputs.
+    pub compared: Vec<String>,
 }
 
 impl ShadowRules {
@@ -95,6 +97,8 @@ pub struct FilledRows {
     pub bytes: usize,
     /// The keys of the rows that other transactions have locked.
     pub skipped: Vec<Key>,
+    /// True if a new value in one of the [compared columns](ShadowRules::compared) may differ from the old one.
+    pub has_changed_value: bool,
 }
 
 /// A definition of the table, with a plan whose catalog has it.
@@ -269,9 +273,18 @@ impl<'a> ShadowFill<'a> {
         txn.begin_statement().await?;
         let new = self.completed(&old, drawn).await?;
         filled.bytes += new.iter().flatten().map(Value::size).sum::<usize>();
+        filled.has_changed_value |= !self.rules.compared.iter().all(|name| self.keeps_values(name, &new));
         filled.old.extend(old);
         filled.new.extend(new);
         Ok(())
+    }
+
+    /// Returns true if a column equals its shadow column in each of these rows.
+    fn keeps_values(&self, name: &str, rows: &[Row]) -> bool {
+        let positions = self.current.table.position_of(name).zip(self.future.table.position_of(name));
+        // An integer is comparable with a `numeric` only as one.
+        let comparable = |value: &Value| value.as_i64().map_or_else(|| value.clone(), |n| Value::Numeric(n.into(), 0));
+        positions.is_some_and(|(old, new)| rows.iter().all(|row| comparable(&row[old]).matches(&comparable(&row[new]))))
     }
 
     fn fragment(&self, position: usize) -> FragmentRef {

@@ -24,6 +24,7 @@ use atoll_query::row::{self, DrawnValues, FilledRows, Principal, RowPlan, Shadow
 use atoll_query::schema::Definitions;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -45,6 +46,8 @@ pub(super) struct ColumnWork {
     plan: ColumnPlan,
     /// The values that committed chunks have drawn.
     drawn: Mutex<DrawnValues>,
+    /// Set once a compared column has got another value in some row.
+    has_changed_value: AtomicBool,
 }
 
 impl PartialEq for ColumnWork {
@@ -72,7 +75,7 @@ struct Chunk {
 
 impl ColumnWork {
     pub(super) fn new(plan: ColumnPlan) -> Self {
-        ColumnWork { plan, drawn: Mutex::default() }
+        ColumnWork { plan, drawn: Mutex::default(), has_changed_value: AtomicBool::new(false) }
     }
 
     /// Returns the expressions that the backfill evaluates.
@@ -232,7 +235,7 @@ impl ColumnWork {
                 let fill = self.start(&cx, &table)?;
                 let mut filled = FilledRows::default();
                 fill.fill(position, std::slice::from_ref(key), LockWait::Wait, &mut drawn, &mut filled).await?;
-                fill.write(filled).await?;
+                self.write(&fill, filled).await?;
             }
             Ok(drawn)
         };
@@ -272,8 +275,13 @@ impl ColumnWork {
         if keys.len() < limit && chunk.rows == keys.len() as u64 {
             chunk.last = None;
         }
-        chunk.skipped = fill.write(filled).await?;
+        chunk.skipped = self.write(&fill, filled).await?;
         Ok(chunk)
+    }
+
+    async fn write(&self, fill: &ShadowFill<'_>, filled: FilledRows) -> Result<Vec<Key>> {
+        self.has_changed_value.fetch_or(filled.has_changed_value, Ordering::Relaxed);
+        fill.write(filled).await
     }
 
     fn start(&self, cx: &StatementContext, table: &Table) -> Result<ShadowFill<'_>> {
@@ -287,7 +295,8 @@ impl ColumnWork {
     }
 
     /// Locks the table against writers and fills the last outdated rows, in the statement's own transaction. Then
-    /// makes the `steps` of the switch continue each new sequence where the backfill has ended.
+    /// makes the `steps` of the switch continue each new sequence where the backfill has ended, and removes the
+    /// validations that it has made unnecessary.
     pub(super) async fn finish(&self, cx: &StatementContext, id: RelationId, steps: &mut Vec<DdlStep>) -> Result<()> {
         if steps.iter().all(|step| step.published_columns().is_empty() && !step.ends_rekey()) {
             return Ok(());
@@ -310,6 +319,9 @@ impl ColumnWork {
                     break;
                 }
             }
+        }
+        if !self.has_changed_value.load(Ordering::Relaxed) {
+            steps.retain(|step| !self.plan.kept_keys.iter().any(|key| key.is_validated_by(step)));
         }
         let drawn = self.drawn.lock().clone();
         for (column, last) in self.plan.shadows.columns.iter().zip(drawn) {

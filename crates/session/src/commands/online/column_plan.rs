@@ -8,6 +8,7 @@
 //! Invariant: each expression reads only columns that the earlier steps have left unchanged. An index or a constraint
 //! may also read the shadow columns that precede it.
 
+use super::kept_keys::{KeptKey, have_same_type};
 use super::preparation::mentions;
 use super::rekey_plan::{self, RekeyPlan, reads, visible_column};
 use crate::ddl::{self, CopyRole, DdlStep, Validated};
@@ -34,6 +35,8 @@ pub(super) struct ColumnPlan {
     pub(super) rules: ShadowRules,
     /// The final name of each of the foreign keys.
     pub(super) foreign_key_names: Vec<String>,
+    /// The foreign keys that need no validation if the compared columns keep their values.
+    pub(super) kept_keys: Vec<KeptKey>,
 }
 
 /// What the switch does instead of some steps.
@@ -102,6 +105,11 @@ fn plan_as(table: &Table, steps: &[DdlStep], catalogs: &[Catalog], is_rekey: boo
                 };
                 let is_covered =
                     is_checked_by_copy || (is_own && planner.validation(before, relation.as_str(), subject).is_some());
+                if !is_covered
+                    && let Some((key, columns)) = KeptKey::of(step, steps, table.id, &catalogs[0], &catalogs[position])
+                {
+                    planner.keep_key(key, columns);
+                }
                 (1, is_covered.then(Publication::default))
             }
             _ => continue,
@@ -369,6 +377,14 @@ impl Planner<'_> {
         Some(())
     }
 
+    /// Lets the backfill compare the converted `columns` of a foreign key with their old values.
+    fn keep_key(&mut self, key: KeptKey, mut columns: Vec<String>) {
+        columns.retain(|name| self.is_shadow(name));
+        self.planned.plan.rules.compared.extend(columns.iter().cloned());
+        self.add_inputs(columns);
+        self.planned.plan.kept_keys.push(key);
+    }
+
     fn is_shadow(&self, name: &str) -> bool {
         self.planned.plan.shadows.columns.iter().any(|column| column.name == name)
     }
@@ -378,8 +394,7 @@ impl Planner<'_> {
         let (Some(old), Some(new)) = (visible_column(self.table, name), visible_column(altered, name)) else {
             return false;
         };
-        !self.is_shadow(name)
-            && (old.id, &old.ty, old.declared, &old.collation) == (new.id, &new.ty, new.declared, &new.collation)
+        !self.is_shadow(name) && old.id == new.id && have_same_type(old, new)
     }
 
     /// Returns the columns that an expression over `altered` reads, unless the statement has changed one of them.

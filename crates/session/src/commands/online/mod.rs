@@ -20,6 +20,7 @@ mod column_fill;
 mod column_plan;
 pub(crate) mod concurrently;
 mod index_build;
+mod kept_keys;
 mod plan;
 mod preparation;
 mod reindexing;

@@ -5,6 +5,7 @@
 
 use super::column_fill::ColumnWork;
 use super::column_plan::{self, PlannedColumns};
+use super::kept_keys::have_same_type;
 use super::preparation::mentions;
 use super::rekey_plan::RekeyPlan;
 use super::task::{Task, Work};
@@ -209,8 +210,4 @@ impl Planner<'_> {
         // The table's name stands for the whole row.
         !changed.any(|column| mentions(expression, &column.name) || mentions(expression, self.table.name.as_str()))
     }
-}
-
-fn have_same_type(old: &Column, new: &Column) -> bool {
-    old.ty == new.ty && old.declared == new.declared && old.collation == new.collation
 }
