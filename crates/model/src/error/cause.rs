@@ -24,4 +24,6 @@ pub enum Cause {
     InvalidSeparator,
     /// A run has far exceeded its estimate, and starts again with another plan. This cause is not sent to other nodes.
     Overrun,
+    /// An expression has written to a table while it filled a shadow column. This cause is not sent to other nodes.
+    SideEffect,
 }

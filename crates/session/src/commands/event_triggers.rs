@@ -6,7 +6,9 @@
 use crate::ddl::{self, DdlStep};
 use crate::statement::ddl_events::RunningDdl;
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{Catalog, CatalogCommand, DatabaseId, DdlEvent, NewColumn, ObjectCommand, ObjectId, RelationId, Result};
+use atoll_model::{
+    Catalog, CatalogCommand, DatabaseId, DdlEvent, NewColumn, ObjectCommand, ObjectId, RelationId, Result,
+};
 use atoll_query::access::{FiredEvent, Identity};
 use atoll_query::names::SearchPath;
 use atoll_query::system::Reader;

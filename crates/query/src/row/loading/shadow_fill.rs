@@ -12,7 +12,9 @@ use crate::row::state::environment::StatementEnvironment;
 use crate::row::tables::index_keys::columns_of;
 use crate::rows;
 use crate::schema::{CatalogSchema, DEFINITION_SETTINGS, Definitions};
-use atoll_model::{ColumnMask, Error, ErrorKind, NewSequence, Result, Row, Shadows, SqlType, Table, Value, probes};
+use atoll_model::{
+    Cause, ColumnMask, Error, ErrorKind, NewSequence, Result, Row, Shadows, SqlType, Table, Value, probes,
+};
 use atoll_ports::cluster::{FragmentRef, TableLock, WriteMode};
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use atoll_sql::algebra;
@@ -43,7 +45,8 @@ pub struct ShadowRules {
 impl ShadowRules {
     /// Returns true if each shadow column stays NULL, which the rules accept in any row.
     pub fn leave_nulls(&self) -> bool {
-        let stays_null = |rule: &ShadowValue| matches!(rule.source, ShadowSource::Constant(Value::Null)) && !rule.not_null;
+        let stays_null =
+            |rule: &ShadowValue| matches!(rule.source, ShadowSource::Constant(Value::Null)) && !rule.not_null;
         self.checks.is_empty() && self.values.iter().all(stays_null)
     }
 }
@@ -416,5 +419,5 @@ fn side_effect_error(table: &Table) -> Error {
         "cannot change table \"{}\" online with an expression that writes to tables",
         table.name
     ))
-    .hint("Set atoll.online_ddl_threshold above the table's number of rows. Writers then wait for the statement.")
+    .because(Cause::SideEffect)
 }

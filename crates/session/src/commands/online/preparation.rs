@@ -4,8 +4,8 @@ use super::cleanup;
 use crate::commands::{blocking, locks, phase, reindex};
 use crate::statement::StatementContext;
 use atoll_model::{
-    Catalog, Error, ErrorKind, Footprint, Preparation, PreparationStep, PreparedPart, RelationId, RelationName, Result,
-    Table, TableChange, Volatility, probes,
+    Catalog, Cause, Error, ErrorKind, Footprint, Preparation, PreparationStep, PreparedPart, RelationId, RelationName,
+    Result, Table, TableChange, Volatility, probes,
 };
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::task::delay_point;
@@ -77,8 +77,11 @@ pub(super) fn can_delegate(cx: &StatementContext, table: &Arc<Table>, mut footpr
 
 /// Returns true if an expression may have another result in a side transaction, because it calls a routine. That may
 /// read what the statement's transaction has written, or call a routine that it has replaced. The expression may also
-/// use a sequence that this transaction has created or restarted.
+/// use a sequence that this transaction has created or restarted, or ask for the transaction's ID.
 pub(super) fn depends_on_own_changes(cx: &StatementContext, expression: &str) -> bool {
+    if ["pg_current_xact_id", "txid_current"].iter().any(|name| mentions(expression, name)) {
+        return true;
+    }
     if !cx.txn.has_writes() {
         return false;
     }
@@ -107,7 +110,7 @@ pub(super) fn mentions(expression: &str, name: &str) -> bool {
 }
 
 /// Declares the parts and does the work. Returns `None` if the statement needs something that its transaction has not
-/// committed.
+/// committed, or if one of its expressions writes to tables.
 pub(super) async fn run<S: Stages>(
     cx: &StatementContext,
     table: RelationId,
@@ -130,6 +133,9 @@ pub(super) async fn run<S: Stages>(
         };
         delay_point("schema change: after the parts are declared").await;
         let result = stages.work(cx, &completed.declared).await;
+        if result.as_ref().is_err_and(|error| error.cause() == Cause::SideEffect) {
+            return Ok(None);
+        }
         if completed.id.is_none() {
             return result.map(|()| Some(completed));
         }

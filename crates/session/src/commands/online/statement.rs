@@ -10,7 +10,8 @@ use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{
-    CatalogCommand, Error, PreparationStep, PreparedPart, RekeyStep, RelationId, Result, Table, TableChange, probes,
+    Catalog, CatalogCommand, Error, ErrorKind, PreparationStep, PreparedPart, RekeyStep, RelationId, Result, Table,
+    TableChange, probes,
 };
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::{Statement, TableAction};
@@ -36,16 +37,31 @@ pub(in crate::commands) async fn prepare(
     if !change.should_prepare(cx, &table).await {
         return Ok(None);
     }
+    let initial_catalog = cx.catalog();
     let Some(completed) = preparation::run(cx, table.id, &change).await? else { return Ok(None) };
     locks::lock_relations(cx, &[table.id]).await?;
     change.check_privileges(cx)?;
     let mut bound = steps::bind_with(cx, text, &|binder| change.bind_switch(binder, &completed)).await?;
     if let Some(fill) = column_work(&completed.declared) {
+        check_same_routines(&initial_catalog, &cx.txn.latest_catalog(), &fill.expressions())?;
         // The table must not stay locked while a later step waits for the writers of another one.
         cx.txn.lock_changed_tables(bound.steps.iter().filter_map(DdlStep::command).cloned().collect()).await?;
         Box::pin(fill.finish(cx, table.id, &mut bound.steps)).await?;
     }
     Ok(Some(bound))
+}
+
+/// Fails if a routine that the expressions call has been replaced. Each version may have computed some of the rows.
+fn check_same_routines(before: &Catalog, after: &Catalog, expressions: &[String]) -> Result<()> {
+    for (_, old, new) in after.routines().changes_since(before.routines()) {
+        if let Some(routine) = old.filter(|old| new.is_some_and(|new| new != *old))
+            && expressions.iter().any(|expression| preparation::mentions(expression, routine.name.as_str()))
+        {
+            let message = format!("function \"{}\" was changed while the statement was running", routine.name);
+            return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the statement."));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the shadow columns of a statement.
