@@ -49,4 +49,6 @@ pub enum LossScope {
     Table(RelationName),
     /// All lost fragments with a replica on a site.
     Site(String),
+    /// All fragments that are stored only in a region whose nodes are gone.
+    Region(String),
 }

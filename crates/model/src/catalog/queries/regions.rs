@@ -83,6 +83,16 @@ impl<'a> Placement<'a> {
         missing
     }
 
+    /// Returns the tables that have rows, or would get them, only in a region.
+    pub fn tables_confined_to(self, region: &str) -> Vec<&'a Arc<Table>> {
+        let confined = Some(Locality::new(region, Survival::Zone));
+        let is_confined = |table: &&Arc<Table>| {
+            let is_there = |fragment: &Fragment| self.locality_of(fragment) == confined;
+            !table.is_global() && (self.locality_of_table(table) == confined || table.fragments.iter().any(is_there))
+        };
+        self.catalog.tables.values().filter(is_confined).collect()
+    }
+
     /// Returns the columns by whose hash a table with a region column spreads: the rest of its key, as far as equal
     /// values have equal hashes.
     pub fn key_within_region(self, table: &Table, region_column: ColumnId) -> Vec<ColumnId> {

@@ -19,6 +19,9 @@ use tokio::time::{Instant, sleep};
 /// Maximum time for which the removal of a region waits for a table's lock, or for global tables to leave.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Maximum number of tables that an error names.
+const MAX_LISTED_TABLES: usize = 100;
+
 /// Adds a region to a table that lacks it. Returns false if no table can get one now.
 ///
 /// # Errors
@@ -76,6 +79,7 @@ pub(super) async fn close(node: &Arc<NodeContext>, topology: &Topology, region: 
     let txn = Txn::begin(node, BranchOptions { lock_timeout: REMOVAL_TIMEOUT, ..BranchOptions::default() });
     txn.lock_definitions(&[]).await?;
     let catalog = txn.catalog();
+    check_confined_rows_are_reachable(&catalog, topology, region)?;
     check_no_table_belongs(&catalog, region)?;
     let tables: Vec<_> = catalog.tables().values().filter(|table| table.regions().contains(region)).cloned().collect();
     for table in &tables {
@@ -99,6 +103,22 @@ pub(super) async fn close(node: &Arc<NodeContext>, topology: &Topology, region: 
     settings.drained_nodes.extend(topology.nodes.keys().filter(|node| topology.region_of(**node) == Some(region)));
     txn.apply(CatalogCommand::SetClusterSettings(settings)).await?;
     txn.commit().await.map(drop)
+}
+
+/// Checks that a region without a running node has no fragment that it alone stores, since that may have rows.
+fn check_confined_rows_are_reachable(catalog: &Catalog, topology: &Topology, region: &str) -> Result<()> {
+    let tables = catalog.placement().tables_confined_to(region);
+    let is_running = |node: &NodeId| topology.is_up(*node) && topology.region_of(*node) == Some(region);
+    if tables.is_empty() || topology.nodes.keys().any(is_running) {
+        return Ok(());
+    }
+    let mut names: Vec<String> = tables.iter().map(|table| catalog.display_name(&table.name)).collect();
+    if names.len() > MAX_LISTED_TABLES {
+        names.truncate(MAX_LISTED_TABLES);
+        names.push(format!("and {} more", tables.len() - MAX_LISTED_TABLES));
+    }
+    Err(in_use_error(region, format!("These tables have fragments only there: {}.", names.join(", ")))
+        .hint(format!("Start the region's nodes, or give up those rows with ACCEPT DATA LOSS IN REGION '{region}'.")))
 }
 
 /// Checks that only global tables and those with a region column use the groups of a region.

@@ -18,6 +18,7 @@ mod checkpoint;
 mod chunk;
 mod compare;
 mod leaderless;
+mod lost_region;
 mod moves;
 mod recreate;
 mod repair;

@@ -3,7 +3,7 @@
 //! Invariant: only ACCEPT DATA LOSS puts a replica that may lack committed rows back into service.
 
 use super::leaderless;
-use super::{ReplicaManager, moves, stale};
+use super::{ReplicaManager, lost_region, moves, stale};
 use crate::background::global_indexes;
 use crate::cluster::term::NodeRequest;
 use crate::rows::scan_columns;
@@ -61,6 +61,9 @@ pub(crate) async fn rebuild_embedded_replicas(manager: &ReplicaManager, newer: S
 
 /// Runs a repair, or forwards it to the coordinator.
 pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<Vec<String>> {
+    if let Repair::AcceptLoss(LossScope::Region(region)) = &repair {
+        lost_region::check_exists(&manager.node.catalog.latest(), region)?;
+    }
     if let Some(term) = manager.node.role.follower_term() {
         return term.call_coordinator_with_timeout(&NodeRequest::Repair(repair), REPAIR_TIMEOUT).await;
     }
@@ -153,6 +156,7 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
             let on_site = all.filter(|(table, position)| table.fragments[*position].all_replicas().any(is_on_site));
             (on_site.collect(), format!("site \"{name}\" has no lost fragment"))
         }
+        LossScope::Region(region) => return Box::pin(lost_region::accept(node, region)).await,
     };
     let sites: BTreeSet<SiteId> =
         fragments.iter().flat_map(|(table, position)| table.fragments[*position].all_replicas()).collect();

@@ -17,7 +17,7 @@ use atoll_model::{
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::mailbox::Notification;
 use atoll_ports::monitor::Signal;
-use atoll_ports::repair::Repair;
+use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::slots::{SlotDefinition, SlotTotals};
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::{LockNotification, LockReport, Mode};
@@ -386,6 +386,7 @@ impl NodeRequest {
             NodeRequest::CommitTimestamps => 3,
             NodeRequest::AcquireAdvisory(..) | NodeRequest::ReleaseAdvisory(..) => 4,
             NodeRequest::Loads(_) | NodeRequest::ResetLoads => 6,
+            NodeRequest::Repair(Repair::AcceptLoss(LossScope::Region(_))) => 14,
             NodeRequest::Repair(_) => 7,
             NodeRequest::Notify(..) => 9,
             NodeRequest::CatalogDelta(..) | NodeRequest::DiscardSequenceRange(_) | NodeRequest::Waiters(_) => 11,

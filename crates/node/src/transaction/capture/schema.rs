@@ -3,7 +3,7 @@
 //! Invariant: a command that adds or removes stored rows is a gap, unless the log is known to describe its effect.
 
 use crate::metadata::stream_entry::StreamEntry;
-use atoll_model::{Catalog, CatalogCommand, Column, Fragment, ObjectCommand, RelationName, Table, TableChange};
+use atoll_model::{Catalog, CatalogCommand, Column, Fragment, LayoutStep, ObjectCommand, RelationName, Table, TableChange};
 use atoll_ports::change_log::{GapCause, LoggedAction};
 use std::sync::Arc;
 
@@ -80,6 +80,11 @@ pub(super) fn effect(
     }
     if is_rewrite || matches!(command, CatalogCommand::Repartition { .. }) || !next.logging().is_logged(table) {
         return None;
+    }
+    match command {
+        CatalogCommand::Layout { step: LayoutStep::DropRegion(_), .. } => return None,
+        CatalogCommand::Layout { step: LayoutStep::AbandonRegion(_), .. } => return gap(GapCause::DataLoss),
+        _ => {}
     }
     let find = |table: &Table, fragment: &Fragment| table.fragment_position(fragment.id);
     for fragment in &table.fragments {

@@ -307,7 +307,7 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
             | CatalogCommand::MarkSiteDataLost { .. }
             | CatalogCommand::RebuildReplica { .. }
             | CatalogCommand::AcceptLoss { .. }
-            | CatalogCommand::Layout { step: LayoutStep::Finish, .. }
+            | CatalogCommand::Layout { step: LayoutStep::Finish | LayoutStep::AbandonRegion(_), .. }
             | CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })
             | CatalogCommand::AlterTable { change: TableChange::Rekey(RekeyStep::Seal), .. }
             | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }

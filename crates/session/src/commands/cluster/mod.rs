@@ -235,5 +235,6 @@ fn loss_scope(cx: &ClusterContext<'_>, scope: &DataLossScope) -> LossScope {
         },
         DataLossScope::Table(table) => LossScope::Table(cx.table_name(table)),
         DataLossScope::Site(site) => LossScope::Site(site.to_string()),
+        DataLossScope::Region(region) => LossScope::Region(region.to_string()),
     }
 }

@@ -201,7 +201,7 @@ pub(crate) fn finish_rebuild(catalog: &mut Catalog, name: &RelationName, staging
 }
 
 /// Makes the fragments of co-located tables refer to those that have replaced the fragments of their parent.
-pub(super) fn redirect_children(catalog: &mut Catalog, old: &Table, new: &Table) {
+pub(crate) fn redirect_children(catalog: &mut Catalog, old: &Table, new: &Table) {
     for child in catalog.tags().derived_from(old.id) {
         let mut child = (*child).clone();
         for fragment in &mut child.fragments {

@@ -65,6 +65,8 @@ pub enum LayoutStep {
     AddRegion(String),
     /// Drops such a table's fragments in a region. The caller must check under the table's lock that they are empty.
     DropRegion(String),
+    /// Gives up the rows that a table, and those that are co-located with it, store only in a region.
+    AbandonRegion(String),
 }
 
 impl ReplicaChange {

@@ -80,6 +80,7 @@ impl Display for DataLossScope {
             }
             DataLossScope::Table(table) => write!(f, "FOR TABLE {}", Quoted(table)),
             DataLossScope::Site(site) => write!(f, "ON SITE {}", Quoted(site)),
+            DataLossScope::Region(region) => write!(f, "IN REGION {}", Quoted(region)),
         }
     }
 }

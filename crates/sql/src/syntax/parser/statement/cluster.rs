@@ -140,6 +140,9 @@ fn data_loss_scope(p: &mut Parser) -> Result<DataLossScope> {
     if words::clause(p, "ON SITE")? {
         return label(p).map(DataLossScope::Site);
     }
+    if words::clause(p, "IN REGION")? {
+        return label(p).map(DataLossScope::Region);
+    }
     if eat(p, "FOR TABLE") {
         return table_label(p).map(DataLossScope::Table);
     }

@@ -95,6 +95,8 @@ pub enum DataLossScope {
     Table(Name),
     /// `ON SITE site`
     Site(Name),
+    /// `IN REGION region`
+    Region(Name),
 }
 
 #[derive(Clone, PartialEq, Debug)]

@@ -6,6 +6,7 @@
 
 mod allocation;
 mod colocation;
+mod lost_region;
 pub(super) mod plan;
 mod regions;
 
@@ -29,6 +30,7 @@ pub(crate) fn apply(catalog: &mut Catalog, name: &RelationName, step: &LayoutSte
         (LayoutStep::Cancel, _) => cancel(catalog, &table),
         (LayoutStep::AddRegion(region), _) => regions::add_region(catalog, &table, region),
         (LayoutStep::DropRegion(region), _) => regions::drop_region(catalog, &table, region),
+        (LayoutStep::AbandonRegion(region), _) => lost_region::abandon_region(catalog, &table, region),
         (LayoutStep::AddReplicas, Some(change)) => add_replicas(catalog, &table, change),
         (LayoutStep::Finish, Some(change)) => finish(catalog, &table, change),
         (_, None) => Err(prerequisite_error(format!("the replicas of table \"{name}\" have changed concurrently"))),
