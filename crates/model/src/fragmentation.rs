@@ -163,6 +163,11 @@ impl FragmentBounds {
         self.salted_key().is_none() && !self.is_shard()
     }
 
+    /// Returns true for a partition that stores its rows itself.
+    pub fn is_leaf_partition(&self) -> bool {
+        self.is_partition() && self.partition_key().is_none()
+    }
+
     /// Returns the number of fragments above this one.
     pub fn depth(&self) -> usize {
         self.nested().map_or(0, |nested| nested.depth)

@@ -75,7 +75,7 @@ impl TargetFiller<'_> {
         let mode = if is_unobtrusive { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let locked = self.branches.branch_at(source.site).await?.lock(&source, &keys, mode, wait).await?;
         invariant!(locked.len() == keys.len(), "a lock request has a result for each key");
-        let router = TargetRouter::new(table)?;
+        let router = TargetRouter::new(&self.placement.catalog.definitions(), table)?;
         let mut skipped = vec![];
         let mut changes = TargetWrites::default();
         for (locked, key) in locked.into_iter().zip(keys) {

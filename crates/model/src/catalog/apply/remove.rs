@@ -204,8 +204,11 @@ pub(super) fn truncate(catalog: &mut Catalog, names: &[RelationName], restart_id
     for name in names {
         let Some((table, partition)) = catalog.relation(name) else { continue };
         let mut table = Table::clone(table);
-        for position in table.positions_within(partition).into_iter().rev() {
-            table.remove_shards(position);
+        // Co-located tables keep a fragment beside each shard.
+        if !catalog.tags().any(Tag::DerivedFrom(table.id)) {
+            for position in table.positions_within(partition).into_iter().rev() {
+                table.remove_shards(position);
+            }
         }
         for position in table.positions_within(partition) {
             let fragment = &mut table.fragments[position];

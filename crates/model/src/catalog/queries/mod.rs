@@ -30,6 +30,7 @@ mod regions;
 mod routes;
 mod security;
 mod shard_keys;
+mod spreading;
 pub(super) mod tags;
 mod texts;
 

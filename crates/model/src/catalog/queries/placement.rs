@@ -189,8 +189,11 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns true if the large fragments of a table are split, together with those of its co-located tables. The
-    /// table must have `auto_split`, or a layout that Atoll has chosen.
+    /// table must have `auto_split`, a layout that Atoll has chosen, or shards in a region.
     pub fn splits_by_size(self, root: &'a Table) -> bool {
+        if root.has_shards() {
+            return self.is_regional(root) && self.check_may_have_shards(root).is_ok();
+        }
         let is_managed = root.repartitioning.auto
             || root.region_column().is_some()
             || self.catalog.families().member(root).is_some();
@@ -344,10 +347,7 @@ impl<'a> Placement<'a> {
     /// # Errors
     /// `NotSupported` if one of them is a topic or a system table.
     pub fn check_may_be_split(self, root: &Table) -> Result<()> {
-        if self.catalog.is_standby() && self.has_declared_fragments(root) {
-            return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
-                .detail("A standby has the partitions of its primary."));
-        }
+        self.check_may_get_fragments(root)?;
         if let Some(member) = root.partition_members.first() {
             return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
                 .detail(format!("\"{}\" applies only to its fragment \"{}\".", member.name, member.fragment)));
@@ -363,6 +363,35 @@ impl<'a> Placement<'a> {
         if let Some(fragment) = self.catalog.triggers.of(root.id).iter().find_map(|trigger| trigger.fragment()) {
             return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
                 .detail(format!("Its fragment \"{fragment}\" has triggers.")));
+        }
+        Ok(())
+    }
+
+    /// Checks that the partitions of a table can spread to shards, and that those can be split. The partitions keep
+    /// their names, and thus their indexes and triggers.
+    ///
+    /// # Errors
+    /// `NotSupported`, with the reason.
+    pub fn check_may_have_shards(self, root: &Table) -> Result<()> {
+        self.check_may_get_fragments(root)?;
+        let is_direct = |child: &Arc<Table>| matches!(child.fragmentation, Fragmentation::Derived { direct: true, .. });
+        let obstacles = [
+            (root.leaderless().is_some(), "It is leaderless."),
+            (root.fragments.are_salted(), "It has a salted key."),
+            (root.repartitioning.auto, "It has the option auto_split."),
+            (
+                self.catalog.tags().derived_from(root.id).iter().any(is_direct),
+                "Another table is co-located with it by its partition key.",
+            ),
+        ];
+        let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) else { return Ok(()) };
+        Err(Error::unsupported(format!("cannot spread a partition of table \"{}\"", root.name)).detail(reason))
+    }
+
+    fn check_may_get_fragments(self, root: &Table) -> Result<()> {
+        if self.catalog.is_standby() && self.has_declared_fragments(root) {
+            return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
+                .detail("A standby has the partitions of its primary."));
         }
         let is_special = |t: &Arc<Table>| {
             self.catalog.topics.contains_key(&t.id) || (t.name.starts_with(SYSTEM_SCHEMA) && !t.is_entry_table())

@@ -96,30 +96,34 @@ impl<'a> Placement<'a> {
     /// Returns the columns by whose hash a table with a region column spreads: the rest of its key, as far as equal
     /// values have equal hashes.
     pub fn key_within_region(self, table: &Table, region_column: ColumnId) -> Vec<ColumnId> {
-        let is_hashable = |position: &usize| {
-            let column = &table.columns[*position];
-            column.id != region_column
-                && column.has_stored_equality()
-                && self.catalog.collations.is_deterministic(column.collation.as_ref())
-        };
-        table.key_positions().into_iter().filter(is_hashable).map(|position| table.columns[position].id).collect()
+        self.hashable_key(table, &[region_column])
     }
 
     /// Returns true if a table with a region column has yet to spread, and can do so without blocking its writers.
     pub fn can_spread_within_regions(self, table: &Table) -> bool {
-        table.has_one_fragment_per_region()
-            && table.region_column().is_some_and(|column| !self.key_within_region(table, column).is_empty())
+        let Some(column) = table.region_column().filter(|_| table.has_one_fragment_per_region()) else { return false };
+        let key = self.key_within_region(table, column);
+        !key.is_empty()
             && self.check_may_be_split(table).is_ok()
-            && self.co_located(table.id).len() == 1
-            && !table.has_unfinished_parts()
+            && self.can_hash_online(table, &key)
+            && self.co_located_tables(table.id).iter().all(|own| !own.has_unfinished_parts())
     }
 
     /// Returns the number of fragments that a spread table has in each region.
     pub(crate) fn fragments_per_region(self) -> u32 {
         let size = |region: &str| self.catalog.sites.groups_of(Some(&Locality::new(region, Survival::Zone))).len();
         let largest = self.open_regions().into_iter().map(size).max().unwrap_or(1);
-        (largest * FRAGMENTS_PER_GROUP).min(256) as u32
+        spread_count(largest)
     }
+
+    /// Returns the number of shards to which a partition spreads among the groups of a locality.
+    pub(crate) fn shards_per_partition(self, locality: Option<&Locality>) -> u32 {
+        spread_count(self.catalog.sites.groups_of(locality).len())
+    }
+}
+
+fn spread_count(groups: usize) -> u32 {
+    (groups * FRAGMENTS_PER_GROUP).min(256) as u32
 }
 
 impl Table {

@@ -19,8 +19,9 @@ pub(super) fn next_realignment<'a>(
     let targets = snapshot.target_groups();
     let can_start = |step: &Realignment<'_>| {
         let is_move = matches!(step.operation, RepartitionOp::Move { .. });
-        let is_ready =
-            |table: &Arc<Table>| !table.has_unfinished_parts() && (is_move || !table.fills_targets_under_lock());
+        let is_ready = |table: &Arc<Table>| {
+            !table.has_unfinished_parts() && (is_move || !snapshot.catalog.placement().fills_targets_under_lock(table))
+        };
         is_allowed(step.fragment.id)
             && step.groups.iter().all(|group| targets.values().any(|target| target == group))
             && !step.fragment.all_replicas().any(|site| node.sites.is_down(site))

@@ -31,7 +31,8 @@ pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog, locality:
             let site = catalog.sites().get(&group).filter(|site| site.has_locality(locality));
             let Some(owner) = site.and_then(|site| site.default_for()) else { continue };
             let unit = set.unit(node, position, [(owner, group)].into(), is_idle && !node.sites.is_down(group));
-            units.push(MoveUnit { home, ..unit });
+            let is_hashed = unit.is_hashed || (locality.is_some() && fragment.bounds.is_shard());
+            units.push(MoveUnit { is_hashed, home, ..unit });
         }
     }
     families::combine_units(catalog, &mut units);

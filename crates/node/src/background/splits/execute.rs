@@ -62,7 +62,7 @@ pub(super) async fn begin(
     let Some(root) = tables.first() else {
         return Err(Error::internal(format!("table \"{table}\" has no target fragments")));
     };
-    if tables.iter().any(|table| table.fills_targets_under_lock()) {
+    if tables.iter().any(|table| catalog.placement().fills_targets_under_lock(table)) {
         for table in &tables {
             txn.target_fill().fill_targets(table, &|_| {}).await?;
         }

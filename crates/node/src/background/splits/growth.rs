@@ -7,7 +7,7 @@
 
 use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain, delayed_split_error};
 use super::growth_policy::{GrowthPolicy, LargeFragment, Readiness};
-use super::sizes::{fragment_size, largest_fragment};
+use super::sizes::{combined_bytes, fragment_size, largest_unspread_fragment};
 use super::{RepartitionId, SplitManager, execute, load, spread};
 use crate::rows::Key;
 use crate::shared::context::NodeContext;
@@ -192,13 +192,13 @@ fn large_fragments(node: &NodeContext, catalog: &Catalog) -> Vec<LargeFragment> 
     let mut fragments = vec![];
     let Some(max_bytes) = catalog.cluster_settings().split_threshold else { return fragments };
     for root in catalog.tables().values().filter(|table| catalog.placement().splits_by_size(table)) {
-        for (position, fragment) in root.fragments.iter().enumerate().filter(|(_, fragment)| has_halves(fragment)) {
+        for (position, fragment) in root.fragments.iter().enumerate().filter(|(_, own)| has_halves(catalog, own)) {
             let bytes = combined_bytes(node, catalog, root, position);
             let readiness = if root.is_splitting_by_size() && root.repartition_of(position).is_some() {
                 Readiness::Splitting
             } else if bytes <= max_bytes {
                 continue;
-            } else if can_begin(node, catalog, root) {
+            } else if can_begin(node, catalog, root, position) {
                 Readiness::Ready
             } else {
                 Readiness::Blocked
@@ -216,8 +216,8 @@ fn large_unspread_fragments(node: &NodeContext, catalog: &Catalog) -> Vec<LargeF
     let Some(max_bytes) = catalog.placement().max_unspread_size().filter(|_| !has_spread_size) else {
         return fragments;
     };
-    for table in catalog.tables().values().filter(|table| spread::is_unspread(catalog, table)) {
-        let Some((position, bytes)) = largest_fragment(node, catalog, table) else { continue };
+    for table in catalog.tables().values() {
+        let Some((position, bytes)) = largest_unspread_fragment(node, catalog, table) else { continue };
         if bytes > max_bytes && table.change_id().is_none() {
             let fragment = &table.fragments[position];
             let sites = fragment.replicas.clone();
@@ -232,7 +232,10 @@ fn ready_tables(catalog: &Catalog, fragments: &[LargeFragment]) -> BTreeSet<Rela
     ready.filter_map(|fragment| catalog.placement().fragment_by_id(fragment.id)).map(|(table, _)| table.id).collect()
 }
 
-fn has_halves(fragment: &Fragment) -> bool {
+fn has_halves(catalog: &Catalog, fragment: &Fragment) -> bool {
+    if fragment.bounds.is_shard() {
+        return catalog.placement().region_of(fragment).is_some();
+    }
     matches!(
         fragment.bounds,
         FragmentBounds::Hash { .. } | FragmentBounds::Range { .. } | FragmentBounds::Regional { .. }
@@ -240,7 +243,7 @@ fn has_halves(fragment: &Fragment) -> bool {
 }
 
 /// Returns true if a split of one of a table's fragments would be accepted, and would let the writers continue.
-fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table) -> bool {
+fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table, position: usize) -> bool {
     let is_healthy = |fragment: &Fragment| {
         fragment.joining.is_empty()
             && fragment.stale_replicas.is_empty()
@@ -248,10 +251,7 @@ fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table) -> bool {
             && !fragment.replicas.iter().any(|site| node.sites.is_down(*site))
     };
     let is_ready = |table: &Arc<Table>| {
-        table.change_id().is_none()
-            && !table.fills_targets_under_lock()
-            && !table.has_unfinished_parts()
-            && table.fragments.iter().all(is_healthy)
+        table.change_id().is_none() && !table.has_unfinished_parts() && table.fragments.iter().all(is_healthy)
     };
     // The newest fragments decide where a family's values belong. The halves must not overrule another table's change.
     let awaits_family = || {
@@ -260,6 +260,7 @@ fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table) -> bool {
         })
     };
     root.fragments.len() < MAX_FRAGMENTS
+        && catalog.placement().can_split_online(root, position)
         && catalog.placement().co_located_tables(root.id).iter().all(is_ready)
         && !awaits_family()
 }
@@ -267,12 +268,6 @@ fn can_begin(node: &NodeContext, catalog: &Catalog, root: &Table) -> bool {
 fn family_of<'a>(catalog: &'a Catalog, table: &'a Table) -> Option<Family<'a>> {
     let member = catalog.families().member(table)?;
     catalog.families().all().remove(&member.family)
-}
-
-/// Returns the size of the rows in a fragment, and in the fragments that are co-located with it.
-pub(super) fn combined_bytes(node: &NodeContext, catalog: &Catalog, root: &Table, position: usize) -> u64 {
-    let tables = catalog.placement().co_located_tables(root.id);
-    tables.iter().map(|table| fragment_size(node, catalog, table, position).bytes).sum()
 }
 
 /// Blocks the ready fragments for whose copy a node of their table has no room.
@@ -323,7 +318,7 @@ async fn begin(node: &Arc<NodeContext>, fragment: FragmentId, bytes: u64, at: Op
     txn.lock_definitions(&[]).await?;
     let catalog = txn.catalog();
     let Some((root, position)) = find_large_fragment(&catalog, fragment, bytes) else { return Ok(()) };
-    if !can_begin(node, &catalog, root) {
+    if !can_begin(node, &catalog, root, position) {
         return Ok(());
     }
     let fragment = root.fragments[position].name.clone();

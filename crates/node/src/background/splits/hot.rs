@@ -6,7 +6,7 @@
 
 use super::load::{self, Load};
 use super::policy::{self, Decision, MAX_FRAGMENTS, Policy, SplitObstacle};
-use super::{SplitManager, execute, growth};
+use super::{SplitManager, execute, sizes};
 use crate::rows::Describe;
 use atoll_model::{Error, ErrorKind, RelationId, RelationName, RepartitionOp, Result, Table};
 use atoll_ports::join::join_all;
@@ -33,13 +33,14 @@ pub(super) async fn run(manager: Weak<SplitManager>) {
         let Some(manager) = manager.upgrade() else { return };
         let catalog = manager.node.catalog.latest();
         policies.retain(|id, _| catalog.tables().get(id).is_some_and(|table| table.repartitioning.auto));
-        let is_split = |table: &&Arc<Table>| table.repartitioning.auto && !super::spread::is_unspread(&catalog, table);
+        let is_split =
+            |table: &&Arc<Table>| table.repartitioning.auto && sizes::unspread_fragments(&catalog, table).is_empty();
         let roots: Vec<&Arc<Table>> = catalog.tables().values().filter(is_split).collect();
         let co_located: Vec<_> = roots.iter().map(|root| catalog.placement().co_located_tables(root.id)).collect();
         let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
         for (root, loads) in roots.into_iter().zip(loads) {
             let name = |fragment_index: usize| root.fragments[fragment_index].name.clone();
-            let bytes = |position: usize| growth::combined_bytes(&manager.node, &catalog, root, position);
+            let bytes = |position: usize| sizes::combined_bytes(&manager.node, &catalog, root, position);
             let max_bytes = catalog.cluster_settings().split_threshold;
             let fit_together = |a: usize, b: usize| max_bytes.is_none_or(|max| bytes(a) + bytes(b) <= max);
             let decision = policies.entry(root.id).or_default().step(started_at.elapsed(), root, &loads, fit_together);

@@ -1,6 +1,6 @@
 //! Decides, without I/O, what would relieve a [saturated](crate::cluster::saturation) node.
 
-use atoll_model::{DatabaseId, RelationId};
+use atoll_model::{DatabaseId, FragmentId, RelationId};
 use std::collections::BTreeMap;
 
 /// The operations per second below which a table is not considered a cause.
@@ -17,6 +17,8 @@ pub(super) struct LedFragment {
     pub(super) database: Option<DatabaseId>,
     /// The table, if spreading would divide its load.
     pub(super) divisible_table: Option<RelationId>,
+    /// The fragment, if it is a partition that spreads by itself.
+    pub(super) partition: Option<FragmentId>,
 }
 
 /// A way to relieve a node.
@@ -60,18 +62,29 @@ fn choose_table(fragments: &[LedFragment], total: f64) -> Option<RelationId> {
     (rate >= MIN_RATE && divisible >= total / 2.0).then_some(table)
 }
 
+/// Returns the busiest partition that can spread in a table, if it has one.
+pub(super) fn busiest_partition(fragments: &[LedFragment], table: RelationId) -> Option<FragmentId> {
+    let own = fragments.iter().filter(|fragment| fragment.divisible_table == Some(table));
+    own.max_by(|a, b| a.per_second.total_cmp(&b.per_second))?.partition
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Returns an unspread table with the ID `table`.
     fn unspread(database: u32, table: u32, per_second: f64) -> LedFragment {
-        LedFragment { per_second, database: Some(DatabaseId(database)), divisible_table: Some(RelationId(table)) }
+        LedFragment {
+            per_second,
+            database: Some(DatabaseId(database)),
+            divisible_table: Some(RelationId(table)),
+            partition: None,
+        }
     }
 
     #[test]
     fn busiest_table_spreads_if_unspread_tables_cause_the_load() {
-        let sharded = LedFragment { per_second: 600.0, database: None, divisible_table: None };
+        let sharded = LedFragment { per_second: 600.0, database: None, divisible_table: None, partition: None };
         let spread = Some(Relief::Spread(RelationId(2)));
         assert_eq!(choose_relief(&[unspread(1, 1, 300.0), unspread(1, 2, 400.0), sharded], 0.5), spread);
         assert_eq!(choose_relief(&[unspread(1, 1, 300.0), sharded], 1.0), None);

@@ -22,9 +22,22 @@ pub(super) fn fragment_size(
     }
 }
 
-/// Returns the position and the size of a table's largest fragment.
-pub(super) fn largest_fragment(node: &NodeContext, catalog: &Catalog, table: &Table) -> Option<(usize, u64)> {
-    let sizes =
-        (0..table.fragments.len()).map(|position| (position, fragment_size(node, catalog, table, position).bytes));
-    sizes.max_by_key(|(_, bytes)| *bytes)
+/// Returns the size of the rows in a fragment, and in the fragments that are co-located with it.
+pub(super) fn combined_bytes(node: &NodeContext, catalog: &Catalog, root: &Table, position: usize) -> u64 {
+    let tables = catalog.placement().co_located_tables(root.id);
+    tables.iter().map(|table| fragment_size(node, catalog, table, position).bytes).sum()
+}
+
+/// Returns the positions of a table's fragments that have yet to spread.
+pub(super) fn unspread_fragments(catalog: &Catalog, table: &Table) -> Vec<usize> {
+    if catalog.placement().is_unspread(table) || table.has_one_fragment_per_region() {
+        return (0..table.fragments.len()).collect();
+    }
+    catalog.placement().unspread_partitions(table)
+}
+
+/// Returns the position and the size of the largest of the [`unspread_fragments`].
+pub(super) fn largest_unspread_fragment(node: &NodeContext, catalog: &Catalog, table: &Table) -> Option<(usize, u64)> {
+    let positions = unspread_fragments(catalog, table).into_iter();
+    positions.map(|position| (position, combined_bytes(node, catalog, table, position))).max_by_key(|(_, bytes)| *bytes)
 }

@@ -1,5 +1,6 @@
 //! The coordinator's job that places default tables. It spreads those that are large, saturate their leader, have
-//! `auto_split` or are related to a spread table, and moves whole databases off a saturated leader.
+//! `auto_split` or are related to a spread table, and moves whole databases off a saturated leader. The partitions in a
+//! region spread one by one.
 //!
 //! A cluster-wide lock request cannot be withdrawn, which is why the job first waits for a gap between the writers.
 //! Deadlock detection ignores its gates and locks, so timeouts break such cycles. The switch waits for long
@@ -11,6 +12,7 @@
 use super::drain::{BRIEF_HOLD, CHECK_INTERVAL, Drain, delayed_spreading_error};
 use super::relocation::Relocation;
 use super::saturation::{self, LedFragment, Relief};
+use super::sizes::{largest_unspread_fragment, unspread_fragments};
 use super::spread_plan::{Sample, SpreadPlanner};
 use super::{SplitManager, execute, layout, load};
 use crate::cluster::saturation::Saturation;
@@ -18,10 +20,13 @@ use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogVersion, Error, ErrorKind, Fragment, LayoutRequest, NodeId, RelationId, Result, SiteId,
-    SpreadCause, SpreadPlan, SpreadThreshold, Table, clock, probes,
+    Catalog, CatalogVersion, Error, ErrorKind, Fragment, FragmentId, LayoutRequest, NodeId, RelationId, RepartitionOp,
+    RepartitionStep, Result, SiteId, SpreadCause, SpreadPlan, SpreadThreshold, Table, clock, probes,
 };
-use atoll_ports::cluster::{Release, SiteInfo as _, TransactionInfo, TransactionSettings as _};
+use atoll_ports::cluster::{
+    CatalogAccess as _, CommitControl as _, Release, SchemaChanges as _, SiteInfo as _, TransactionInfo,
+    TransactionSettings as _,
+};
 use atoll_ports::site::{FragmentStatistics, Isolation};
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
@@ -57,12 +62,15 @@ struct Backoff {
     delay: Duration,
     /// The last time at which the previous attempt was seen running.
     since: Instant,
+    /// The generation of the table's fragments before that attempt, which has succeeded if there is a later one.
+    generation: u64,
 }
 
 /// A change of one table.
 enum Change {
     /// Without a plan, the table spreads by its whole key.
     Spread(Option<SpreadPlan>),
+    SpreadPartition(String),
     Move(Relocation),
 }
 
@@ -82,6 +90,8 @@ struct Spreader {
     measured_at: Option<Instant>,
     /// The tables that saturated their leaders at that time.
     busy_tables: Vec<RelationId>,
+    /// For each table, a partition that was too large or too busy at that time.
+    due_partitions: BTreeMap<RelationId, FragmentId>,
     /// The tables of families that exceeded [`JUDGED_BYTES`] at that time.
     large_tables: BTreeSet<RelationId>,
     /// Those that have recently been found to have no better key.
@@ -103,6 +113,7 @@ pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
         let interval = probes::threshold("spreading: interval of measurements", CHECK_INTERVAL, MEASUREMENT_INTERVAL);
         if spreader.measured_at.is_none_or(|time| time.elapsed() >= interval) {
             spreader.find_large_tables(&manager.node);
+            spreader.find_large_partitions(&manager.node);
             spreader.plan_relief(&manager.node).await;
             spreader.measured_at = Some(Instant::now());
         }
@@ -125,13 +136,17 @@ impl Spreader {
             }
             let Some(change) = self.due_change(node, &catalog, table).await else { continue };
             let mut drain = drains.remove(&table.id).unwrap_or_default();
-            if let Change::Spread(plan) = &change
-                && needs_brief_drain(node, table, plan.as_ref().map(|plan| plan.family))
-            {
-                drain.make_brief();
+            match &change {
+                Change::Spread(plan) if needs_brief_drain(node, table, plan.as_ref().map(|plan| plan.family)) => {
+                    drain.make_brief();
+                }
+                // The writers of the other partitions wait as well.
+                Change::SpreadPartition(_) => drain.make_brief(),
+                Change::Spread(_) | Change::Move(_) => {}
             }
             let is_brief = drain.is_brief();
-            let has_begun = drain.try_run(node, &[table.id], Box::pin(begin(node, table, change, is_brief))).await;
+            let tables = catalog.placement().co_located(table.id);
+            let has_begun = drain.try_run(node, &tables, Box::pin(begin(node, table, change, is_brief))).await;
             match has_begun {
                 Ok(true) => running += 1,
                 Ok(false) => {
@@ -145,8 +160,10 @@ impl Spreader {
             }
             // The next table spreads only if this one has not relieved the node.
             self.saturation = Saturation::default();
-            let delay = 2 * self.backoffs.get(&table.id).map_or(CHECK_INTERVAL, |backoff| backoff.delay);
-            self.backoffs.insert(table.id, Backoff { delay: delay.min(MAX_RETRY_DELAY), since: Instant::now() });
+            let generation = table.repartitioning.generation;
+            let failed = self.backoffs.get(&table.id).filter(|backoff| backoff.generation == generation);
+            let delay = MAX_RETRY_DELAY.min(2 * failed.map_or(CHECK_INTERVAL, |backoff| backoff.delay));
+            self.backoffs.insert(table.id, Backoff { delay, since: Instant::now(), generation });
         }
         outcome
     }
@@ -178,6 +195,13 @@ impl Spreader {
         if is_paused || table.change_id().is_some() {
             return None;
         }
+        if let Some(position) = self.due_partitions.get(&table.id).and_then(|id| table.fragment_position(*id)) {
+            let partition = &table.fragments[position];
+            let groups = catalog.sites().groups_of(catalog.placement().locality_of(partition).as_ref());
+            let can_begin = groups.iter().all(|group| !node.sites.is_down(group.id))
+                && catalog.placement().co_located_tables(table.id).iter().all(|own| !own.has_unfinished_parts());
+            return can_begin.then(|| Change::SpreadPartition(partition.name.clone()));
+        }
         if table.has_one_fragment_per_region() {
             let is_due = catalog.placement().can_spread_within_regions(table) && self.must_spread(node, catalog, table);
             return (is_due && are_groups_up(node, catalog, table)).then_some(Change::Spread(None));
@@ -205,12 +229,29 @@ impl Spreader {
     }
 
     fn must_spread(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
-        // The settings may have changed since the table was measured.
-        let is_outgrown = self.outgrown_tables.contains(&table.id);
-        let max_bytes = if is_outgrown { catalog.placement().max_unspread_size() } else { self.spread_size };
         table.repartitioning.auto
             || self.busy_tables.contains(&table.id)
-            || max_bytes.is_some_and(|size| stored_size(node, catalog, table).bytes > size)
+            || self.max_unspread_size(catalog, table).is_some_and(|size| stored_size(node, catalog, table).bytes > size)
+    }
+
+    fn max_unspread_size(&self, catalog: &Catalog, table: &Table) -> Option<u64> {
+        // The settings may have changed since the table was measured.
+        if self.outgrown_tables.contains(&table.id) {
+            catalog.placement().max_unspread_size()
+        } else {
+            self.spread_size
+        }
+    }
+
+    fn find_large_partitions(&mut self, node: &NodeContext) {
+        let catalog = node.catalog.latest();
+        let large_partition = |table: &Arc<Table>| {
+            let max_bytes = self.max_unspread_size(&catalog, table)?;
+            let partitioned = Some(table).filter(|table| !catalog.placement().unspread_partitions(table).is_empty())?;
+            let (position, bytes) = largest_unspread_fragment(node, &catalog, partitioned)?;
+            (bytes > max_bytes).then_some((table.id, table.fragments[position].id))
+        };
+        self.due_partitions = catalog.tables().values().filter_map(large_partition).collect();
     }
 
     /// Judges the keys of a table. Returns `None` while there is no sample, or if a sharded table has no better key.
@@ -258,7 +299,7 @@ impl Spreader {
         let catalog = node.catalog.latest();
         // A copy in progress would count as load.
         let is_needed = catalog.cluster_settings().spread_threshold != SpreadThreshold::Off
-            && catalog.tables().values().any(|table| is_unspread(&catalog, table))
+            && catalog.tables().values().any(|table| !unspread_fragments(&catalog, table).is_empty())
             && !catalog.tables().values().any(|table| table.yields_to_clients());
         let mut counters = if is_needed { load::cpu_counters(node) } else { vec![] };
         if !counters.is_empty() {
@@ -275,7 +316,10 @@ impl Spreader {
             let target = Relocation::target(node, &catalog, idlest);
             // Without a group to receive it, no database can move.
             match saturation::choose_relief(fragments, if target.is_some() { room } else { 0.0 }) {
-                Some(Relief::Spread(table)) => self.busy_tables.push(table),
+                Some(Relief::Spread(table)) => {
+                    self.busy_tables.push(table);
+                    self.due_partitions.extend(saturation::busiest_partition(fragments, table).map(|id| (table, id)));
+                }
                 Some(Relief::Move(database)) => {
                     let planned = target.and_then(|to| Relocation::plan(node, &catalog, database, leader, to));
                     self.relocation = planned.or(self.relocation);
@@ -292,10 +336,13 @@ async fn led_fragments(node: &Arc<NodeContext>, catalog: &Catalog) -> BTreeMap<N
     let mut by_leader: BTreeMap<NodeId, Vec<LedFragment>> = BTreeMap::new();
     for table in catalog.tables().values() {
         let database = catalog.schemas().database_of(table.name.schema());
-        for fragment in &table.fragments {
+        let partitions = catalog.placement().unspread_partitions(table);
+        for (position, fragment) in table.fragments.iter().enumerate() {
             let leader = fragment.replicas.first().and_then(|group| node.sites.hosts.routed_node(*group));
             let Some((leader, load)) = leader.zip(loads.get(&fragment.id)) else { continue };
-            let is_divisible = catalog.placement().can_spread_within_regions(table)
+            let partition = partitions.binary_search(&position).is_ok().then_some(fragment.id);
+            let is_divisible = partition.is_some()
+                || catalog.placement().can_spread_within_regions(table)
                 || (load.dominant_key().is_none() && catalog.placement().can_spread(table));
             // A database does not move within a region, so its tables there can only spread.
             let is_movable = catalog.placement().is_unspread(table) && !catalog.placement().is_regional(table);
@@ -303,6 +350,7 @@ async fn led_fragments(node: &Arc<NodeContext>, catalog: &Catalog) -> BTreeMap<N
                 per_second: load.per_second,
                 database: is_movable.then_some(database),
                 divisible_table: is_divisible.then_some(table.id),
+                partition,
             });
         }
     }
@@ -331,17 +379,12 @@ fn are_groups_up(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
     groups.all(|group| !node.sites.is_down(group.id))
 }
 
-/// Returns true for an unspread table, and for one that has yet to spread within its regions.
-pub(super) fn is_unspread(catalog: &Catalog, table: &Table) -> bool {
-    catalog.placement().is_unspread(table) || table.has_one_fragment_per_region()
-}
-
 /// Estimates the size of a table from the fragments with a member on this node, which knows them without a request. If
 /// there are none, uses what it knows of the first fragment.
 fn stored_size(node: &NodeContext, catalog: &Catalog, table: &Table) -> FragmentStatistics {
     // The regions differ in size, and the largest decides.
     if table.has_one_fragment_per_region() {
-        let bytes = super::sizes::largest_fragment(node, catalog, table).map_or(0, |(_, bytes)| bytes);
+        let bytes = largest_unspread_fragment(node, catalog, table).map_or(0, |(_, bytes)| bytes);
         return FragmentStatistics { bytes, ..FragmentStatistics::default() };
     }
     let me = node.coordinator.me().node;
@@ -383,6 +426,7 @@ pub(super) fn needs_brief_drain(node: &NodeContext, table: &Table, founder: Opti
 async fn begin(node: &Arc<NodeContext>, table: &Table, change: Change, is_brief: bool) -> Result<()> {
     let plan = match change {
         Change::Spread(plan) => plan,
+        Change::SpreadPartition(partition) => return begin_partition(node, table, partition).await,
         Change::Move(relocation) => return relocation.begin(node, table).await,
     };
     let request = LayoutRequest { plan, ..LayoutRequest::spreading(SpreadCause::Automatic) };
@@ -393,6 +437,22 @@ async fn begin(node: &Arc<NodeContext>, table: &Table, change: Change, is_brief:
     let started = layout::begin_in(node, txn, table, request).await?;
     let layout = node.catalog.latest().placement().describe_layout(&started.with_target_layout());
     tracing::info!(table = %table.name, layout, "spreading a table over all nodes");
+    Ok(())
+}
+
+async fn begin_partition(node: &Arc<NodeContext>, table: &Table, partition: String) -> Result<()> {
+    let txn = Txn::begin_yielding(node);
+    txn.set_lock_timeout(BRIEF_HOLD);
+    let step = RepartitionStep::BeginBySize { operation: RepartitionOp::Spread(partition.clone()), down_sites: vec![] };
+    txn.apply(execute::step_command(&table.name, step)).await?;
+    // A table may have been co-located since the decision.
+    let catalog = txn.catalog();
+    if catalog.placement().changing_tables(table.id).iter().any(|own| catalog.placement().fills_targets_under_lock(own))
+    {
+        return Ok(());
+    }
+    txn.commit().await?;
+    tracing::info!(table = %table.name, partition, "spreading a partition within its region");
     Ok(())
 }
 

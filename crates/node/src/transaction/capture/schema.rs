@@ -3,7 +3,9 @@
 //! Invariant: a command that adds or removes stored rows is a gap, unless the log is known to describe its effect.
 
 use crate::metadata::stream_entry::StreamEntry;
-use atoll_model::{Catalog, CatalogCommand, Column, Fragment, LayoutStep, ObjectCommand, RelationName, Table, TableChange};
+use atoll_model::{
+    Catalog, CatalogCommand, Column, Fragment, LayoutStep, ObjectCommand, RelationName, Table, TableChange,
+};
 use atoll_ports::change_log::{GapCause, LoggedAction};
 use std::sync::Arc;
 

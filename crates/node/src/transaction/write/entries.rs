@@ -155,7 +155,7 @@ impl Writer<'_> {
             "an entry of index {} is stored where lookups search for it",
             entries.name()
         );
-        let target_changes = target_writes(table, &placed)?;
+        let target_changes = target_writes(&self.placement.catalog, table, &placed)?;
         self.apply_placed(table, placed).await.map_err(|error| as_violation_of(entries, error))?;
         match target_changes {
             Some(changes) => Box::pin(self.targets.write_targets(table, changes)).await,

@@ -306,7 +306,7 @@ impl Writer<'_> {
         placed: Vec<PlacedChange>,
         mut checks: Option<&mut PendingChecks<'_>>,
     ) -> Result<()> {
-        let target_changes = target_writes(table, &placed)?;
+        let target_changes = target_writes(&self.placement.catalog, table, &placed)?;
         let captured = self.capture.encode(table, audience, &placed)?;
         let mut entry_changes = self.entry_changes(table, definitions, &placed)?;
         let has_other_steps = checks.as_ref().is_some_and(|checks| checks.has_lookups()) || !entry_changes.is_empty();

@@ -9,9 +9,11 @@ use crate::rows::{self, AfterImage};
 use crate::shared::context::NodeContext;
 use crate::sites::route;
 use crate::transaction::branches::Branches;
+use crate::transaction::catalog::CatalogView;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{
-    Error, ErrorKind, Fragment, ParticipantId, RekeyProjection, Result, Row, RowPlacement, SiteId, Table, Value, probes,
+    Catalog, Error, ErrorKind, Fragment, ParticipantId, RekeyProjection, Result, Row, RowPlacement, SiteId, Table,
+    Value, probes,
 };
 use atoll_ports::site::{Replica, RowChange};
 use atoll_ports::task::delay_point;
@@ -40,12 +42,16 @@ impl TargetWrites {
 }
 
 /// Translates a table's changes to changes of its target fragments. Returns `None` if there are none.
-pub(super) fn target_writes(table: &Table, placed: &[PlacedChange]) -> Result<Option<TargetWrites>> {
+pub(super) fn target_writes(
+    catalog: &CatalogView<'_>,
+    table: &Table,
+    placed: &[PlacedChange],
+) -> Result<Option<TargetWrites>> {
     if table.target_fragments().is_empty() || table.target_layout().is_some_and(|layout| layout.blocks_writers) {
         return Ok(None);
     }
     let mut writes = TargetWrites::default();
-    let router = TargetRouter::new(table)?;
+    let router = TargetRouter::new(&catalog.definitions(), table)?;
     let is_source = |position: &usize| table.repartition_of(*position).is_some();
     for PlacedChange { change, from, to } in placed {
         // An old row that no target accepts has not been copied.
@@ -69,18 +75,27 @@ pub(super) fn target_writes(table: &Table, placed: &[PlacedChange]) -> Result<Op
 pub(crate) struct TargetRouter<'a> {
     table: &'a Table,
     projection: Option<RekeyProjection<'a>>,
+    /// For rows that follow their parent rows, the root table and the position of the co-location column.
+    hashing_root: Option<(Arc<Table>, usize)>,
 }
 
 impl<'a> TargetRouter<'a> {
-    pub(crate) fn new(table: &'a Table) -> Result<Self> {
-        Ok(TargetRouter { table, projection: table.rekey_projection()? })
+    pub(crate) fn new(catalog: &Catalog, table: &'a Table) -> Result<Self> {
+        let root = catalog.placement().hashing_root(table).filter(|_| table.has_targets_of_parent());
+        let hashing_root = root.cloned().zip(table.fragmentation_positions().pop());
+        Ok(TargetRouter { table, projection: table.rekey_projection()?, hashing_root })
     }
 
     /// Returns the position of the target for a row of the fragment at `source`, and the row as it is stored there.
     /// Returns `None` if the row belongs in no target yet.
     pub(crate) fn route(&self, source: usize, row: Cow<'_, [Value]>) -> Result<Option<(usize, Row)>> {
         let Some(projection) = &self.projection else {
-            let target = target_for_row(self.table, source, &row)?;
+            let target = match &self.hashing_root {
+                Some((root, column)) => {
+                    root.target_by_hash(source, &row[*column]).ok_or_else(|| misplaced_row_error(self.table))?
+                }
+                None => target_for_row(self.table, source, &row)?,
+            };
             return Ok(Some((target, row.into_owned())));
         };
         let Some(projected) = projection.project(&row)? else { return Ok(None) };

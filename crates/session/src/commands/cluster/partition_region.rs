@@ -40,7 +40,9 @@ pub(super) fn bind(binder: &Binder<'_>, change: &ChangeLayout) -> Result<Option<
     }
     let requested = options::parse_table_options(catalog, Scope::Partition, &pairs, None)?.regions();
     let mut fragments = vec![];
-    for fragment in table.positions_within(Some(position)).into_iter().map(|position| &table.fragments[position]) {
+    // A partition shows its new region once the fragments under it have arrived.
+    for position in table.positions_within(Some(position)).into_iter().rev() {
+        let fragment = &table.fragments[position];
         let current = catalog.placement().locality_of(fragment);
         let wanted = partition_locality(catalog.allocations().get(&table.id), current.clone(), &requested)?;
         if wanted == current {
@@ -66,7 +68,7 @@ pub(super) async fn run(
         if let Some(locality) = &locality {
             create_missing_groups(cx, locality).await?;
         }
-        let to = home_group(&cluster.catalog(), &table, locality.as_ref())?;
+        let to = target_group(&cluster.catalog(), &table, &fragment, locality.as_ref())?;
         // A table has one move at a time.
         let wait = wait || nth + 1 < count;
         cluster
@@ -90,7 +92,20 @@ async fn create_missing_groups(cx: &ClusterContext<'_>, locality: &Locality) -> 
     txn.commit().await.map(drop)
 }
 
-fn home_group(catalog: &Catalog, table: &RelationName, locality: Option<&Locality>) -> Result<String> {
-    let group = catalog.placement().home_group(catalog.schemas().database_of(table.schema()), locality)?;
+/// Chooses the home group for a partition, and the groups in turn for shards.
+fn target_group(
+    catalog: &Catalog,
+    table: &RelationName,
+    fragment: &str,
+    locality: Option<&Locality>,
+) -> Result<String> {
+    let placement = catalog.placement();
+    let (owner, position) = placement.fragment_named(Some(table), fragment)?;
+    let group = if owner.fragments[position].bounds.is_shard() {
+        let groups = placement.groups_in(locality)?;
+        groups[position % groups.len()]
+    } else {
+        placement.home_group(catalog.schemas().database_of(table.schema()), locality)?
+    };
     Ok(catalog.sites().name_of(group))
 }

@@ -6,7 +6,8 @@
 
 use super::context::ClusterContext;
 use atoll_model::{
-    Catalog, Error, ErrorKind, Fragmentation, RelationName, RepartitionOp, Result, SqlType, Table, Value,
+    Catalog, Error, ErrorKind, FragmentBounds, Fragmentation, RelationName, RepartitionOp, Result, SqlType, Table,
+    Value,
 };
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_ports::splits::HotFragment;
@@ -23,7 +24,20 @@ pub(super) async fn split(
 ) -> Result<()> {
     let (root, fragment) = root_fragment(cx, catalog, fragment.table.as_deref(), &fragment.name)?;
     let at = if at.is_empty() { None } else { Some(key_values(cx, catalog, root, at)?) };
-    cx.shared.cluster.splitter().repartition(&root.name, RepartitionOp::Split { fragment, at }).await
+    let operation = match at {
+        None if has_no_halves(catalog, root, &fragment) => RepartitionOp::Spread(fragment),
+        at => RepartitionOp::Split { fragment, at },
+    };
+    cx.shared.cluster.splitter().repartition(&root.name, operation).await
+}
+
+/// Returns true for a partition in a default group whose bounds cannot be divided, so that it spreads instead.
+fn has_no_halves(catalog: &Catalog, table: &Table, name: &str) -> bool {
+    let Some(position) = table.fragments.position_of(name) else { return false };
+    let fragment = &table.fragments[position];
+    let is_indivisible = matches!(fragment.bounds, FragmentBounds::List(_) | FragmentBounds::Default)
+        || (table.has_subpartitions() && fragment.bounds.is_partition());
+    is_indivisible && fragment.replicas.iter().all(|site| catalog.sites().is_default_group(*site))
 }
 
 /// Executes MERGE FRAGMENTS.

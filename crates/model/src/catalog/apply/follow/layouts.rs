@@ -68,7 +68,7 @@ impl<'a> Layouts<'a> {
         });
         let allocation = earlier.and(stored).cloned().unwrap_or(fresh);
         let mut table = source.without_shards();
-        let origins: Vec<Option<usize>>;
+        let mut origins: Vec<Option<usize>>;
         if let Some(own) = earlier.filter(|_| !is_partitioned) {
             table.fragmentation = own.fragmentation.clone();
             table.fragments =
@@ -83,7 +83,7 @@ impl<'a> Layouts<'a> {
             origins = matches.map(|(origin, theirs)| origin.filter(|at| stays(at, theirs))).collect();
             table.fragments = self.mirror(&table, earlier, &origins, &chooser, &allocation)?.into();
             if let Some(own) = earlier {
-                self.keep_shards(&mut table, own, &origins);
+                self.keep_shards(&mut table, own, &mut origins);
             }
         }
         self.finish(&mut table, source, earlier);
@@ -154,9 +154,10 @@ impl<'a> Layouts<'a> {
     }
 
     /// Gives the partitions that have kept their storage the shards that they had.
-    fn keep_shards(&self, table: &mut Table, own: &Table, origins: &[Option<usize>]) {
-        for (position, origin) in origins.iter().enumerate().rev() {
-            let Some(origin) = origin.filter(|at| own.fragments[*at].id == table.fragments[position].id) else {
+    fn keep_shards(&self, table: &mut Table, own: &Table, origins: &mut Vec<Option<usize>>) {
+        for position in (0..origins.len()).rev() {
+            let Some(origin) = origins[position].filter(|at| own.fragments[*at].id == table.fragments[position].id)
+            else {
                 continue;
             };
             let below = own.fragments[own.fragments.descendants(Some(origin))].iter();
@@ -167,12 +168,14 @@ impl<'a> Layouts<'a> {
             let is_intact = shards.iter().all(|shard| !self.follow.replaced.contains(&shard.id))
                 && key.iter().all(|column| table.position(*column).is_some());
             if !shards.is_empty() && is_intact {
+                let next = position + 1;
+                origins.splice(next..next, (1..=shards.len()).map(|offset| Some(origin + offset)));
                 table.insert_shards(position, key.to_vec(), shards);
             }
         }
     }
 
-    /// Gives a co-located table one fragment beside each of its parent's. A parent has no shards.
+    /// Gives a co-located table one fragment beside each of its parent's.
     fn place_child(&mut self, source: &Table, parent: &Placed) -> Result<Placed> {
         let is_direct = matches!(source.fragmentation, Fragmentation::Derived { direct: true, .. });
         let earlier = self.earlier(source).filter(|own| own.fragmentation == source.fragmentation);

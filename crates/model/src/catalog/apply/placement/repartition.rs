@@ -42,7 +42,7 @@ pub(crate) fn apply_repartition_step(
         (_, None) => Err(prerequisite_error(format!("no fragment of table \"{table}\" is being split or merged"))),
         (RepartitionStep::Switch, Some(_)) => changing.iter().try_for_each(|table| match table.target_layout() {
             Some(target) => layout::switch(catalog, table, target),
-            None => switch_to_targets(catalog, table.id),
+            None => switch_to_targets(catalog, table.id, root.has_target_shards()),
         }),
         (RepartitionStep::Abort, Some(_)) => {
             repartition_plan::abort_repartition(catalog, &catalog.placement().co_located(root.id));
@@ -58,8 +58,14 @@ fn checked_plan(
     down_sites: &[SiteId],
 ) -> Result<RepartitionPlan> {
     errors::check_idle(catalog, root)?;
-    if !matches!(operation, RepartitionOp::Move { .. }) {
-        catalog.placement().check_may_be_split(root)?;
+    let is_shard = |name: &str| root.fragments.iter().any(|own| own.name == name && own.bounds.is_shard());
+    match operation {
+        RepartitionOp::Move { .. } => {}
+        RepartitionOp::Spread(_) => catalog.placement().check_may_have_shards(root)?,
+        RepartitionOp::Split { fragment, .. } if is_shard(fragment) => {
+            catalog.placement().check_may_have_shards(root)?
+        }
+        _ => catalog.placement().check_may_be_split(root)?,
     }
     errors::check_all_serve(root)?;
     repartition_plan::plan_repartition(catalog, root, operation, down_sites)
@@ -105,7 +111,8 @@ fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &Repartition
     Ok(())
 }
 
-fn switch_to_targets(catalog: &mut Catalog, id: RelationId) -> Result<()> {
+/// Replaces a table's sources. If the root's targets `are_shards`, they must directly follow their partition.
+fn switch_to_targets(catalog: &mut Catalog, id: RelationId, are_shards: bool) -> Result<()> {
     let Some(old) = catalog.tables.get(&id).cloned() else { return Ok(()) };
     let mut table = (*old).clone();
     let (Some(Repartition { sources, targets, by_load, .. }), Some(&first)) =
@@ -133,12 +140,16 @@ fn switch_to_targets(catalog: &mut Catalog, id: RelationId) -> Result<()> {
     targets.partitions().for_each(|target| table.set_column_order(&target.name, listed.clone()));
     table.fragments[first] = targets[0].clone();
     table.fragments.retain(|f| !sources.contains(&f.id));
-    table.fragments.extend_from_slice(&targets[1..]);
+    let next = if are_shards { first + 1 } else { table.fragments.len() };
+    table.fragments.splice(next..next, targets[1..].iter().cloned());
+    if old.has_target_shards() {
+        table.normalize_nesting();
+    }
     table.repartitioning.generation += 1;
     let undoable = &mut table.repartitioning.by_load;
     undoable.retain(|bounds| targets.iter().all(|target| target.bounds != *bounds));
     let is_split = sources.len() == 1 && targets.len() > 1;
-    if by_load && is_split && !matches!(table.fragmentation, Fragmentation::Derived { .. }) {
+    if by_load && is_split && !are_shards && !matches!(table.fragmentation, Fragmentation::Derived { .. }) {
         undoable.push(old.fragments[first].bounds.clone());
         undoable.drain(..undoable.len().saturating_sub(limits::MAX_FRAGMENTS));
     }

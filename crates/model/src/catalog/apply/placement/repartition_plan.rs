@@ -2,7 +2,8 @@
 //! are the new fragments that replace the source fragments. Salting spreads the rows of one hot key over several
 //! fragments, called buckets.
 //!
-//! Invariants, except for a move, which names its site, and a split that follows the table's [family](crate::Family):
+//! Invariants, except for a move, which names its site, for shards, which use the groups of their partition's locality,
+//! and for a split that follows the table's [family](crate::Family):
 //! - The first target fragment stays on the sites of the first source fragment.
 //! - The rows of a fragment declared with `PARTITION OF` stay on the declared sites.
 //! - Other targets use site sets that the table already uses. They therefore have as many replicas as the table's other
@@ -38,6 +39,8 @@ pub(super) enum TargetName {
     SameAsSource,
     /// The table name, followed by this prefix and the first unused number starting from the given one.
     Numbered(&'static str, u32),
+    /// The first unused name of a shard.
+    Shard,
 }
 
 /// The source positions and the target bounds and names, before sites are assigned.
@@ -60,6 +63,7 @@ pub(super) fn plan_repartition(
         RepartitionOp::Salt { key, buckets } => salt(catalog, table, key, *buckets)?,
         RepartitionOp::Unsalt(key) => unsalt(table, key)?,
         RepartitionOp::Move { fragment, to } => return plan_move(catalog, table, position(fragment)?, to),
+        RepartitionOp::Spread(partition) => return plan_spread(catalog, table, position(partition)?),
     };
     if let Some(adopted) = sources.iter().map(|at| &table.fragments[*at]).find(|f| !f.adopted.is_empty()) {
         return Err(Error::unsupported(format!("fragment \"{}\" is an adopted table", adopted.name)).hint(
@@ -69,9 +73,12 @@ pub(super) fn plan_repartition(
     let mut rest = table.clone();
     rest.fragments.retain(|f| sources.iter().all(|at| table.fragments[*at].id != f.id));
     limits::check("fragments in a table", rest.fragments.len() + targets.len() - 1, limits::MAX_FRAGMENTS)?;
+    if let Some(partition) = table.fragments.parent(sources[0]) {
+        rest = rest.level(Some(partition));
+    }
     for (bounds, _) in &targets {
         // The halves of a regional fragment need no check, because the moduli of a region differ by powers of two.
-        if let FragmentBounds::Hash { modulus, remainder } = bounds {
+        if let FragmentBounds::Hash { modulus, remainder } = bounds.own() {
             check_hash(&rest, &table.fragments[sources[0]].name, *modulus, *remainder)?;
         }
     }
@@ -101,6 +108,34 @@ fn plan_move(catalog: &Catalog, table: &Table, source: usize, to: &str) -> Resul
     Ok(RepartitionPlan { sources: vec![source], targets: vec![PlannedTarget { bounds, name, sites: vec![site] }] })
 }
 
+fn plan_spread(catalog: &Catalog, table: &Table, source: usize) -> Result<RepartitionPlan> {
+    let placement = catalog.placement();
+    let partition = &table.fragments[source];
+    let key = placement.key_within_partition(table, source);
+    let is_in_default_group = matches!(partition.replicas[..], [site] if catalog.sites.is_default_group(site));
+    let obstacles = [
+        (!placement.has_declared_fragments(table), "It is not a partition."),
+        (!partition.bounds.is_leaf_partition(), "It already has several fragments, which atoll.fragments lists."),
+        (!is_in_default_group, "Only a partition in a default replica group can spread."),
+        (key.is_empty(), "The primary key has no further column that can be hashed."),
+    ];
+    if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+        let message = format!("splitting fragment \"{}\" is not supported", partition.name);
+        return Err(Error::unsupported(message).detail(reason));
+    }
+    let locality = placement.locality_of(partition);
+    let groups = placement.groups_in(locality.as_ref())?;
+    let modulus = placement.shards_per_partition(locality.as_ref());
+    limits::check("fragments in a table", table.fragments.len() + modulus as usize - 1, limits::MAX_FRAGMENTS)?;
+    let bounds = partition.bounds.with_shard_key(key);
+    let mut targets = vec![PlannedTarget { bounds, name: TargetName::SameAsSource, sites: partition.replicas.clone() }];
+    for (remainder, group) in (0..modulus).zip(groups.into_iter().cycle()) {
+        let bounds = FragmentBounds::Hash { modulus, remainder }.as_shard(partition.bounds.depth() + 1);
+        targets.push(PlannedTarget { bounds, name: TargetName::Shard, sites: vec![group] });
+    }
+    Ok(RepartitionPlan { sources: vec![source], targets })
+}
+
 /// Chooses the sites of the target fragments. Where allowed, targets go to different sites to spread the load,
 /// preferring those with the fewest fragments of the table.
 fn choose_target_sites(
@@ -113,7 +148,11 @@ fn choose_target_sites(
     let source_sites = &table.fragments[first_source].replicas;
     let mut sets: Vec<(&Vec<SiteId>, usize)> = vec![];
     let is_declared = table.fragments.iter().any(|f| is_declared_fragment(catalog, table, &f.name));
-    for fragment in table.fragments.iter().filter(|_| !is_declared) {
+    let peers = match table.fragments.parent(first_source) {
+        None if is_declared => 0..0,
+        partition => table.fragments.descendants(partition),
+    };
+    for fragment in &table.fragments[peers] {
         match sets.iter_mut().find(|(sites, _)| **sites == fragment.replicas) {
             Some((_, fragments)) => *fragments += 1,
             None => sets.push((&fragment.replicas, 1)),
@@ -187,7 +226,12 @@ pub(super) fn choose_target_name(
     name: TargetName,
     siblings: &[String],
 ) -> String {
-    let TargetName::Numbered(prefix, mut number) = name else { return table.fragments[sources[0]].name.clone() };
+    let (prefix, mut number) = match name {
+        TargetName::SameAsSource => return table.fragments[sources[0]].name.clone(),
+        TargetName::Numbered(prefix, number) => (prefix, number),
+        TargetName::Shard if matches!(table.fragmentation, Fragmentation::Derived { .. }) => ("shard_", 0),
+        TargetName::Shard => return table.unused_shard_names().find(|own| !siblings.contains(own)).unwrap_or_default(),
+    };
     let prefix = match table.fragments[sources[0]].bounds.region() {
         Some(region) => format!("{region:.40}_").replace('-', "_"),
         None => prefix.to_owned(),
@@ -210,7 +254,8 @@ fn unchanged_target(table: &Table, position: usize) -> (FragmentBounds, TargetNa
 
 fn split(table: &Table, source: usize, split_key: Option<&[Value]>) -> Result<TargetLayout> {
     let name = &table.fragments[source].name;
-    let targets = match (&table.fragments[source].bounds, split_key) {
+    let bounds = &table.fragments[source].bounds;
+    let targets = match (bounds.own(), split_key) {
         (FragmentBounds::Regional { .. }, _) if table.has_one_fragment_per_region() => {
             return Err(prerequisite_error(format!("table \"{}\" has not spread within its regions", table.name))
                 .hint("Use ALTER TABLE … SET (fragments = …) to give it several fragments in each region."));
@@ -226,14 +271,13 @@ fn split(table: &Table, source: usize, split_key: Option<&[Value]>) -> Result<Ta
                     format!("fragment \"{name}\" already has the maximum modulus"),
                 ));
             };
-            let hash = |remainder| match table.fragments[source].bounds.region() {
+            let hash = |remainder| match bounds.region() {
                 Some(region) => FragmentBounds::Regional { region: region.to_owned(), modulus, remainder },
+                None if bounds.is_shard() => FragmentBounds::Hash { modulus, remainder }.as_shard(bounds.depth()),
                 None => FragmentBounds::Hash { modulus, remainder },
             };
-            vec![
-                (hash(*remainder), TargetName::SameAsSource),
-                (hash(remainder + half), TargetName::Numbered("", remainder + half)),
-            ]
+            let upper = if bounds.is_shard() { TargetName::Shard } else { TargetName::Numbered("", remainder + half) };
+            vec![(hash(*remainder), TargetName::SameAsSource), (hash(remainder + half), upper)]
         }
         (FragmentBounds::Hash { .. } | FragmentBounds::Regional { .. }, Some(_)) => {
             return Err(invalid(format!("cannot split hash fragment \"{name}\" at a key")).hint("Omit the AT clause."));

@@ -159,7 +159,8 @@ fn derive(catalog: &mut Catalog, table: &mut Table, new: &NewTable, parent: &Rel
         return Err(Error::unsupported(format!("cannot co-locate with global table \"{}\"", parent.name))
             .hint("Use a foreign key. A global table has a copy beside the rows of every default table."));
     }
-    if parent.has_subpartitions() {
+    let declared = parent.without_shards();
+    if declared.has_subpartitions() {
         let message = format!("cannot co-locate with table \"{}\", which has subpartitions", parent.name);
         return Err(Error::unsupported(message));
     }
@@ -167,7 +168,7 @@ fn derive(catalog: &mut Catalog, table: &mut Table, new: &NewTable, parent: &Rel
         Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in colocate_on does not exist"))
     })?[0];
     check_indexable(table, id)?;
-    let (parent_column, direct) = referenced_parent_column(&parent, column).ok_or_else(|| {
+    let (parent_column, direct) = referenced_parent_column(&declared, column).ok_or_else(|| {
         Error::new(
             ErrorKind::InvalidTableDefinition,
             format!("\"{}\" has neither a single fragmentation column nor a single-column primary key", parent.name),
@@ -177,6 +178,10 @@ fn derive(catalog: &mut Catalog, table: &mut Table, new: &NewTable, parent: &Rel
             None => "colocate_on must refer to the parent's fragmentation column or primary key.",
         })
     })?;
+    if direct && parent.has_shards() {
+        let message = format!("cannot co-locate with table \"{}\" by its partition key", parent.name);
+        return Err(Error::unsupported(message).detail("One of its partitions has several fragments."));
+    }
     let ty = |t: &Table, c: ColumnId| t.columns.iter().find(|x| x.id == c).map(|x| x.ty.clone());
     let types = ty(table, id).zip(ty(&parent, parent_column));
     let column_type = types.and_then(|(own, referenced)| {

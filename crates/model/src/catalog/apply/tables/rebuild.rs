@@ -35,7 +35,11 @@ pub(crate) fn begin_rebuild(
     staging: &RelationName,
     layout: &NewLayout,
 ) -> Result<()> {
-    let old = Arc::new(catalog.table_named(name)?.without_shards());
+    let mut old = catalog.table_named(name)?;
+    // Co-located tables keep a fragment beside each shard.
+    if catalog.tags().derived_from(old.id).is_empty() {
+        old = Arc::new(old.without_shards());
+    }
     check_can_rebuild(catalog, &old)?;
     catalog.names.check_unused(staging)?;
     errors::check_all_serve(&old)?;
@@ -131,8 +135,14 @@ fn adapt_fragmentation(catalog: &Catalog, old: &Table, new: &mut Table, changed:
     }
     let is_derived =
         matches!(old.fragmentation, Fragmentation::Derived { .. }) && !fragments::has_typed_bounds(catalog, old);
+    let declared = old.without_shards();
+    let only_selects_shard = |column: &Column| {
+        let is_kept = |position: usize| hashes_alike(&new.columns[position].ty, &column.ty);
+        let is_declared = |id: &ColumnId| declared.fragmentation.columns().contains(id);
+        !changed.iter().any(is_declared) && new.position(column.id).is_some_and(is_kept)
+    };
     match placing {
-        Some(column) if !is_sharded && !is_derived => Err(Error::new(
+        Some(column) if !is_sharded && !is_derived && !only_selects_shard(column) => Err(Error::new(
             ErrorKind::InvalidTableDefinition,
             format!(
                 "cannot alter column \"{}\" because it is part of the partition key of relation \"{}\"",

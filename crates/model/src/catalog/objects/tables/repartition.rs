@@ -8,7 +8,8 @@
 //! - Co-located tables are repartitioned together, with the same positions and sites, and have at most one repartition
 //!   in progress.
 
-use crate::{Fragment, FragmentBounds, Fragmentation, Repartition, SiteId, Table, Value};
+use crate::fragmentation::hash_values;
+use crate::{ColumnId, Fragment, FragmentBounds, Fragmentation, Repartition, SiteId, Table, Value};
 use serde::{Deserialize, Serialize};
 
 /// A repartitioning operation. Values are those of the fragmentation key.
@@ -39,6 +40,8 @@ pub enum RepartitionOp {
         /// The name of the target site.
         to: String,
     },
+    /// Gives a partition shards in the default groups of its locality. The first target is the emptied partition.
+    Spread(String),
 }
 
 /// A step of a repartition, applied as a catalog change.
@@ -105,18 +108,75 @@ impl Table {
             return Some(0);
         }
         let values = |positions: Vec<usize>| positions.into_iter().map(|position| &row[position]).collect::<Vec<_>>();
+        if let Some(key) = self.key_of_target_shards() {
+            return self.target_shard(&values(self.key_positions_of(key)));
+        }
         let targets = &self.repartitioning.in_progress.as_ref()?.targets;
         let scheme = self.target_layout().map_or(&self.fragmentation, |layout| &layout.fragmentation);
         targets.route(scheme, &values(self.key_positions_of(scheme)), &values(self.key_positions()))
     }
 
-    /// Returns true if writers cannot keep the targets up to date. The switching transaction then fills the targets
-    /// while writes are blocked.
-    pub fn fills_targets_under_lock(&self) -> bool {
-        // In an indirectly derived table, a row's target depends on a parent row that the writer has not locked. In a
-        // leaderless table, replicas receive rows from each other rather than from writers.
-        let is_indirect = matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. });
-        (is_indirect && !self.is_moving_by_repartition()) || self.leaderless().is_some()
+    /// Returns true if the target of each row is the one beside the target of its parent row.
+    pub fn has_targets_of_parent(&self) -> bool {
+        let layout = self.target_layout();
+        let scheme = layout.map_or(&self.fragmentation, |layout| &layout.fragmentation);
+        matches!(scheme, Fragmentation::Derived { direct: false, .. })
+            && !layout.is_some_and(|layout| layout.keeps_bounds)
+            && !self.is_moving_by_repartition()
+    }
+
+    /// Returns true while a partition spreads, or its shards are replaced.
+    pub(crate) fn has_target_shards(&self) -> bool {
+        self.target_fragments().iter().any(|target| target.bounds.is_shard())
+    }
+
+    /// Returns the columns whose hash selects a fragment among those of its region or partition.
+    pub(crate) fn hash_key_of(&self, position: usize) -> Option<&[ColumnId]> {
+        match &self.fragmentation {
+            Fragmentation::Regional(columns) => columns.get(1..),
+            _ if self.fragments[position].bounds.is_shard() => {
+                Some(self.partition_key(self.fragments.parent(position)).columns())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the columns whose hash selects a row's target, if each row stays in its region or partition.
+    pub(crate) fn target_hash_key(&self) -> Option<&[ColumnId]> {
+        let layout = self.repartitioning.in_progress.as_ref()?.layout.as_deref();
+        match layout.map_or(&self.fragmentation, |layout| &layout.fragmentation) {
+            Fragmentation::Regional(columns) if columns.first().copied() == self.region_column() => columns.get(1..),
+            _ => self.key_of_target_shards().map(Fragmentation::columns),
+        }
+    }
+
+    /// Returns the target for a row of the fragment at `source`, in this table or a derived one, by the value whose
+    /// hash selects it. See [`Placement::hashing_root`](crate::Placement::hashing_root).
+    pub fn target_by_hash(&self, source: usize, value: &Value) -> Option<usize> {
+        let Some(region) = self.fragments.get(source)?.bounds.region() else { return self.target_shard(&[value]) };
+        let targets = &self.repartitioning.in_progress.as_ref()?.targets;
+        targets.containing_fragment(&[&Value::Text(region.to_owned()), value])
+    }
+
+    /// Returns the key of the partition that spreads, or whose shard is being split.
+    fn key_of_target_shards(&self) -> Option<&Fragmentation> {
+        let change = self.repartitioning.in_progress.as_ref()?;
+        let ([source], [first, .., last]) = (change.sources.as_slice(), change.targets.as_slice()) else { return None };
+        if change.layout.is_some() || change.rekey.is_some() || !last.bounds.is_shard() {
+            return None;
+        }
+        let of_parent = || Some(self.partition_key(self.fragments.parent(self.fragment_position(*source)?)));
+        first.bounds.partition_key().or_else(of_parent)
+    }
+
+    fn target_shard(&self, key: &[&Value]) -> Option<usize> {
+        let hash = hash_values(key);
+        self.target_fragments().iter().position(|target| match *target.bounds.own() {
+            FragmentBounds::Hash { modulus, remainder } if target.bounds.is_shard() => {
+                hash % u64::from(modulus) == u64::from(remainder)
+            }
+            _ => false,
+        })
     }
 }
 

@@ -51,6 +51,12 @@ impl Table {
         table
     }
 
+    /// Returns names for new shards. No partition can get a name with their prefix.
+    pub(crate) fn unused_shard_names(&self) -> impl Iterator<Item = String> + use<> {
+        let taken: BTreeSet<String> = self.fragments.iter().map(|fragment| fragment.name.clone()).collect();
+        (0..u32::MAX).map(|number| format!("atoll.shard_{number}")).filter(move |name| !taken.contains(name))
+    }
+
     /// Returns the keys of the table and of its partitioned fragments.
     pub fn partition_keys(&self) -> impl Iterator<Item = &Fragmentation> {
         let nested = self.fragments.iter().filter_map(|fragment| fragment.bounds.partition_key());
@@ -84,14 +90,10 @@ impl Table {
     pub(crate) fn insert_shards(&mut self, position: usize, key: Vec<ColumnId>, shards: Vec<Fragment>) {
         let partition = &mut self.fragments[position];
         let depth = partition.bounds.depth();
-        let key = Some(Fragmentation::Hash(key));
-        partition.bounds = nested(depth, partition.bounds.own().clone(), key, NestedRole::Sharded);
-        let taken: BTreeSet<String> = self.fragments.iter().map(|fragment| fragment.name.clone()).collect();
-        // No partition can get a name with this prefix.
-        let names = (0..u32::MAX).map(|number| format!("atoll.shard_{number}")).filter(|name| !taken.contains(name));
-        let shards = shards.into_iter().zip(names).map(|(shard, name)| Fragment {
+        partition.bounds = partition.bounds.with_shard_key(key);
+        let shards = shards.into_iter().zip(self.unused_shard_names()).map(|(shard, name)| Fragment {
             name,
-            bounds: nested(depth + 1, shard.bounds.clone(), None, NestedRole::Shard),
+            bounds: shard.bounds.as_shard(depth + 1),
             ..shard
         });
         self.fragments.splice(position + 1..position + 1, shards);
@@ -124,7 +126,7 @@ impl Table {
     }
 
     /// Restores the first invariant of this module.
-    fn normalize_nesting(&mut self) {
+    pub(crate) fn normalize_nesting(&mut self) {
         let root = self.fragmentation.root().clone();
         let is_nested = self.partition_keys().count() > 1;
         let columns: BTreeSet<ColumnId> = self.partition_keys().flat_map(Fragmentation::columns).copied().collect();
@@ -137,6 +139,18 @@ impl Table {
         } else {
             root
         };
+    }
+}
+
+impl FragmentBounds {
+    /// Returns the bounds that a partition has once `key` selects among its shards.
+    pub(crate) fn with_shard_key(&self, key: Vec<ColumnId>) -> FragmentBounds {
+        nested(self.depth(), self.own().clone(), Some(Fragmentation::Hash(key)), NestedRole::Sharded)
+    }
+
+    /// Returns the bounds that a hash fragment has as a shard with `depth` fragments above it.
+    pub(crate) fn as_shard(&self, depth: usize) -> FragmentBounds {
+        nested(depth, self.clone(), None, NestedRole::Shard)
     }
 }
 

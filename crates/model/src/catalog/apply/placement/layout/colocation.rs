@@ -32,7 +32,8 @@ pub(super) fn attach(
     if parent.fragments.is_empty() || catalog.topics.broker_topic(parent.id).is_some() {
         return Err(refuse("The parent has no fragments."));
     }
-    if parent.has_subpartitions() {
+    let declared = parent.without_shards();
+    if declared.has_subpartitions() {
         return Err(refuse("The parent has subpartitions."));
     }
     check_idle(catalog, &parent)?;
@@ -40,14 +41,17 @@ pub(super) fn attach(
     parent.fragments.iter().try_for_each(|fragment| parent.check_not_lost(fragment))?;
     let own = table.columns.iter().find(|own| own.name == column && !own.hidden);
     let own = own.ok_or_else(|| names::no_column(table, column))?;
-    let referenced = referenced_parent_column(&parent, column).and_then(|(id, _)| parent.position(id));
+    let referenced = referenced_parent_column(&declared, column).and_then(|(id, _)| parent.position(id));
     let Some(referenced) = referenced.map(|position| &parent.columns[position]) else {
         return Err(refuse("The parent has neither a fragmentation column of this name nor a single-column key."));
     };
     if !hashes_alike(&own.ty, &referenced.ty) {
         return Err(type_mismatch(table, own.id, &parent));
     }
-    derive(table, &parent, [own.id, referenced.id], false)
+    let (layout, targets) = derive(table, &parent, [own.id, referenced.id], false)?;
+    // The parent keeps its fragments, and only the parent row tells which of them a row joins.
+    let is_indirect = matches!(layout.fragmentation, Fragmentation::Derived { direct: false, .. });
+    Ok((TargetLayout { blocks_writers: layout.blocks_writers || is_indirect, ..layout }, targets))
 }
 
 /// Plans the layout of a derived table. `parent` has its target layout.
@@ -82,9 +86,7 @@ fn derive(
     {
         return Err(type_mismatch(child, column, parent));
     }
-    // A writer has not locked the parent row against changes of the new fragmentation key.
-    let needs_parent_rows = !direct && !keeps_bounds;
-    if needs_parent_rows {
+    if !direct && !keeps_bounds {
         check_references(child, parent, column, parent_column)?;
     }
     let target = |(position, own): (usize, &Fragment)| {
@@ -98,7 +100,7 @@ fn derive(
         allocation: Allocation::new(vec![], 1),
         is_declared: false,
         keeps_bounds,
-        blocks_writers: needs_parent_rows || child.leaderless().is_some(),
+        blocks_writers: child.leaderless().is_some(),
     };
     Ok((layout, parent.fragments.iter().enumerate().map(target).collect()))
 }

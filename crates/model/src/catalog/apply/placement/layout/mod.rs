@@ -126,7 +126,13 @@ fn begin_repartition(
         }
         tables.push(table);
     }
-    let blocks_writers = tables.iter().filter_map(Table::target_layout).any(|layout| layout.blocks_writers);
+    for table in &tables {
+        catalog.tables.insert(table.id, Arc::new(table.clone()));
+    }
+    let blocks_writers = tables.iter().any(|table| {
+        table.target_layout().is_some_and(|layout| layout.blocks_writers)
+            || catalog.placement().fills_targets_under_lock(table)
+    });
     for mut table in tables {
         if let Some(Repartition { layout: Some(layout), .. }) = &mut table.repartitioning.in_progress {
             layout.blocks_writers = blocks_writers;

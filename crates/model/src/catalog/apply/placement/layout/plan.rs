@@ -61,7 +61,7 @@ fn plan_without_regions(
         return Err(already_changed_error(table));
     }
     if let Some(NewFragmentation::Derived { parent, column }) = &request.fragmentation {
-        catalog.placement().check_may_be_split(table)?;
+        catalog.placement().check_may_be_split(&table.without_shards())?;
         return colocation::attach(catalog, table, parent, column);
     }
     let was_declared =
@@ -86,7 +86,7 @@ fn plan_without_regions(
     let mut fragments = if keeps_bounds {
         table.fragments.iter().map(|old| unplaced(old.name.clone(), old.bounds.clone())).collect()
     } else {
-        catalog.placement().check_may_be_split(table)?;
+        catalog.placement().check_may_be_split(&table.without_shards())?;
         target.fragments.to_vec()
     };
     if fragments.is_empty() {
@@ -134,7 +134,7 @@ fn plan_global(catalog: &Catalog, table: &Table, request: &LayoutRequest) -> Res
     }
     let keeps_bounds = table.fragmentation == Fragmentation::None;
     if !keeps_bounds {
-        catalog.placement().check_may_be_split(table)?;
+        catalog.placement().check_may_be_split(&table.without_shards())?;
     }
     let name = table.fragments.first().filter(|_| keeps_bounds).map_or(table.name.as_str(), |only| only.name.as_str());
     let copies = catalog.global_tables().groups()?;

@@ -124,7 +124,8 @@ impl TargetRegions {
             }
             wanted.as_ref().map_or(Ok(()), |locality| groups.provide(locality))?;
             let placement = groups.catalog.placement();
-            target.replicas = if allocation.may_spread || (layout.is_declared && wanted.is_some()) {
+            let is_regional_partition = layout.is_declared && wanted.is_some() && !target.bounds.is_shard();
+            target.replicas = if allocation.may_spread || is_regional_partition {
                 vec![placement.home_group(database, wanted.as_ref())?]
             } else {
                 fragments::round_robin_sites(&placement.groups_in(wanted.as_ref())?, position, 1)
@@ -148,7 +149,7 @@ impl TargetRegions {
             _ => return Err(regions::partitioned_error()),
         }
         regions::check_has_regions(catalog)?;
-        catalog.placement().check_may_be_split(table)?;
+        catalog.placement().check_may_be_split(&table.without_shards())?;
         if request.spread.is_some() && !table.has_one_fragment_per_region() {
             return Err(prerequisite_error(format!("the layout of table \"{}\" has already changed", table.name)));
         }
