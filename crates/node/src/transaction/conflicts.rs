@@ -9,6 +9,7 @@
 
 use super::phase::Phase;
 use super::placement::unique_columns;
+use super::regional_lookups::LocalSearch;
 use super::row_locks::RowLocker;
 use super::savepoints::Savepoints;
 use super::unique_search::UniqueSearch;
@@ -63,8 +64,10 @@ impl RowLocker<'_> {
 
     /// See [`RowLocks::find_conflict`](atoll_ports::cluster::RowLocks::find_conflict).
     pub(super) async fn find_conflict(&self, lookup: ConflictLookup<'_>) -> Result<FoundRow> {
-        // The lock on a value of the primary key is that of its row.
-        let has_several_locks = lookup.index.is_some() || lookup.table.global_index(None).is_some();
+        // The lock on a value of the primary key is that of its row, but each region has its own.
+        let has_several_locks = lookup.index.is_some()
+            || lookup.table.global_index(None).is_some()
+            || self.branches.catalog.definitions().placement().is_regional(lookup.table);
         let max_restarts = probes::threshold("upsert: restarts of a lookup", 1, MAX_RESTARTS);
         for restarts in 0..=max_restarts {
             let may_release = (has_several_locks || !lookup.keeps_locks) && restarts < max_restarts;
@@ -97,11 +100,11 @@ impl RowLocker<'_> {
             held.undo();
             delay_point("upsert: between the entry and its row").await;
         }
-        let fragments = match located {
+        let fragments: Vec<usize> = match located {
             Some(fragments) => fragments.collect(),
             None => self.placement.fragments_of_unique(table, index, values).await?,
         };
-        let Some((position, row)) = self.search(lookup, &fragments, held).await? else {
+        let Some((position, row)) = self.search_by_region(lookup, &fragments, held).await? else {
             return Ok(if has_entry { Attempt::Outdated } else { Attempt::Final(None) });
         };
         // The search has locked only the first replica. An update takes no lock at the others, where its commit could
@@ -139,6 +142,24 @@ impl RowLocker<'_> {
         }
         let locked = self.lock_rows(table, position, &keys, mode, LockWait::Wait, needed).await?.pop();
         Ok(locked.and_then(|locked| locked.row))
+    }
+
+    /// Like [`RowLocker::search`], but first searches [one region at a time](super::regional_lookups).
+    async fn search_by_region(
+        &self,
+        lookup: ConflictLookup<'_>,
+        fragments: &[usize],
+        held: &mut Savepoints,
+    ) -> Result<FoundRow> {
+        if held.is_enabled() && lookup.table.global_indexes.is_empty() {
+            for in_region in self.branches.by_region(lookup.table, fragments) {
+                if let Some(found) = Box::pin(self.search(lookup, &in_region, held)).await? {
+                    return Ok(Some(found));
+                }
+                held.undo();
+            }
+        }
+        self.search(lookup, fragments, held).await
     }
 
     /// Locks the values in `fragments`, until one has a row with them.
@@ -207,7 +228,19 @@ impl RowLocker<'_> {
         // The phases count their own rows.
         let mut held = self.branches.savepoints_for(0);
         let row_lock = self.row_lock(action, lookups.iter().any(|(index, _)| index.is_some()));
-        let found = self.try_phases(table, lookups, row_lock, needed, &mut held).await?;
+        let local = Box::pin(self.branches.try_find_in_region(table, lookups, needed, &mut held)).await?;
+        let found = match local {
+            LocalSearch::Decided(found) => Some(found),
+            LocalSearch::Blocked => None,
+            LocalSearch::Undecided => {
+                held.undo();
+                self.try_phases(table, lookups, needed, &mut held).await?
+            }
+        };
+        let found = match (found, row_lock) {
+            (Some(found), Some(mode)) => self.try_lock_found(table, found, mode, needed).await?,
+            (found, _) => found,
+        };
         let needs_no_lock = |found: &Vec<FoundRow>| !self.keeps_locks(action) && found.iter().all(Option::is_some);
         if found.as_ref().is_none_or(needs_no_lock) {
             held.undo();
@@ -215,12 +248,11 @@ impl RowLocker<'_> {
         Ok(found)
     }
 
-    /// Locks the entries, the values and the rows, each in a phase that does not wait.
+    /// Locks the entries and then the values, each in a phase that does not wait.
     async fn try_phases(
         &self,
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
-        row_lock: Option<LockMode>,
         needed: ColumnMask,
         held: &mut Savepoints,
     ) -> Result<Option<Vec<FoundRow>>> {
@@ -240,11 +272,7 @@ impl RowLocker<'_> {
         }
         phase.include_in(held).await?;
         let Some(results) = phase.try_run().await? else { return Ok(None) };
-        let found = search.finish(&mut results.into_iter())?;
-        match row_lock {
-            Some(mode) => self.try_lock_found(table, found, mode, needed).await,
-            None => Ok(Some(found)),
-        }
+        search.finish(&mut results.into_iter()).map(Some)
     }
 
     /// Locks the rows that lookups have found, and returns their latest versions.

@@ -65,6 +65,13 @@ impl Branches<'_> {
         self.detect_site_failure(lost, Err(error))
     }
 
+    /// Returns true for a regional group that does not belong to this node's region.
+    pub(super) fn is_in_other_region(&self, group: SiteId) -> bool {
+        let regions = self.node.sites.regions();
+        !regions.is_empty()
+            && self.catalog.definitions().sites().region_of(group).is_some_and(|own| Some(own) != regions.local())
+    }
+
     /// Moves the fragments of this node's region to the front, and otherwise keeps their order.
     pub(super) fn sort_local_first(&self, table: &Table, positions: &mut [usize]) {
         let regions = self.node.sites.regions();

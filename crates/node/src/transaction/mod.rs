@@ -63,6 +63,7 @@ mod publication_gates;
 mod read_locks;
 mod reader;
 mod region_commit;
+mod regional_lookups;
 mod row_locks;
 mod savepoints;
 mod schema;

@@ -122,7 +122,7 @@ impl Placement<'_> {
                 let (parent, value) = self.parent_of(table, row)?;
                 let mut fragments: Vec<usize> = (0..parent.fragments.len()).collect();
                 self.branches.sort_local_first(&parent, &mut fragments);
-                self.locked_parent(&parent, None, &[&*value], fragments.into_iter())
+                self.locked_parent_alone(&parent, None, &[&*value], fragments)
                     .await?
                     .ok_or_else(|| no_parent_error(table, row, &parent))
             }

@@ -146,10 +146,12 @@ impl Snapshots<'_> {
             Box::pin(self.open_together(&participants)).await?;
             return Ok(participants);
         }
+        let mut needs_timestamp = participants.len() > 1 || !are_announced || self.branches.reads_at_followers();
+        // The statement may never read from another region, and must then not fail if that is lost.
+        participants.retain(|p| *p == participant || !self.branches.is_in_other_region(SiteId(p.0)));
         for p in &participants {
             self.branches.wait_for_acknowledged_commits(*p).await?;
         }
-        let mut needs_timestamp = participants.len() > 1 || !are_announced || self.branches.reads_at_followers();
         if !needs_timestamp && self.is_per_statement() && self.branches.waits_only_at_timestamp(participant) {
             needs_timestamp = !Box::pin(self.try_open_latest(participant, site)).await?;
         }

@@ -13,7 +13,7 @@ use crate::row_id;
 use crate::schema::Source;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use atoll_model::{IndexId, Result, SqlType};
+use atoll_model::{Domain, IndexId, Result, SqlType, Table};
 use atoll_sql::algebra::{self, ColumnId, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
@@ -60,10 +60,30 @@ pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
         values.push((scan.row_id, Value::new(id, TypeId::BYTEA, Form::Stored(SqlType::Bytea))));
     }
     let index = scan.part_index.map(|position| IndexId(scan.table.indexes[position].id));
-    let unbound = Arc::new(AtollTable::new(table.clone(), fragment, index));
+    let mut unbound = AtollTable::new(table.clone(), fragment, index);
+    unbound.implied = implied_fragments(cx, scan, table);
     let estimate = cx.planner.scan(scan);
-    let mut node = leaf(cx, name, unbound, Some(read.into_iter().collect()), estimate)?;
+    let mut node = leaf(cx, name, Arc::new(unbound), Some(read.into_iter().collect()), estimate)?;
     node.define(cx, values).map(|()| node)
+}
+
+/// Returns the fragments that can have rows within the implied bounds of a scan, if it has any.
+fn implied_fragments(cx: &Context<'_>, scan: &algebra::Scan, table: &Table) -> Option<Vec<usize>> {
+    let reduce = |implied: &algebra::ImpliedBound| -> Option<Vec<usize>> {
+        let column = &table.columns[table.position_of(&scan.table.columns[implied.column].name)?];
+        let folded = cx.fold(&implied.value);
+        let values: Vec<Datum> = match folded.as_constant().filter(|_| crate::schema::is_searchable(column))? {
+            Datum::Array(array) if implied.is_array => array.elements().to_vec(),
+            value => vec![value.clone()],
+        };
+        let present = values.iter().filter(|value| !value.is_null());
+        let stored = present.filter_map(|value| crate::datums::equal_stored(value, &column.ty)).collect();
+        Some(table.reduce(&[(column.id, Domain::Values(stored))]))
+    };
+    scan.implied.iter().filter_map(reduce).reduce(|mut kept, other| {
+        kept.retain(|position| other.contains(position));
+        kept
+    })
 }
 
 fn leaf(

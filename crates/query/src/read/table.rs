@@ -40,6 +40,8 @@ pub(crate) struct AtollTable {
     /// If the query names a fragment instead of the table, the positions of that fragment and of the salted-key buckets
     /// within its bounds.
     pub(crate) fragments: Option<Vec<usize>>,
+    /// If the conditions on other tables rule out some fragments, the positions of the others.
+    pub(crate) implied: Option<Vec<usize>>,
     /// The secondary index that the planner has chosen.
     pub(crate) index: Option<IndexId>,
     /// The binding set by localization.
@@ -62,7 +64,7 @@ impl AtollTable {
         let fields = table.columns.iter().map(|column| column.ty.field(&column.name, !column.not_null));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let fragments = fragment.map(|position| table.fragments.with_buckets(position));
-        AtollTable { table, fragments, index, bound: None, schema }
+        AtollTable { table, fragments, implied: None, index, bound: None, schema }
     }
 
     /// Returns a bound copy of this table.
@@ -89,7 +91,7 @@ impl AtollTable {
     /// Returns the fragments that can contain rows satisfying the predicates.
     pub(crate) fn reduce(&self, filters: &[Expr]) -> Vec<usize> {
         let mut kept = predicate::reduce(&self.table, filters);
-        if let Some(selected) = &self.fragments {
+        for selected in self.fragments.iter().chain(&self.implied) {
             kept.retain(|index| selected.contains(index));
         }
         kept

@@ -16,6 +16,7 @@ mod computed;
 mod disjunction;
 mod expr;
 mod implication;
+mod implied;
 mod index;
 mod inlining;
 mod joins;

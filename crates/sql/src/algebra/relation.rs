@@ -98,6 +98,19 @@ pub struct Scan {
     pub filter_only: Vec<usize>,
     /// If the scan runs so often that it is planned to read a temporary index, the expected number of rows in that.
     pub hashed_rows: Option<usize>,
+    /// The scan may omit the rows outside these bounds, which follow from the conditions on other tables.
+    pub implied: Vec<ImpliedBound>,
+}
+
+/// The values to which the conditions on other tables limit a column of a scan.
+#[derive(Clone, Debug)]
+pub struct ImpliedBound {
+    /// The index of the column in its table.
+    pub column: usize,
+    /// The only value, or an array of them. It [is fixed](Expr::is_fixed).
+    pub value: Arc<Expr>,
+    /// True if the column equals an element of the value.
+    pub is_array: bool,
 }
 
 /// A random subset of a table's rows.

@@ -106,6 +106,7 @@ impl<'a> Requests<'a> {
             paths: &scan.paths,
             restrictions,
             alternatives: alternatives.map(|bounds| try_restrictions(m, bounds)).collect(),
+            implied: implied_restrictions(m, scan),
             order: self.order.clone(),
             expected_rows: self.expected_rows,
         }
@@ -239,13 +240,32 @@ pub(super) fn announce<'a>(m: &mut Machine<'a>, root: &'a Relation) -> Result<()
     let mut scans = algebra::scans(root);
     scans.sort_by_key(|(scan, _)| announcements.is_announced_last(&scan.table));
     for (scan, conditions) in scans.iter().filter(|_| scans.len() > 1) {
-        let bounds = algebra::bounds(scan, conditions, &mut Expr::is_constant);
-        let restrictions = try_restrictions(m, &bounds);
+        let mut restrictions = implied_restrictions(m, scan);
+        for bound in algebra::bounds(scan, conditions, &mut Expr::is_fixed) {
+            restrictions.extend(fixed_restriction(m, &bound));
+        }
         if let Some(announcements) = m.backend.announcements() {
             announcements.announce(&scan.table, &restrictions)?;
         }
     }
     Ok(())
+}
+
+fn implied_restrictions(m: &mut Machine<'_>, scan: &Scan) -> Vec<(usize, Restriction)> {
+    scan.implied.iter().filter_map(|implied| fixed_restriction(m, &implied.bound())).collect()
+}
+
+/// Like [`try_restriction`], for a bound whose values [are fixed](Expr::is_fixed).
+fn fixed_restriction(m: &mut Machine<'_>, bound: &Bound<'_>) -> Option<(usize, Restriction)> {
+    let mut values = Vec::new();
+    for value in bound.kind.values() {
+        values.push(if value.is_gateway_region() {
+            m.backend.announcements()?.gateway_region()
+        } else {
+            scalar::evaluate_cached(m, value).ok()?
+        });
+    }
+    Some((bound.column, restriction(&bound.kind, values, m.environment)))
 }
 
 fn try_restrictions<'a>(m: &mut Machine<'a>, bounds: &[Bound<'a>]) -> Vec<(usize, Restriction)> {

@@ -185,8 +185,14 @@ impl TemporaryIndex {
             let column = layout.columns[*nth];
             checks.extend(scan.read.iter().position(|own| *own == column).zip(Check::new(restriction)));
         }
-        let whole =
-            ScanRequest { restrictions, alternatives: Vec::new(), order: Vec::new(), expected_rows: None, ..*request };
+        let whole = ScanRequest {
+            restrictions,
+            alternatives: Vec::new(),
+            implied: request.implied.clone(),
+            order: Vec::new(),
+            expected_rows: None,
+            ..*request
+        };
         let mut input = m.backend.scan(whole)?;
         let mut index = TemporaryIndex {
             layout,

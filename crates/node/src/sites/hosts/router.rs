@@ -123,6 +123,8 @@ pub(super) struct Router {
     external_members: RwLock<Vec<SiteId>>,
     /// True if all members are in one region.
     is_confined: AtomicBool,
+    /// True if a request has given up waiting for the region since that was lost.
+    has_region_timed_out: AtomicBool,
     pub(super) follower: RwLock<FollowerState>,
     /// The branches and point reads of this node since [`Router::take_requests`].
     requests: AtomicU64,
@@ -142,6 +144,7 @@ impl Router {
             route,
             external_members,
             is_confined,
+            has_region_timed_out: AtomicBool::new(false),
             follower,
             requests,
         }
@@ -170,18 +173,24 @@ impl Router {
             return false;
         }
         let (Ok(hosts), Ok(sites)) = (self.hosts(), self.sites()) else { return false };
-        hosts.catalog().is_ok_and(|catalog| {
+        let is_lost = hosts.catalog().is_ok_and(|catalog| {
             catalog.sites().region_of(self.id) != sites.regions().local()
                 && has_lost_all_members(hosts.assigning_term(), &catalog, self.id)
-        })
+        });
+        self.has_region_timed_out.fetch_and(is_lost, Ordering::Relaxed);
+        is_lost
     }
 
-    /// Waits briefly for a lost region. The group's new host would wait much longer for a leader.
+    /// Waits briefly for a lost region, unless an earlier request has. The group's new host would wait much longer for
+    /// a leader.
     async fn wait_for_region(&self) -> Result<()> {
         let mut wait = Wait::new(LOST_REGION_TIMEOUT);
         while self.is_region_lost() {
-            if wait.is_over() {
-                return Err(unavailable(&self.name, "its region is unreachable"));
+            if wait.is_over() || self.has_region_timed_out.load(Ordering::Relaxed) {
+                self.has_region_timed_out.store(true, Ordering::Relaxed);
+                let catalog = self.hosts()?.catalog()?;
+                let region = catalog.sites().region_of(self.id).unwrap_or_default();
+                return Err(unavailable(&self.name, format!("region \"{region}\" is unreachable")));
             }
             sleep(RETRY_DELAY).await;
         }

@@ -238,26 +238,30 @@ impl ConstraintChecker<'_> {
 
     async fn check_parents(&self, checks: &PendingChecks<'_>, parent_keys: &[Lookup<usize>]) -> Result<()> {
         let PendingChecks { table, definitions, references, .. } = checks;
-        for batch in parent_keys.chunks(self.lookup_concurrency()) {
+        // The parents of a single row are looked up in turn, so that each lookup can release its locks.
+        let is_regional = |own: &ForeignKeyReference| definitions.placement().is_regional(&own.parent);
+        let is_sequential = (2..=references.len()).contains(&parent_keys.len()) && references.iter().any(is_regional);
+        for batch in parent_keys.chunks(if is_sequential { 1 } else { self.lookup_concurrency() }) {
             if let [key] = batch {
-                self.check_parent(table, &references[key.constraint], key, definitions).await?;
+                self.check_parent(table, &references[key.constraint], key, definitions, true).await?;
                 continue;
             }
             let lookups =
-                batch.iter().map(|key| self.check_parent(table, &references[key.constraint], key, definitions));
+                batch.iter().map(|key| self.check_parent(table, &references[key.constraint], key, definitions, false));
             // Run every lookup to completion, even after a failure, so that none is cancelled halfway.
             join_all(lookups).await.into_iter().collect::<Result<()>>()?;
         }
         Ok(())
     }
 
-    /// Checks that a row's parent exists, and locks it.
+    /// Checks that a row's parent exists, and locks it. `is_alone` is true if no other lookup runs meanwhile.
     async fn check_parent(
         &self,
         table: &Table,
         reference: &ForeignKeyReference,
         lookup: &Lookup<usize>,
         definitions: &IndexedCatalog,
+        is_alone: bool,
     ) -> Result<()> {
         let parent = &reference.parent;
         let parent_index = &reference.parent_index;
@@ -271,10 +275,15 @@ impl ConstraintChecker<'_> {
         let key = &table.foreign_keys[reference.foreign_key_index];
         key.check_sort_keys(table, parent)?;
         let values = reference.parent_key(lookup);
-        if !self.deferred.is_parent_pending(table, key, parent, &lookup.values, &fragments).await?
-            && self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?.is_some()
-        {
-            return Ok(());
+        if !self.deferred.is_parent_pending(table, key, parent, &lookup.values, &fragments).await? {
+            let position = if is_alone {
+                self.placement.locked_parent_alone(parent, parent_index.index, &values, fragments).await?
+            } else {
+                self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?
+            };
+            if position.is_some() {
+                return Ok(());
+            }
         }
         self.deferred.report_violation(Violation::new(table, key, &lookup.values, None), (table, key, &**parent))
     }

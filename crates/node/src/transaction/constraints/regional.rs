@@ -1,7 +1,7 @@
 //! Checks the new unique values of a regional table, so that only the writer's region takes part in the commit.
 //!
 //! A writer first stores its row, which locks the value in that fragment until the commit. It then *probes* all other
-//! fragments at once: it waits for the holders of the value there, and keeps no lock. Of two writers of one value, the
+//! fragments at once: it waits for the writers of the value there, and keeps no lock. Of two writers of one value, the
 //! one that stores its row later therefore meets the other's lock or row.
 //!
 //! Invariant: a row that moves to another fragment is checked like a new one. It could otherwise pass between the
@@ -11,7 +11,7 @@ use super::{ConstraintChecker, PendingChecks};
 use crate::sites::route;
 use crate::transaction::phase::Phase;
 use atoll_model::{ColumnMask, IndexId, ParticipantId, Result, Value};
-use atoll_ports::site::{LockMode, StepAction};
+use atoll_ports::site::{Isolation, LockMode, StepAction};
 use std::collections::BTreeMap;
 
 /// The maximum number of lookups in one phase. A value counts once for each fragment.
@@ -22,6 +22,10 @@ impl ConstraintChecker<'_> {
     pub(super) async fn probe_unique_values(&self, checks: &PendingChecks<'_>) -> Result<()> {
         let table = checks.table;
         let earlier: Vec<ParticipantId> = self.branches.branch_set.all().into_iter().map(|(own, _)| own).collect();
+        // A probe need not wait for lookups, which may be waiting for this writer. A serializable one in a shared mode
+        // would report a new duplicate as a concurrent update.
+        let is_serializable = self.branches.options.isolation == Isolation::Serializable;
+        let mode = if is_serializable { LockMode::Exclusive } else { LockMode::KeyShared };
         for lookups in checks.unique_values.chunks((MAX_PROBES / table.fragments.len()).max(1)) {
             let mut steps: BTreeMap<(usize, usize), Vec<Vec<Value>>> = BTreeMap::new();
             for lookup in lookups {
@@ -33,7 +37,7 @@ impl ConstraintChecker<'_> {
             for ((position, constraint), values) in &steps {
                 let index: Option<IndexId> = checks.indexes[*constraint].index;
                 let replica = route::first_replica(table, *position)?.needing(ColumnMask::NONE);
-                phase.add(replica, StepAction::FindUnique(index, values.clone(), LockMode::Exclusive))?;
+                phase.add(replica, StepAction::FindUnique(index, values.clone(), mode))?;
             }
             let results = phase.run().await?;
             for (((_, constraint), values), result) in steps.iter().zip(results) {

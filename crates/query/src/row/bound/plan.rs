@@ -36,6 +36,9 @@ use atoll_sql::types::{Datum, Settings, Type};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+/// The most scans among which values are passed to skip fragments. That takes quadratic time.
+const MAX_IMPLYING_SCANS: usize = 64;
+
 /// How a statement is bound.
 #[derive(Clone, Default)]
 pub struct BindOptions<'a> {
@@ -275,6 +278,11 @@ impl RowPlan {
                 }
                 _ => {}
             }
+        }
+        if (2..=MAX_IMPLYING_SCANS).contains(&sources.scans)
+            && sources.stored_tables().any(|stored| stored.table.fragments.len() > 1)
+        {
+            algebra.imply_bounds(&|table, index| sources.find_stored(table).is_some_and(|own| own.is_placed_by(index)));
         }
         let parameter_type = |(index, ty): (usize, _)| match options.declared_types.get(index) {
             Some(Some(ParameterType::Stored(declared))) => declared.without_second_digits(),

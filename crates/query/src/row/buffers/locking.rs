@@ -16,6 +16,15 @@ const FIRST_LOCK_ROWS: usize = 256;
 /// The most rows for which a lock call spans fragments. With more, a request for each fragment hardly matters.
 const MAX_SCATTERED_ROWS: usize = 4096;
 
+/// Returns true if a row leaves the region of its fragment when the column at `position` gets a value.
+///
+/// Such a row needs the strongest lock at once. An upgrade would deadlock with a transaction that inserts a child
+/// meanwhile, and then updates the row.
+pub(crate) fn leaves_region(table: &Table, fragment: usize, position: usize, value: &Value) -> bool {
+    table.region_column() == Some(table.columns[position].id)
+        && !matches!(value, Value::Text(region) if table.fragments[fragment].bounds.region() == Some(region.as_str()))
+}
+
 /// Locks rows of one table, in calls whose size follows that of the earlier rows.
 pub(super) struct Locker<'a> {
     txn: &'a dyn Transaction,
@@ -46,14 +55,17 @@ impl<'a> Locker<'a> {
         changes: &mut [Change],
         has_room: &mut (dyn FnMut(usize) -> bool + Send),
     ) -> Result<bool> {
-        // The write upgrades the lock of each row that needs it.
-        let updates = changes.iter().any(|change| change.assigned.is_some());
-        let mode = if updates { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let mut pending: Vec<(usize, Vec<Value>, &mut Change)> = Vec::new();
         for change in changes.iter_mut().filter(|change| change.old.is_none()) {
             let (position, key) = row_id::locate(&change.id, self.table, self.txn).await?;
             pending.push((position, key, change));
         }
+        // The write upgrades the lock of each row that needs it.
+        let is_removed = |(position, _, change): &(usize, Vec<Value>, &mut Change)| match &change.assigned {
+            Some(assigned) => assigned.iter().any(|(at, value)| leaves_region(self.table, *position, *at, value)),
+            None => true,
+        };
+        let mode = if pending.iter().all(is_removed) { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
         pending.sort_by(|(a, a_key, _), (b, b_key, _)| a.cmp(b).then_with(|| compare_keys(a_key, b_key)));
         let total_rows = pending.len();
         let mut pending = pending.into_iter().peekable();

@@ -2,6 +2,6 @@
 
 pub(super) mod change;
 pub(super) mod changes;
-mod locking;
+pub(super) mod locking;
 pub(super) mod spilled;
 pub(super) mod usage;

@@ -105,10 +105,15 @@ impl<'a> Reduction<'a> {
         let (Source::Table(_) | Source::Fragment(..)) = plan.source(&scan.table).ok()? else { return None };
         let table = plan.find_table(&scan.table)?;
         let mut restrictions = Vec::new();
+        for bound in scan.implied.iter().map(algebra::ImpliedBound::bound) {
+            let restriction = eval::constant_restriction(&bound.kind, parameters, environment);
+            restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
+        }
         let mut reducing = Vec::<&'a Expr>::new();
         for bound in algebra::index_bounds(scan, conditions, parameters) {
-            if let Some(restriction) = eval::constant_restriction(&bound.kind, parameters, environment) {
-                restrictions.push((bound.column, restriction));
+            let restriction = eval::constant_restriction(&bound.kind, parameters, environment);
+            if restriction.is_some() || scan.implied.iter().any(|implied| implied.column == bound.column) {
+                restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
                 reducing.extend(conditions.iter().copied().filter(|condition| bound.stems_from(condition)));
             }
         }

@@ -11,6 +11,7 @@ use super::lock_filter::LockFilter;
 use super::overrun::Watch;
 use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows, MissedTables, keeps_keys};
 use super::virtual_tables::{self, SystemTables};
+use crate::row::bound::choices::Choices;
 use crate::row::bound::plan::{RowPlan, WriteTiming};
 use crate::row::buffers::change::{Change, normalize};
 use crate::row::buffers::changes::TableChanges;
@@ -18,7 +19,7 @@ use crate::row::nested::{Frame, LockedRows};
 use crate::row::reads::lookup::{KeyLookup, LookupTables};
 use crate::row::reads::row_source::ScanContext as _;
 use crate::row::scalar::InlinedCalls;
-use crate::row::scan::{self, TableScan};
+use crate::row::scan::{self, Reading, TableScan};
 use crate::row::state::context::RunContext;
 use crate::row::state::nesting::WaitingStatement;
 use crate::row::tables::lock_options::lock_options;
@@ -215,6 +216,18 @@ impl<'a> TransactionBackend<'a> {
         self.frame.as_ref().filter(|frame| frame.summary.locks_ahead())
     }
 
+    fn reading(&self) -> Reading {
+        let plan = self.plan;
+        if self.is_cursor {
+            return if plan.reads_before_locking() { Reading::Eager } else { Reading::Lazy };
+        }
+        let is_alone = plan.planning.choices == Choices::Key
+            && !(plan.may_call_routines() || plan.summary.describes_snapshot || plan.needs_own_node())
+            && !self.cx.nesting.has_waiting_statements()
+            && self.latest_versions.is_none();
+        if is_alone { Reading::Alone } else { Reading::Lazy }
+    }
+
     fn registered(&self, rows: Box<dyn TableRows>, is_batch: bool) -> Box<dyn TableRows> {
         match self.scanning_frame() {
             Some(frame) => frame.scans.register(rows, is_batch),
@@ -262,6 +275,10 @@ impl Drop for TransactionBackend<'_> {
 impl Announcements for TransactionBackend<'_> {
     fn is_announced_last(&self, table: &algebra::Table) -> bool {
         matches!(self.plan.source(table), Ok(Source::Table(table)) if table.is_global())
+    }
+
+    fn gateway_region(&self) -> Datum {
+        self.cx.session.regions().local().into()
     }
 
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {
@@ -342,7 +359,7 @@ impl Backend for TransactionBackend<'_> {
                 .hidden_writes(self.scanning_frame().map(|frame| &**frame as &dyn WaitingStatement), &table.table)?
         {
             let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
-            let scan = TableScan::start(cx, table, &request, false);
+            let scan = TableScan::start(cx, table, &request, Reading::Lazy);
             let rows = originals.restore(scan, &cx.txn, table, &request)?;
             return Ok(self.registered(block_range::checked(rows, plan, cx, table, &request.restrictions), false));
         }
@@ -350,8 +367,7 @@ impl Backend for TransactionBackend<'_> {
             self.fragments_read += 1;
             return Ok(self.registered(Box::new(lookup), false));
         }
-        let is_eager = self.is_cursor && plan.reads_before_locking();
-        let scan = TableScan::start(cx, table, &request, is_eager);
+        let scan = TableScan::start(cx, table, &request, self.reading());
         self.fragments_read += scan.fragments;
         Ok(self.registered(block_range::checked(Box::new(scan), plan, cx, table, &request.restrictions), false))
     }

@@ -7,6 +7,7 @@
 use super::Run;
 use crate::metrics;
 use crate::row::bound::point_plan::Operation;
+use crate::row::buffers::locking::leaves_region;
 use crate::row::tables::stored_table::StoredTable;
 use atoll_model::{ColumnMask, Error, IndexId, Result, Row, Value};
 use atoll_ports::cluster::{TableLock, WriteMode};
@@ -79,9 +80,7 @@ impl Run<'_> {
     /// Updates or deletes a row by a unique index, or else by its primary key. Returns false if the evaluator must.
     pub(super) async fn change_in_region(&self, index: Option<IndexId>) -> Result<bool> {
         let table = &self.point.table.table;
-        let is_delete = matches!(self.point.operation, Operation::Delete);
-        let mode = if is_delete { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
-        let Some(old) = self.lock_in_region(index, mode).await? else { return Ok(false) };
+        let Some(old) = self.lock_in_region(index).await? else { return Ok(false) };
         match &self.point.operation {
             Operation::Update(update) => self.update_locked(update, old).await?,
             Operation::Delete => self.cx.txn.write(table, vec![RowChange::Delete(old)], WriteMode::Plain).await?,
@@ -92,8 +91,20 @@ impl Run<'_> {
         Ok(true)
     }
 
+    /// Returns true if the change is known to take its row out of a fragment.
+    fn removes_row(&self, fragment: usize) -> bool {
+        let Operation::Update(update) = &self.point.operation else { return true };
+        let table = &self.point.table.table;
+        let mut constants = update.values.iter().filter(|(_, expr)| expr.is_constant());
+        let assignment = constants.find(|(at, _)| table.region_column() == Some(table.columns[*at].id));
+        assignment.is_some_and(|(at, expr)| {
+            let value = self.value(expr, &table.columns[*at].ty);
+            matches!(value, Ok(Some(value)) if leaves_region(table, fragment, *at, &value))
+        })
+    }
+
     /// Locks the table and the row, and returns the row's latest version if that still has the searched values.
-    async fn lock_in_region(&self, index: Option<IndexId>, mode: LockMode) -> Result<Option<Row>> {
+    async fn lock_in_region(&self, index: Option<IndexId>) -> Result<Option<Row>> {
         let stored = &*self.point.table;
         let txn = self.cx.txn;
         txn.check_writable(&stored.table)?;
@@ -111,6 +122,7 @@ impl Run<'_> {
             found.map(|(position, _)| (position, key))
         };
         let Some((position, key)) = found else { return Ok(None) };
+        let mode = if self.removes_row(position) { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
         let locked = txn.lock(&stored.fragment(position), &[key], mode, LockWait::Wait, ColumnMask::ALL).await?.pop();
         let has_values = |row: &Row| searched.iter().all(|(at, value)| row[*at].matches(value));
         let latest = locked.and_then(|locked| locked.row).filter(has_values);

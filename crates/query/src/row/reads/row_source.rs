@@ -19,6 +19,8 @@ pub(crate) trait ScanContext {
     fn announce(&self, fragment: &FragmentRef);
     /// Returns true if each read of a fragment takes a round trip.
     fn is_remote(&self, fragment: &FragmentRef) -> bool;
+    /// Returns those of some fragments that belong to this node's region.
+    fn fragments_in_region(&self, table: &Table, fragments: &[usize]) -> Vec<usize>;
     /// Returns true if the table has several fragments in replica groups.
     fn is_sharded(&self, table: &Table) -> bool;
     /// Returns true if the sites of a table accept [`RowSource::scan_ranges`].

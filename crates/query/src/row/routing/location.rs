@@ -47,7 +47,8 @@ pub(crate) fn sites_of_run(plan: &RowPlan, cx: &RunContext, program: &Program, p
             continue;
         }
         let mut restrictions = Vec::new();
-        for bound in algebra::bounds(operator, conditions, &mut |_| true) {
+        let implied = operator.implied.iter().map(algebra::ImpliedBound::bound);
+        for bound in algebra::bounds(operator, conditions, &mut |_| true).into_iter().chain(implied) {
             let kind = algebra::original_bound(&scans, bound.kind);
             let restriction = eval::constant_restriction(&kind, parameters, &environment);
             restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));

@@ -108,7 +108,7 @@ impl Locator {
 }
 
 /// Returns the values that all entries of a range have in the first `count` columns, unless one is NULL.
-fn fixed_values(range: &KeyRange, count: usize) -> Option<&[Value]> {
+pub(super) fn fixed_values(range: &KeyRange, count: usize) -> Option<&[Value]> {
     let (Bound::Included(lower) | Bound::Excluded(lower)) = &range.lower else { return None };
     let (Bound::Included(upper) | Bound::Excluded(upper)) = &range.upper else { return None };
     let values = lower.get(..count)?;

@@ -2,10 +2,12 @@
 //!
 //! `route` finds the fragments and the key ranges of one run, with `key_ranges`. Some paths first need one of the
 //! `searches`, and `locate` asks global indexes. In a cluster, `range_sets` turns the ranges at each site into one part.
-//! `reader` reads each part, and this file combines the parts: in turn, merged into an order, or as a union.
+//! `distant` holds back the parts in other regions. `reader` reads each part, and this file combines the parts: in
+//! turn, merged into an order, or as a union.
 //!
 //! Invariant: a scan returns every row that satisfies the request's restrictions, and no row twice.
 
+mod distant;
 mod key_ranges;
 mod locate;
 mod range_sets;
@@ -28,6 +30,7 @@ use atoll_ports::site::KeyRange;
 use atoll_ports::work::try_join_all;
 use atoll_sql::algebra::{Access, Index, IndexKind, Order, Path, ScanOrder};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
+use distant::DistantParts;
 use locate::Locator;
 use reader::{MAX_BATCH_ROWS, Part, Reader};
 use route::{MIN_JOINED_RANGES, Route, SingleRange};
@@ -51,6 +54,17 @@ const DECODED_ROWS_PER_LOOKUP: usize = 32;
 /// Maximum size of the IDs that a [`Union`] remembers, and of the rows that it sorts together.
 const MAX_UNION_BYTES: usize = 16 << 20;
 
+/// How a statement uses a scan.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// Rows are read as they are requested.
+    Lazy,
+    /// All rows are read by the first call.
+    Eager,
+    /// Nothing else reads in the statement's snapshot, so the scan may renew that before its first row.
+    Alone,
+}
+
 /// A running scan of a table.
 pub(crate) struct TableScan {
     reader: Reader,
@@ -59,6 +73,8 @@ pub(crate) struct TableScan {
     search: Option<Box<(Search, Vec<usize>)>>,
     /// Present until a global index has shown which parts have rows.
     locator: Option<Box<Locator>>,
+    /// Present until the parts in this region have shown whether those in other regions are needed.
+    distant: Option<Box<DistantParts>>,
     /// Present if several parts can have the same row, and are read in turn.
     union: Option<Box<Union>>,
     /// Present if such parts are merged by their primary key instead. It has the key of the last row, if any.
@@ -102,15 +118,24 @@ impl TableScan {
         cx: &dyn ScanContext,
         stored: &Arc<StoredTable>,
         request: &ScanRequest<'_>,
-        is_eager: bool,
+        reading: Reading,
     ) -> TableScan {
         let mut route = Route::of(cx, stored, request);
         let fragments = route.fragments();
-        fragments.iter().for_each(|position| cx.announce(&stored.fragment(*position)));
-        let locator = Locator::new(cx, stored, &route.ranges, &fragments);
+        let local = route.unique_values.and_then(|_| distant::local_fragments(cx, &stored.table, &fragments));
+        if local.is_some() {
+            // A merge would need all parts at once.
+            route.order = None;
+        }
+        // A statement that reads only one group needs no timestamp.
+        let renews_snapshot = reading == Reading::Alone && local.is_some() && route.unique_values == Some(1);
+        let all_ranges = renews_snapshot.then(|| route.ranges.clone());
+        let announced: &[usize] = local.as_deref().filter(|_| renews_snapshot).unwrap_or(&fragments);
+        announced.iter().for_each(|position| cx.announce(&stored.fragment(*position)));
+        let locator = Locator::new(cx, stored, &route.ranges, announced);
         let expected_rows = request.expected_rows;
         let is_remote = (route.ranges.len() > 1 || expected_rows.is_some())
-            && fragments.iter().any(|position| cx.is_remote(&stored.fragment(*position)));
+            && announced.iter().any(|position| cx.is_remote(&stored.fragment(*position)));
         // One request for a long list passes through the transaction's checks only once.
         let is_long_list = route.ranges.len() >= MIN_LISTED_RANGES * fragments.len()
             && route.order.is_none()
@@ -127,7 +152,7 @@ impl TableScan {
         // A graph puts the distance into the first column of its rows, so even one part has that sort column.
         let distance_order = route.order.filter(|order| order.is_by_distance);
         let is_by_distance = distance_order.is_some();
-        let (parts, order) = arrange(&mut route, has_request_per_range, expected_rows.is_some());
+        let (mut parts, order) = arrange(&mut route, has_request_per_range, expected_rows.is_some());
         let order = distance_order.or(order);
         let is_mixed = order.is_some_and(ScanOrder::is_mixed);
         let merges_by_key = route.merges_by_key();
@@ -201,16 +226,25 @@ impl TableScan {
             batch_size,
             may_stop_early: expected_rows.is_some_and(|rows| rows < MAX_BATCH_ROWS),
         };
+        let distant = local.zip(route.unique_values).map(|(local, missing_rows)| {
+            let (near, far): (VecDeque<Part>, VecDeque<Part>) =
+                parts.drain(..).partition(|part| local.contains(&part.fragment));
+            parts = near;
+            let all = all_ranges.map(|all| all.into_iter().map(|(at, index, range)| Part::new(at, index, range)));
+            let parts = all.map_or(far, Iterator::collect);
+            Box::new(DistantParts { parts, missing_rows, combines, renews_snapshot })
+        });
         TableScan {
             reader,
             parts,
+            distant,
             search: route.search,
             last_key: merges_by_key.then(Row::new),
             locator,
             single_range: route.single_range,
             exact_path: route.exact_path,
             sorted_keys: order.map_or(0, |order| order.requested.len()),
-            is_eager,
+            is_eager: reading == Reading::Eager,
             is_concurrent,
             combines,
             skips_at_site,
@@ -225,9 +259,9 @@ impl TableScan {
         }
     }
 
-    /// Returns true if [`TableScan::begin`] has yet to find some of the parts.
+    /// Returns true if some of the parts have yet to be found.
     fn needs_search(&self) -> bool {
-        self.search.is_some() || self.locator.is_some() || self.combines
+        self.search.is_some() || self.locator.is_some() || self.combines || self.distant.is_some()
     }
 
     fn has_duplicates(&self) -> bool {
@@ -314,18 +348,42 @@ impl TableScan {
         Ok(())
     }
 
+    /// Continues in the other regions if rows are missing. Returns false otherwise.
+    async fn add_distant_parts(&mut self) -> Result<bool> {
+        let Some(distant) = self.distant.take().filter(|distant| distant.missing_rows > 0) else { return Ok(false) };
+        let DistantParts { parts, combines, renews_snapshot, .. } = *distant;
+        self.parts = parts;
+        if renews_snapshot {
+            // The row may have moved here since this region was read.
+            let txn = self.reader.source.txn.clone();
+            txn.begin_statement().await?;
+            txn.set_reads_announced(true);
+            for part in &self.parts {
+                txn.site_for_read(&self.reader.stored.fragment(part.fragment));
+            }
+            self.is_concurrent = true;
+        }
+        if combines {
+            self.combine_parts();
+        }
+        Ok(!self.parts.is_empty())
+    }
+
     /// Returns up to `count` further rows, each with the position of its fragment.
     async fn read(&mut self, count: usize) -> Result<Vec<(usize, Row)>> {
         if !self.reader.order.is_empty() && self.parts.len() > 1 {
             return Box::pin(self.merge(count)).await;
         }
-        while !self.parts.is_empty() {
+        while !self.parts.is_empty() || (self.distant.is_some() && Box::pin(self.add_distant_parts()).await?) {
             if self.is_concurrent {
                 Box::pin(self.open_together(0)).await?;
             }
             let part = &mut self.parts[0];
             if self.reader.fill(part).await? {
                 let count = count.min(part.rows.len());
+                if let Some(distant) = &mut self.distant {
+                    distant.missing_rows = distant.missing_rows.saturating_sub(count);
+                }
                 return Ok(part.rows.drain(..count).map(|row| (part.fragment, row)).collect());
             }
             self.parts.pop_front();
@@ -539,6 +597,7 @@ impl TableRows for TableScan {
 
     fn end_run(&mut self) -> bool {
         self.parts.clear();
+        self.distant = None;
         self.single_range.is_some()
     }
 

@@ -4,6 +4,7 @@
 //! reads the primary key.
 
 use super::key_ranges::{self, Domains, Ranges, Restrictions, domains};
+use super::locate::fixed_values;
 use super::reader::Part;
 use super::searches::Search;
 use crate::row::reads::row_source::ScanContext;
@@ -46,6 +47,8 @@ pub(super) struct Route<'r> {
     pub fixed_columns: usize,
     /// False if it reads all rows of its fragments by the primary key.
     pub uses_key: bool,
+    /// If it searches several fragments for whole values of a unique index, the number of those values.
+    pub unique_values: Option<usize>,
     /// Present if later runs may differ only in the bounds of the only range.
     pub single_range: Option<SingleRange>,
 }
@@ -108,8 +111,10 @@ impl<'r> Route<'r> {
             Vec::new()
         } else if is_whole {
             vec![0]
-        } else {
+        } else if request.implied.is_empty() {
             stored.reduce(&domains(stored, &request.restrictions))
+        } else {
+            stored.reduce(&domains(stored, &[request.restrictions.as_slice(), request.implied.as_slice()].concat()))
         };
         let router = Router { cx, stored, request, fragments };
         let mut paths = request.paths.iter().enumerate().filter(|(_, path)| router.can_take(path));
@@ -218,6 +223,7 @@ impl<'r> Router<'_, 'r> {
                 route.order = requested_order(path, self.request).filter(|_| ranges.equalities == read.equalities);
                 route.fixed_columns = ranges.equalities + usize::from(self.index(*read).member.is_some());
                 route.single_range = self.single_range(*read, &ranges, route.order.is_some()).filter(|_| position == 0);
+                route.unique_values = self.unique_values(*read, &ranges);
                 route.ranges = self.place_read(*read, ranges, &self.fragments, route.order.is_none());
             }
             Access::Skip(read) => {
@@ -287,6 +293,17 @@ impl<'r> Router<'_, 'r> {
             return Some(Ranges { list: vec![range], equalities: 1, is_bounded: true, is_exact: false });
         }
         btree_ranges(&restrictions, index, read, skipped)
+    }
+
+    fn unique_values(&self, read: IndexRead, ranges: &Ranges) -> Option<usize> {
+        let index = self.index(read);
+        let width = index.keys.len() + usize::from(index.member.is_some());
+        let is_unique = self.fragments.len() > 1
+            && index.is_unique
+            && index.keys.iter().all(|key| key.is_exact)
+            && ranges.equalities == index.keys.len()
+            && ranges.list.iter().all(|range| fixed_values(range, width).is_some());
+        is_unique.then_some(ranges.list.len())
     }
 
     fn single_range(&self, read: IndexRead, ranges: &Ranges, is_ordered: bool) -> Option<SingleRange> {

@@ -159,6 +159,14 @@ impl ScanContext for RunContext {
         self.txn.is_remote(self.txn.site_for_read(fragment))
     }
 
+    fn fragments_in_region(&self, table: &Table, fragments: &[usize]) -> Vec<usize> {
+        let regions = self.cluster.regions();
+        let Some(local) = regions.local() else { return Vec::new() };
+        let catalog = self.txn.catalog();
+        let is_local = |position: &usize| catalog.placement().region_of(&table.fragments[*position]) == Some(local);
+        fragments.iter().copied().filter(is_local).collect()
+    }
+
     fn is_sharded(&self, table: &Table) -> bool {
         table.fragments.len() > 1
             && table.fragments[0].replicas.iter().any(|site| self.txn.catalog().sites().is_group(*site))

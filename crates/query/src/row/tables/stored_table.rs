@@ -105,6 +105,13 @@ impl StoredTable {
         &self.table.columns[self.visible[index]]
     }
 
+    /// Returns true if the column with this index helps to choose among several fragments.
+    pub(crate) fn is_placed_by(&self, index: usize) -> bool {
+        let is_nested = matches!(self.table.fragmentation, Fragmentation::Nested { .. });
+        let places_rows = |position: &usize| is_nested || self.table.fragmentation_positions().contains(position);
+        self.table.fragments.len() > 1 && self.visible.get(index).is_some_and(places_rows)
+    }
+
     /// Returns the index of the visible column at a position.
     pub(crate) fn index_at(&self, position: usize) -> usize {
         self.visible.iter().position(|own| *own == position).expect("the column should be visible")

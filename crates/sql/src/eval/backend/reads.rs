@@ -76,6 +76,8 @@ pub struct ScanRequest<'r> {
     pub restrictions: Vec<(usize, Restriction)>,
     /// Further restrictions from a disjunction. Unless this is empty, each wanted row satisfies one of the lists.
     pub alternatives: Vec<Vec<(usize, Restriction)>>,
+    /// See [`Scan::implied`](crate::algebra::Scan::implied). They only serve to skip fragments.
+    pub implied: Vec<(usize, Restriction)>,
     /// The columns or computed values by which the rows will be sorted.
     pub order: Vec<(usize, Order)>,
     /// The number of rows after which the evaluator is likely to stop.
@@ -196,4 +198,7 @@ pub trait Announcements {
 
     /// Returns true if the place where a table is read depends on the other tables, which are then announced first.
     fn is_announced_last(&self, table: &Table) -> bool;
+
+    /// Returns the result of `gateway_region()`, which often selects the fragments.
+    fn gateway_region(&self) -> Datum;
 }
