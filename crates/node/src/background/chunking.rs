@@ -31,6 +31,9 @@ const TARGET_CHUNK_DURATION: Duration = Duration::from_millis(40);
 /// Upper bound on the measured fixed cost of a chunk. A single-row chunk that takes longer has waited for a lock.
 const MAX_OVERHEAD: Duration = Duration::from_secs(1);
 
+/// The same bound if the round trips can cross regions.
+const MAX_DISTANT_OVERHEAD: Duration = Duration::from_secs(5);
+
 /// A task that copies rows in steps, on behalf of a manager `M`.
 #[dyn_async]
 pub(super) trait Backfill<M> {
@@ -57,11 +60,11 @@ pub(super) enum StepOutcome {
 pub(super) async fn run<M>(
     mut task: impl Backfill<M>,
     manager: Weak<M>,
+    mut sizer: BatchSizer,
     limiter: Arc<CopyLimiter>,
     wake: Arc<Notify>,
     job: JobHandle,
 ) {
-    let mut sizer = BatchSizer::default();
     while let Some(manager) = manager.upgrade() {
         let started_at = Instant::now();
         let mut retry_delay = None;
@@ -124,15 +127,23 @@ pub(crate) struct BatchSizer {
     rows: usize,
     /// Duration of the last single-row chunk, which approximates the fixed cost of the round trips and the commit.
     overhead: Duration,
+    /// True in a cluster with several regions, where that cost can exceed any fixed target.
+    is_distant: bool,
+    /// The size and the duration of a slow chunk, while a single-row chunk measures the fixed cost again.
+    slow_chunk: Option<(usize, Duration)>,
 }
 
 impl Default for BatchSizer {
     fn default() -> Self {
-        BatchSizer { rows: INITIAL_CHUNK_ROWS.min(max_chunk_rows()), overhead: Duration::ZERO }
+        BatchSizer { rows: INITIAL_CHUNK_ROWS.min(max_chunk_rows()), overhead: Duration::ZERO, is_distant: false, slow_chunk: None }
     }
 }
 
 impl BatchSizer {
+    pub(super) fn new(node: &NodeContext) -> Self {
+        BatchSizer { is_distant: node.sites.regions().are_several(), ..BatchSizer::default() }
+    }
+
     pub(crate) fn rows(self) -> usize {
         self.rows
     }
@@ -145,6 +156,9 @@ impl BatchSizer {
 
     /// Adjusts the size after a chunk that completed in `elapsed`.
     fn record_duration(&mut self, elapsed: Duration) {
+        if self.is_distant {
+            return self.record_distant_duration(elapsed);
+        }
         if self.rows == 1 {
             self.overhead = elapsed.min(MAX_OVERHEAD);
         }
@@ -157,9 +171,31 @@ impl BatchSizer {
         }
     }
 
+    /// Judges a chunk by the time beyond its fixed cost. Halving a chunk would not save a single round trip.
+    fn record_distant_duration(&mut self, elapsed: Duration) {
+        let is_single_row = self.rows == 1;
+        if is_single_row {
+            self.overhead = elapsed.min(MAX_DISTANT_OVERHEAD);
+        }
+        let (rows, elapsed) = self.slow_chunk.take().unwrap_or((self.rows, elapsed));
+        let target = TARGET_CHUNK_DURATION + self.overhead / 4;
+        let spent = elapsed.saturating_sub(self.overhead);
+        self.rows = if spent < target {
+            (rows * 2).min(max_chunk_rows())
+        } else if spent <= target * 4 {
+            rows
+        } else if is_single_row {
+            (rows / 2).max(1)
+        } else {
+            self.slow_chunk = Some((rows, elapsed));
+            1
+        };
+    }
+
     /// Shrinks the next chunk to one row, because another transaction has locked its first row.
     fn shrink_to_one(&mut self) {
         self.rows = 1;
+        self.slow_chunk = None;
     }
 
     /// Shrinks the next chunk after a transient error.
@@ -171,6 +207,21 @@ impl BatchSizer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn round_trips_between_regions_do_not_shrink_the_chunks() {
+        let chunks_for = |total: usize, row_time: Duration| {
+            let mut sizer = BatchSizer { is_distant: true, ..BatchSizer::default() };
+            let mut sizes = vec![];
+            while sizes.iter().sum::<usize>() < total {
+                sizes.push(sizer.rows());
+                sizer.record_duration(Duration::from_millis(2400) + row_time * sizer.rows() as u32);
+            }
+            sizes
+        };
+        assert_eq!(chunks_for(3000, Duration::from_micros(10)), [500, 1, 1000, 2000]);
+        assert_eq!(chunks_for(1000, Duration::from_millis(10)), [500, 1, 250, 250]);
+    }
 
     #[test]
     fn chunks_shrink_under_contention_and_grow_again() {

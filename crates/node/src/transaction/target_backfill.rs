@@ -12,6 +12,7 @@ use crate::sites::route;
 use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Table, Value, invariant, probes};
 use atoll_ports::cluster::CopiedRows;
 use atoll_ports::digest::Digest;
+use atoll_ports::join::try_join_all;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
 use futures::TryStreamExt as _;
 use std::borrow::Cow;
@@ -185,16 +186,17 @@ impl TargetFiller<'_> {
             .iter()
             .flat_map(|target| &target.replicas)
             .for_each(|site| self.snapshots.announce(*site));
-        let mut source_digest = Digest::default();
+        let mut replicas = sources.clone();
+        for target in table.target_fragments() {
+            replicas.extend(replicas_of(table, target));
+        }
+        let mut digests = self.digests_of(&replicas).await?.into_iter();
+        let source_digest = digests.by_ref().take(sources.len()).fold(Digest::default(), Digest::plus);
         let mut target_digest = Digest::default();
         let mut replicas_agree = true;
-        for source in &sources {
-            source_digest = source_digest.plus(self.digest_of(source).await?);
-        }
         for target in table.target_fragments() {
             let mut first = None;
-            for replica in replicas_of(table, target) {
-                let digest = self.digest_of(&replica).await?;
+            for digest in digests.by_ref().take(target.replicas.len()) {
                 replicas_agree &= *first.get_or_insert(digest) == digest;
             }
             target_digest = target_digest.plus(first.unwrap_or_default());
@@ -236,7 +238,16 @@ impl TargetFiller<'_> {
         Ok(count)
     }
 
-    async fn digest_of(&self, replica: &Replica) -> Result<Digest> {
-        self.snapshots.branch_for_read(replica.site).await?.digest(replica, &KeyRange::ALL).await
+    async fn digests_of(&self, replicas: &[Replica]) -> Result<Vec<Digest>> {
+        let mut digests = Vec::with_capacity(replicas.len());
+        for chunk in replicas.chunks(repartition::concurrent_requests(self.node)) {
+            let mut requests = Vec::with_capacity(chunk.len());
+            for replica in chunk {
+                let branch = self.snapshots.branch_for_read(replica.site).await?;
+                requests.push(async move { branch.digest(replica, &KeyRange::ALL).await });
+            }
+            digests.extend(try_join_all(requests).await?);
+        }
+        Ok(digests)
     }
 }

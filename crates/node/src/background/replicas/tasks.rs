@@ -48,9 +48,10 @@ fn start_tasks(manager: &Arc<ReplicaManager>) {
             let weak = Arc::downgrade(manager);
             let wake = manager.node.serving.step_finished.clone();
             let limiter = manager.node.sites.hosts.copy_limiter.clone();
+            let sizer = chunking::BatchSizer::new(&manager.node);
             manager.node.role.spawn_as_coordinator(id, move |job| {
                 job.set_name(&format!("fragment {} on site {}", replica.0, replica.1));
-                chunking::run(backfill::ReplicaTask(replica), weak.clone(), limiter.clone(), wake.clone(), job)
+                chunking::run(backfill::ReplicaTask(replica), weak.clone(), sizer, limiter.clone(), wake.clone(), job)
             });
         }
     }

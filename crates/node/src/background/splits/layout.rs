@@ -14,6 +14,7 @@ use atoll_model::{
 use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, MoveInfo, SchemaChanges as _, SiteInfo as _, TableLock, TableLocks as _,
 };
+use atoll_ports::join::try_join_all;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::task::delay_point;
 use std::collections::BTreeSet;
@@ -27,6 +28,9 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(200);
 /// size.
 pub(super) async fn begin(node: &Arc<NodeContext>, table: &Table, request: LayoutRequest) -> Result<Table> {
     let options = BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() };
+    if !node.sites.regions().is_empty() {
+        Box::pin(await_regional_groups(node, options, table, &request)).await?;
+    }
     loop {
         let outcome = begin_in(node, Txn::begin(node, options), table, request.clone()).await;
         let is_busy = outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotInPrerequisiteState);
@@ -43,6 +47,23 @@ pub(super) async fn begin(node: &Arc<NodeContext>, table: &Table, request: Layou
         }
         txn.commit().await?;
     }
+}
+
+/// Creates the regional groups that a change needs, and waits for their leaders. The table's writers would otherwise
+/// wait for those elections.
+async fn await_regional_groups(
+    node: &Arc<NodeContext>,
+    options: BranchOptions,
+    table: &Table,
+    request: &LayoutRequest,
+) -> Result<()> {
+    let earlier = node.catalog.latest();
+    let step = LayoutStep::Begin(Box::new(request.clone()));
+    // The start of the change reports any error of the request.
+    let _ = Txn::begin(node, options).preview(vec![CatalogCommand::Layout { table: table.name.clone(), step }]).await;
+    let mut created: BTreeSet<SiteId> = node.catalog.latest().sites().regional_groups().map(|group| group.id).collect();
+    created.retain(|group| !earlier.sites().is_group(*group));
+    check_reachable(node, created).await
 }
 
 /// Returns the command that ends a table's change in progress, if that change gives way to a layout change.
@@ -72,7 +93,11 @@ pub(super) async fn begin_in(
         let message = format!("the definition of table \"{}\" has changed since the statement began", table.name);
         return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the statement."));
     };
-    check_reachable(node, target_sites(&started)).await?;
+    // Writers wait meanwhile, and a group that has just defined its targets has responded.
+    let mut unchecked = target_sites(&started);
+    let catalog = txn.catalog();
+    unchecked.retain(|site| started.target_fragments().is_empty() || !catalog.sites().is_group(*site));
+    check_reachable(node, unchecked).await?;
     txn.commit().await?;
     Ok(Arc::unwrap_or_clone(started))
 }
@@ -157,10 +182,12 @@ pub(super) fn target_sites(table: &Table) -> BTreeSet<SiteId> {
 
 /// Checks that all `sites` respond.
 pub(super) async fn check_reachable(node: &NodeContext, sites: BTreeSet<SiteId>) -> Result<()> {
+    let mut checks = Vec::with_capacity(sites.len());
     for site in sites {
-        node.sites.get(site)?.site.in_doubt().await?;
+        let site = node.sites.get(site)?.site;
+        checks.push(async move { site.in_doubt().await.map(drop) });
     }
-    Ok(())
+    try_join_all(checks).await.map(drop)
 }
 
 pub(super) fn initial_move_info(catalog: &Catalog, table: &Table) -> MoveInfo {

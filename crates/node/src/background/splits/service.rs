@@ -63,9 +63,10 @@ impl SplitManager {
                 } else {
                     let task = backfill::RepartitionTask::new(catalog, &head, id);
                     let limiter = self.node.sites.hosts.copy_limiter.clone();
+                    let sizer = chunking::BatchSizer::new(&self.node);
                     role.spawn_as_coordinator(JobId::of("repartition", head.id), move |job| {
                         job.set_name(head.name.as_str());
-                        chunking::run(task.clone(), manager.clone(), limiter.clone(), Arc::default(), job)
+                        chunking::run(task.clone(), manager.clone(), sizer, limiter.clone(), Arc::default(), job)
                     });
                 }
             }

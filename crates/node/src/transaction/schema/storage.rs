@@ -14,7 +14,7 @@ use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::capture::StoredRows;
 use crate::transaction::truncation::has_only_truncated;
-use crate::transaction::write::repartition::replicas_of;
+use crate::transaction::write::repartition::{concurrent_requests, replicas_of};
 use atoll_model::{
     Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
     IndexId, Result, RowPlacement, SiteEngine, SiteId, Table, Value, derived_terms,
@@ -168,18 +168,25 @@ impl StorageChange<'_> {
         }
         let mut definitions = Vec::with_capacity(by_participant.len());
         for replicas in by_participant.into_values() {
-            definitions.push(async move {
-                for replica in replicas {
-                    self.branches.branch_at(replica.site).await?.define(&replica, None).await?;
-                }
-                Ok::<(), Error>(())
-            });
+            definitions.push(self.define_at_participant(replicas));
         }
         join_all(definitions).await.into_iter().collect::<Result<()>>()?;
         for (id, table) in next.tables().updated_since(previous.tables()) {
             if table.is_entry_table() && !previous.tables().contains_key(id) {
                 self.define_table(previous, next, None, table).await?;
             }
+        }
+        Ok(())
+    }
+
+    async fn define_at_participant(&self, replicas: Vec<Replica>) -> Result<()> {
+        for chunk in replicas.chunks(concurrent_requests(self.node)) {
+            let mut definitions = Vec::with_capacity(chunk.len());
+            for replica in chunk {
+                let branch = self.branches.branch_at(replica.site).await?;
+                definitions.push(async move { branch.define(replica, None).await });
+            }
+            join_all(definitions).await.into_iter().collect::<Result<()>>()?;
         }
         Ok(())
     }

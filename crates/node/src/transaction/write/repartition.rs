@@ -25,6 +25,14 @@ use std::sync::Arc;
 /// The rows to write to one replica of a target.
 type ImageBatch = (Replica, Arc<[AfterImage]>);
 
+/// The number of fragments at one participant that get a request at the same time, if the cluster spans regions.
+const MAX_DISTANT_REQUESTS: usize = 16;
+
+/// Returns for how many fragments a repartition sends its requests at once. Within a region, that would only add load.
+pub(crate) fn concurrent_requests(node: &NodeContext) -> usize {
+    if node.sites.regions().are_several() { MAX_DISTANT_REQUESTS } else { 1 }
+}
+
 /// Changes to the target fragments of one table.
 #[derive(Default)]
 pub(crate) struct TargetWrites {
@@ -185,10 +193,18 @@ impl TargetWriter<'_> {
     }
 
     async fn write_batches(&self, batches: Vec<ImageBatch>) -> Result<()> {
-        for (replica, images) in batches {
-            let outcome = self.backfill.write_images(&replica, false, &images).await;
-            self.branches.detect_site_failure(replica.site, outcome)?;
+        for chunk in batches.chunks(concurrent_requests(self.node)) {
+            let mut writes = Vec::with_capacity(chunk.len());
+            for (replica, images) in chunk {
+                writes.push(self.write_batch(replica, images));
+            }
+            join_all(writes).await.into_iter().collect::<Result<()>>()?;
         }
         Ok(())
+    }
+
+    async fn write_batch(&self, replica: &Replica, images: &[AfterImage]) -> Result<()> {
+        let outcome = self.backfill.write_images(replica, false, images).await;
+        self.branches.detect_site_failure(replica.site, outcome)
     }
 }
