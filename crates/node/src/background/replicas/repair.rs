@@ -116,8 +116,14 @@ async fn rebuild(
     let has_member = |replica_site: &&SiteId| {
         catalog.sites().is_group(**replica_site) && catalog.sites().storage_sites(**replica_site).contains(&site)
     };
-    if let Some(group) = fragment.replicas.iter().find(has_member) {
-        return manager.node.sites.hosts.rebuild_member(*group, site, wait).await;
+    // A global table has a copy in each group of the member.
+    let groups: Vec<SiteId> = fragment.replicas.iter().filter(has_member).copied().collect();
+    if !groups.is_empty() {
+        let mut outcome = Ok(());
+        for group in groups {
+            outcome = outcome.and(manager.node.sites.hosts.rebuild_member(group, site, wait).await);
+        }
+        return outcome;
     }
     if catalog.sites().is_group(site) {
         let message = format!("site \"{}\" is a replica group", catalog.sites().name_of(site));

@@ -21,6 +21,8 @@ use tokio::time::Instant;
 pub(super) struct Difference {
     pub(super) table: Arc<Table>,
     pub(super) position: usize,
+    /// The group whose members differ, unless the replicas themselves do.
+    pub(super) group: Option<SiteId>,
     pub(super) fault: Fault,
 }
 
@@ -32,12 +34,15 @@ impl Difference {
 
 /// Compares the members of a group that this node hosts.
 pub(super) async fn members(node: &Arc<NodeContext>, group: SiteId) -> Result<Vec<Difference>> {
-    compare_all(node, &|_, _, fragment| fragment.replicas == [group]).await
+    compare_all(node, Some(group), &|_, table, fragment| {
+        fragment.replicas == [group] || (table.is_global() && fragment.replicas.contains(&group))
+    })
+    .await
 }
 
 /// Compares the replicas of tables with `replication = 'all'`.
 pub(super) async fn write_all_replicas(node: &Arc<NodeContext>) -> Result<Vec<Difference>> {
-    compare_all(node, &|catalog, table, fragment| {
+    compare_all(node, None, &|catalog, table, fragment| {
         let is_plain = |site: &SiteId| catalog.sites().is_stored_embedded(*site) && !catalog.sites().is_group(*site);
         table.leaderless().is_none() && fragment.replicas.len() > 1 && fragment.replicas.iter().all(is_plain)
     })
@@ -47,11 +52,11 @@ pub(super) async fn write_all_replicas(node: &Arc<NodeContext>) -> Result<Vec<Di
 /// Chooses the fragments to compare.
 type Selection<'a> = &'a (dyn Fn(&Catalog, &Table, &Fragment) -> bool + Sync);
 
-async fn compare_all(node: &Arc<NodeContext>, selection: Selection<'_>) -> Result<Vec<Difference>> {
+async fn compare_all(node: &Arc<NodeContext>, group: Option<SiteId>, selection: Selection<'_>) -> Result<Vec<Difference>> {
     let mut differences = vec![];
     for (table, fragment) in select(&node.catalog.latest(), selection) {
         let started = Instant::now();
-        let comparison = Comparison { node, selection, table, fragment };
+        let comparison = Comparison { node, group, selection, table, fragment };
         if !comparison.run(None).await.is_ok_and(|found| found.is_empty()) {
             differences.extend(comparison.run(Some(TableLock::Write)).await?);
         }
@@ -73,6 +78,7 @@ fn select(catalog: &Catalog, selection: Selection<'_>) -> Vec<(RelationId, Fragm
 /// The comparison of one fragment.
 struct Comparison<'a> {
     node: &'a Arc<NodeContext>,
+    group: Option<SiteId>,
     selection: Selection<'a>,
     table: RelationId,
     fragment: FragmentId,
@@ -94,14 +100,14 @@ impl Comparison<'_> {
         if let Some(lock) = lock {
             txn.lock_table(table, lock).await?;
         }
-        let readings = match fragment.replicas[..] {
-            [group] => {
+        let readings = match self.group {
+            Some(group) => {
                 let site = self.node.sites.hosts.local(group).ok_or_else(not_hosted)?;
                 member_digests(&site, &route::replica(table, position, group)?).await?
             }
-            _ => replica_digests(&txn, table, position).await?,
+            None => replica_digests(&txn, table, position).await?,
         };
-        let difference = |fault| Difference { table: table.clone(), position, fault };
+        let difference = |fault| Difference { table: table.clone(), position, group: self.group, fault };
         Ok(find_faults(&readings)?.into_iter().map(difference).collect())
     }
 }

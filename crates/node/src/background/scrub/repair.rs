@@ -21,9 +21,9 @@ enum RebuildUnit {
 
 impl RebuildUnit {
     fn of(catalog: &Catalog, difference: &Difference) -> RebuildUnit {
-        match difference.fragment().replicas[..] {
-            [group] => RebuildUnit::Group(group),
-            _ => RebuildUnit::CoLocated(catalog.tables().root_of(&difference.table).id, difference.position),
+        match difference.group {
+            Some(group) => RebuildUnit::Group(group),
+            None => RebuildUnit::CoLocated(catalog.tables().root_of(&difference.table).id, difference.position),
         }
     }
 }
@@ -37,19 +37,23 @@ pub(super) async fn repair(node: &NodeContext, manager: &ReplicaManager, differe
     }
     let mut findings = vec![];
     for differences in units.values() {
-        let result = rebuild(&catalog, manager, differences).await;
+        let result = rebuild(node, &catalog, manager, differences).await;
         findings.extend(differences.iter().map(|difference| report(&catalog, difference, &result)));
     }
     findings
 }
 
-async fn rebuild(catalog: &Catalog, manager: &ReplicaManager, differences: &[&Difference]) -> Result<()> {
+async fn rebuild(node: &NodeContext, catalog: &Catalog, manager: &ReplicaManager, differences: &[&Difference]) -> Result<()> {
     let first = differences[0];
     let is_only_culprit = |site: &SiteId| differences.iter().all(|difference| difference.fault.site == Some(*site));
     let Some(site) = first.fault.site.filter(is_only_culprit) else {
         let message = "more than one replica may be faulty; run VERIFY to compare them";
         return Err(Error::new(ErrorKind::DataCorrupted, message));
     };
+    // The site may be a member of several groups that have a copy of a global table.
+    if let Some(group) = first.group {
+        return node.sites.hosts.rebuild_member(group, site, true).await;
+    }
     let command = Repair::Rebuild {
         table: Some(first.table.name.clone()),
         fragment: first.fragment().name.clone(),
