@@ -135,7 +135,12 @@ pub(crate) struct BatchSizer {
 
 impl Default for BatchSizer {
     fn default() -> Self {
-        BatchSizer { rows: INITIAL_CHUNK_ROWS.min(max_chunk_rows()), overhead: Duration::ZERO, is_distant: false, slow_chunk: None }
+        BatchSizer {
+            rows: INITIAL_CHUNK_ROWS.min(max_chunk_rows()),
+            overhead: Duration::ZERO,
+            is_distant: false,
+            slow_chunk: None,
+        }
     }
 }
 

@@ -52,7 +52,11 @@ pub(super) async fn write_all_replicas(node: &Arc<NodeContext>) -> Result<Vec<Di
 /// Chooses the fragments to compare.
 type Selection<'a> = &'a (dyn Fn(&Catalog, &Table, &Fragment) -> bool + Sync);
 
-async fn compare_all(node: &Arc<NodeContext>, group: Option<SiteId>, selection: Selection<'_>) -> Result<Vec<Difference>> {
+async fn compare_all(
+    node: &Arc<NodeContext>,
+    group: Option<SiteId>,
+    selection: Selection<'_>,
+) -> Result<Vec<Difference>> {
     let mut differences = vec![];
     for (table, fragment) in select(&node.catalog.latest(), selection) {
         let started = Instant::now();

@@ -43,7 +43,12 @@ pub(super) async fn repair(node: &NodeContext, manager: &ReplicaManager, differe
     findings
 }
 
-async fn rebuild(node: &NodeContext, catalog: &Catalog, manager: &ReplicaManager, differences: &[&Difference]) -> Result<()> {
+async fn rebuild(
+    node: &NodeContext,
+    catalog: &Catalog,
+    manager: &ReplicaManager,
+    differences: &[&Difference],
+) -> Result<()> {
     let first = differences[0];
     let is_only_culprit = |site: &SiteId| differences.iter().all(|difference| difference.fault.site == Some(*site));
     let Some(site) = first.fault.site.filter(is_only_culprit) else {

@@ -2,7 +2,8 @@
 //!
 //! Invariants under test: lost packets move no role and fail no statement. A commit on a region's own rows takes no
 //! round trip in the primary region, and one elsewhere. When any region is cut off, the others commit again within
-//! [`FAILOVER_TIMEOUT`]. The roles return to the primary region afterwards.
+//! [`FAILOVER_TIMEOUT`]. The roles return to the primary region afterwards. A region that stays cut off can be given
+//! up, which loses only the rows that it alone stores.
 
 use std::time::Duration;
 
@@ -81,6 +82,18 @@ fn survives_a_cut(console: &mut Console, lost: u16) -> Result<(), String> {
     await_roles_in_primary_region(console)
 }
 
+fn gives_up_a_region(console: &mut Console, lost: u16) -> Result<(), String> {
+    let region = region_name(lost, NODES);
+    console.query(PRIMARY, &format!("CREATE TABLE safe (id int) WITH (region = '{region}', survive = 'region')"))?;
+    console.query(PRIMARY, "INSERT INTO safe VALUES (1)")?;
+    (1..=NODES).filter(|node| *node != lost).for_each(|node| console.cluster.set_links(lost, node, Link::Cut));
+    console.await_number(PRIMARY, "SELECT count(*) FROM atoll.nodes WHERE state = 'down'", 1)?;
+    console.query(PRIMARY, &format!("ACCEPT DATA LOSS IN REGION {region}"))?;
+    console.await_number(PRIMARY, &format!("SELECT count(*) FROM t{lost}"), 0)?;
+    console.await_number(PRIMARY, "SELECT count(*) FROM safe", 1)?;
+    console.await_number(PRIMARY, &update(PRIMARY), 1)
+}
+
 fn simulate(seed: u64) -> Result<u64, String> {
     let mut world = World::new(seed, fixed_latency(Duration::from_micros(200)));
     world.set_distance(Some(DISTANCE));
@@ -101,6 +114,7 @@ fn simulate(seed: u64) -> Result<u64, String> {
     keeps_its_roles_despite_lost_packets(console)?;
     survives_a_cut(console, 3)?;
     survives_a_cut(console, PRIMARY)?;
+    gives_up_a_region(console, 3)?;
     Ok(console.cluster.elapsed().as_secs())
 }
 

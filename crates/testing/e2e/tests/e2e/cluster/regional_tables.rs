@@ -16,7 +16,7 @@ fn in_region(node: &Node, region: &str) -> Settings {
 }
 
 /// Starts a node in each of `regions`, and returns once each leads its regional group.
-fn start(regions: &[&str]) -> (Cluster, Client) {
+pub(super) fn start(regions: &[&str]) -> (Cluster, Client) {
     let cluster = Cluster::start_with(regions.len(), &|node| in_region(node, regions[node.id - 1]));
     let mut client = connect(cluster.node(1));
     let sql = "SELECT count(*) FROM atoll.groups WHERE name ~ '_group_' AND problem IS NULL";
@@ -25,7 +25,7 @@ fn start(regions: &[&str]) -> (Cluster, Client) {
 }
 
 /// Returns `region,stored_in` for each region of a table.
-fn placement(client: &mut Client, table: &str) -> Vec<String> {
+pub(super) fn placement(client: &mut Client, table: &str) -> Vec<String> {
     rows(client, &placement_query(table))
 }
 
@@ -34,11 +34,11 @@ fn placement_query(table: &str) -> String {
 }
 
 /// Repeats a statement until it succeeds.
-fn retry(cluster: &Cluster, sql: &str) -> io::Result<()> {
+pub(super) fn retry(cluster: &Cluster, sql: &str) -> io::Result<()> {
     cluster.eventually(sql, |client| client.query(sql).map(|_| true))
 }
 
-fn wait_until(cluster: &Cluster, sql: &str) -> io::Result<()> {
+pub(super) fn wait_until(cluster: &Cluster, sql: &str) -> io::Result<()> {
     cluster.eventually(sql, |client| Ok(client.query(sql)?.scalar() == Some("t")))
 }
 
