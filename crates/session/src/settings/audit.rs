@@ -209,7 +209,7 @@ pub(crate) fn is_audit_setting(name: &str) -> bool {
 }
 
 /// Returns true for a setting that a session cannot change once it has started.
-pub(crate) fn is_fixed_at_start(name: &str) -> bool {
+pub(super) fn is_fixed_at_start(name: &str) -> bool {
     name.eq_ignore_ascii_case(CONNECTIONS) || name.eq_ignore_ascii_case(DISCONNECTIONS)
 }
 

@@ -21,7 +21,7 @@ mod values;
 
 pub(crate) use audit::ROLE as AUDIT_ROLE_SETTING;
 pub use audit::check_audit_classes;
-pub(crate) use audit::{AuditClass, AuditClasses, AuditLevel, AuditPolicy, is_audit_setting, is_fixed_at_start};
+pub(crate) use audit::{AuditClass, AuditClasses, AuditLevel, AuditPolicy, is_audit_setting};
 pub(crate) use builtin::{BLOCKING_DDL, ONLINE_DDL_THRESHOLD};
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use describe::description;
@@ -179,7 +179,7 @@ impl Settings {
     /// # Errors
     /// `UndefinedObject`, or `InvalidParameterValue` for a value that Atoll does not support.
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
-        if is_fixed_at_start(name) && self.is_superuser() {
+        if audit::is_fixed_at_start(name) && self.is_superuser() {
             let message = format!("parameter \"{name}\" cannot be set after connection start");
             return Err(Error::new(ErrorKind::CantChangeParameter, message).hint("Use ALTER ROLE ... SET."));
         }
@@ -550,8 +550,8 @@ impl Settings {
         let is_superuser = self.values.insert("is_superuser", "on".into());
         let result = defaults.into_iter().try_for_each(|default| {
             match self.set_initial(&default.name, Some(&default.value)) {
-                // Earlier releases have stored any name and value with this prefix.
-                Err(error) if audit::has_prefix(&default.name) => {
+                // Earlier releases have stored any name and value with these prefixes.
+                Err(error) if audit::has_prefix(&default.name) || cron::is_cron_setting(&default.name) => {
                     tracing::warn!(%error, "ignoring a stored setting of a role or database");
                     Ok(())
                 }

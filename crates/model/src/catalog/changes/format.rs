@@ -4,11 +4,11 @@
 
 use crate::catalog::objects::access::roles::is_predefined;
 use crate::catalog::objects::namespace::{are_initial_databases, are_initial_schemas};
-use crate::catalog::objects::stored_settings::is_new_in_format_12;
+use crate::catalog::objects::stored_settings::setting_format;
 use crate::catalog::queries::tags::newest;
 use crate::{
     BLOBS_TABLE, CATALOG_FORMAT, CLUSTER_SETTINGS_FORMAT, Catalog, DatabaseId, PRELOADED_EXTENSIONS, Privileges,
-    RelationName, RoleLimit, SchemaId, Securable, Tag,
+    RelationName, SchemaId, Securable, Tag,
 };
 
 impl Catalog {
@@ -16,13 +16,10 @@ impl Catalog {
     /// catalog that uses no newer features.
     pub fn written_format(&self) -> u32 {
         let mut defaults = self.session_defaults.iter().map(|default| default.name.as_str());
+        let settings_format = self.session_defaults.iter().filter_map(|own| setting_format(&own.name, &own.value)).max();
         let minimum = newest(&[
-            (13, self.session_defaults.iter().any(|default| RoleLimit::named(&default.name).is_some())),
+            (13, settings_format == Some(13)),
             (13, self.cluster_settings.need_format_13()),
-            (
-                13,
-                self.session_defaults.iter().any(|own| matches!(&*own.name, "log_connections" | "log_disconnections")),
-            ),
             (13, self.host_rules.is_some()),
             (13, self.sites.regional_groups().next().is_some()),
             (13, self.standby.is_some() || self.change_log.as_ref().is_some_and(|log| log.parent.is_some())),
@@ -35,7 +32,7 @@ impl Catalog {
             (12, !self.auxiliaries.is_empty()),
             (12, self.databases.values().any(|database| database.is_template)),
             (12, !self.publications.is_empty() || !self.table_publishing.is_empty()),
-            (12, self.session_defaults.iter().any(|default| is_new_in_format_12(&default.name, &default.value))),
+            (12, settings_format == Some(12)),
             (11, self.cluster_settings.need_format_11()),
             (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
             (11, self.roles.values().any(|role| role.connection_limit.is_some())),

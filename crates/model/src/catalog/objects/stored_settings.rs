@@ -1,4 +1,4 @@
-//! The settings that release 0.4.0 can apply. It fails on any other that is stored for a role, database or routine.
+//! The settings that earlier releases can apply. They fail on any other that is stored for a role, database or routine.
 
 const SETTINGS_OF_FORMAT_11: &str = "\
     DateStyle IntervalStyle TimeZone application_name bytea_output check_function_bodies client_encoding \
@@ -20,8 +20,27 @@ const SETTINGS_OF_FORMAT_11: &str = "\
     synchronize_seqscans synchronous_commit temp_buffers track_functions transaction_deferrable \
     transaction_isolation transaction_read_only transaction_timeout work_mem xmloption";
 
+/// The settings with the reserved prefix `atoll.` that release 0.5.0 has.
+const ATOLL_SETTINGS_OF_FORMAT_12: &str = "\
+    cache_ttl check_ctid_ranges distribute executor explain_internal forwarding last_write local_reads \
+    read_consistency relay report_writes request_id session_clock small_plans";
+
+/// Returns the catalog format that has introduced a stored setting, if that is a recent one.
+pub(crate) fn setting_format(name: &str, value: &str) -> Option<u32> {
+    is_new_in_format_13(name).then_some(13).or(is_new_in_format_12(name, value).then_some(12))
+}
+
+/// Returns true if a reader of catalog format 12 does not know a setting, or cannot change it.
+fn is_new_in_format_13(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    match name.strip_prefix("atoll.") {
+        Some(own) => !ATOLL_SETTINGS_OF_FORMAT_12.split(' ').any(|known| known == own),
+        None => matches!(&*name, "log_connections" | "log_disconnections"),
+    }
+}
+
 /// Returns true if a reader of catalog format 11 does not know a setting, or rejects its value.
-pub(crate) fn is_new_in_format_12(name: &str, value: &str) -> bool {
+fn is_new_in_format_12(name: &str, value: &str) -> bool {
     if name == "default_text_search_config" {
         // A user-defined configuration is stored with its schema.
         return value.contains('.') && !value.to_ascii_lowercase().contains("pg_catalog");

@@ -3,7 +3,7 @@
 //! Invariant: an object's tags depend only on its own entries in the catalog, on the database of its schema, and on the
 //! types of the columns that it references.
 
-use crate::catalog::objects::stored_settings::is_new_in_format_12;
+use crate::catalog::objects::stored_settings::setting_format;
 use crate::catalog::objects::tag::words;
 use crate::{
     CLUSTER_SETTINGS_FORMAT, Catalog, CollationRef, Collations, Column, EXACT_TYPES_FORMAT, Fragmentation, Generated,
@@ -27,9 +27,7 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
     }
     if let Some(routine) = catalog.routines.get(&id) {
         tags.extend(routine.aggregate_modes().any(|own| own.inverse.is_some()).then_some(Tag::Format(11)));
-        tags.extend(
-            routine.settings.iter().any(|(name, value)| is_new_in_format_12(name, value)).then_some(Tag::Format(12)),
-        );
+        tags.extend(routine.settings.iter().filter_map(|(name, value)| setting_format(name, value)).map(Tag::Format));
         tags.extend(routine.types().filter_map(type_tag));
     }
     if let Some(ty) = catalog.types.get(&id) {

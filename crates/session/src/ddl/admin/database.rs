@@ -344,11 +344,6 @@ fn change_default(
         Some(limit) => settings::check_role_limit(limit, value.as_deref(), probe.is_superuser(), database.is_some())?,
         None => {
             probe.set_initial(name, value.as_deref())?;
-            // An earlier release would refuse the logins that have such a default.
-            if settings::is_fixed_at_start(name) && value.is_some() && !binder.is_upgraded {
-                let message = format!("parameter \"{name}\" cannot be stored until all nodes run this release");
-                return Err(Error::unsupported(message));
-            }
             value
         }
     };

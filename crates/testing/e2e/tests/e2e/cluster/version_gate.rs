@@ -9,8 +9,20 @@ use atoll_e2e::sql_helpers::{expect_sql_error, rows, verify_findings};
 use std::process::Command;
 
 /// Statements that need a catalog format or a message that the last release lacks.
-const NEW_STATEMENTS: [&str; 2] =
-    ["ALTER TABLE parent ATTACH PARTITION reordered FOR VALUES IN (1)", "SELECT pg_current_snapshot()"];
+const NEW_STATEMENTS: [&str; 12] = [
+    "ALTER TABLE parent ATTACH PARTITION reordered FOR VALUES IN (1)",
+    "SELECT pg_current_snapshot()",
+    "ALTER ROLE ALL SET atoll.blocking_ddl = 'warn'",
+    "ALTER ROLE ALL SET log_connections = on",
+    "ALTER ROLE atoll SET atoll.cpu_share = 50",
+    "CREATE FUNCTION stale() RETURNS int SET atoll.max_staleness = '1s' RETURN 1",
+    "ALTER CLUSTER SET split_threshold = off",
+    "ALTER CLUSTER SET host_rules = 'host all all all trust'",
+    "CREATE TABLE prices (id int PRIMARY KEY) WITH (replication = 'global')",
+    "CREATE TABLE logins (created timestamptz PRIMARY KEY) WITH (ttl_column = 'created')",
+    "CREATE EXTENSION cube",
+    "CREATE EXTENSION pg_cron",
+];
 
 #[test]
 #[ignore = "needs the last release: scripts/test --upgrade"]
