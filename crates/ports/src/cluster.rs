@@ -23,7 +23,7 @@ pub use transaction::{
 
 use crate::branch_options::Isolation;
 use crate::site::PreparedBranch;
-use atoll_model::{FragmentId, NodeId, RelationName, SiteId, Timestamp};
+use atoll_model::{Error, FragmentId, NodeId, RelationName, SiteId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::time::Duration;
@@ -34,6 +34,12 @@ use std::time::Duration;
 pub enum Release {
     /// Release 0.6.0.
     V0_6,
+}
+
+/// Returns the error for a statement that needs all nodes to run this release.
+pub fn awaits_upgrade() -> Error {
+    Error::unsupported("this statement is not supported until the upgrade of the cluster is complete")
+        .hint("Upgrade and start all nodes first.")
 }
 
 /// What a node of a primary has found when it checked whether a standby has been promoted.

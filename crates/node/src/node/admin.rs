@@ -11,7 +11,9 @@ use crate::shared::private_storage;
 use crate::transaction::prepared;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, DatabaseId, Error, ErrorKind, RelationName, Result, SiteId};
-use atoll_ports::cluster::{FenceCheck, Maintenance, MoveRequest, PreparedTransaction, RebalanceRequest, Release};
+use atoll_ports::cluster::{
+    FenceCheck, Maintenance, MoveRequest, PreparedTransaction, RebalanceRequest, Release, awaits_upgrade,
+};
 use atoll_ports::group::GroupElection;
 use atoll_ports::repair::Repair;
 use atoll_ports::verify::VerifyEvent;
@@ -106,8 +108,7 @@ impl Maintenance for Admin {
         let group_id = group_id.ok_or_else(|| missing("replica group", group))?;
         let member_id = sites.named(member).map(|site| site.id).ok_or_else(|| missing("site", member))?;
         if !self.node.role.all_nodes_run(Release::V0_6) {
-            let message = "cannot cancel a rebuild until all nodes have been upgraded";
-            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+            return Err(awaits_upgrade());
         }
         self.node.sites.hosts.cancel_rebuild(group_id, member_id, is_cancelled).await
     }

@@ -3,8 +3,8 @@
 //! Invariant: until all nodes run a release, a transaction stores no catalog that the previous one would reject.
 
 use crate::cluster::role::ClusterRole;
-use atoll_model::{Catalog, Error, Result};
-use atoll_ports::cluster::Release;
+use atoll_model::{Catalog, Result};
+use atoll_ports::cluster::{Release, awaits_upgrade};
 
 /// The newest catalog format that release 0.5.0 reads.
 const CATALOG_FORMAT_OF_0_5: u32 = 12;
@@ -20,10 +20,4 @@ pub(super) fn check_catalog(role: &ClusterRole, base: &Catalog, next: &Catalog) 
     }
     let detail = format!("The statement needs catalog format {}, which release 0.5.0 cannot read.", next.format());
     Err(awaits_upgrade().detail(detail))
-}
-
-/// Returns the error for a statement that needs all nodes to run this release.
-pub(crate) fn awaits_upgrade() -> Error {
-    Error::unsupported("this statement is not supported until the upgrade of the cluster is complete")
-        .hint("Upgrade and start all nodes first.")
 }

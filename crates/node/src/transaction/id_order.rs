@@ -17,7 +17,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::transaction_status::FIRST_ID;
 use atoll_model::{Catalog, CommitTime, DatabaseId, Error, ErrorKind, Result, SqlType, Table, Tag, Value};
 use atoll_ports::cluster::{
-    CatalogAccess as _, FragmentRef, Release, RowReads as _, SnapshotControl as _, SnapshotIds,
+    CatalogAccess as _, FragmentRef, Release, RowReads as _, SnapshotControl as _, SnapshotIds, awaits_upgrade,
 };
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use atoll_protocol::Incarnation;
@@ -224,7 +224,7 @@ async fn hidden_ids(node: &Arc<NodeContext>, last: u64, at: CommitTime) -> Resul
 pub(super) async fn describe_snapshot(txn: &Txn, database: DatabaseId) -> Result<Arc<SnapshotIds>> {
     let node = &txn.node;
     if !node.role.all_nodes_run(Release::V0_6) {
-        return Err(super::formats::awaits_upgrade());
+        return Err(awaits_upgrade());
     }
     let at = timestamp::of_statement(txn).await?;
     let known = txn.snapshot_state.timestamp.lock().described.clone();

@@ -16,7 +16,8 @@ impl Catalog {
     /// catalog that uses no newer features.
     pub fn written_format(&self) -> u32 {
         let mut defaults = self.session_defaults.iter().map(|default| default.name.as_str());
-        let settings_format = self.session_defaults.iter().filter_map(|own| setting_format(&own.name, &own.value)).max();
+        let settings_format =
+            self.session_defaults.iter().filter_map(|own| setting_format(&own.name, &own.value)).max();
         let minimum = newest(&[
             (13, settings_format == Some(13)),
             (13, self.cluster_settings.need_format_13()),

@@ -8,6 +8,7 @@ use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ExtensionVersion, NamespaceCommand, ObjectCommand, ObjectId,
     PRELOADED_EXTENSIONS, Privileges, RelationId, RelationName, Result, Securable,
 };
+use atoll_ports::cluster::awaits_upgrade;
 use atoll_query::access::Identity;
 use atoll_query::names::is_system_schema;
 use atoll_query::packages::{Control, Origin, Package};
@@ -105,10 +106,7 @@ fn denied(name: &str, verb: &str, is_trusted: bool) -> Error {
 
 /// Earlier releases know neither `cube` nor the versions and members of extensions.
 pub(super) fn check_upgraded(binder: &Binder<'_>) -> Result<()> {
-    if binder.is_upgraded {
-        return Ok(());
-    }
-    Err(Error::new(ErrorKind::NotInPrerequisiteState, "this use of extensions needs all nodes to be upgraded"))
+    if binder.is_upgraded { Ok(()) } else { Err(awaits_upgrade()) }
 }
 
 pub(crate) fn missing_requirement(name: &str) -> Error {
