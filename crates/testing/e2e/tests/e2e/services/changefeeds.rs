@@ -132,6 +132,19 @@ fn rows_that_leave_or_join_with_a_partition_are_published() {
 }
 
 #[test]
+fn constant_column_that_is_filled_for_an_index_gives_no_events() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY); INSERT INTO t VALUES (1), (2); CREATE CHANGEFEED f FOR t INTO changes;
+         SET atoll.online_ddl_threshold = 0; SET atoll.blocking_ddl = error;
+         ALTER TABLE t ADD n int DEFAULT 5, ADD UNIQUE (n, k); DELETE FROM t WHERE k = 1",
+    );
+    take_events(&mut client, &["d|{k:1}|{k:1,n:5}"]);
+}
+
+#[test]
 fn later_ddl_of_a_transaction_does_not_alter_its_events() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);

@@ -84,6 +84,52 @@ fn failures_leave_the_old_table(first: &dyn Server, second: &dyn Server) {
     assert_verified(&mut other);
 }
 
+/// The last constraint reaches the [`GATE`] once the columns are filled and indexed.
+fn constant_columns_cover_concurrent_rows(first: &dyn Server, second: &dyn Server) {
+    let mut other = connect(second);
+    for (default, expected) in [("NULL", "0"), ("5", "200")] {
+        run(&mut other, TABLE);
+        let change = format!("ALTER TABLE t ADD c int DEFAULT {default}, ADD UNIQUE (c, v), ADD CHECK (gate(v) > -9)");
+        let result = while_paused(first, &mut connect_online(first), &change, || {
+            run(&mut other, "INSERT INTO t VALUES (0, '0', 0); DELETE FROM t WHERE id = 1");
+            run(&mut other, "UPDATE t SET v = -2 WHERE id = 2; UPDATE t SET id = -3 WHERE id = 3");
+        });
+        assert_eq!(sqlstate(result), None);
+        assert_eq!(rows(&mut other, "SELECT count(c) FROM t"), [expected]);
+        assert_verified(&mut other);
+    }
+    assert_eq!(rows(&mut other, "SELECT id FROM t WHERE c = 5 AND v < 4 ORDER BY v"), ["2", "0", "-3"]);
+}
+
+/// Only the row of a concurrent writer gets another value, and thereby loses its child.
+fn changed_referenced_value_is_validated(server: &dyn Server) {
+    let mut other = connect(server);
+    let mut client = connect_online(server);
+    run(&mut other, &format!("{TABLE}; CREATE TABLE child (n text REFERENCES t (n))"));
+    run(&mut client, "RESET atoll.blocking_ddl");
+    let change = "ALTER TABLE t ALTER n TYPE varchar(3), ADD CHECK (gate(v) > -9)";
+    let result = while_paused(server, &mut client, change, || {
+        run(&mut other, "INSERT INTO t VALUES (0, 'new ', 0); INSERT INTO child VALUES ('new ')");
+    });
+    assert_eq!(sqlstate(result).as_deref(), Some("23503"));
+    run(&mut other, "DELETE FROM child; DELETE FROM t WHERE id = 0");
+    run(&mut connect_online(server), change);
+    run(&mut other, "DROP TABLE child");
+}
+
+fn replaced_function_fails_the_statement(server: &dyn Server) {
+    let mut other = connect(server);
+    let define = |body: &str| format!("CREATE OR REPLACE FUNCTION scaled(int) RETURNS int LANGUAGE sql RETURN {body}");
+    run(&mut other, &format!("{TABLE}; {}", define("$1 * 10")));
+    let change = "ALTER TABLE t ALTER n TYPE int USING scaled(v), ADD CHECK (gate(v) > -9)";
+    let result = while_paused(server, &mut connect_online(server), change, || {
+        run(&mut other, &define("-$1"));
+        run(&mut other, "INSERT INTO t VALUES (0, '0', 1)");
+    });
+    assert_eq!(sqlstate(result).as_deref(), Some("40001"));
+    assert_eq!(rows(&mut other, COLUMNS), OLD_COLUMNS);
+}
+
 /// Widens a key whose sequence is exhausted.
 fn widening_keeps_rows(first: &dyn Server, second: &dyn Server) -> io::Result<()> {
     let mut client = connect_online(first);
@@ -140,11 +186,21 @@ fn works_in_a_standalone_server() -> io::Result<()> {
 }
 
 #[test]
+fn dependents_stay_right_during_a_fill() {
+    let atoll = Atoll::start();
+    run(&mut connect(&atoll), GATE);
+    replaced_function_fails_the_statement(&atoll);
+    constant_columns_cover_concurrent_rows(&atoll, &atoll);
+    changed_referenced_value_is_validated(&atoll);
+}
+
+#[test]
 fn works_across_nodes() -> io::Result<()> {
     let cluster = Cluster::start(3);
     run(&mut connect(cluster.node(1)), GATE);
     failures_leave_the_old_table(cluster.node(2), cluster.node(3));
     cluster.set_default_layout("spread");
+    constant_columns_cover_concurrent_rows(cluster.node(2), cluster.node(3));
     widening_keeps_rows(cluster.node(2), cluster.node(3))?;
     concurrent_writes_are_converted(cluster.node(2), cluster.node(3))
 }

@@ -21,7 +21,7 @@ const TABLE: &str = "changing_columns";
 /// The keys, which are also the values.
 const NUMBERS: [i16; 12] = [i16::MIN, i16::MIN + 1, -300, -2, -1, 0, 1, 2, 3, 300, i16::MAX - 1, i16::MAX];
 
-const CHANGES: [&str; 12] = [
+const CHANGES: [&str; 13] = [
     "ALTER v TYPE smallint USING v::smallint",
     "ALTER v TYPE int USING v::int",
     "ALTER v TYPE bigint USING v::bigint",
@@ -33,7 +33,8 @@ const CHANGES: [&str; 12] = [
     "ADD IF NOT EXISTS copy text GENERATED ALWAYS AS (note || '!') STORED",
     "ADD IF NOT EXISTS token uuid NOT NULL DEFAULT gen_random_uuid() UNIQUE",
     "ADD IF NOT EXISTS number serial",
-    "DROP IF EXISTS copy, DROP IF EXISTS token, DROP IF EXISTS number",
+    "DROP IF EXISTS fixed, ADD fixed int DEFAULT 1, ADD UNIQUE (fixed, id)",
+    "DROP IF EXISTS copy, DROP IF EXISTS token, DROP IF EXISTS number, DROP IF EXISTS fixed",
 ];
 
 /// Each leaves a primary key or a unique constraint on `id`.
