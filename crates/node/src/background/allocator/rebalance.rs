@@ -12,8 +12,10 @@ use super::{
 use crate::background::replicas;
 use crate::cluster::term::{NodeRequest, term_ended};
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, NodeId, Result};
-use atoll_ports::cluster::{NodeInfo, RebalanceRequest};
+use crate::shared::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, NodeId, Result, probes};
+use atoll_ports::cluster::{CatalogAccess as _, NodeInfo, RebalanceRequest, SchemaChanges as _};
 use atoll_ports::task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -269,15 +271,30 @@ fn drained_nodes_command(catalog: &Catalog, change: impl Fn(&mut BTreeSet<NodeId
 }
 
 /// Drops the sites of a drained node and removes it from the cluster.
+///
+/// The coordinator gives a site to every member that has none. The catalog therefore stays locked during the removal,
+/// or the new site would outlive its node.
 async fn remove_node(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
-    change_catalog(node, |catalog| {
-        let drops =
-            embedded_sites_of(catalog, leaving).map(|site| CatalogCommand::DropSite { name: site.name.clone() });
-        Ok(drops.chain(drained_nodes_command(catalog, |nodes| nodes.retain(|node| *node != leaving))).collect())
-    })
-    .await?;
     let term = node.role.term.as_ref().ok_or_else(not_clustered_error)?;
+    let _catalog_lock = loop {
+        change_catalog(node, |catalog| {
+            let drops =
+                embedded_sites_of(catalog, leaving).map(|site| CatalogCommand::DropSite { name: site.name.clone() });
+            Ok(drops.chain(drained_nodes_command(catalog, |nodes| nodes.retain(|node| *node != leaving))).collect())
+        })
+        .await?;
+        let txn = Txn::begin(node, maintenance_options());
+        txn.lock_definitions(&[]).await?;
+        if embedded_sites_of(&txn.catalog(), leaving).next().is_none() {
+            break txn;
+        }
+        probes::rare("removal: the node has got a new site");
+    };
     term.links().remove_node(leaving).await?;
     term.expel(leaving);
+    // Raft's leader may be another node. A node that has removed itself may never get the entry.
+    while !term.has_ended() && node.sites.nodes().iter().any(|info| info.node == leaving && !info.is_local) {
+        sleep(POLL_INTERVAL).await;
+    }
     Ok(())
 }

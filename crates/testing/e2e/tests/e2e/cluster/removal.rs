@@ -1,8 +1,12 @@
-//! Tests that `REMOVE NODE` needs no retry if the node crashed too recently to be reported as down.
+//! Tests that `REMOVE NODE` needs no retry if the node crashed too recently to be reported as down, and that it
+//! leaves no site behind.
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Server;
+use atoll_e2e::sql_helpers::{await_query_result, connect, rows};
+use atoll_e2e::wire::{Client, Error};
+use std::thread;
 
 fn remove_after_crash(on_replica_down: &str) -> TestResult {
     let mut cluster = Cluster::start_unreplicated(3);
@@ -37,4 +41,33 @@ fn removes_crashed_node_whose_replicas_are_stale() -> TestResult {
 #[test]
 fn removes_crashed_node_whose_replicas_are_still_serving() -> TestResult {
     remove_after_crash("refuse")
+}
+
+/// Competes for the catalog lock until `node` has no sites, and then gives it one. Fails once the node is removed.
+fn replace_last_site(client: &mut Client, node: usize) -> Result<(), Error> {
+    loop {
+        client.query(&format!("BEGIN; CREATE SITE late ENGINE embedded OPTIONS (node '{node}')"))?;
+        if client.query(&format!("SELECT count(*) FROM atoll.sites WHERE node = {node}"))?.scalar() == Some("1") {
+            return client.query("COMMIT").map(drop);
+        }
+        client.query("ROLLBACK")?;
+    }
+}
+
+#[test]
+fn site_that_is_created_during_a_removal_does_not_outlive_its_node() -> TestResult {
+    let cluster = Cluster::start_unreplicated(3);
+    let coordinator = cluster.coordinator()?;
+    let leaving = coordinator % 3 + 1;
+    let mut rival = connect(cluster.node(coordinator));
+    let rival = thread::spawn(move || replace_last_site(&mut rival, leaving).is_ok());
+    let admin = &mut connect(cluster.node(coordinator));
+    // The rival can make the statement time out.
+    while let Err(error) = admin.query(&format!("REMOVE NODE {leaving}")) {
+        assert!(matches!(&error, Error::Sql { sqlstate, .. } if sqlstate == "55P03"), "{error}");
+    }
+    rival.join().expect("the rival should not panic");
+    await_query_result(admin, "SELECT count(*) FROM atoll.nodes", &["2"]);
+    assert_eq!(rows(admin, &format!("SELECT name FROM atoll.sites WHERE node = {leaving}")), [""; 0]);
+    Ok(())
 }
