@@ -181,8 +181,7 @@ async fn start_without_listeners(
     let tls = components::peer_tls(config)?;
     let Runtimes { statements, background, event_loop } = runtimes;
     let event_loop_handle = event_loop.as_ref().map(|event_loop| event_loop.handle().clone());
-    let create_engine =
-        || components::embedded_engine(&store, participant(me), MemorySizes::of(config).columns.0);
+    let create_engine = || components::embedded_engine(&store, participant(me), MemorySizes::of(config).columns.0);
     let engine = statement_runtime::create_on(&statements, create_engine)?;
     crate::gauges::watch_segments(Arc::downgrade(&engine));
     let options = tcp::Options {
