@@ -23,6 +23,7 @@ mod prepared;
 mod read_locks;
 mod readiness;
 mod regional_spreading;
+mod regional_queries;
 mod regional_tables;
 mod regions;
 mod relay;
