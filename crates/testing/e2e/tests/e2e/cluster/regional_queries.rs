@@ -28,10 +28,7 @@ fn values_pass_through_equalities_to_skip_fragments() {
         run(client, "INSERT INTO b SELECT t, id FROM a WHERE id % 3 > 0; INSERT INTO c SELECT upper(name), id FROM a");
         run(client, "INSERT INTO c SELECT name, id FROM a");
     }
-    run(
-        client,
-        "CREATE COLLATION public.folded (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
-    );
+    run(client, "CREATE COLLATION public.folded (provider = icu, locale = 'und-u-ks-level2', deterministic = false)");
     // Each case has the most fragments of its sharded table that it may read. With 6, it must read them all.
     for (tables, most) in [
         ("a JOIN b x ON x.t = a.t WHERE a.t = 1", 1),
@@ -66,7 +63,9 @@ fn values_pass_through_equalities_to_skip_fragments() {
         for executor in ["executor = rows", "small_plans = off"] {
             let (found, plan) = result("sharded", executor);
             assert_eq!(found, expected, "{query} with {executor}");
-            let count = plan.iter().find_map(|line| line.split_once("Fragments of ")?.1.split_once(": ")?.1.split_once(" of 6")?.0.parse().ok());
+            let count = plan.iter().find_map(|line| {
+                line.split_once("Fragments of ")?.1.split_once(": ")?.1.split_once(" of 6")?.0.parse().ok()
+            });
             let is_expected = count.is_some_and(|count: usize| count <= most && (count == 6) == (most == 6));
             assert!(is_expected, "{query} with {executor}: {plan:#?}");
         }
