@@ -18,11 +18,16 @@ use atoll_storage::Store;
 /// The delay between attempts to catch up with the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Lets the store use the formats of this release once the cluster cannot return to an earlier one. Never returns.
-pub(super) async fn allow_store_formats(consensus: &Consensus, store: &Store) {
+/// Waits until the cluster cannot return to an earlier release.
+pub(super) async fn wait_for_upgrade(consensus: &Consensus) {
     while !consensus.all_nodes_run(Release::V0_6) {
         tokio::time::sleep(RETRY_DELAY).await;
     }
+}
+
+/// Lets the store use the formats of this release once the upgrade is complete. Never returns.
+pub(super) async fn allow_store_formats(consensus: &Consensus, store: &Store) {
+    wait_for_upgrade(consensus).await;
     store.allow_ingested_changes();
     std::future::pending().await
 }

@@ -147,6 +147,10 @@ impl Startup {
         joiner.with_wait_reason(waiting::for_conversion, releases::prepare_cluster(&consensus, &self.marks)).await?;
         self.engine.store().allow_large_values();
         consensus::complete_upgrade(&consensus);
+        if self.config.witness {
+            // Its role cannot be recorded before, so the coordinator would give it a site and rows.
+            joiner.with_wait_reason(waiting::for_upgrade, releases::wait_for_upgrade(&consensus)).await;
+        }
 
         let handler = ReportHandler { consensus: consensus.clone(), examiner: self.process.clone() };
         self.services.resets.set(Arc::new(handler));

@@ -101,6 +101,12 @@ pub(super) fn for_conversion() -> Error {
         .hint("Start the other nodes on this release.")
 }
 
+/// Returns the reason for a witness in a cluster that can still have nodes of an earlier release.
+pub(super) fn for_upgrade() -> Error {
+    Error::new(ErrorKind::CannotConnectNow, "this witness is waiting for the upgrade of its cluster")
+        .hint("Upgrade and start all nodes, or restart this node without --witness.")
+}
+
 /// Returns the reason for a spare node that advertises `address`.
 pub(super) fn for_invitation(address: &str) -> Error {
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a cluster to add it")

@@ -92,6 +92,55 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     Ok(())
 }
 
+/// A leader of this release builds a large commit early. Its followers of the last release apply it from its parts.
+#[test]
+#[ignore = "needs the last release: scripts/test --upgrade"]
+fn rolling_upgrade_replicates_large_commits_between_releases() -> TestResult {
+    let mut cluster = Cluster::start_earlier(3);
+    cluster.connect()?.query("CREATE TABLE earlier (id int PRIMARY KEY) TABLESPACE default_1")?;
+    cluster.connect()?.query("CREATE TABLE later (id int PRIMARY KEY) TABLESPACE default_3")?;
+    cluster.stop(3)?;
+    cluster.upgrade(3)?;
+    cluster.wait_for_default_groups()?;
+    let load = |table: &str, first: u32| format!("INSERT INTO {table} SELECT {first} + generate_series(0, 24999);");
+    cluster.node(3).connect()?.query(&load("later", 0))?;
+    cluster.node(1).connect()?.query(&(load("later", 25_000) + &load("earlier", 0)))?;
+    cluster.node(3).connect()?.query(&(load("later", 50_000) + &load("earlier", 25_000)))?;
+
+    cluster.kill(3);
+    cluster.set_earlier_version(3, true);
+    cluster.restart(3)?;
+    cluster.wait_for_default_groups()?;
+    let client = &mut cluster.node(2).connect()?;
+    for (table, count) in [("earlier", "50000"), ("later", "75000")] {
+        assert_eq!(rows(client, &format!("SELECT count(*) FROM {table}")), [count]);
+        assert_eq!(verify_findings(client, &format!("VERIFY TABLE {table}")), [""; 0]);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the last release: scripts/test --upgrade"]
+fn rolling_upgrade_gives_a_witness_no_site() -> TestResult {
+    let region = |name: &str| ("ATOLL_REGION", name.to_owned());
+    let mut cluster = Cluster::unstarted(2)?;
+    cluster.set_earlier_version(1, true);
+    cluster.restart(1)?;
+    cluster.set_settings(2, vec![region("tiebreak"), ("ATOLL_WITNESS", "true".to_owned())]);
+    cluster.launch(2)?;
+    cluster.wait_for_log_line(2, &["waiting for the upgrade"])?;
+
+    cluster.stop(1)?;
+    cluster.set_settings(1, vec![region("europe")]);
+    cluster.upgrade(1)?;
+    let regions = "SELECT string_agg(region, ' ' ORDER BY node) FROM atoll.nodes";
+    cluster.eventually("the witness serves, and the regions are recorded", |_| {
+        Ok(cluster.node(2).connect()?.query(regions)?.scalar() == Some("europe tiebreak"))
+    })?;
+    assert_eq!(rows(&mut cluster.connect()?, "SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL"), ["1"]);
+    Ok(())
+}
+
 /// Starts some nodes, and waits until all of them serve.
 fn start_nodes(cluster: &mut Cluster, ids: &[usize], is_earlier: bool) -> TestResult {
     for id in ids {
