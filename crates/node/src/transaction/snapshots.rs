@@ -147,7 +147,8 @@ impl Snapshots<'_> {
             return Ok(participants);
         }
         let mut needs_timestamp = participants.len() > 1 || !are_announced || self.branches.reads_at_followers();
-        // The statement may never read from another region, and must then not fail if that is lost.
+        // The statement may never read from another region, and must then not fail if that is lost. If it does,
+        // `open_additional` waits for the commits there. The timestamp already exceeds those that were acknowledged.
         participants.retain(|p| *p == participant || !self.branches.is_in_other_region(SiteId(p.0)));
         for p in &participants {
             self.branches.wait_for_acknowledged_commits(*p).await?;

@@ -97,6 +97,10 @@ pub(crate) fn localize(
                 partner = Some(join_reduction.partner_name.clone());
             }
         }
+        if let Some(implied) = table.implied.as_ref().filter(|implied| kept.iter().any(|own| !implied.contains(own))) {
+            kept.retain(|position| implied.contains(position));
+            partner.get_or_insert_with(|| "other tables".to_owned());
+        }
         reductions.push(Reduction {
             table: table.table.clone(),
             name: context.map_or_else(|| scan.table_name.to_string(), |context| context.name),

@@ -91,7 +91,7 @@ impl AtollTable {
     /// Returns the fragments that can contain rows satisfying the predicates.
     pub(crate) fn reduce(&self, filters: &[Expr]) -> Vec<usize> {
         let mut kept = predicate::reduce(&self.table, filters);
-        for selected in self.fragments.iter().chain(&self.implied) {
+        if let Some(selected) = &self.fragments {
             kept.retain(|index| selected.contains(index));
         }
         kept

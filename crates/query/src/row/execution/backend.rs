@@ -221,6 +221,7 @@ impl<'a> TransactionBackend<'a> {
         if self.is_cursor {
             return if plan.reads_before_locking() { Reading::Eager } else { Reading::Lazy };
         }
+        // Such a plan has one scan, including those of its subqueries and policies, and neither a join nor a WITH.
         let is_alone = plan.planning.choices == Choices::Key
             && !(plan.may_call_routines() || plan.summary.describes_snapshot || plan.needs_own_node())
             && !self.cx.nesting.has_waiting_statements()

@@ -96,6 +96,16 @@ fn local_rows_are_found_while_another_region_is_cut_off() -> TestResult {
     run(client, "INSERT INTO users VALUES ('a', 70, NULL), ('b', 70, NULL)");
     assert_eq!(rows(client, "SELECT count(*) FROM users WHERE email IS NULL"), ["2"]);
 
+    // The response to a commit precedes its arrival in the other regions, where the next statement must find it.
+    distance.set_round_trip_ms(40);
+    for visits in 1..=3 {
+        run(client, &format!("UPDATE users SET visits = {visits} WHERE id = 10"));
+        assert_eq!(rows(client, "SELECT sum(visits) FROM users WHERE id = 10"), [(3 * visits).to_string()]);
+        let joined = "SELECT a.visits FROM users b JOIN users a USING (id) WHERE b.email = 'b10' AND a.email = 'c10'";
+        assert_eq!(rows(client, joined), [visits.to_string()]);
+    }
+    distance.set_round_trip_ms(0);
+
     distance.cut("c");
     let orders = "orders o WHERE o.home = u.home AND o.uid = u.id";
     let join = "users u JOIN orders o ON o.home = u.home AND o.uid = u.id";
