@@ -87,6 +87,14 @@ pub(crate) fn transfer(catalog: &mut Catalog, transfer: &Transfer) -> Result<()>
         if to.is_none() && storage.fragments.len() > 1 {
             inherit_allocation(catalog, &source.table, &target.table, &storage);
         }
+        // A partition has the region of its own fragment, even if its shards store the rows.
+        if let (Some(position), [first, _, ..]) = (to, storage.fragments.as_slice())
+            && catalog.placement().region_of(first).is_some()
+        {
+            let partition = &mut target.table.fragments[position];
+            partition.id = FragmentId(catalog.fresh_id()?);
+            partition.replicas.clone_from(&first.replicas);
+        }
         put(&mut target.table, to, storage);
     }
     limits::check("fragments in a table", target.table.fragments.len(), limits::MAX_FRAGMENTS + 1)?;
