@@ -12,8 +12,8 @@ use crate::rows::references;
 use crate::rows::{Describe, identical_rows};
 use crate::sites::route;
 use atoll_model::{
-    ColumnId, ColumnMask, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value,
-    hash_values, probes,
+    ColumnId, ColumnMask, Domain, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table,
+    Value, hash_values, probes,
 };
 use atoll_ports::rare_mutex::RareMutex;
 use atoll_ports::site::{LockMode, RowChange};
@@ -239,7 +239,7 @@ impl Placement<'_> {
         } else {
             Box::pin(self.likely_fragment(table, index, values)).await?
         };
-        let others = (0..table.fragments.len()).filter(|position| Some(*position) != likely);
+        let others = fragments_by_region(table, columns, values).filter(|position| Some(*position) != likely);
         Ok(likely.into_iter().chain(others).collect())
     }
 }
@@ -248,8 +248,11 @@ impl Placement<'_> {
 pub(super) fn candidate_fragments(table: &Table, index: Option<IndexId>, values: &[Value]) -> Result<Range<usize>> {
     let columns = unique_columns(table, index)?;
     let all = 0..table.fragments.len();
-    if all.len() == 1 || !table.is_fragment_local(columns) {
+    if all.len() == 1 {
         return Ok(all);
+    }
+    if !table.is_fragment_local(columns) {
+        return Ok(fragments_by_region(table, columns, values));
     }
     Ok(match partial_row(table, columns, values).map(|row| table.place(&row)) {
         Some(RowPlacement::Fragment(position)) => position..position + 1,
@@ -258,16 +261,17 @@ pub(super) fn candidate_fragments(table: &Table, index: Option<IndexId>, values:
     })
 }
 
-/// Returns fragments that include all rows with these values. They are those of one region if the values name it.
+/// Returns fragments that include all rows with these values. If the values name a region, or a partition of a table
+/// with shards, the fragments of the others are left out.
 pub(super) fn fragments_by_region(table: &Table, columns: &[ColumnId], values: &[Value]) -> Range<usize> {
     let all = 0..table.fragments.len();
-    let region_offset = table.region_column().and_then(|region| columns.iter().position(|column| *column == region));
-    let Some(Value::Text(region)) = region_offset.and_then(|offset| values.get(offset)) else { return all };
-    let is_in_region = |position: &usize| table.fragments[*position].bounds.region() == Some(region.as_str());
-    match (all.clone().find(is_in_region), all.clone().rfind(is_in_region)) {
-        (Some(first), Some(last)) => first..last + 1,
-        _ => all,
+    if table.region_column().is_none() && !table.has_shards() {
+        return all;
     }
+    let Some(values) = references::convert_all(values, table, columns) else { return all };
+    let domains = columns.iter().zip(values).map(|(column, value)| (*column, Domain::Values(vec![value])));
+    let positions = table.reduce(&domains.collect::<Vec<_>>());
+    positions.first().zip(positions.last()).map_or(all, |(first, last)| *first..last + 1)
 }
 
 /// Returns a row that has only the values of a fragment-local unique index, which are enough to place it. Returns

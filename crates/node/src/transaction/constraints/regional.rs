@@ -10,6 +10,7 @@
 use super::{ConstraintChecker, PendingChecks};
 use crate::sites::route;
 use crate::transaction::phase::Phase;
+use crate::transaction::placement::fragments_by_region;
 use atoll_model::{ColumnMask, IndexId, ParticipantId, Result, Value};
 use atoll_ports::site::{Isolation, LockMode, StepAction};
 use std::collections::BTreeMap;
@@ -29,7 +30,10 @@ impl ConstraintChecker<'_> {
         for lookups in checks.unique_values.chunks((MAX_PROBES / table.fragments.len()).max(1)) {
             let mut steps: BTreeMap<(usize, usize), Vec<Vec<Value>>> = BTreeMap::new();
             for lookup in lookups {
-                for position in (0..table.fragments.len()).filter(|other| *other != lookup.fragment_index) {
+                let index = &checks.indexes[lookup.constraint];
+                let only = table.constrained_fragments(index.name);
+                let fragments = only.unwrap_or_else(|| fragments_by_region(table, index.columns, &lookup.values));
+                for position in fragments.filter(|other| *other != lookup.fragment_index) {
                     steps.entry((position, lookup.constraint)).or_default().push(lookup.values.clone());
                 }
             }

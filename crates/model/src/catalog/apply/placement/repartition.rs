@@ -42,7 +42,7 @@ pub(crate) fn apply_repartition_step(
         (_, None) => Err(prerequisite_error(format!("no fragment of table \"{table}\" is being split or merged"))),
         (RepartitionStep::Switch, Some(_)) => changing.iter().try_for_each(|table| match table.target_layout() {
             Some(target) => layout::switch(catalog, table, target),
-            None => switch_to_targets(catalog, table.id, root.has_target_shards()),
+            None => switch_to_targets(catalog, table.id, &root),
         }),
         (RepartitionStep::Abort, Some(_)) => {
             repartition_plan::abort_repartition(catalog, &catalog.placement().co_located(root.id));
@@ -111,8 +111,8 @@ fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &Repartition
     Ok(())
 }
 
-/// Replaces a table's sources. If the root's targets `are_shards`, they must directly follow their partition.
-fn switch_to_targets(catalog: &mut Catalog, id: RelationId, are_shards: bool) -> Result<()> {
+/// Replaces a table's sources. `root` is the root of its co-located tables before the switch.
+fn switch_to_targets(catalog: &mut Catalog, id: RelationId, root: &Table) -> Result<()> {
     let Some(old) = catalog.tables.get(&id).cloned() else { return Ok(()) };
     let mut table = (*old).clone();
     let (Some(Repartition { sources, targets, by_load, .. }), Some(&first)) =
@@ -140,7 +140,10 @@ fn switch_to_targets(catalog: &mut Catalog, id: RelationId, are_shards: bool) ->
     targets.partitions().for_each(|target| table.set_column_order(&target.name, listed.clone()));
     table.fragments[first] = targets[0].clone();
     table.fragments.retain(|f| !sources.contains(&f.id));
-    let next = if are_shards { first + 1 } else { table.fragments.len() };
+    // The fragments of a partition or a region stay adjacent.
+    let are_shards = root.has_target_shards();
+    let count = table.fragments.len();
+    let next = if are_shards || root.region_column().is_some() { count.min(first + 1) } else { count };
     table.fragments.splice(next..next, targets[1..].iter().cloned());
     if old.has_target_shards() {
         table.normalize_nesting();

@@ -127,3 +127,30 @@ fn table_with_a_spread_partition_still_changes() -> TestResult {
     assert_eq!(verify_findings(client, "VERIFY"), [""; 0]);
     Ok(())
 }
+
+#[test]
+fn unique_key_with_the_region_needs_no_other_region_after_spreading() -> TestResult {
+    let (mut cluster, mut client) = start(&["a", "b", "c"]);
+    let client = &mut client;
+    let columns = "(home text, id int, code int, PRIMARY KEY (home, id), UNIQUE (home, code))";
+    run(client, &format!("CREATE TABLE by_row {columns} WITH (region_column = 'home', fragments = 2)"));
+    run(client, &format!("CREATE TABLE parts {columns} PARTITION BY LIST (home)"));
+    run(client, "CREATE TABLE parts_a PARTITION OF parts FOR VALUES IN ('a') WITH (region = 'a')");
+    run(client, "CREATE TABLE parts_c PARTITION OF parts FOR VALUES IN ('c') WITH (region = 'c')");
+    run(client, "SPLIT FRAGMENT by_row_a_0");
+    run(client, "SPLIT FRAGMENT parts_a");
+    cluster.kill(3);
+    for table in ["by_row", "parts"] {
+        retry(
+            &cluster,
+            &format!("INSERT INTO {table} SELECT 'a', g, g FROM generate_series(1, 8) g ON CONFLICT DO NOTHING"),
+        )?;
+        for code in 1..=8 {
+            let duplicate = format!("INSERT INTO {table} VALUES ('a', 0, {code})");
+            cluster.eventually(&duplicate, |client| {
+                Ok(client.query(&duplicate).is_err_and(|error| error.sqlstate() == Some("23505")))
+            })?;
+        }
+    }
+    Ok(())
+}
