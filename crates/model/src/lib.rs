@@ -12,7 +12,6 @@ mod commit_time;
 pub mod compare;
 mod convert;
 pub mod datetime;
-pub mod derived_terms;
 mod distinct;
 pub mod effort;
 mod error;

@@ -4,6 +4,7 @@ mod collated_order;
 mod column_order;
 mod constraint;
 mod definitions;
+pub mod derived_terms;
 mod entry_table;
 mod exclusion;
 mod expiry;
