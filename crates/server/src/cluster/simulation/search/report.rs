@@ -24,8 +24,8 @@ type Counts = BTreeMap<String, u64>;
 pub struct Report {
     pub runs: u64,
     pub simulated_time: Duration,
-    /// The longest time from the end of the faults until the database was available.
-    pub longest_recovery: Duration,
+    /// The longest time from the end of the faults until the database was available, and the seed of that run.
+    pub longest_recovery: (Duration, u64),
     pub faults: Counts,
     /// All steps by workload.
     pub attempts: Counts,
@@ -97,7 +97,8 @@ impl fmt::Debug for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.simulated_time.as_secs_f64() / 3600.0;
         writeln!(f, "{} have passed, in {hours:.2} simulated hours", self.runs)?;
-        writeln!(f, "longest recovery: {:.1?}", self.longest_recovery)?;
+        let (recovery, seed) = self.longest_recovery;
+        writeln!(f, "longest recovery: {recovery:.1?}, with seed {seed}")?;
         for (title, counts) in [("faults", &self.faults), ("steps", &self.steps), ("failed steps", &self.failed_steps)]
         {
             let parts: Vec<_> = counts.iter().map(|(name, count)| format!("{name} {count}")).collect();

@@ -63,6 +63,7 @@ fn is_false_shutdown(error: &Error, node: u16) -> bool {
 }
 
 struct Run {
+    seed: u64,
     scenario: Scenario,
     rng: Rng,
     /// The seed of the nodes' options, which stay the same across restarts.
@@ -85,6 +86,7 @@ impl Run {
             clients: Clients::new(roster.clone(), &scenario.workloads, Rng::new(rng.bits())),
             report: Report::default(),
             surveys: Surveys::default(),
+            seed,
             roster,
             scenario,
             rng,
@@ -155,7 +157,7 @@ impl Run {
         let healed_at = self.now();
         self.complete_on_all_nodes(&Job::Write, WRITE_TIMEOUT)?;
         self.complete_on_any_node(&Job::CheckAvailable, healed_at + WRITE_TIMEOUT)?;
-        self.report.longest_recovery = self.now() - healed_at;
+        self.report.longest_recovery = (self.now() - healed_at, self.seed);
         // The checks have too many statements for their timeouts at a distance.
         self.machines.world.set_distance(None);
         self.run_last_steps()?;
