@@ -87,14 +87,6 @@ pub(crate) fn transfer(catalog: &mut Catalog, transfer: &Transfer) -> Result<()>
         if to.is_none() && storage.fragments.len() > 1 {
             inherit_allocation(catalog, &source.table, &target.table, &storage);
         }
-        // A partition has the region of its own fragment, even if its shards store the rows.
-        if let (Some(position), [first, _, ..]) = (to, storage.fragments.as_slice())
-            && catalog.placement().region_of(first).is_some()
-        {
-            let partition = &mut target.table.fragments[position];
-            partition.id = FragmentId(catalog.fresh_id()?);
-            partition.replicas.clone_from(&first.replicas);
-        }
         put(&mut target.table, to, storage);
     }
     limits::check("fragments in a table", target.table.fragments.len(), limits::MAX_FRAGMENTS + 1)?;
@@ -170,7 +162,9 @@ fn put(table: &mut Table, leaf: Option<usize>, Storage { shard_key, fragments }:
 
 /// Places a table that gets the shards of a partition like the table that had them, and lets them split again.
 fn inherit_allocation(catalog: &mut Catalog, source: &Table, target: &Table, storage: &Storage) {
-    let Some(allocation) = catalog.allocations.get(&source.id).cloned() else { return };
+    let locality = storage.fragments.first().and_then(|shard| catalog.placement().locality_of(shard));
+    let in_region = locality.map(|own| Allocation::in_locality(Some(own)));
+    let Some(allocation) = in_region.or_else(|| catalog.allocations.get(&source.id).cloned()) else { return };
     let is_default = allocation.on_default_groups && storage.shard_key == target.key;
     catalog.allocations.insert(target.id, Allocation { family: is_default.then_some(target.id), ..allocation });
 }

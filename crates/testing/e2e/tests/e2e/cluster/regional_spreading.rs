@@ -108,6 +108,11 @@ fn table_with_a_spread_partition_still_changes() -> TestResult {
     run(client, PARTITIONED);
     run(client, "SPLIT FRAGMENT users_a");
     assert_eq!(expect_sql_error(client, "SPLIT FRAGMENT users_a").0, "0A000");
+    run(client, "ALTER TABLE users DETACH PARTITION users_a");
+    run(client, "ALTER TABLE users ATTACH PARTITION users_a FOR VALUES IN ('a')");
+    assert_eq!(placement(client, "users"), ["a,{a}", "b,{b}"]);
+    // The unique key lacks the partition key, so ATTACH has copied the rows to one fragment.
+    run(client, "SPLIT FRAGMENT users_a");
     let by_home = "CREATE TABLE t (home text) WITH (colocate_with = users, colocate_on = home)";
     assert_eq!(expect_sql_error(client, by_home).0, "0A000");
     add_orders(client);
