@@ -8,6 +8,7 @@
 
 use super::column_id::ColumnId;
 use super::implication::as_text;
+use super::leakproof::is_leakproof;
 use super::{Bound, BoundKind, Expr, ExprKind, ImpliedBound, JoinKind, Plan, Relation, Table};
 use crate::stack;
 use std::sync::Arc;
@@ -146,6 +147,18 @@ fn known(relation: &Relation, outer: &Facts) -> Facts {
     })
 }
 
+/// Returns true if an operator could fail on a row that an outer join pads only because its match has been omitted.
+fn may_fail_on_padding(relation: &Relation) -> bool {
+    let mut may_fail = matches!(relation, Relation::Aggregate(..));
+    relation.for_each_expr(&mut |expr| may_fail = may_fail || !is_leakproof(expr));
+    let pads = |operator: &Relation| matches!(operator, Relation::Join(join) if join.kind != JoinKind::Inner);
+    let mut has_padding = false;
+    if may_fail {
+        relation.for_each_input(&mut |input| has_padding |= input.operators().into_iter().any(pads));
+    }
+    has_padding
+}
+
 struct Pass<'a> {
     is_useful: &'a dyn Fn(&Table, usize) -> bool,
 }
@@ -155,7 +168,8 @@ impl Pass<'_> {
     fn visit(&self, relation: &mut Relation, outer: &Facts, wanted: Facts) {
         stack::grow(|| {
             self.visit_subqueries(relation, outer);
-            self.visit_inputs(relation, outer, wanted);
+            let keeps_wanted = wanted.0.is_empty() || !may_fail_on_padding(relation);
+            self.visit_inputs(relation, outer, if keeps_wanted { wanted } else { Facts::default() });
         });
     }
 
