@@ -31,6 +31,7 @@ pub enum Job {
     Step(NamedWorkload),
     ReadLatest(NamedWorkload),
     Write,
+    CheckGroups,
     CheckAvailable,
     Conclude(NamedWorkload),
     CheckSettled,
@@ -58,6 +59,7 @@ impl Job {
                 cx.client.query(&format!("INSERT INTO liveness VALUES ({})", cx.node)).await?;
                 Ok(())
             }
+            Job::CheckGroups => placement::check_groups(cx).await,
             Job::CheckAvailable => placement::check_available(cx).await,
             Job::Conclude(named) => named.workload.conclude(cx).await,
             Job::CheckSettled => placement::check_settled(cx).await,

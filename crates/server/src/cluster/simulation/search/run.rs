@@ -156,10 +156,13 @@ impl Run {
         tracing::info!("the faults have ended");
         let healed_at = self.now();
         self.complete_on_all_nodes(&Job::Write, WRITE_TIMEOUT)?;
+        if self.scenario.distance.is_some() {
+            self.complete_on_any_node(&Job::CheckGroups, healed_at + WRITE_TIMEOUT)?;
+        }
+        // The other checks lock too many rows and have too many statements for their timeouts at a distance.
+        self.machines.world.set_distance(None);
         self.complete_on_any_node(&Job::CheckAvailable, healed_at + WRITE_TIMEOUT)?;
         self.report.longest_recovery = (self.now() - healed_at, self.seed);
-        // The checks have too many statements for their timeouts at a distance.
-        self.machines.world.set_distance(None);
         self.run_last_steps()?;
         self.wait_for_steps()
     }

@@ -18,14 +18,20 @@ const UNSETTLED: &str = "\
 /// The position of `kind` in the result of `VERIFY`.
 const KIND: usize = 3;
 
-/// Checks that every group accepts commits, and that the rows of every shared table can be locked. It changes nothing,
-/// and does not wait for the rows of prepared transactions.
-pub async fn check_available(cx: &mut Context) -> Verdict {
+/// Checks that every group accepts commits.
+pub async fn check_groups(cx: &mut Context) -> Verdict {
     let problems =
         cx.client.query("SELECT name, problem FROM atoll.groups WHERE leader IS NULL OR problem IS NOT NULL").await?;
     if !problems.is_empty() {
         return Err(Failure::Pending(format!("some groups are unavailable: {problems:?}")));
     }
+    Ok(())
+}
+
+/// Checks that every group accepts commits, and that the rows of every shared table can be locked. It changes nothing,
+/// and does not wait for the rows of prepared transactions.
+pub async fn check_available(cx: &mut Context) -> Verdict {
+    check_groups(cx).await?;
     for table in cx.tables.iter() {
         cx.client.query(&format!("SELECT 1 FROM {} FOR KEY SHARE SKIP LOCKED", table.name)).await?;
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use atoll_model::{Catalog, Table};
 use atoll_sim::Rng;
 
-pub use health::{check_available, check_settled, check_writable, verify};
+pub use health::{check_available, check_groups, check_settled, check_writable, verify};
 pub use setup::{partition_tables, set_up_cluster};
 
 use super::draw::one_of;
