@@ -18,10 +18,17 @@ const UNSETTLED: &str = "\
 /// The position of `kind` in the result of `VERIFY`.
 const KIND: usize = 3;
 
-/// Checks that every group accepts commits.
+/// Checks that every group accepts commits. One that is confined to a small region does not survive the loss of a node,
+/// so after a loss only [`check_settled`] checks those, once the operator has removed the node.
 pub async fn check_groups(cx: &mut Context) -> Verdict {
-    let problems =
+    let mut problems =
         cx.client.query("SELECT name, problem FROM atoll.groups WHERE leader IS NULL OR problem IS NOT NULL").await?;
+    if cx.roster.has_dismissed_any() {
+        let catalog = catalog(cx).await?;
+        let is_confined =
+            |name: &str| catalog.sites().named(name).is_some_and(|own| catalog.sites().is_confined(own.id));
+        problems.retain(|row| !matches!(&row[0], Value::Text(name) if is_confined(name)));
+    }
     if !problems.is_empty() {
         return Err(Failure::Pending(format!("some groups are unavailable: {problems:?}")));
     }
