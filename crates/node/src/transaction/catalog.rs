@@ -13,7 +13,7 @@ use crate::shared::private_storage;
 use crate::sites::route::{self, Route};
 use crate::snapshots::definitions::{check_readable, with_layout_of};
 use atoll_model::{
-    Catalog, EntryTable, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table,
+    Catalog, EntryTable, Error, ErrorKind, Footprint, Fragment, IndexId, RelationId, Result, SiteEngine, SiteId, Table,
 };
 use atoll_ports::cluster::PrivateObjects;
 use atoll_ports::site::{Isolation, ScanRequest};
@@ -217,12 +217,13 @@ impl CatalogView<'_> {
     }
 
     /// Like [`CatalogView::check_current`], for a table that was only searched. It may have gained an index since,
-    /// and a repartition may have been started or aborted.
+    /// or a replica, and a repartition may have been started or aborted.
     pub(super) fn check_searched(&self, table: &Arc<Table>) -> Result<()> {
         let is_searched_alike = |new: &Arc<Table>| {
             (new.indexes != table.indexes || new.eq_ignoring_replicas(table))
                 && table.valid_indexes().all(|index| new.indexes.contains(index))
-                && new.fragments == table.fragments
+                && new.fragments.len() == table.fragments.len()
+                && table.fragments.iter().zip(new.fragments.iter()).all(|(old, new)| keeps_replicas(old, new))
                 && new.foreign_keys == table.foreign_keys
         };
         self.check_current(table).or_else(|error| {
@@ -458,6 +459,20 @@ impl CatalogView<'_> {
         // A transaction without table locks has only read, so it has had no effect yet.
         if self.lock_set.is_empty() { error.before_any_effect() } else { error }
     }
+}
+
+/// Returns true if a fragment is unchanged, except that it may have further replicas. Writers then still meet the locks
+/// that were taken at its earlier ones.
+fn keeps_replicas(old: &Fragment, new: &Fragment) -> bool {
+    let without_additions = Fragment {
+        replicas: old.replicas.clone(),
+        joining: old.joining.clone(),
+        stale_replicas: old.stale_replicas.clone(),
+        ..new.clone()
+    };
+    without_additions == *old
+        && new.replicas.first() == old.replicas.first()
+        && old.replicas.iter().all(|site| new.replicas.contains(site))
 }
 
 /// Returns the error for a table definition that changed during a statement (40001).

@@ -5,7 +5,7 @@ use super::workload::run_concurrently;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::pacer::Pacer;
 use atoll_e2e::regions::{self, Distance};
-use atoll_e2e::server::Server;
+use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, format_row, rows, run, verify_findings};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -245,4 +245,33 @@ fn nodes_of_other_regions_continue_when_one_is_cut_off_during_commits() -> TestR
     await_rows(&cluster, 3, "SELECT sum(balance) FROM users", &["600"])?;
     assert_eq!(verify_findings(&mut connect(cluster.node(1)), "VERIFY"), [""; 0]);
     Ok(())
+}
+
+/// A global table gets a copy for each new group, without a statement that could explain a failure.
+#[test]
+fn foreign_key_check_continues_while_its_parent_gains_a_replica() {
+    let server = Atoll::start();
+    let admin = &mut connect(&server);
+    let mut writer = connect(&server);
+    for sql in [
+        "CREATE SITE first ENGINE embedded",
+        "CREATE SITE second ENGINE embedded",
+        "CREATE TABLE parents (id int PRIMARY KEY) WITH (sites = 'first', replication = 'all')",
+        "CREATE TABLE children (parent int REFERENCES parents)",
+        "CREATE TABLE notes (note text)",
+        "INSERT INTO parents VALUES (1)",
+        "SELECT pg_advisory_lock(1)",
+    ] {
+        run(admin, sql);
+    }
+    std::thread::scope(|scope| {
+        // After the first insert, the transaction cannot start again.
+        let sql = "INSERT INTO notes VALUES (''); INSERT INTO children SELECT 1 FROM pg_advisory_xact_lock(1)";
+        let writing = scope.spawn(|| run(&mut writer, sql));
+        await_query_result(admin, "SELECT count(*) FROM pg_locks WHERE NOT granted", &["1"]);
+        run(admin, "ALTER TABLE parents SET (sites = 'first, second', replicas = 2, wait = false)");
+        run(admin, "SELECT pg_advisory_unlock(1)");
+        writing.join().expect("the inserts should succeed");
+    });
+    assert_eq!(rows(admin, "TABLE children"), ["1"]);
 }
