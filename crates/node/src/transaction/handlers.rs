@@ -136,6 +136,7 @@ impl Txn {
         ConstraintChecker {
             node: &self.node,
             branches: self.branches(),
+            snapshots: self.snapshots(),
             placement: self.placement(),
             deferred: self.deferred(),
         }

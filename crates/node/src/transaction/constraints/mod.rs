@@ -13,6 +13,7 @@ mod steps;
 use super::branches::Branches;
 use super::foreign_keys::{ParentIndex, missing_parent_error};
 use super::placement::{MAX_CONCURRENT_LOOKUPS, Placement};
+use super::snapshots::Snapshots;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows::Describe;
 use crate::shared::context::NodeContext;
@@ -171,6 +172,7 @@ impl<'t> PendingChecks<'t> {
 pub(super) struct ConstraintChecker<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) branches: Branches<'a>,
+    pub(super) snapshots: Snapshots<'a>,
     pub(super) placement: Placement<'a>,
     pub(super) deferred: DeferredChecks<'a>,
 }

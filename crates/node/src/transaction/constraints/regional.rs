@@ -4,19 +4,25 @@
 //! fragments at once: it waits for the writers of the value there, and keeps no lock. Of two writers of one value, the
 //! one that stores its row later therefore meets the other's lock or row.
 //!
-//! Invariant: a row that moves to another fragment is checked like a new one. It could otherwise pass between the
-//! probes of another writer.
+//! Invariants:
+//! - A row that moves to another fragment is checked like a new one. It could otherwise pass between the probes of
+//!   another writer.
+//! - A transaction never sees two rows with one value, so its searches may stop at the first.
 
 use super::{ConstraintChecker, PendingChecks};
 use crate::sites::route;
 use crate::transaction::phase::Phase;
 use crate::transaction::placement::fragments_by_region;
-use atoll_model::{ColumnMask, IndexId, ParticipantId, Result, Value};
+use atoll_model::{ColumnMask, Error, IndexId, ParticipantId, Result, Value};
 use atoll_ports::site::{Isolation, LockMode, StepAction};
+use atoll_ports::work::try_join_all;
 use std::collections::BTreeMap;
 
 /// The maximum number of lookups in one phase. A value counts once for each fragment.
 const MAX_PROBES: usize = 16 << 10;
+
+/// The values to look for, by the positions of their fragment and their index.
+type Probes = BTreeMap<(usize, usize), Vec<Vec<Value>>>;
 
 impl ConstraintChecker<'_> {
     /// Fails if another fragment has one of the new unique values. The rows must have been written.
@@ -28,7 +34,7 @@ impl ConstraintChecker<'_> {
         let is_serializable = self.branches.options.isolation == Isolation::Serializable;
         let mode = if is_serializable { LockMode::Exclusive } else { LockMode::KeyShared };
         for lookups in checks.unique_values.chunks((MAX_PROBES / table.fragments.len()).max(1)) {
-            let mut steps: BTreeMap<(usize, usize), Vec<Vec<Value>>> = BTreeMap::new();
+            let mut steps = Probes::new();
             for lookup in lookups {
                 let index = &checks.indexes[lookup.constraint];
                 let only = table.constrained_fragments(index.name);
@@ -50,6 +56,31 @@ impl ConstraintChecker<'_> {
                 }
             }
             self.end_new_branches(&earlier);
+            if self.branches.options.isolation != Isolation::ReadCommitted && !checks.builds_index {
+                Box::pin(self.check_absent_from_snapshot(checks, steps)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the transaction's snapshot still has a value that another transaction has freed.
+    async fn check_absent_from_snapshot(&self, checks: &PendingChecks<'_>, probes: Probes) -> Result<()> {
+        let table = checks.table;
+        let mut phase = Phase::new(&self.branches);
+        for ((position, constraint), prefixes) in probes {
+            let index = checks.indexes[constraint].index;
+            let scan = StepAction::Scan { index, prefixes, columns: table.key_positions(), limit: 1 };
+            phase.add(route::first_replica(table, position)?, scan)?;
+        }
+        let mut opening = vec![];
+        for site in phase.sites() {
+            self.snapshots.announce(site);
+            opening.push(self.snapshots.branch_for_read(site));
+        }
+        for result in phase.run_in(&try_join_all(opening).await?).await? {
+            if !result.into_scanned()?.is_empty() {
+                return Err(Error::concurrent_update());
+            }
         }
         Ok(())
     }

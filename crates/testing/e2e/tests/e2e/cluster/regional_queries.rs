@@ -4,7 +4,7 @@ use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::regions;
 use atoll_e2e::server::Atoll;
-use atoll_e2e::sql_helpers::{await_query_result, connect, format_row, rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, format_row, rows, run};
 use atoll_e2e::wire::Client;
 
 /// Starts a node in each of the regions a, b and c.
@@ -181,4 +181,29 @@ fn writes_wait_for_a_moving_row_and_follow_it() {
     }
     let moved = "SELECT id, home, visits FROM users u WHERE id IN (SELECT uid FROM orders) ORDER BY id";
     assert_eq!(rows(mover, moved), ["3,c,0", "5,a,1", "6,a,1"]);
+}
+
+#[test]
+fn value_that_another_region_has_freed_since_the_snapshot_cannot_be_taken() {
+    let (cluster, _distance) = start();
+    let taker = &mut connect(cluster.node(2));
+    let other = &mut connect(cluster.node(3));
+    run(taker, "CREATE TABLE users (id int PRIMARY KEY, home text, email text UNIQUE) WITH (region_column = 'home')");
+    for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+        let begin = format!("BEGIN ISOLATION LEVEL {level}; SELECT count(*) FROM users");
+        for values in ["1, 'b', 'other'", "2, 'b', 'taken'"] {
+            run(other, "INSERT INTO users VALUES (1, 'c', 'taken')");
+            run(taker, &begin);
+            run(other, "DELETE FROM users");
+            assert_eq!(expect_sql_error(taker, &format!("INSERT INTO users VALUES ({values})")).0, "40001", "{level}");
+            run(taker, "ROLLBACK");
+        }
+
+        // The transaction may take the values that it has freed itself.
+        run(other, "INSERT INTO users VALUES (1, 'c', 'taken'), (2, 'c', 'moved')");
+        run(taker, &begin);
+        run(taker, "DELETE FROM users WHERE id = 1; INSERT INTO users VALUES (1, 'b', 'taken')");
+        run(taker, "UPDATE users SET home = 'a' WHERE id = 2; COMMIT");
+        assert_eq!(rows(other, "DELETE FROM users WHERE home <> 'c' RETURNING 1"), ["1", "1"]);
+    }
 }
