@@ -18,7 +18,7 @@ const SITUATIONS: [&str; 3] = ["at the leader", "at another node", "sharded"];
 
 /// The statements of each operation, and its round trips in each of the [`SITUATIONS`]. `:old` is an existing key, and
 /// `:new` an unused one.
-const OPERATIONS: [(&[&str], [u32; 3]); 14] = [
+const OPERATIONS: [(&[&str], [u32; 3]); 15] = [
     (&["SELECT * FROM a WHERE id = :old"], [0, 1, 1]),
     (&["SELECT * FROM a WHERE email = ':old'"], [0, 1, 2]),
     (&["SELECT count(*) FROM a JOIN b ON b.a = a.id WHERE a.org = :old % 50"], [0, 1, 3]),
@@ -35,6 +35,8 @@ const OPERATIONS: [(&[&str], [u32; 3]); 14] = [
     (&["CREATE TABLE t:new (id int PRIMARY KEY)"], [4, 9, 9]),
     // The bound is below the number of existing partitions, which take no part.
     (&[NEW_PARTITION], [12, 24, 24]),
+    // The groups are checked concurrently, so the bound holds for any number of nodes.
+    (&["VERIFY TABLE b"], [5, 11, 30]),
 ];
 
 const READ: &str = "SELECT v FROM a WHERE id = :old";
