@@ -1,6 +1,7 @@
 //! Reads a changefeed's events from a repository: the rows of a backup, and then the change log.
 //!
-//! The tables of each transaction are those that the changefeed had in the catalog of that time.
+//! The tables of each transaction are those that the changefeed had in the catalog of that time. After an online
+//! rewrite, the rows of another backup [interrupt the log](atoll_ports::changefeed::Republication).
 //!
 //! Invariant: a reader that starts at a batch's position returns exactly the events after that batch.
 
@@ -71,8 +72,13 @@ impl Unit {
             && self.catalog.schemas().contains_key(&table.name.schema());
         if is_complete {
             self.definitions.insert(table.id, Arc::new(table));
-        } else {
-            self.definitions.remove(&table.id);
+        } else if let Some(last) = self.catalog.tables().get(&table.id) {
+            // The fill of a shadow column must give no events, although the column is visible in the end.
+            let mut last = Table::clone(last);
+            for column in &mut last.columns {
+                column.hidden |= table.position(column.id).is_some_and(|position| table.columns[position].hidden);
+            }
+            self.definitions.insert(table.id, Arc::new(last));
         }
         Ok(())
     }
@@ -185,7 +191,10 @@ impl FeedReader {
                 }
             }
             None => {
-                (self.position.phase, self.position.offset) = (FeedPhase::Log, 0);
+                self.position.phase = FeedPhase::Log;
+                self.position.offset = 0;
+                self.position.republication = None;
+                self.chunks = None;
                 return Ok(Step::End);
             }
         }
@@ -197,8 +206,11 @@ impl FeedReader {
         let catalog = Arc::new(manifest.catalog);
         let chunks = self.chunks.insert(VecDeque::new());
         self.unit = Unit::new(catalog.clone(), self.position.after.stamp);
-        let tables: Vec<_> = self.unit.table_ids(self.feed).iter().filter_map(|id| catalog.tables().get(id)).collect();
-        for table in tables {
+        let mut ids = self.unit.table_ids(self.feed).to_vec();
+        if let Some(republication) = &self.position.republication {
+            ids.retain(|id| republication.tables.contains(id));
+        }
+        for table in ids.iter().filter_map(|id| catalog.tables().get(id)) {
             if truncates {
                 self.unit.push(table, (None, None), true);
             }
@@ -209,10 +221,16 @@ impl FeedReader {
 
     async fn read_log(&mut self, archived: Stamp) -> Result<Step> {
         let after = self.position.after.stamp;
-        if self.log.is_none() && archived <= after {
+        let backup = self.position.republication.as_ref().and_then(|own| own.backup.as_ref());
+        let end = backup.map_or(archived, |(_, stamp)| archived.min(*stamp));
+        if self.log.is_none() && end <= after {
+            if let Some((id, stamp)) = backup.filter(|(_, stamp)| *stamp <= after) {
+                costly_invariant!(*stamp == after, "a changefeed publishes no change before the rows that precede it");
+                self.position.phase = FeedPhase::Snapshot { backup: Some(id.clone()), truncates: true };
+            }
             return Ok(Step::End);
         }
-        let log = self.log.get_or_insert_with(|| self.archive.read(after, LogEnd::Stamp(archived)));
+        let log = self.log.get_or_insert_with(|| self.archive.read(after, LogEnd::Stamp(end)));
         Ok(match log.next().await.map_err(suggest_restart)? {
             Some(LogEvent::Begin { stamp, catalog }) => {
                 costly_invariant!(after < stamp, "a changefeed reads no transaction twice");
@@ -277,6 +295,9 @@ impl FeedReader {
             }
             LoggedAction::Truncate => unit.push(&table, (None, None), false),
             LoggedAction::Rewrite => unit.push(&table, (None, None), true),
+            LoggedAction::FilledColumns => {
+                self.position.republication.get_or_insert_default().tables.insert(table.id);
+            }
             LoggedAction::Remove(_) | LoggedAction::Definition(_) => {}
             LoggedAction::Rekey(_) => {
                 return self.add_gap(&table, "a transaction changed it, and then added it to the changefeed");

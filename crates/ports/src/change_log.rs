@@ -112,6 +112,9 @@ pub enum LoggedAction {
     /// The JSON of the definition under which the transaction's next changes of the table were made. Only changefeeds
     /// need it. Release 0.5.0 cannot read this record.
     Definition(String),
+    /// Columns became visible whose values were logged as updates of hidden ones. Only changefeeds need this record.
+    /// Release 0.5.0 cannot read it.
+    FilledColumns,
 }
 
 /// Rows that leave a table together. Release 0.5.0 cannot read this record.

@@ -4,8 +4,9 @@
 //! same event whenever it is read.
 
 use crate::change_log::{LogPosition, Stamp};
-use atoll_model::{Catalog, Row, Table};
+use atoll_model::{Catalog, RelationId, Row, Table};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The point up to which a changefeed has published its events.
@@ -17,6 +18,40 @@ pub struct FeedPosition {
     pub after: LogPosition,
     /// The number of published events of the next transaction, or of the snapshot.
     pub offset: u64,
+    /// Set from an online rewrite of a table until its rows have been published again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub republication: Option<Republication>,
+}
+
+impl FeedPosition {
+    /// Returns true if the changefeed must take a backup before it continues.
+    pub fn needs_backup(&self) -> bool {
+        match &self.phase {
+            FeedPhase::Snapshot { backup, .. } => backup.is_none(),
+            FeedPhase::Log => self.republication.as_ref().is_some_and(|own| own.backup.is_none()),
+            FeedPhase::Gap(_) => false,
+        }
+    }
+
+    /// Records the backup that [is needed](FeedPosition::needs_backup), which has the rows at `moment`.
+    pub fn set_backup(&mut self, id: String, moment: LogPosition) {
+        if let FeedPhase::Snapshot { backup, .. } = &mut self.phase {
+            *backup = Some(id);
+            self.after = moment;
+        } else if let Some(republication) = &mut self.republication {
+            republication.backup = Some((id, moment.stamp));
+        }
+    }
+}
+
+/// The rows that a changefeed owes its readers, because a schema change has given them new values without logging them
+/// together. It publishes the log up to the moment of a later backup, and then that backup's rows of these tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Republication {
+    /// The tables.
+    pub tables: BTreeSet<RelationId>,
+    /// The backup's ID and its stamp, once it has been taken.
+    pub backup: Option<(String, Stamp)>,
 }
 
 /// The source of a changefeed's next event.

@@ -62,7 +62,7 @@ pub async fn visit_earlier_rows(
                     visit(target.id, EarlierRow::Reset)?;
                 }
             }
-            (_, LoggedAction::Definition(_)) | (None, _) => {}
+            (_, LoggedAction::Definition(_) | LoggedAction::FilledColumns) | (None, _) => {}
             (Some(_), _) => visit(id, EarlierRow::Reset)?,
         }
     }

@@ -46,7 +46,7 @@ impl<'a> SchemaBatch<'a> {
             LoggedAction::Gap(cause) => self.batch.lose(table, cause.to_string()),
             LoggedAction::Remove(removal) => Box::pin(self.remove(table, *removal)).await?,
             LoggedAction::Rekey(definition) => Box::pin(self.rekey(table, &definition)).await?,
-            LoggedAction::Definition(_) => {}
+            LoggedAction::Definition(_) | LoggedAction::FilledColumns => {}
         }
         Ok(())
     }

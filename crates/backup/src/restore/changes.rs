@@ -75,7 +75,7 @@ impl LogSpool {
             }
             LoggedAction::Gap(cause) => self.changes(table).gap = Some(cause.to_string()),
             LoggedAction::Rekey(definition) => self.rekey(table, &definition)?,
-            LoggedAction::Definition(_) => {}
+            LoggedAction::Definition(_) | LoggedAction::FilledColumns => {}
             LoggedAction::Remove(removal) => {
                 let target = removal.target;
                 self.history.removals.push((table, *removal));

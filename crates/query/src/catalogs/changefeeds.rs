@@ -37,7 +37,7 @@ async fn row(context: &Context<'_>, feed: &Changefeed, jobs: &[JobStatus]) -> Ro
     let mut row = vec![t(&feed.name), t(tables.join(", ")), optional_text(name(&feed.topic))];
     row.extend(match progress {
         Ok(FeedProgress { position, is_paused, events, error, .. }) => {
-            let is_snapshot = matches!(position.phase, FeedPhase::Snapshot { .. });
+            let is_snapshot = matches!(position.phase, FeedPhase::Snapshot { .. }) || position.republication.is_some();
             // The error is stored only in the coordinator's memory while the progress table cannot be written.
             let error = error.or_else(|| JobId::of(JobId::CHANGEFEED, feed.id).error_in(jobs).map(str::to_owned));
             let until = position.after.stamp.time;

@@ -45,7 +45,7 @@ async fn start(cx: &StatementContext, has_snapshot: bool, truncates: bool) -> Re
             .hint("Commit the statement that switches it on first.")
     })?;
     let phase = if has_snapshot { FeedPhase::Snapshot { backup: None, truncates } } else { FeedPhase::Log };
-    let position = FeedPosition { phase, after, offset: 0 };
+    let position = FeedPosition { phase, after, offset: 0, republication: None };
     Ok(FeedProgress { position, is_paused: false, events: 0, last_event: None, error: None })
 }
 

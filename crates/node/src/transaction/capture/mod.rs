@@ -24,7 +24,7 @@ use crate::shared::change_log::CommitTicket;
 use crate::shared::change_log::records::{self, SchemaEffects};
 use crate::shared::context::NodeContext;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RekeyStep, RelationId, Result, SiteId, Table,
+    Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RekeyStep, RelationId, Result, ShadowStep, SiteId, Table,
     TableChange, costly_invariant, probes,
 };
 use atoll_ports::change_log::{Author, LoggedAction, LoggedChange};
@@ -138,7 +138,8 @@ impl CaptureState {
         self.effects.stream_entries.push((self.last_number, bytes));
     }
 
-    /// Records the new definition of a table that a command has changed, if a changefeed publishes it.
+    /// Records the new definition of a table that a command has changed, and whether its rows have got new values, if a
+    /// changefeed publishes it.
     fn describe_to_changefeeds(
         &mut self,
         previous: &Catalog,
@@ -152,6 +153,12 @@ impl CaptureState {
         }
         if matches!(command, CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })) {
             self.rewritten.push(table.id);
+        }
+        if let CatalogCommand::AlterTable { table: name, change: TableChange::Shadows(step) } = command
+            && matches!(step, ShadowStep::Publish { is_rewrite: true, .. })
+            && *name == table.name
+        {
+            self.add_schema_change(table.id, LoggedAction::FilledColumns);
         }
         // The statement of a rewrite can continue, for example by dropping the former key.
         let is_rewrite = self.rewritten.contains(&table.id);

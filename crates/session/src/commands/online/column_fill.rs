@@ -388,7 +388,11 @@ impl Publication {
         let replacements = self.replaced_indexes.iter().filter_map(|name| hidden_index(name));
         let mut changes: Vec<TableChange> = replacements.map(TableChange::AdvanceIndex).collect();
         if !self.columns.is_empty() {
-            let step = ShadowStep::Publish { columns: self.columns.clone(), indexes: self.replaced_indexes.clone() };
+            let step = ShadowStep::Publish {
+                columns: self.columns.clone(),
+                indexes: self.replaced_indexes.clone(),
+                is_rewrite: self.is_rewrite,
+            };
             changes.push(TableChange::Shadows(step));
         }
         for index in &self.new_indexes {

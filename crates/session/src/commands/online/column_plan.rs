@@ -45,6 +45,8 @@ pub(super) struct Publication {
     pub(super) columns: Vec<NewColumn>,
     pub(super) replaced_indexes: Vec<String>,
     pub(super) new_indexes: Vec<NewIndex>,
+    /// True if the steps rewrite the table.
+    pub(super) is_rewrite: bool,
 }
 
 /// A plan, with the steps that it makes unnecessary.
@@ -150,8 +152,8 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Plans the shadow columns of a rewrite.
     fn add_values(&mut self, rewrite: &Rewrite<'_>) -> Option<()> {
-        // A changefeed reports a rewrite as new rows, which its consumers need.
-        if self.catalog.changefeeds().values().any(|feed| feed.tables.contains(&self.table.id)) {
+        // Events identify rows by their keys, so readers need the rows with the new keys before any later change.
+        if self.is_rekey && self.catalog.changefeeds().values().any(|feed| feed.tables.contains(&self.table.id)) {
             return None;
         }
         let columns = &rewrite.layout.columns;
@@ -209,7 +211,8 @@ impl Planner<'_> {
         if layout.columns.is_empty() || layout.resets_shard_key || primary_key(before) != primary_key(after) {
             return None;
         }
-        let mut publication = Publication { columns: layout.columns.clone(), ..Publication::default() };
+        let mut publication =
+            Publication { columns: layout.columns.clone(), is_rewrite: true, ..Publication::default() };
         for index in after.declared_indexes() {
             let is_new = before.indexes.iter().all(|old| old.name != index.name);
             if !is_new && !layout.columns.iter().any(|column| reads(after, index, &column.name)) {

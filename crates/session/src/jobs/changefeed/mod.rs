@@ -15,7 +15,7 @@ use crate::backups::{BackupFlags, Job, back_up};
 use crate::shared::EngineShared;
 use atoll_backup::feed::FeedReader;
 use atoll_model::{Changefeed, Error, ErrorKind, RelationId, Result, clock};
-use atoll_ports::changefeed::{FeedMetrics, FeedPhase, FeedPosition, FeedProgress};
+use atoll_ports::changefeed::{FeedMetrics, FeedProgress};
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::task::delay_point;
 use atoll_query::broker::feeds;
@@ -95,14 +95,15 @@ impl Worker {
                 .hint("Run ALTER CHANGEFEED ... RESTART.")
         };
         let repository = engine.cluster.catalog().repositories().logged().cloned().ok_or_else(replaced)?;
-        let (position, events) = if let FeedPhase::Snapshot { backup: None, truncates } = old.position.phase {
+        let (position, events) = if old.position.needs_backup() {
             let job = Job::start(&engine.cluster, "backup", &repository.name, None).await;
             let result =
                 Box::pin(back_up(engine, &repository, BackupFlags::default(), &job.progress, &mut vec![])).await;
             let backup = job.finish(result).await?;
-            let after = backup.log.ok_or_else(replaced)?;
-            let backup = Some(backup.id);
-            (FeedPosition { phase: FeedPhase::Snapshot { backup, truncates }, after, offset: 0 }, vec![])
+            let moment = backup.log.ok_or_else(replaced)?;
+            let mut position = old.position.clone();
+            position.set_backup(backup.id, moment);
+            (position, vec![])
         } else {
             let log = old.position.after.log;
             let status = engine.cluster.change_log().status().await?;

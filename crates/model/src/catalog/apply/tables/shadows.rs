@@ -33,7 +33,7 @@ pub(super) fn apply(catalog: &mut Catalog, table: &mut Table, step: &ShadowStep)
             table.indexes.iter_mut().filter(|index| index.id == id).for_each(|index| index.invalid = false);
             Ok(())
         }
-        ShadowStep::Publish { columns, indexes } => {
+        ShadowStep::Publish { columns, indexes, .. } => {
             indexes.iter().try_for_each(|name| replace_index(table, name))?;
             columns.iter().try_for_each(|column| publish_column(catalog, table, column))?;
             finish_if_all_published(table)

@@ -380,6 +380,8 @@ pub enum ShadowStep {
         columns: Vec<NewColumn>,
         /// The visible indexes that are replaced too. Their hidden counterparts must be valid.
         indexes: Vec<String>,
+        /// True if the step takes the place of a rewrite. Otherwise it adds a column with a constant value.
+        is_rewrite: bool,
     },
 }
 

@@ -1,5 +1,6 @@
 //! Tests for changefeeds.
 
+use crate::transactions::schema_changes::{GATE, connect_online};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
@@ -10,6 +11,7 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -142,6 +144,55 @@ fn constant_column_that_is_filled_for_an_index_gives_no_events() {
          ALTER TABLE t ADD n int DEFAULT 5, ADD UNIQUE (n, k); DELETE FROM t WHERE k = 1",
     );
     take_events(&mut client, &["d|{k:1}|{k:1,n:5}"]);
+}
+
+#[test]
+fn rows_are_published_again_after_an_online_rewrite() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1), (2, 2);
+         CREATE TABLE other (k int PRIMARY KEY); INSERT INTO other VALUES (8);
+         CREATE CHANGEFEED f FOR t, other INTO changes; ALTER CHANGEFEED f PAUSE;
+         SET atoll.online_ddl_threshold = 0; SET atoll.blocking_ddl = error;
+         ALTER TABLE t ALTER v TYPE text USING 'v' || v; UPDATE t SET v = 'new' WHERE k = 2;
+         INSERT INTO other VALUES (9); ALTER CHANGEFEED f RESUME",
+    );
+    let earlier = ["u|{k:2}|{k:2,v:v2}|{k:2,v:new}", "c|{k:9}|{k:9}"];
+    take_events(&mut client, &[&earlier[..], &["t", "r|{k:1}|{k:1,v:v1}", "r|{k:2}|{k:2,v:new}"]].concat());
+
+    run_all(&mut client, "DELETE FROM t WHERE k = 2; ALTER TABLE t ADD g int GENERATED ALWAYS AS (k * 7) STORED");
+    catch_up(&mut client);
+    run(&mut client, "INSERT INTO other VALUES (7)");
+    take_events(&mut client, &["d|{k:2}|{k:2,v:new}", "t", "r|{k:1}|{g:7,k:1,v:v1}", "c|{k:7}|{k:7}"]);
+    assert_eq!(expect_sql_error(&mut client, "ALTER TABLE t DROP CONSTRAINT t_pkey").0, "55000");
+}
+
+#[test]
+fn rows_that_the_switch_fills_give_no_updates() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run(&mut client, GATE);
+    run_all(
+        &mut client,
+        "CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t (k int PRIMARY KEY, v mood); INSERT INTO t VALUES (7, 'ok');
+         CREATE CHANGEFEED f FOR t INTO changes; SELECT pg_advisory_lock(1)",
+    );
+    // The log ends up with a definition whose type no longer exists.
+    let change = "BEGIN; ALTER TABLE t ALTER v TYPE text USING v::text || gate(k); DROP TYPE mood; COMMIT";
+    let mut owner = connect_online(&atoll);
+    let mut writer = connect(&atoll);
+    let writer_id = rows(&mut writer, "SELECT pg_backend_pid()").remove(0);
+    let statement = thread::spawn(move || run(&mut owner, change));
+    await_query_result(&mut client, "SELECT pg_try_advisory_xact_lock(2)", &["f"]);
+    run(&mut writer, "BEGIN; INSERT INTO t VALUES (8, 'ok')");
+    run(&mut client, "SELECT pg_advisory_unlock(1)");
+    let is_awaited = format!("SELECT count(*) FROM pg_stat_activity WHERE {writer_id} = ANY (pg_blocking_pids(pid))");
+    await_query_result(&mut client, &is_awaited, &["1"]);
+    run(&mut writer, "COMMIT");
+    statement.join().expect("the statement should succeed");
+    take_events(&mut client, &["c|{k:8}|{k:8,v:ok}", "t", "r|{k:7}|{k:7,v:ok7}", "r|{k:8}|{k:8,v:ok8}"]);
 }
 
 #[test]

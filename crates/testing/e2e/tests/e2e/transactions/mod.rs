@@ -20,7 +20,7 @@ mod rewrites;
 mod row_locks;
 mod row_versions;
 mod schedules;
-mod schema_changes;
+pub(crate) mod schema_changes;
 mod snapshots;
 mod spilled_writes;
 mod staleness;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 /// A function that waits for advisory lock 1 if its argument is 7.
-pub(super) const GATE: &str = "CREATE FUNCTION gate(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN \
+pub(crate) const GATE: &str = "CREATE FUNCTION gate(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN \
                     IF n = 7 THEN PERFORM pg_advisory_lock(2), pg_advisory_lock(1), pg_advisory_unlock_all(); END IF; \
                     RETURN n; END $$";
 
@@ -45,14 +45,14 @@ const DEFINITIONS: &str = "\
     UNION ALL SELECT count(*)::text FROM pg_depend UNION ALL SELECT count(*)::text FROM pg_trigger ORDER BY 1";
 
 /// Opens a session whose DDL fails unless it is prepared.
-pub(super) fn connect_online(server: &dyn Server) -> Client {
+pub(crate) fn connect_online(server: &dyn Server) -> Client {
     let mut client = connect(server);
     run(&mut client, "SET atoll.online_ddl_threshold = 0; SET atoll.blocking_ddl = error");
     client
 }
 
 /// Runs `sql` until it reaches the [`GATE`], calls `meanwhile`, and lets it finish.
-pub(super) fn while_paused(
+pub(crate) fn while_paused(
     server: &dyn Server,
     client: &mut Client,
     sql: &str,
