@@ -1,4 +1,4 @@
-//! Counts the rows, requests and round trips of a statement under EXPLAIN ANALYZE.
+//! Counts the rows, requests and round trips of a statement, for EXPLAIN ANALYZE and the progress of DDL.
 //!
 //! A [`Chain`] follows code that runs in sequence. It is current while that code is polled, so the code that sends a
 //! request needs no argument for it, and does nothing if there is none. A response extends the chain to one round trip
@@ -19,6 +19,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// The interval at which counted work that returns nothing reports the rows that it has read.
+pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 thread_local! {
     static CURRENT: RefCell<Option<Chain>> = const { RefCell::new(None) };
@@ -80,6 +84,11 @@ impl Chain {
         let report = WorkCounts { round_trips: totals.round_trips + self.round_trips(), ..*totals };
         *totals = WorkCounts { round_trips: totals.round_trips, ..WorkCounts::default() };
         report
+    }
+
+    /// Returns the rows that have not been reported yet. Unlike round trips, they can be reported at any time.
+    pub fn take_rows(&self) -> u64 {
+        std::mem::take(&mut self.totals.lock().rows_read)
     }
 
     /// Like [`Chain::take_report`], for a statement. Its work also counts for any statement that has called it.
@@ -157,6 +166,13 @@ impl Position {
 /// Returns true if the work of the calling code is counted.
 pub fn is_counted() -> bool {
     Position::here().is_counted()
+}
+
+/// Counts rows that were [taken](Chain::take_rows) from unfinished work for which the current chain waits.
+pub fn receive_rows(rows: u64) {
+    if let Some(chain) = Chain::current() {
+        chain.totals.lock().rows_read += rows;
+    }
 }
 
 /// Counts a request that is sent now. The caller must [reach](Position::reach) the result when it has the response.
@@ -246,7 +262,6 @@ pub fn try_join_all<T, E, F: Future<Output = Result<T, E>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     /// Sends requests one after another. Each takes the given time, and reads one row.
     async fn requests(seconds: &[u64]) {

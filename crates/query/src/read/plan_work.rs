@@ -1,4 +1,4 @@
-//! Counts the [work](atoll_ports::work) of a physical plan under EXPLAIN ANALYZE.
+//! Counts the [work](atoll_ports::work) of a physical plan.
 //!
 //! DataFusion connects its tasks with channels, which a chain cannot follow. Each partition of a leaf therefore has its
 //! own chain, and the plan's shape tells which of them wait for one another.
@@ -7,7 +7,7 @@
 
 use crate::node_address::address;
 use atoll_ports::session::BatchStream;
-use atoll_ports::work::{Chain, Position, WorkCounts};
+use atoll_ports::work::{self, Chain, Position, WorkCounts};
 use datafusion_common::Result;
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_plan::ExecutionPlan;
@@ -17,6 +17,7 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use tokio::time::{Instant, interval_at};
 
 /// The work of one run of a plan. Its leaves find it in their context.
 pub(super) struct PlanWork {
@@ -68,13 +69,25 @@ impl PlanWork {
         report
     }
 
+    /// Returns the rows that have not been reported yet.
+    pub(super) fn take_rows(&self) -> u64 {
+        self.start.take_rows()
+    }
+
     /// Reports the work to the reader of the plan's rows. Without a `start`, it begins with the first poll.
     pub(super) fn report_with(self: Arc<Self>, mut batches: BatchStream, mut start: Option<Position>) -> BatchStream {
+        let mut ticks = None;
         let reporting = stream::poll_fn(move |context| {
             let position = *start.get_or_insert_with(Position::here);
             let next = batches.poll_next_unpin(context);
             if next.is_ready() {
                 position.receive(self.take_report());
+                return next;
+            }
+            let period = work::REPORT_INTERVAL;
+            let ticks = ticks.get_or_insert_with(|| interval_at(Instant::now() + period, period));
+            while ticks.poll_tick(context).is_ready() {
+                work::receive_rows(self.take_rows());
             }
             next
         });

@@ -5,6 +5,7 @@
 //!   constraint. Triggers and policies do not apply.
 //! - Names are resolved for the caller, but stored expressions run as the owner of the table or domain.
 
+use super::read_progress;
 use crate::ddl::{self, CopyRole, DdlStep};
 use crate::statement::StatementContext;
 use atoll_model::{
@@ -18,6 +19,8 @@ use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Dml, Query};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+const VALIDATING: &str = "validating rows";
 
 pub(super) fn bind(
     cx: &StatementContext,
@@ -62,10 +65,10 @@ pub(super) fn enforced_checks(catalog: &Catalog, since: &Catalog, steps: &[DdlSt
 
 /// Runs a step's validation query while writes continue.
 pub(super) async fn check_enforced(cx: &StatementContext, step: &DdlStep) -> Result<()> {
-    let DdlStep::Check { query, owner, error, .. } = step else { return Ok(()) };
+    let DdlStep::Check { locked_tables, query, owner, error, .. } = step else { return Ok(()) };
     // A query can see the commits of two sites out of order, and thus a row without its parent.
     for _ in 0..2 {
-        if !finds_row(cx, query, owner.as_deref()).await? {
+        if !finds_violation(cx, locked_tables, query, owner.as_deref()).await? {
             return Ok(());
         }
         cx.txn.begin_statement().await?;
@@ -73,7 +76,17 @@ pub(super) async fn check_enforced(cx: &StatementContext, step: &DdlStep) -> Res
     Err(error.clone())
 }
 
-pub(super) async fn finds_row(cx: &StatementContext, query: &Dml, owner: Option<&str>) -> Result<bool> {
+/// Runs a validation query, which reads the named tables, and reports its progress.
+pub(super) async fn finds_violation(
+    cx: &StatementContext,
+    names: &[RelationName],
+    query: &Dml,
+    owner: Option<&str>,
+) -> Result<bool> {
+    read_progress::scan(cx, VALIDATING, names, Box::pin(finds_row(cx, query, owner))).await
+}
+
+async fn finds_row(cx: &StatementContext, query: &Dml, owner: Option<&str>) -> Result<bool> {
     let plan = bind(cx, query, &ddl::stored_path(cx.identity()), owner.is_none())?;
     let plan = row::authorize(&plan, Principal::Server)?;
     let as_owner = owner.map(|owner| cx.restricted_to(owner));
@@ -115,7 +128,8 @@ pub(super) async fn has_row_outside(
 ) -> Result<bool> {
     lock(cx, std::slice::from_ref(name)).await?;
     let table = cx.catalog().table(name).cloned().ok_or_else(|| ddl::undefined_table(name))?;
-    cx.txn.has_row_outside(&table, bounds).await
+    let search = cx.txn.has_row_outside(&table, bounds);
+    read_progress::scan(cx, VALIDATING, std::slice::from_ref(name), search).await
 }
 
 /// Runs an INSERT that copies all rows of `source`. Returns the objects that it uses, such as its source and target.
@@ -137,16 +151,19 @@ pub(super) async fn copy(
         existing.or_else(|| catalog.names().secured_relation(source)).ok_or_else(|| ddl::undefined_table(source))?;
     let as_owner = cx.restricted_to(catalog.security().owner_of(owned));
     cx.txn.set_copy_targets(plan.targets.iter().map(|table| table.id).collect());
-    let copied = match catalog.table(source).zip(staging.and_then(|name| catalog.table(name))) {
-        Some((from, to)) if keeps_stored_values(from, to) => {
-            Box::pin(copy_stored_values(&as_owner, cx.identity(), from, to)).await
+    let copying = async {
+        match catalog.table(source).zip(staging.and_then(|name| catalog.table(name))) {
+            Some((from, to)) if keeps_stored_values(from, to) => {
+                Box::pin(copy_stored_values(&as_owner, cx.identity(), from, to)).await
+            }
+            _ if role == CopyRole::Caller => {
+                let run = RunContext { owner_session: Some(as_owner.run_context().session), ..cx.run_context() };
+                row::run(plan, run, vec![]).await.map(drop)
+            }
+            _ => as_owner.execute(plan, vec![]).await.map(drop),
         }
-        _ if role == CopyRole::Caller => {
-            let run = RunContext { owner_session: Some(as_owner.run_context().session), ..cx.run_context() };
-            row::run(plan, run, vec![]).await.map(drop)
-        }
-        _ => as_owner.execute(plan, vec![]).await.map(drop),
     };
+    let copied = read_progress::scan(cx, "copying rows", std::slice::from_ref(source), Box::pin(copying)).await;
     cx.txn.set_copy_targets(vec![]);
     copied.map(|()| plan.objects()).map_err(|error| describe_existing_rows(source, error))
 }

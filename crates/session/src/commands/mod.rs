@@ -29,6 +29,7 @@ pub(crate) mod online;
 mod outcome;
 mod ownership;
 mod phase;
+mod read_progress;
 mod reindex;
 pub(crate) mod row_versions;
 mod steps;

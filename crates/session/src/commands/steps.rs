@@ -139,7 +139,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
             }
             DdlStep::Check { locked_tables, query, owner, error, .. } => {
                 data_steps::lock(cx, locked_tables).await?;
-                if data_steps::finds_row(cx, query, owner.as_deref()).await? {
+                if data_steps::finds_violation(cx, locked_tables, query, owner.as_deref()).await? {
                     return Err(error.clone());
                 }
             }

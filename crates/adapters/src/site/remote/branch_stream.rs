@@ -59,6 +59,8 @@ struct CountedRequest {
     response: Position,
     /// One report for each frame that the caller has not taken. Work that it never asks for thus does not count.
     reports: VecDeque<WorkCounts>,
+    /// The rows that have been read for a frame which has not arrived.
+    early_rows: u64,
 }
 
 enum StreamState {
@@ -173,6 +175,9 @@ impl BranchStream {
         }
         let number = state.next_request_number;
         if work::is_counted() {
+            if matches!(request, Request::Query(_)) && self.peer.protocol_version() >= wire::ROWS_READ_VERSION {
+                state.outbox.push_frame(|buffer| wire::write(&Command::ReportRowsRead, buffer))?;
+            }
             state.count_request(number)?;
         }
         state.outbox.push_frame(|buffer| wire::write(&Command::Request(number, request), buffer))?;
@@ -388,9 +393,15 @@ impl BranchStream {
                         *greeting = Some(received);
                     }
                     Notification::Blocked(owners) => *blockers = owners,
-                    Notification::Work(number, report) => {
+                    Notification::Work(number, mut report) => {
                         if let Some(request) = counted.get_mut(&number) {
+                            report.rows_read += std::mem::take(&mut request.early_rows);
                             request.reports.push_back(report);
+                        }
+                    }
+                    Notification::RowsRead(number, rows) => {
+                        if let Some(request) = counted.get_mut(&number) {
+                            request.early_rows += rows;
                         }
                     }
                 }
@@ -404,7 +415,8 @@ impl State {
     /// Counts a request that is about to be queued, and asks the node for its work.
     fn count_request(&mut self, number: u64) -> Result<()> {
         self.outbox.push_frame(|buffer| wire::write(&Command::CountWork(number), buffer))?;
-        self.counted.insert(number, CountedRequest { response: work::send_request(), reports: VecDeque::new() });
+        let request = CountedRequest { response: work::send_request(), reports: VecDeque::new(), early_rows: 0 };
+        self.counted.insert(number, request);
         Ok(())
     }
 
@@ -417,10 +429,12 @@ impl State {
     fn take_response(&mut self, number: u64) -> Option<Result<Bytes>> {
         // Frames received before the stream was closed are still delivered.
         let response = self.responses.get_mut(&number).and_then(VecDeque::pop_front);
-        if response.is_some()
-            && let Some(request) = self.counted.get_mut(&number)
-        {
-            request.response.receive(request.reports.pop_front().unwrap_or_default());
+        match self.counted.get_mut(&number) {
+            Some(request) if response.is_some() => {
+                request.response.receive(request.reports.pop_front().unwrap_or_default());
+            }
+            Some(request) => work::receive_rows(std::mem::take(&mut request.early_rows)),
+            None => {}
         }
         match (response, &self.stream_state) {
             (Some(response), _) => Some(Ok(response)),

@@ -39,6 +39,9 @@ pub(super) const CHECKED_READ_VERSION: u16 = 13;
 /// The first version with [`Command::Release`].
 pub(super) const RELEASE_VERSION: u16 = 13;
 
+/// The first version with [`Command::ReportRowsRead`].
+pub(super) const ROWS_READ_VERSION: u16 = 13;
+
 /// The version in every [`SenderHeader`].
 pub(super) const MIN_VERSION: u16 = 2;
 
@@ -121,6 +124,8 @@ pub(super) enum Command<'a> {
     CountWork(u64),
     /// Frees the given savepoint and all later ones. The next savepoint gets its number.
     Release(u64),
+    /// Asks for [`Notification::RowsRead`] while a later query, whose work is counted, returns nothing.
+    ReportRowsRead,
 }
 
 /// A request on a stream. Each variant documents the `Ok` type of its response.
@@ -387,6 +392,8 @@ pub(super) enum Notification {
     Blocked(Vec<u64>),
     /// The work for a request since its previous response.
     Work(u64, WorkCounts),
+    /// Rows that a query has read for its next response. The [`Notification::Work`] of that response omits them.
+    RowsRead(u64, u64),
 }
 
 /// Identifies the server's process and the branch.

@@ -57,7 +57,7 @@ pub(in crate::read) struct Outbox {
     file: Mutex<Weak<SpillFile>>,
     pub produced_rows: Count,
     pub produced_bytes: Count,
-    /// The work of the task, under EXPLAIN ANALYZE. Each part of it is reported to one of the consumers.
+    /// The work of the task, if it is counted. Each part of it is reported to one of the consumers.
     pub work: Option<Arc<PlanWork>>,
 }
 

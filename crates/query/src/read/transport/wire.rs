@@ -1,7 +1,7 @@
 //! The messages of `Service::Exchange`. They are sent only between nodes that have the same plan format.
 //!
-//! A batch travels as its length followed by an Arrow IPC stream, divided into messages of bounded size. Under
-//! EXPLAIN ANALYZE, a report of the task's work precedes each batch and the end.
+//! A batch travels as its length followed by an Arrow IPC stream, divided into messages of bounded size. If the task's
+//! work is counted, a report of it precedes each batch and the end. Between them, the task reports the rows it reads.
 //!
 //! Invariant: only a length of zero ends the rows. A stream that closes before it is an error.
 
@@ -16,7 +16,7 @@ use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::counters::Subject;
 use atoll_ports::scheduler::RoleTerms;
 use atoll_ports::transport::{Incoming, Outgoing};
-use atoll_ports::work::{Position, WorkCounts};
+use atoll_ports::work::{self, Position, WorkCounts};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,8 @@ const MAX_RESERVED_BYTES: u64 = 4 << 20;
 const LENGTH_BYTES: usize = size_of::<u64>();
 /// Takes the place of the length in a message with [`WorkCounts`].
 const REPORT_MARKER: [u8; LENGTH_BYTES] = [u8::MAX; LENGTH_BYTES];
+/// Takes the place of the length in a message with a number of rows that have been read.
+const ROWS_READ_MARKER: [u8; LENGTH_BYTES] = [u8::MAX - 1; LENGTH_BYTES];
 
 /// Identifies the task of a stage on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -107,6 +109,10 @@ pub(in crate::read) async fn send_report(outgoing: &Outgoing, report: WorkCounts
     outgoing.send(encode(&(REPORT_MARKER, report))?).await
 }
 
+pub(in crate::read) async fn send_rows_read(outgoing: &Outgoing, rows: u64) -> Result<()> {
+    outgoing.send(encode(&(ROWS_READ_MARKER, rows))?).await
+}
+
 pub(in crate::read) async fn send_end(outgoing: &Outgoing) -> Result<()> {
     outgoing.send(Bytes::from_static(&[0; LENGTH_BYTES])).await
 }
@@ -127,6 +133,10 @@ pub(in crate::read) async fn receive_batch(
     position: Position,
 ) -> Result<Option<RecordBatch>> {
     let mut first = receive(incoming, node).await?;
+    while let Some(rows) = first.strip_prefix(&ROWS_READ_MARKER) {
+        work::receive_rows(decode(rows)?);
+        first = receive(incoming, node).await?;
+    }
     if let Some(report) = first.strip_prefix(&REPORT_MARKER) {
         position.receive(decode(report)?);
         first = receive(incoming, node).await?;

@@ -7,7 +7,7 @@
 
 use super::cleanup;
 use super::column_fill::ColumnWork;
-use crate::commands::{index_progress, locks, phase, reindex};
+use crate::commands::{index_progress, locks, phase, read_progress, reindex};
 use crate::ddl::{self, DdlStep};
 use crate::statement::StatementContext;
 use atoll_model::{CatalogCommand, Error, ErrorKind, RekeyStep, RelationId, Result, Table, TableChange, probes};
@@ -40,7 +40,7 @@ pub(super) async fn copy(
         let targets = Targets { table: id, target };
         if targets.fill(cx, &table).await.map_err(|error| describe_existing_rows(&table, error))? {
             delay_point("rekey: before the verification").await;
-            phase::run(cx, |cx: StatementContext| async move { cx.txn.verify_targets(id).await }).await?;
+            verify(cx, &table).await?;
             if let Some(fill) = fill {
                 fill.catch_up(cx, id).await?;
             }
@@ -64,6 +64,15 @@ async fn begin(cx: &StatementContext, id: RelationId, first_step: &FirstStep<'_>
     let Some(step) = first_step(cx)? else { return Ok(None) };
     reindex::alter(cx, id, TableChange::Rekey(step)).await?;
     reindex::current_table(&cx.catalog(), id).map(Some)
+}
+
+/// Compares the replicas of the targets with the table.
+async fn verify(cx: &StatementContext, table: &Table) -> Result<()> {
+    let id = table.id;
+    let replicas = table.target_fragments().iter().map(|target| target.replicas.len()).max().unwrap_or(0);
+    let passes = vec![table.name.clone(); 1 + replicas];
+    let verifying = phase::run(cx, move |cx: StatementContext| async move { cx.txn.verify_targets(id).await });
+    read_progress::scan(cx, "verifying rows", &passes, verifying).await
 }
 
 /// The targets of one attempt.

@@ -10,7 +10,7 @@ use atoll_model::{
     CatalogCommand, ColumnId, Error, IndexId, NewIndex, PartitionMember, PreparationStep, PreparedPart, RelationId,
     Result, Table, TableChange, choose_name,
 };
-use atoll_ports::progress::{IndexCommand, Progress, WorkKind};
+use atoll_ports::progress::{IndexCommand, Progress};
 use std::ops::Range;
 
 /// Steps of a statement whose reading of rows is done before the switch.
@@ -118,8 +118,6 @@ impl Task {
             cx.view.session.commands.keep_until_commit(progress);
             return filled.map_err(|error| with_final_name(error, &definition, *id, index));
         }
-        let progress = cx.view.session.commands.start_work(WorkKind::SchemaChange, table.0);
-        progress.begin_phase("validating rows", index_progress::estimated_rows(cx, &definition));
         let step = &self.step;
         phase::run(cx, |cx: StatementContext| async move { data_steps::check_enforced(&cx, step).await }).await
     }

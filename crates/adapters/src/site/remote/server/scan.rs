@@ -12,11 +12,12 @@ use atoll_ports::scheduler::{Group, Work};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{RowChunk, RowStream};
 use atoll_ports::task::{Task, TaskScope};
-use atoll_ports::work::Chain;
+use atoll_ports::work::{Chain, REPORT_INTERVAL};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::time::timeout;
 
 /// A scan that continues in a task. Dropping it aborts the task.
 pub(super) struct ScanTask {
@@ -59,6 +60,8 @@ pub(super) struct ScanChunk {
     pub(super) frames: Outbox,
     /// The scan's request number.
     pub(super) number: u64,
+    /// False if the frames only report work.
+    pub(super) has_response: bool,
     pub(super) is_last: bool,
 }
 
@@ -69,6 +72,8 @@ struct BatchWriter {
     encoder: Option<StreamEncoder>,
     /// Present if the client counts the work.
     chain: Option<Chain>,
+    /// True if the client also wants to know the rows that are read between two batches.
+    reports_rows: bool,
 }
 
 pub(super) fn into_chunks(batches: BatchStream) -> RowStream {
@@ -127,13 +132,15 @@ pub(super) fn spawn_query(
     number: u64,
     stream: Result<RowStream>,
     chain: Option<Chain>,
+    reports_rows: bool,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
     workers: &TaskScope,
 ) -> Result<Option<ScanTask>> {
     match stream {
         Ok(stream) => {
-            Ok(Some(ScanTask::start(BatchWriter::new(number, stream, chain), SCAN_WINDOW, batch_sender, workers)))
+            let batches = BatchWriter { reports_rows, ..BatchWriter::new(number, stream, chain) };
+            Ok(Some(ScanTask::start(batches, SCAN_WINDOW, batch_sender, workers)))
         }
         Err(error) => write_error(number, &error, out).map(|()| None),
     }
@@ -142,7 +149,7 @@ pub(super) fn spawn_query(
 async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, sender: mpsc::Sender<ScanChunk>) {
     loop {
         // Report a panic as an error. Otherwise the client would wait forever.
-        let next = AssertUnwindSafe(batches.stream.next()).catch_unwind().await;
+        let next = AssertUnwindSafe(batches.next_chunk(&sender)).catch_unwind().await;
         let next = next.unwrap_or_else(|_| Some(Err(Error::panicked("scan task panicked"))));
         if matches!(next, Some(Ok(_))) {
             // The semaphore is never closed.
@@ -151,7 +158,7 @@ async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, sender
         }
         let mut frames = Outbox::default();
         let has_more = batches.write(next, &mut frames).unwrap_or(false);
-        let chunk = ScanChunk { frames, number: batches.number, is_last: !has_more };
+        let chunk = ScanChunk { frames, number: batches.number, has_response: true, is_last: !has_more };
         if sender.send(chunk).await.is_err() || !has_more {
             return;
         }
@@ -163,7 +170,26 @@ impl BatchWriter {
         if let Some(chain) = &chain {
             stream = chain.count(stream).boxed();
         }
-        BatchWriter { number, stream, encoder: None, chain }
+        BatchWriter { number, stream, encoder: None, chain, reports_rows: false }
+    }
+
+    /// Waits for the next chunk, and meanwhile reports the rows that are read.
+    async fn next_chunk(&mut self, sender: &mpsc::Sender<ScanChunk>) -> Option<Result<RowChunk>> {
+        let chain = match &self.chain {
+            Some(chain) if self.reports_rows => chain,
+            _ => return self.stream.next().await,
+        };
+        loop {
+            if let Ok(next) = timeout(REPORT_INTERVAL, self.stream.next()).await {
+                return next;
+            }
+            let report = Notification::RowsRead(self.number, chain.take_rows());
+            let mut frames = Outbox::default();
+            if let Err(error) = frames.push_frame(|to| wire::write(&(wire::NOTIFICATION_NUMBER, report), to)) {
+                return Some(Err(error));
+            }
+            sender.send(ScanChunk { frames, number: self.number, has_response: false, is_last: false }).await.ok()?;
+        }
     }
 
     /// Writes the next batch, error or end marker. Returns false if the scan has ended.

@@ -67,6 +67,8 @@ pub(super) struct StreamSession {
     scans: HashMap<u64, ScanTask>,
     /// The chains of the requests whose work the client counts. A scan takes its chain along.
     chains: BTreeMap<u64, Chain>,
+    /// Set by [`Command::ReportRowsRead`].
+    reports_rows: bool,
     /// The channel through which scan tasks deliver their frames.
     batch_sender: mpsc::Sender<ScanChunk>,
     batches: mpsc::Receiver<ScanChunk>,
@@ -112,6 +114,7 @@ impl StreamSession {
             abort_handles: HashMap::new(),
             scans: HashMap::new(),
             chains: BTreeMap::new(),
+            reports_rows: false,
             batch_sender,
             batches,
             reported_blockers: vec![],
@@ -194,7 +197,7 @@ impl StreamSession {
         if chunk.is_last {
             self.scans.remove(&chunk.number);
         } else if let Some(scan) = self.scans.get_mut(&chunk.number) {
-            scan.has_started = true;
+            scan.has_started |= chunk.has_response;
         }
         if self.reported_blockers.is_empty() { Ok(()) } else { self.report_blockers() }
     }
@@ -209,7 +212,11 @@ impl StreamSession {
                     return scan::write_error(*number, &error, &mut self.out);
                 }
                 Command::Request(number, _) => return self.respond(*number, &Err(error)),
-                Command::Cancel(_) | Command::Credit(..) | Command::SetLockTimeout(_) | Command::CountWork(_) => {}
+                Command::Cancel(_)
+                | Command::Credit(..)
+                | Command::SetLockTimeout(_)
+                | Command::CountWork(_)
+                | Command::ReportRowsRead => {}
                 Command::BeginStatement
                 | Command::ReadAt(_)
                 | Command::SetCommitTiming(_)
@@ -258,6 +265,7 @@ impl StreamSession {
             Command::CountWork(number) => {
                 self.chains.insert(number, Chain::default());
             }
+            Command::ReportRowsRead => self.reports_rows = true,
             Command::Cancel(number) => {
                 self.chains.remove(&number);
                 self.scans.remove(&number);
@@ -297,9 +305,15 @@ impl StreamSession {
                     }
                     Err(error) => Err(error),
                 };
-                if let Some(scan) =
-                    scan::spawn_query(number, stream, chain, &mut self.out, &self.batch_sender, &self.server.workers)?
-                {
+                if let Some(scan) = scan::spawn_query(
+                    number,
+                    stream,
+                    chain,
+                    self.reports_rows,
+                    &mut self.out,
+                    &self.batch_sender,
+                    &self.server.workers,
+                )? {
                     self.scans.insert(number, scan);
                 }
             }

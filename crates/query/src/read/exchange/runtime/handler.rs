@@ -18,10 +18,11 @@ use atoll_ports::scheduler::{self, Work};
 use atoll_ports::session::{BatchStream, Canceller};
 use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
-use atoll_ports::work::Chain;
+use atoll_ports::work::{Chain, REPORT_INTERVAL};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use std::sync::Arc;
+use tokio::time::timeout;
 
 #[derive(Clone)]
 struct ExchangeHandler {
@@ -68,10 +69,18 @@ impl ExchangeHandler {
 
 async fn send_rows(mut batches: BatchStream, work: Option<Arc<PlanWork>>, outgoing: &Outgoing) -> Result<()> {
     loop {
-        let next = batches.try_next().await?;
-        if let Some(work) = &work {
-            wire::send_report(outgoing, work.take_report()).await?;
-        }
+        let next = match &work {
+            None => batches.try_next().await?,
+            Some(work) => {
+                let Ok(next) = timeout(REPORT_INTERVAL, batches.try_next()).await else {
+                    wire::send_rows_read(outgoing, work.take_rows()).await?;
+                    continue;
+                };
+                let next = next?;
+                wire::send_report(outgoing, work.take_report()).await?;
+                next
+            }
+        };
         let Some(batch) = next else { return wire::send_end(outgoing).await };
         wire::send_batch(outgoing, batch).await?;
     }

@@ -1,5 +1,6 @@
 //! Tests of the view `atoll.progress`, and of the commands that it offers.
 
+use crate::transactions::schema_changes::{GATE, connect_online, while_paused};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
@@ -75,6 +76,27 @@ fn work_of_other_nodes_is_listed_and_cancelled() -> TestResult {
     assert_eq!(rows(&mut admin, &command.replace("cancel_rebuild", "resume_rebuild")), ["t"]);
     await_query_result(&mut admin, "SELECT count(*) FROM atoll.under_replicated", &["0"]);
     Ok(())
+}
+
+#[test]
+fn validations_and_rewrites_count_their_rows() {
+    let cluster = Cluster::start(3);
+    let mut admin = connect(cluster.node(1));
+    create_table(&mut admin);
+    run(&mut admin, GATE);
+    run(&mut admin, "ANALYZE \"T t\"");
+    let counted = "SELECT table_name, phase FROM atoll.progress WHERE kind = 'schema change' \
+        AND rows_done BETWEEN 1 AND rows_total AND rows_total > 4000";
+    let node = cluster.node(2);
+    for (mut client, change, expected) in [
+        (connect_online(node), "ADD CHECK (gate(id - 5000) < 9000)", "T t,validating rows"),
+        (connect(node), "ADD CHECK (gate(id - 5000) < 9001)", "T t,validating rows"),
+        (connect(node), "ALTER s TYPE int USING gate(id - 5000)", "T t,copying rows"),
+    ] {
+        let sql = format!("ALTER TABLE \"T t\" {change}");
+        let result = while_paused(node, &mut client, &sql, || await_query_result(&mut admin, counted, &[expected]));
+        assert!(result.is_ok(), "{change} should succeed");
+    }
 }
 
 #[test]
