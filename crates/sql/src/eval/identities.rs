@@ -1,4 +1,4 @@
-//! Tells the backend how many identity values an INSERT needs, so that it can allocate them in blocks.
+//! Tells the backend how many sequence values an INSERT needs, so that it can allocate them in blocks.
 //!
 //! Invariant: a statement that succeeds uses every value that it has reserved, so it leaves no gaps.
 
@@ -22,12 +22,31 @@ pub(super) fn reserving<'a>(m: &mut Machine<'a>, rows: Cursor<'a>, input: &Relat
             }
             rows
         }
-        (_, [(None, Action::Insert(values, _))]) => match sequences(values.iter()) {
-            sequences if sequences.is_empty() => rows,
-            sequences => row_batch::prepared(rows, RowBatch::of_size(input.columns(), BATCH_ROWS), Reserve(sequences)),
-        },
+        (_, [(None, Action::Insert(values, _))]) => {
+            let rows = reserving_next_values(m, rows, input, values.iter());
+            let sequences = sequences(values.iter());
+            if sequences.is_empty() {
+                return rows;
+            }
+            row_batch::prepared(rows, RowBatch::of_size(input.columns(), BATCH_ROWS), Reserve(sequences))
+        }
         _ => rows,
     }
+}
+
+/// Returns the rows for which `values` are computed, after announcing their calls of `nextval`.
+pub(super) fn reserving_next_values<'a, 'e>(
+    m: &mut Machine<'a>,
+    rows: Cursor<'a>,
+    input: &Relation,
+    mut values: impl Iterator<Item = &'e Expr>,
+) -> Cursor<'a> {
+    let mut is_call = |expr: &Expr| matches!(&expr.kind, ExprKind::Call(call) if call.function.name == "nextval");
+    let has_call = values.any(|value| value.may_wait() && value.any(&mut is_call));
+    if !has_call || !m.backend.calls().is_some_and(|calls| calls.reserves_next_values()) {
+        return rows;
+    }
+    row_batch::prepared(rows, RowBatch::of_size(input.columns(), BATCH_ROWS), ReserveNextValues)
 }
 
 /// Returns the sequence of each identity value in the expressions.
@@ -56,6 +75,17 @@ impl<'a> Preparation<'a> for Reserve {
         }
         let calls = m.calls()?;
         self.0.iter().for_each(|id| calls.reserve_identities(*id, batch.row_count() as u32));
+        Ok(())
+    }
+}
+
+/// Announces one call of `nextval` for each row.
+struct ReserveNextValues;
+
+#[dyn_async]
+impl<'a> Preparation<'a> for ReserveNextValues {
+    async fn prepare(&mut self, m: &mut Machine<'a>, batch: &RowBatch) -> Result<()> {
+        m.calls()?.reserve_next_values(batch.row_count() as u32);
         Ok(())
     }
 }

@@ -89,7 +89,9 @@ pub(super) fn open_unmeasured<'a, 'm>(
         Relation::Map(input, columns) => opening(async move {
             let expected_rows = hints.expected_rows;
             let rows = open(m, input, hints.below_map(columns)).await?;
-            Ok(read_ahead::for_columns(m, rows, input, columns, expected_rows).then(Step::Map(columns)))
+            let rows = read_ahead::for_columns(m, rows, input, columns, expected_rows);
+            let values = columns.iter().map(|(_, value)| value);
+            Ok(identities::reserving_next_values(m, rows, input, values).then(Step::Map(columns)))
         }),
         Relation::Project(input, _) => opening(async move { open(m, input, hints.below_map(&[])).await }),
         Relation::Join(operator) if let Some(key) = operator.merge => {

@@ -5,6 +5,7 @@ pub(super) mod history;
 mod large_values;
 pub(super) mod literals;
 pub(super) mod load_size;
+mod next_values;
 pub(super) mod outline;
 pub(super) mod partition_router;
 pub(super) mod plan;

@@ -6,6 +6,7 @@ use super::choices::{self, Choices};
 use super::history::History;
 use super::large_values::LargeValues;
 use super::literals::LiteralSettings;
+use super::next_values;
 use super::point_plan::{self, Point};
 use super::program::Programs;
 use super::rules::RuleCache;
@@ -90,6 +91,8 @@ pub(crate) struct Writing {
     /// False if the statement cannot meet a row that it has changed.
     pub(crate) may_meet_rows_twice: bool,
     pub(crate) timing: WriteTiming,
+    /// True if the calls of `nextval` for many rows share one block of values.
+    pub(crate) reserves_next_values: bool,
 }
 
 /// What the planner can decide for a statement, and the physical plans that it has made.
@@ -313,6 +316,7 @@ impl RowPlan {
                 is_in_with: changes > usize::from(algebra.command != Command::Select),
                 may_meet_rows_twice: changes > 0 && may_meet_rows_twice(&algebra.root),
                 timing: WriteTiming::AtEnd,
+                reserves_next_values: false,
             },
             addresses: Addresses { row_ids, long_outputs, has_hidden_range: OnceLock::new() },
             planning: Planning {
@@ -343,6 +347,9 @@ impl RowPlan {
         plan.consumes_changes =
             plan.has_effects && plan.any_call(|call| call.function.name.starts_with("pg_logical_slot_get_"));
         plan.has_effects |= plan.summary.calls_volatile_routines;
+        let runs_other_code = plan.summary.calls_routines || plan.summary.has_early_triggers;
+        plan.writing.reserves_next_values =
+            plan.has_effects && plan.writes() && !runs_other_code && next_values::can_share_block(&plan.algebra.root);
         let is_bounded = plan.is_point() || choices::is_bounded(&plan.algebra.root, &plan.sources);
         // The two executors give a row different IDs, so two changes would not recognize it.
         plan.planning.may_be_large =

@@ -6,7 +6,7 @@ use super::batch::Parts;
 use super::block_range;
 use super::conflicts::Conflicts;
 use super::flush;
-use super::identities::Identities;
+use super::identities::{Identities, NextValues};
 use super::lock_filter::LockFilter;
 use super::overrun::Watch;
 use super::recheck::{LARGE_ROWS, LatestVersions, MatchedRows, MissedTables, keeps_keys};
@@ -65,6 +65,8 @@ pub(crate) struct TransactionBackend<'a> {
     conflicts: Option<Conflicts>,
     /// `None` if identity columns get placeholders.
     identities: Option<Identities>,
+    /// Present once calls of `nextval` have been announced.
+    next_values: Option<Box<NextValues>>,
     /// Present unless functions or settings can change between calls, or the calls are not those of the plan.
     inlined: Option<InlinedCalls>,
     system_tables: SystemTables,
@@ -113,6 +115,7 @@ impl<'a> TransactionBackend<'a> {
             lock_count: 0,
             conflicts: plan.writing.updates_on_conflict.map(|updates| Conflicts::new(updates, needed)),
             identities: Some(Identities::default()),
+            next_values: None,
             inlined: (!is_cursor && !plan.has_effects && plan.summary.triggered.is_empty()).then(InlinedCalls::default),
             system_tables: SystemTables::default(),
             fragments_read: 0,
@@ -706,6 +709,14 @@ impl Calls for TransactionBackend<'_> {
         identities.next(sequence, &self.plan.catalog, &*self.cx.session).await
     }
 
+    fn reserves_next_values(&self) -> bool {
+        self.plan.writing.reserves_next_values
+    }
+
+    fn reserve_next_values(&mut self, count: u32) {
+        self.next_values.get_or_insert_default().reserve(count);
+    }
+
     async fn call_session_function(
         &mut self,
         function: &Function,
@@ -714,6 +725,12 @@ impl Calls for TransactionBackend<'_> {
     ) -> Result<Datum> {
         if self.plan.has_effects && function.volatility == Volatility::Volatile {
             self.write_postponed().await?;
+        }
+        if let Some(next_values) = &mut self.next_values
+            && let ("nextval", [sequence]) = (function.name, arguments)
+            && let Some(value) = next_values.next(sequence, &self.plan.catalog, &*self.cx.session).await?
+        {
+            return Ok(Datum::Int8(value));
         }
         let settings = self.plan.settings_at(self.cx.session.transaction_start());
         let session = self.cx.session_for(is_implicit);

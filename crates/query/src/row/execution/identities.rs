@@ -1,8 +1,9 @@
-//! The values of identity columns, which a statement allocates in blocks.
+//! The values of identity columns and of `nextval`, which a statement allocates in blocks.
 //!
 //! Invariant: a block has only as many values as the statement has reserved, or one if it has reserved none.
 
 use atoll_model::{Catalog, RelationId, Result};
+use atoll_sql::types::Datum;
 use std::collections::BTreeMap;
 
 use crate::access::SessionAccess;
@@ -26,16 +27,54 @@ impl Identities {
     }
 
     pub(crate) async fn next(&mut self, sequence: u32, catalog: &Catalog, session: &dyn SessionAccess) -> Result<i64> {
-        let id = RelationId(sequence);
-        let block = self.0.entry(sequence).or_default();
-        if block.remaining == 0 {
-            let remaining = block.reserved.max(1);
+        self.0.entry(sequence).or_default().take(RelationId(sequence), catalog, session).await
+    }
+}
+
+/// The block for the only call of `nextval` in a statement.
+#[derive(Default)]
+pub(crate) struct NextValues {
+    /// Present once an ordinary call has checked the privileges on the sequence, and locked it.
+    sequence: Option<RelationId>,
+    block: Block,
+}
+
+impl NextValues {
+    pub(crate) fn reserve(&mut self, count: u32) {
+        self.block.reserved += count;
+    }
+
+    /// Returns `None` if the value must come from an ordinary call.
+    pub(crate) async fn next(
+        &mut self,
+        sequence: &Datum,
+        catalog: &Catalog,
+        session: &dyn SessionAccess,
+    ) -> Result<Option<i64>> {
+        let id = RelationId(sequence.get()?);
+        if self.sequence == Some(id) {
+            return self.block.take(id, catalog, session).await.map(Some);
+        }
+        self.block.reserved = self.block.reserved.saturating_sub(1);
+        // The statement fails if the call does. A block of values cannot wrap around.
+        if self.sequence.is_none() && catalog.sequences().get(&id).is_some_and(|own| !own.cycle) {
+            self.sequence = Some(id);
+        }
+        Ok(None)
+    }
+}
+
+impl Block {
+    async fn take(&mut self, id: RelationId, catalog: &Catalog, session: &dyn SessionAccess) -> Result<i64> {
+        if self.remaining == 0 {
+            let remaining = self.reserved.max(1);
             let next = session.draw_values(id, remaining).await?;
             let increment = catalog.sequences().get(&id).map_or(1, |sequence| sequence.increment);
-            *block = Block { next, increment, remaining, reserved: 0 };
+            *self = Block { next, increment, remaining, reserved: 0 };
         }
-        let value = block.next;
-        (block.next, block.remaining) = (value.saturating_add(block.increment), block.remaining - 1);
+        let value = self.next;
+        self.next = value.saturating_add(self.increment);
+        self.remaining -= 1;
         session.record_sequence_value(id, value);
         Ok(value)
     }

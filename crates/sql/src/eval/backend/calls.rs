@@ -24,6 +24,12 @@ pub trait Calls: Send {
     /// Returns the next value for an identity column.
     async fn next_identity(&mut self, sequence: u32) -> Result<i64>;
 
+    /// Returns true if the statement has one call of `nextval`, and needs its value for every row of the operator.
+    fn reserves_next_values(&self) -> bool;
+
+    /// Announces further evaluations of that call.
+    fn reserve_next_values(&mut self, count: u32);
+
     /// Runs a function that has no entry in the [registry](crate::functions::lookup) because it needs the catalog or
     /// the session, such as `nextval` or `current_setting`.
     async fn call_session_function(

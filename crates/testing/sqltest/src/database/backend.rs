@@ -186,6 +186,12 @@ impl Calls for StatementBackend<'_> {
         functions::advance(self.scope, sequence)
     }
 
+    fn reserves_next_values(&self) -> bool {
+        false
+    }
+
+    fn reserve_next_values(&mut self, _: u32) {}
+
     async fn call_session_function(
         &mut self,
         function: &Function,
