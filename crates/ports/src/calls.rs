@@ -9,9 +9,11 @@ use crate::codec::ParameterType;
 use crate::connection::Addresses;
 use crate::counters::SubjectCounts;
 use crate::group::Blob;
+use crate::mailbox::Notification;
 use atoll_model::{CatalogVersion, CompleteError, DatabaseId, FragmentId, RelationId, Row, SiteId, SqlType, Value};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A request to run a statement.
@@ -92,8 +94,8 @@ pub struct CallScope {
 }
 
 /// Reads a field that is absent if the message has ended.
-fn trailing<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
-    Ok(Option::<u32>::deserialize(deserializer).unwrap_or(None))
+fn trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 impl CallScope {
@@ -125,9 +127,11 @@ pub enum CallOutcome {
 }
 
 impl CallOutcome {
-    /// Returns true if the statement has succeeded, and the caller has nothing to add to its branch.
+    /// Returns true if the statement has succeeded, and the caller has nothing to add to the commit. Notifications
+    /// must take their place in the order of the caller's node while the transaction still holds its locks.
     pub fn is_ready_to_commit(&self) -> bool {
-        matches!(self, CallOutcome::Answered(answer, effects) if answer.result.is_ok() && effects.logged.is_empty())
+        let CallOutcome::Answered(answer, effects) = self else { return false };
+        answer.result.is_ok() && effects.logged.is_empty() && effects.notifications.is_empty()
     }
 }
 
@@ -189,6 +193,9 @@ pub struct CallEffects {
     pub logged: Vec<Blob>,
     /// The statement's events, for the statistics views.
     pub counts: SubjectCounts,
+    /// What the statement has sent with NOTIFY. Release 0.5.0 neither sends nor reads the fields from here on.
+    #[serde(deserialize_with = "trailing")]
+    pub notifications: Vec<Arc<Notification>>,
 }
 
 #[cfg(test)]
@@ -212,6 +219,17 @@ mod tests {
         assert!(new_bytes.starts_with(&old_bytes));
         assert_eq!(postcard::from_bytes::<CallScope>(&old_bytes)?.row_version, None);
         assert_eq!(postcard::from_bytes::<CallScope>(&new_bytes)?.row_version, new.row_version);
+        Ok(())
+    }
+
+    #[test]
+    fn effects_may_end_after_the_released_fields() -> Result<(), postcard::Error> {
+        let CallEffects { accesses, logged, counts, .. } = CallEffects::default();
+        let old_bytes = postcard::to_extend(&(vec![RelationId(4)], accesses, logged, counts), Vec::new())?;
+        let effects = postcard::from_bytes::<CallEffects>(&old_bytes)?;
+        assert_eq!(effects.locked, [RelationId(4)]);
+        assert!(effects.notifications.is_empty());
+        assert!(postcard::to_extend(&effects, Vec::new())?.starts_with(&old_bytes));
         Ok(())
     }
 }

@@ -53,6 +53,18 @@ impl PendingCommands {
         self.commands.is_empty()
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn notifications(&self) -> Vec<Arc<Notification>> {
+        let notification = |command: &ChannelCommand| match command {
+            ChannelCommand::Notify(notification) => Some(notification.clone()),
+            ChannelCommand::Listen(..) | ChannelCommand::Unlisten(..) => None,
+        };
+        self.commands.iter().filter_map(notification).collect()
+    }
+
     pub(crate) fn savepoint(&self) -> usize {
         self.commands.len()
     }

@@ -1,8 +1,8 @@
 //! Both sides of a [shipped call](atoll_ports::calls): the caller, and the guest transaction on the group's host.
 //!
 //! Invariants:
-//! - A guest uses only the caller's branch and table locks, and never ends that branch. If it needs more, or has work
-//!   left for the commit, the call is undone and declined.
+//! - A guest uses only the caller's branch and table locks, and never ends that branch. If it needs more, or has checks
+//!   or events left for the commit, the call is undone and declined.
 //! - All rows that a transaction writes get one `xmin`.
 //! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
 
@@ -15,6 +15,7 @@ use atoll_ports::cluster::{
     CatalogAccess as _, CommitControl as _, DeferredConstraints as _, Publishing as _, ReadPlacement as _, Release,
     SnapshotControl as _, TableLock, TransactionActivity as _, TransactionSettings as _,
 };
+use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, ReadConsistency};
 use parking_lot::Mutex;
@@ -58,6 +59,9 @@ pub(super) async fn ship(
     let mut used: &[RelationId] = &[];
     if let Some(CallOutcome::Answered(_, effects)) = &outcome {
         used = &effects.locked;
+        for notification in &effects.notifications {
+            txn.queue_channel_command(ChannelCommand::Notify(notification.clone()))?;
+        }
         txn.counters.add_all(effects.counts.iter().copied());
         effects.accesses.iter().for_each(|(fragment, writes)| txn.usage().record_access(*fragment, site, *writes));
         txn.capture().record_shipped(site, &effects.logged).await?;
@@ -145,6 +149,9 @@ pub(crate) async fn host_call(
     // Unlike a guest, the caller can still read a fragment that has moved since its snapshot.
     let is_current = || node.catalog.latest().version() == call.scope.catalog;
     let answer = answer.filter(|answer| answer.result.is_ok() || (is_served() && is_current()));
+    if answer.as_ref().is_some_and(|answer| answer.result.is_err()) {
+        txn.channel_commands.if_used(|commands| commands.rollback_to(0));
+    }
     let outcome = match answer.zip(effects(&txn)) {
         Some((answer, effects)) => CallOutcome::Answered(Box::new(answer), effects),
         None => CallOutcome::Declined(draws),
@@ -192,5 +199,6 @@ fn effects(txn: &Txn) -> Option<CallEffects> {
         accesses: accesses.map(|access| (access.fragment, access.writes)).collect(),
         logged: txn.capture_state.lock().unwritten_entries()?,
         counts,
+        notifications: txn.channel_commands.if_used(|commands| commands.notifications()).unwrap_or_default(),
     })
 }

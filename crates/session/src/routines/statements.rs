@@ -354,7 +354,7 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
     let statement = source.statement;
     let cx = frame.cx.clone();
     frame.run.nesting.write_postponed().await?;
-    if !matches!(statement, S::Call(_) | S::Do { .. }) {
+    if !matches!(statement, S::Call(_) | S::Do { .. } | S::Notify { .. }) {
         cx.txn.require_own_node()?;
     }
     cx.check_roles()?;

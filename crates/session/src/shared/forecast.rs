@@ -24,8 +24,8 @@ const MAX_OBJECTS: usize = 256;
 const LOCAL_RUNS: u32 = 16;
 
 /// Prefixes of the common functions that need the session's node.
-const SESSION_FUNCTIONS: [&str; 7] =
-    ["pg_notify", "pg_advisory", "pg_try_advisory", "pg_sleep", "set_config", "setval", "lo_from_bytea"];
+const SESSION_FUNCTIONS: [&str; 6] =
+    ["pg_advisory", "pg_try_advisory", "pg_sleep", "set_config", "setval", "lo_from_bytea"];
 
 /// The common commands that do. They are ignored in routines, where a comment would prevent shipping for good.
 const SESSION_COMMANDS: [&str; 7] = ["commit", "rollback", "create", "alter", "drop", "truncate", "grant"];

@@ -3,11 +3,14 @@
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
-use atoll_ports::cluster::{CatalogAccess as _, Publishing, StatementShipping as _, TableLock};
+use atoll_ports::cluster::{CatalogAccess as _, Publishing, Release, StatementShipping as _, TableLock};
 use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::slots::LogicalMessage;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// The size of the notifications above which a guest leaves its call to the session's node.
+const MAX_GUEST_NOTIFICATION_BYTES: usize = 4 << 20;
 
 #[dyn_async]
 impl Publishing for Txn {
@@ -30,7 +33,13 @@ impl Publishing for Txn {
     }
 
     fn queue_channel_command(&self, command: ChannelCommand) -> Result<()> {
-        self.require_own_node()?;
+        // A guest returns its notifications to the caller. One of release 0.5.0 would ignore them.
+        let can_return = matches!(command, ChannelCommand::Notify(_))
+            && self.node.role.all_nodes_run(Release::V0_6)
+            && self.channel_commands.lock().bytes() < MAX_GUEST_NOTIFICATION_BYTES;
+        if !can_return {
+            self.require_own_node()?;
+        }
         if !matches!(command, ChannelCommand::Unlisten(..)) {
             self.node.role.check_majority()?;
             // Notifications are not logged, so a listener would wait forever.

@@ -69,7 +69,7 @@ pub(crate) fn runs_on_any_node(name: &str) -> bool {
     matches!(name, "nextval" | "currval" | "lastval" | "row_address" | "uuidv7" | "current_setting")
         || matches!(name, "inet_client_addr" | "inet_client_port" | "inet_server_addr" | "inet_server_port")
         || matches!(name, "current_user" | "session_user" | "current_schema" | "current_schemas" | "current_database")
-        || matches!(name, "pg_trigger_depth" | "pg_backend_pid")
+        || matches!(name, "pg_trigger_depth" | "pg_backend_pid" | "pg_notify")
         || objects::lookup(name).or_else(|| privileges::lookup(name)).or_else(|| constants::lookup(name)).is_some()
 }
 
