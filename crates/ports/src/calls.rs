@@ -196,6 +196,9 @@ pub struct CallEffects {
     /// What the statement has sent with NOTIFY. Release 0.5.0 neither sends nor reads the fields from here on.
     #[serde(deserialize_with = "trailing")]
     pub notifications: Vec<Arc<Notification>>,
+    /// The tables and views that the statement has locked for reading, or `None` if the host does not report them.
+    #[serde(deserialize_with = "trailing")]
+    pub read: Option<Vec<RelationId>>,
 }
 
 #[cfg(test)]
@@ -229,6 +232,7 @@ mod tests {
         let effects = postcard::from_bytes::<CallEffects>(&old_bytes)?;
         assert_eq!(effects.locked, [RelationId(4)]);
         assert!(effects.notifications.is_empty());
+        assert_eq!(effects.read, None);
         assert!(postcard::to_extend(&effects, Vec::new())?.starts_with(&old_bytes));
         Ok(())
     }

@@ -7,7 +7,8 @@
 //! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
 
 use super::guest::Guest;
-use super::{Txn, call_commit, outcomes};
+use super::{Txn, call_commit, lock_set, outcomes};
+use crate::cluster::term::wire::Access;
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
@@ -28,6 +29,28 @@ const MAX_LOCK_WAIT: Duration = Duration::from_millis(200);
 
 /// Implements [`StatementShipping::ship_call`](atoll_ports::cluster::StatementShipping::ship_call).
 pub(super) async fn ship(
+    txn: &Txn,
+    site: SiteId,
+    relations: &[RelationId],
+    reads: &[RelationId],
+    statement: CallStatement,
+    commit: Option<CallCommit>,
+) -> Result<Option<CallOutcome>> {
+    let mut new_reads: Vec<RelationId> = reads.to_vec();
+    new_reads.retain(|id| !txn.lock_set.accesses.lock().held.contains(&Access::Read(*id)));
+    let can_read = new_reads.iter().all(|id| lock_set::try_lock(&txn.node, &txn.lock_set, Access::Read(*id)));
+    let outcome = if can_read { lock_and_send(txn, site, relations, statement, commit).await? } else { None };
+    if let Some(CallOutcome::Answered(_, effects)) = &outcome {
+        new_reads.retain(|id| effects.read.as_ref().is_some_and(|read| !read.contains(id)));
+    }
+    for id in new_reads {
+        txn.lock_set.accesses.lock().held.remove(&Access::Read(id));
+    }
+    Ok(outcome)
+}
+
+/// Sends a call while the transaction has locked `relations` for writing.
+async fn lock_and_send(
     txn: &Txn,
     site: SiteId,
     relations: &[RelationId],
@@ -200,5 +223,6 @@ fn effects(txn: &Txn) -> Option<CallEffects> {
         logged: txn.capture_state.lock().unwritten_entries()?,
         counts,
         notifications: txn.channel_commands.if_used(|commands| commands.notifications()).unwrap_or_default(),
+        read: Some(txn.lock_set.accesses.lock().relations().into_iter().collect()),
     })
 }

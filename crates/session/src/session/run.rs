@@ -59,6 +59,7 @@ impl Runner<'_> {
         self.block.follow_roles();
         self.block.check_allows(statement)?;
         self.block.state.draws.if_used(|draws| draws.clear());
+        self.block.state.forecast.if_used(|forecast| *forecast = None);
         if portal.bound.plan.is_none()
             && let Some(execution) = Box::pin(control::run(self.block, self.cursors, portal)).await?
         {

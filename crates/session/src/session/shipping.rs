@@ -254,7 +254,10 @@ fn forecast_routines(block: &TransactionBlock, txn: &dyn Transaction, bound: &Bo
     }
     let plan = bound.plan.as_ref()?;
     let may_write = !txn.options().read_only && (plan.writes_or_locks() || plan.algebra.procedure.is_some());
-    block.shared().forecasts.get(&catalog, block.identity(), plan.objects(), may_write)
+    let shared = block.shared().forecasts.get(&catalog, block.identity(), plan.objects(), may_write);
+    let forecast = shared.current(&catalog, block.identity());
+    *block.state.forecast.lock() = Some(shared);
+    forecast
 }
 
 /// Ships a statement. Returns `None` if it must begin again on this node.
@@ -289,10 +292,9 @@ pub(super) async fn run(
     {
         return Ok(None);
     }
-    if !forecast.reads.iter().all(|relation| txn.try_lock_for_reading(*relation)) {
+    let Some(outcome) = txn.ship_call(group, &forecast.relations, &forecast.reads, statement, commit).await? else {
         return Ok(None);
-    }
-    let Some(outcome) = txn.ship_call(group, &forecast.relations, statement, commit).await? else { return Ok(None) };
+    };
     let is_answered = matches!(outcome, CallOutcome::Answered(..));
     row::record_shipped(is_answered);
     if is_relayed {

@@ -1,4 +1,5 @@
-//! Predicts which relations a statement uses. Those of its routines and triggers follow from the words in their bodies.
+//! Predicts which relations a statement uses. Those of its routines and triggers follow from the words in their bodies,
+//! and from the dynamic SQL that has succeeded in earlier runs on this node.
 //!
 //! Invariant: a wrong forecast costs only time, because the host declines a call that needs anything else. A word
 //! counts only if its routine has a privilege on the object, so that no role can lock a table just by naming it.
@@ -11,6 +12,7 @@ use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
 use atoll_query::row::RowPlan;
 use atoll_sql::algebra::Command;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,6 +21,9 @@ const MAX_FORECASTS: u64 = 1024;
 
 /// The maximum number of relations and routines that a shipped call may reach.
 const MAX_OBJECTS: usize = 256;
+
+/// The maximum number of relations and routines that a forecast learns from dynamic SQL. Each call locks all of them.
+const MAX_OBSERVED_OBJECTS: usize = 64;
 
 /// The number of executions that stay on the session's node after the host has declined one.
 const LOCAL_RUNS: u32 = 16;
@@ -116,7 +121,7 @@ impl Forecast {
 type ForecastKey = (CatalogVersion, Identity, BTreeSet<RelationId>, bool);
 
 /// The forecasts for recent statements. Those that differ only in their constants share one.
-pub(crate) struct Forecasts(Cache<ForecastKey, Option<Arc<Forecast>>>);
+pub(crate) struct Forecasts(Cache<ForecastKey, SharedForecast>);
 
 impl Default for Forecasts {
     fn default() -> Self {
@@ -132,15 +137,64 @@ impl Forecasts {
         identity: &Identity,
         objects: BTreeSet<RelationId>,
         may_write: bool,
-    ) -> Option<Arc<Forecast>> {
+    ) -> Arc<SharedForecast> {
         let key: ForecastKey = (catalog.version(), identity.clone(), objects, may_write);
-        let forecast = self.0.get_or_insert_with(&key, || {
-            let mut search = Search::new(catalog, identity, may_write);
-            search.pending.extend(key.2.iter().map(|id| (*id, &*identity.current_user)));
-            search.run()
-        });
-        Option::clone(&forecast)
+        self.0.get_or_insert_with(&key, || {
+            let roots: Vec<RelationId> = key.2.iter().copied().collect();
+            let forecast = search_from(catalog, identity, &roots, may_write);
+            let state = SharedState { forecast, roots, observed: BTreeSet::new(), unsearched: Vec::new() };
+            SharedForecast { may_write, state: Mutex::new(state) }
+        })
     }
+}
+
+/// The forecast for the statements that name the same objects. It grows as their routines run dynamic SQL.
+pub(crate) struct SharedForecast {
+    may_write: bool,
+    state: Mutex<SharedState>,
+}
+
+struct SharedState {
+    forecast: Option<Arc<Forecast>>,
+    /// The objects from which the search for `forecast` has started.
+    roots: Vec<RelationId>,
+    /// The objects that dynamic SQL has used.
+    observed: BTreeSet<RelationId>,
+    /// Those of them that `forecast` does not consider yet.
+    unsearched: Vec<RelationId>,
+}
+
+impl SharedForecast {
+    /// Records the objects of a dynamic statement.
+    pub(crate) fn observe(&self, objects: BTreeSet<RelationId>) {
+        let mut state = self.state.lock();
+        for id in objects {
+            if state.observed.len() < MAX_OBSERVED_OBJECTS && state.observed.insert(id) {
+                state.unsearched.push(id);
+            }
+        }
+    }
+
+    /// Returns the forecast. The arguments must be those of [`Forecasts::get`].
+    pub(crate) fn current(&self, catalog: &Catalog, identity: &Identity) -> Option<Arc<Forecast>> {
+        let mut state = self.state.lock();
+        while let Some(id) = state.unsearched.pop() {
+            state.roots.push(id);
+            // A table in another group must not stop the runs that do without it from being shipped.
+            if let Some(forecast) = search_from(catalog, identity, &state.roots, self.may_write) {
+                state.forecast = Some(forecast);
+            } else {
+                state.roots.pop();
+            }
+        }
+        state.forecast.clone()
+    }
+}
+
+fn search_from(catalog: &Catalog, identity: &Identity, roots: &[RelationId], may_write: bool) -> Option<Arc<Forecast>> {
+    let mut search = Search::new(catalog, identity, may_write);
+    search.pending.extend(roots.iter().map(|id| (*id, &*identity.current_user)));
+    search.run()
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

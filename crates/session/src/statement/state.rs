@@ -16,6 +16,7 @@ use super::routines::RoutineCache;
 use super::slots::SessionSlots;
 use crate::settings::Settings;
 use crate::shared::EngineShared;
+use crate::shared::forecast::SharedForecast;
 use crate::shared::temporary::TemporarySchema;
 use crate::stats::LockWaits;
 use atoll_model::{Error, ErrorKind, RelationId, Result};
@@ -84,6 +85,8 @@ pub(crate) struct SessionState {
     pub(crate) sequences: Mutex<SequenceValues>,
     /// The values that a shipped call has drawn. If it is declined, the session's own attempt reuses them.
     pub(crate) draws: RareMutex<SequenceDraws>,
+    /// The forecast for the running statement, which learns from its dynamic SQL.
+    pub(crate) forecast: RareMutex<Option<Arc<SharedForecast>>>,
     pub(crate) random: Arc<RandomGenerator>,
     pub(crate) short_addresses: std::sync::OnceLock<Box<ShortAddresses>>,
 }
@@ -128,6 +131,7 @@ impl SessionState {
             notices: unsent,
             sequences: Mutex::default(),
             draws: RareMutex::default(),
+            forecast: RareMutex::default(),
             random: Arc::default(),
             short_addresses: std::sync::OnceLock::new(),
         }

@@ -16,10 +16,11 @@ impl StatementShipping for Txn {
         &self,
         site: SiteId,
         relations: &[RelationId],
+        reads: &[RelationId],
         statement: CallStatement,
         commit: Option<CallCommit>,
     ) -> Result<Option<CallOutcome>> {
-        calls::ship(self, site, relations, statement, commit).await
+        calls::ship(self, site, relations, reads, statement, commit).await
     }
 
     fn require_own_node(&self) -> Result<()> {

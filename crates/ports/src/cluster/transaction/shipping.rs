@@ -10,7 +10,9 @@ pub trait StatementShipping: Send + Sync {
     /// Returns true if its branch at a replica group is all that a statement there needs to know of the transaction.
     fn can_ship_call(&self) -> bool;
 
-    /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations`.
+    /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations` and read `reads`. The
+    /// transaction keeps only the locks that the call has needed.
+    ///
     /// [`Self::can_ship_call`] must have allowed that for this statement. Returns `None` if the transaction
     /// cannot lend its branch now. Unless the call is answered, the statement must begin again.
     ///
@@ -23,6 +25,7 @@ pub trait StatementShipping: Send + Sync {
         &self,
         site: SiteId,
         relations: &[RelationId],
+        reads: &[RelationId],
         statement: CallStatement,
         commit: Option<CallCommit>,
     ) -> Result<Option<CallOutcome>>;

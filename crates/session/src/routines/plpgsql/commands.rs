@@ -52,6 +52,10 @@ async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Res
         };
         let result = statements::run(&mut i.frame, &source, None).await;
         i.frame.control = control;
+        let forecast = i.frame.cx.view.session.forecast.if_used(|forecast| forecast.clone()).flatten();
+        if let (Ok(_), Some(forecast), Some(cached)) = (&result, forecast, &*slot.lock()) {
+            forecast.observe(cached.plan.objects());
+        }
         last = result.map_err(|error| within_statement(error, &text))?;
     }
     Ok(last)
