@@ -62,6 +62,11 @@ impl RpcHandler for Node {
             }
             NodeRequest::Notify(sender, number, notifications) => {
                 node.notifications.receive(sender, number, &notifications);
+                let can_be_omitted = node.notifications.can_be_omitted_by(sender, term);
+                wire::encode(epoch, &can_be_omitted.then(|| node.coordinator.me()))
+            }
+            NodeRequest::Listening(member) => {
+                node.notifications.record_audience(member, true);
                 wire::encode(epoch, &())
             }
             NodeRequest::Monitor(request) => Box::pin(self.monitor.respond(epoch, request)).await,

@@ -2,17 +2,19 @@
 //!
 //! Invariants:
 //! - A node's notifications arrive everywhere in the order in which its commits started, and before the commit returns.
+//! - A sender omits only the nodes that have told it that they never had a listener. Such a node revokes that at all
+//!   members before its first LISTEN returns.
 //! - A node that leaves its term may miss notifications, so it disconnects its listeners.
 
 use crate::cluster::term::{NodeRequest, Term};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::cluster::Release;
 use atoll_ports::mailbox::{ChannelCommand, Mailbox, Notification};
 use atoll_protocol::Incarnation;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use tokio::sync::oneshot;
+use tokio::sync::{OnceCell, oneshot};
 
 /// Maximum size of one transaction's commands.
 const MAX_PENDING_BYTES: usize = 128 << 20;
@@ -88,16 +90,37 @@ impl PendingCommands {
 #[derive(Default)]
 pub(crate) struct NotificationHub {
     listeners: Mutex<Listeners>,
-    /// Resolves when the commit that started last has delivered its notifications.
+    /// Resolves when the commit that started last has delivered its notifications on this node, and queued them.
     last_delivery: Mutex<Option<oneshot::Receiver<()>>>,
-    sent_batches: AtomicU64,
+    outbox: Mutex<Outbox>,
+    /// Locked by the commit that sends the outbox.
+    sent: tokio::sync::Mutex<SentCounts>,
+    /// Set once all members know that this node has had a listener.
+    announcement: OnceCell<()>,
+    /// The latest incarnation of each node that has reported on its listeners, and true if it has had one.
+    audiences: Mutex<HashMap<NodeId, (u32, bool)>>,
     /// The last batch from each node. A sender repeats a batch whose acknowledgement is lost.
     received_batches: Mutex<HashMap<NodeId, (Incarnation, u64)>>,
+}
+
+/// The notifications that wait for their transfer to other nodes. Each of their commits waits too.
+#[derive(Default)]
+struct Outbox {
+    notifications: Vec<Arc<Notification>>,
+    /// The number of commits that have ever added to it.
+    commits: u64,
+}
+
+#[derive(Default)]
+struct SentCounts {
+    commits: u64,
+    batches: u64,
 }
 
 #[derive(Default)]
 struct Listeners {
     mailboxes: Vec<Weak<Mailbox>>,
+    has_had_any: bool,
     is_closed: bool,
 }
 
@@ -110,7 +133,7 @@ impl NotificationHub {
         cluster: Option<(&Term, Incarnation)>,
     ) -> Result<T> {
         // The transaction still holds its locks, so one that depends on it comes later in this chain.
-        let (_delivered, delivery) = oneshot::channel();
+        let (delivered, delivery) = oneshot::channel();
         let previous = self.last_delivery.lock().replace(delivery);
         let result = commit.await;
         if let Some(previous) = previous {
@@ -118,6 +141,7 @@ impl NotificationHub {
         }
         let outcome = result?;
         let mut notifications = Vec::new();
+        let mut has_listened = false;
         for command in commands {
             match command {
                 ChannelCommand::Notify(notification) => notifications.push(notification),
@@ -125,17 +149,80 @@ impl NotificationHub {
                 ChannelCommand::Listen(mailbox, channel) => {
                     mailbox.listen(channel);
                     self.register(&mailbox);
+                    has_listened = true;
                 }
             }
         }
         self.deliver(&notifications);
-        if let Some((term, me)) = cluster {
-            for batch in notifications.chunks(BATCH_SIZE) {
-                let number = self.sent_batches.fetch_add(1, Ordering::Relaxed);
-                term.broadcast(&NodeRequest::Notify(me, number, batch.to_vec())).await;
-            }
+        let Some((term, me)) = cluster else { return Ok(outcome) };
+        let position = (!notifications.is_empty()).then(|| self.enqueue(notifications));
+        drop(delivered);
+        if let Some(position) = position {
+            self.send_through(position, term, me).await;
+        }
+        // Until all nodes are upgraded, this node tells none that it lacks listeners.
+        if has_listened && term.all_nodes_run(Release::V0_6) {
+            let request = NodeRequest::Listening(me);
+            self.announcement.get_or_init(|| term.broadcast(&request)).await;
         }
         Ok(outcome)
+    }
+
+    /// Adds the notifications of a commit to the outbox, and returns the position of that commit.
+    fn enqueue(&self, notifications: Vec<Arc<Notification>>) -> u64 {
+        let mut outbox = self.outbox.lock();
+        outbox.notifications.extend(notifications);
+        outbox.commits += 1;
+        outbox.commits
+    }
+
+    /// Returns when the commits up to `position` have been sent. Those that end during one transfer share the next.
+    async fn send_through(&self, position: u64, term: &Term, me: Incarnation) {
+        let mut sent = self.sent.lock().await;
+        if sent.commits >= position {
+            return;
+        }
+        let (notifications, commits) = {
+            let mut outbox = self.outbox.lock();
+            (std::mem::take(&mut outbox.notifications), outbox.commits)
+        };
+        for batch in notifications.chunks(BATCH_SIZE) {
+            let request = NodeRequest::Notify(me, sent.batches, batch.to_vec());
+            sent.batches += 1;
+            self.send(&request, term).await;
+        }
+        sent.commits = commits;
+    }
+
+    /// Sends a batch to the members that may have listeners.
+    async fn send(&self, request: &NodeRequest, term: &Term) {
+        if !term.all_nodes_run(Release::V0_6) {
+            return term.broadcast(request).await;
+        }
+        let mut members = term.other_members();
+        members.retain(|member| self.may_have_listeners(*member));
+        let responses: Vec<Option<Incarnation>> = term.multicast(members, request).await;
+        for member in responses.into_iter().flatten() {
+            self.record_audience(member, false);
+        }
+    }
+
+    fn may_have_listeners(&self, member: Incarnation) -> bool {
+        self.audiences.lock().get(&member.node) != Some(&(member.number, false))
+    }
+
+    /// Records whether a member has had a listener. Reports can arrive in any order, so `true` is final.
+    pub(crate) fn record_audience(&self, member: Incarnation, has_listened: bool) {
+        let report = (member.number, has_listened);
+        let mut audiences = self.audiences.lock();
+        let known = audiences.entry(member.node).or_insert(report);
+        *known = report.max(*known);
+    }
+
+    /// Returns true if `sender` may omit this node until it receives [`NodeRequest::Listening`].
+    pub(crate) fn can_be_omitted_by(&self, sender: Incarnation, term: &Term) -> bool {
+        // The listeners are checked last, so that a concurrent LISTEN finds the other conditions true as well.
+        term.all_nodes_run(Release::V0_6) && term.includes(sender) && !self.listeners.lock().has_had_any
     }
 
     /// Delivers a batch from another node, unless it is a repetition.
@@ -164,6 +251,7 @@ impl NotificationHub {
         let new = Arc::downgrade(mailbox);
         listeners.mailboxes.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&new));
         listeners.mailboxes.push(new);
+        listeners.has_had_any = true;
         if listeners.is_closed {
             mailbox.close(missed_notifications());
         }
@@ -218,6 +306,22 @@ mod tests {
         );
         assert!(first.is_ok() && second.is_err() && third.is_ok());
         assert_eq!(mailbox.take(), ["slow", "fast"].map(notification));
+    }
+
+    #[test]
+    fn late_report_does_not_hide_a_listener() {
+        let hub = NotificationHub::default();
+        let first = Incarnation { node: NodeId(2), number: 1 };
+        let second = Incarnation { number: 2, ..first };
+        assert!(hub.may_have_listeners(first));
+        hub.record_audience(first, false);
+        assert!(!hub.may_have_listeners(first));
+        assert!(hub.may_have_listeners(second));
+        hub.record_audience(second, true);
+        for member in [first, second] {
+            hub.record_audience(member, false);
+            assert!(hub.may_have_listeners(second));
+        }
     }
 
     #[test]

@@ -315,22 +315,36 @@ impl Term {
 
     /// Sends a request to all other members, and waits until each has acknowledged it or left the term.
     pub(crate) async fn broadcast(&self, request: &NodeRequest) {
-        let notify = async |member: Incarnation| {
-            while self.includes(member) && !self.has_ended() {
-                match self.call::<()>(member.node, request).await {
-                    Ok(()) => return,
-                    Err(error) => {
-                        tracing::debug!(node = %member.node, %error, "a node has not acknowledged a broadcast yet")
-                    }
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        };
-        join_all(self.other_members().into_iter().map(notify)).await;
+        self.multicast::<()>(self.other_members(), request).await;
+    }
+
+    /// Like [`Term::broadcast`], for some of the members. Returns the responses of those that have not left.
+    pub(crate) async fn multicast<T: DeserializeOwned + Send>(
+        &self,
+        members: Vec<Incarnation>,
+        request: &NodeRequest,
+    ) -> Vec<T> {
+        let calls = join_all(members.into_iter().map(|member| self.call_while_member::<T>(member, request)));
+        let responses = calls.await;
         if self.has_ended() {
             // The members that missed the request make up for it when they remove this node.
             let _ = tokio::time::timeout(REMOVAL_TIMEOUT, self.links.wait_until_superseded()).await;
         }
+        responses.into_iter().flatten().collect()
+    }
+
+    /// Repeats a request until the member responds. Returns `None` if either node leaves the term first.
+    async fn call_while_member<T: DeserializeOwned>(&self, member: Incarnation, request: &NodeRequest) -> Option<T> {
+        while self.includes(member) && !self.has_ended() {
+            match self.call::<T>(member.node, request).await {
+                Ok(response) => return Some(response),
+                Err(error) => {
+                    tracing::debug!(node = %member.node, %error, "a node has not acknowledged a broadcast yet")
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        None
     }
 
     /// Records that commits may be unapplied at the given participants, or at all of them if `None`. Reads at those

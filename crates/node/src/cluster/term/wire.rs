@@ -179,7 +179,8 @@ pub(crate) enum NodeRequest {
     Repair(Repair),
     /// Never sent.
     RetiredCatalogFormat,
-    /// Delivers a numbered batch of notifications from this incarnation. Response: `()`.
+    /// Delivers a numbered batch of notifications from this incarnation. Response: `Option<Incarnation>`, the recipient
+    /// if it needs no more until it sends [`NodeRequest::Listening`]. That of release 0.5.0 is `()`.
     Notify(Incarnation, u64, Vec<Arc<Notification>>),
     /// Makes a layout change release its table locks. Response: `()`.
     InterruptLayoutChange(FragmentId),
@@ -236,6 +237,8 @@ pub(crate) enum NodeRequest {
     Member(SiteId, MemberRequest),
     /// Stops the node's commits, because this other cluster has been promoted.
     Superseded(atoll_model::ClusterId),
+    /// Announces that a session of this incarnation has run LISTEN. Response: `()`.
+    Listening(Incarnation),
 }
 
 /// A request of a node that reads another node's member of a group.
@@ -404,7 +407,7 @@ impl NodeRequest {
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,
-            NodeRequest::Superseded(_) => 14,
+            NodeRequest::Superseded(_) | NodeRequest::Listening(_) => 14,
             NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
             NodeRequest::Hosts(atoll_protocol::hosts::HostRequest::Demand(_)) => 13,
             NodeRequest::Hosts(_) => 11,
