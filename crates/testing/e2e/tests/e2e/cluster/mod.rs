@@ -20,6 +20,7 @@ mod hosts;
 mod large_transactions;
 mod lost_regions;
 mod prepared;
+mod queues;
 mod read_locks;
 mod readiness;
 mod regional_queries;
