@@ -3,7 +3,7 @@
 //! Invariant: a hash of each row's key decides where a chunk ends. A changed row therefore affects only the chunks
 //! around it, and the next backup can reuse all others.
 
-use crate::envelope::{corrupted, decompress};
+use crate::envelope::corrupted;
 use crate::values;
 use arrow_array::RecordBatch;
 use atoll_model::{Error, Result, Row, Table, probes};
@@ -20,6 +20,8 @@ const BOUNDARY_DISTANCE: u64 = 4 << 20;
 /// A chunk before compression.
 pub(crate) struct EncodedChunk {
     pub(crate) rows: u64,
+    /// The hash of the first row's key.
+    pub(crate) first_key: u64,
     pub(crate) payload: Vec<u8>,
 }
 
@@ -27,6 +29,7 @@ pub(crate) struct EncodedChunk {
 pub(crate) struct ChunkEncoder {
     columns: Vec<ColumnBuffer>,
     rows: u64,
+    first_key: u64,
     memory: u64,
 }
 
@@ -43,7 +46,7 @@ impl ChunkEncoder {
             is_key: table.key.contains(&column.id),
             bytes: vec![],
         });
-        ChunkEncoder { columns: columns.collect(), rows: 0, memory: 0 }
+        ChunkEncoder { columns: columns.collect(), rows: 0, first_key: 0, memory: 0 }
     }
 
     /// Adds rows, and returns the chunks that they complete.
@@ -65,6 +68,9 @@ impl ChunkEncoder {
                     hash = xxh3_64_with_seed(&column.bytes[start..], hash);
                 }
             }
+            if self.rows == 0 {
+                self.first_key = hash;
+            }
             self.rows += 1;
             self.memory += memory;
             if self.memory >= max_memory || (self.memory >= MIN_MEMORY && hash % BOUNDARY_DISTANCE < memory) {
@@ -79,20 +85,23 @@ impl ChunkEncoder {
         let mut payload = Vec::with_capacity(self.columns.iter().map(|column| column.bytes.len()).sum());
         self.columns.iter_mut().for_each(|column| payload.append(&mut column.bytes));
         self.memory = 0;
-        (self.rows > 0).then(|| EncodedChunk { rows: std::mem::take(&mut self.rows), payload })
+        (self.rows > 0).then(|| EncodedChunk {
+            rows: std::mem::take(&mut self.rows),
+            first_key: self.first_key,
+            payload,
+        })
     }
 }
 
-/// Decodes a stored chunk of `count` rows.
-pub(crate) fn decode(table: &Table, count: u64, frame: &[u8]) -> Result<Vec<Row>> {
-    let payload = decompress(frame)?;
+/// Decodes the payload of a chunk of `count` rows.
+pub(crate) fn decode(table: &Table, count: u64, payload: &[u8]) -> Result<Vec<Row>> {
     let mismatch = || corrupted(format!("its rows do not match the definition of table \"{}\"", table.name));
     // Every value takes at least one byte.
     if count.saturating_mul(table.columns.len().max(1) as u64) > payload.len() as u64 {
         return Err(mismatch());
     }
     let mut rows: Vec<Row> = (0..count).map(|_| Vec::with_capacity(table.columns.len())).collect();
-    let mut input = &payload[..];
+    let mut input = payload;
     for column in &table.columns {
         for row in &mut rows {
             row.push(values::read(&column.ty, &mut input).ok_or_else(mismatch)?);

@@ -9,6 +9,7 @@
 
 use crate::blobs::{self, BlobStores, CONCURRENT_BLOBS};
 use crate::chunk::{ChunkEncoder, EncodedChunk};
+use crate::delta::{self, Difference};
 use crate::envelope;
 use crate::job::{Progress, blocking, task_error};
 use crate::log::LogArchive;
@@ -41,6 +42,8 @@ pub struct BackupOptions {
     pub id: Option<String>,
     /// True to reuse no object.
     pub full: bool,
+    /// True to store changed chunks as deltas. The retention of release 0.5.0 would remove their bases.
+    pub allows_deltas: bool,
     /// Marks the backup as salvaged, with these problems. Unreadable blobs are then added instead of causing an error.
     pub salvage: Option<Vec<String>>,
 }
@@ -176,6 +179,29 @@ struct Uploader {
 }
 
 impl Uploader {
+    /// Stores a chunk, as a delta if it differs little from `base`.
+    async fn upload_chunk(&self, fragment: FragmentId, chunk: EncodedChunk, base: Option<ObjectRef>) -> Result<Chunk> {
+        let EncodedChunk { rows, first_key, payload } = chunk;
+        let payload = Arc::new(payload);
+        let difference = match &base {
+            Some(base) => self.compare(base, payload.clone()).await?,
+            None => Difference::Large,
+        };
+        let (object, base) = match (difference, base) {
+            (Difference::None, Some(base)) => (base, None),
+            (Difference::Small(delta), base) => (self.upload(move || Ok(delta)).await?, base),
+            _ => (self.upload(move || envelope::compress(&payload)).await?, None),
+        };
+        Ok(Chunk { fragment, rows, object, base, first_key: Some(first_key) })
+    }
+
+    async fn compare(&self, base: &ObjectRef, payload: Arc<Vec<u8>>) -> Result<Difference> {
+        // Damage must not spread to later backups.
+        let Ok(earlier) = self.store.payload(base).await else { return Ok(Difference::Large) };
+        let stored_bytes = base.bytes;
+        blocking(move || delta::compare(&earlier, stored_bytes, &payload)).await
+    }
+
     async fn upload(&self, encode: impl FnOnce() -> Result<Vec<u8>> + Send + 'static) -> Result<ObjectRef> {
         let (sha256, content) = blocking(move || encode().map(|content| (sha256(&content), content))).await?;
         let bytes = content.len() as u64;
@@ -242,7 +268,7 @@ impl BackupWriter<'_> {
             pause_micros: moment.pause.as_micros() as u64,
             log: moment.log,
             salvage: self.options.salvage.take(),
-            manifest: self.uploader.upload(move || seal_json(manifest.catalog.format(), &manifest)).await?,
+            manifest: self.uploader.upload(move || seal_json(manifest.format(), &manifest)).await?,
             finished_at: clock::now(),
         };
         let name = format!("{SUMMARIES}{}", summary.id);
@@ -291,9 +317,7 @@ impl BackupWriter<'_> {
             probes::rare("backup: an unchanged fragment is skipped");
             metrics::counter!("atoll_backup_fragments_total", "action" => "skipped").increment(1);
             for chunk in chunks {
-                self.count(chunk.rows, chunk.object.bytes, false);
-                let key = self.next_key(table.id);
-                self.chunks.insert(key, chunk);
+                self.add_chunk(self.next_key(table.id), chunk);
             }
             return Ok(());
         }
@@ -306,6 +330,8 @@ impl BackupWriter<'_> {
     }
 
     async fn write_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId) -> Result<()> {
+        let previous = self.previous.as_ref().filter(|_| self.options.allows_deltas);
+        let mut bases = previous.map(|manifest| manifest.bases(table.id, fragment)).unwrap_or_default();
         let mut batches = self.snapshot.scan(table, fragment).await?;
         let mut encoder = ChunkEncoder::new(table);
         let mut next = batches.try_next().await?;
@@ -315,24 +341,30 @@ impl BackupWriter<'_> {
             let complete;
             ((complete, encoder), next) = try_join(encode, batches.try_next()).await?;
             for chunk in complete {
-                self.start_upload(table.id, fragment, chunk).await?;
+                self.start_upload(table.id, fragment, chunk, &mut bases).await?;
             }
             scheduler::pace(started_at.elapsed()).await;
         }
         match encoder.finish() {
-            Some(chunk) => self.start_upload(table.id, fragment, chunk).await,
+            Some(chunk) => self.start_upload(table.id, fragment, chunk, &mut bases).await,
             None => Ok(()),
         }
     }
 
-    async fn start_upload(&mut self, table: RelationId, fragment: FragmentId, chunk: EncodedChunk) -> Result<()> {
+    async fn start_upload(
+        &mut self,
+        table: RelationId,
+        fragment: FragmentId,
+        chunk: EncodedChunk,
+        bases: &mut HashMap<u64, ObjectRef>,
+    ) -> Result<()> {
         self.await_uploads(CONCURRENT_UPLOADS - 1).await?;
         let uploader = self.uploader.clone();
         let key = self.next_key(table);
-        let EncodedChunk { rows, payload } = chunk;
+        let base = bases.remove(&chunk.first_key);
         self.uploads.spawn(async move {
-            let object = uploader.upload(move || envelope::compress(&payload)).await?;
-            Ok((key, Chunk { fragment, rows, object }))
+            let stored = uploader.upload_chunk(fragment, chunk, base).await?;
+            Ok((key, stored))
         });
         Ok(())
     }
@@ -343,14 +375,22 @@ impl BackupWriter<'_> {
             && let Some(upload) = self.uploads.join_next().await
         {
             let (key, chunk) = upload.map_err(task_error)??;
-            self.count(chunk.rows, chunk.object.bytes, chunk.object.name.starts_with(&self.uploader.prefix));
-            self.chunks.insert(key, chunk);
+            self.add_chunk(key, chunk);
         }
         Ok(())
     }
 
-    fn count(&mut self, rows: u64, bytes: u64, is_new: bool) {
-        self.progress.advance(rows, bytes);
+    fn add_chunk(&mut self, key: ChunkKey, chunk: Chunk) {
+        self.progress.advance(chunk.rows, 0);
+        for object in chunk.objects() {
+            let is_new = object.name.starts_with(&self.uploader.prefix);
+            self.count(object.bytes, is_new);
+        }
+        self.chunks.insert(key, chunk);
+    }
+
+    fn count(&mut self, bytes: u64, is_new: bool) {
+        self.progress.advance(0, bytes);
         self.bytes += bytes;
         self.written_bytes += if is_new { bytes } else { 0 };
     }
@@ -370,7 +410,7 @@ impl BackupWriter<'_> {
                 for (blob, result) in group.iter().zip(results) {
                     match result {
                         Err(e) if self.options.salvage.is_some() && e.kind() != ErrorKind::DiskFull => unreadable += 1,
-                        written => self.count(0, blob.bytes, written? > 0),
+                        written => self.count(blob.bytes, written? > 0),
                     }
                 }
             }
@@ -396,9 +436,10 @@ impl BackupWriter<'_> {
 
 /// Returns true if all chunks can be read and match their checksums. Damage must not spread to later backups.
 async fn are_intact(store: &RepositoryStore, chunks: &[Chunk]) -> bool {
-    for group in chunks.chunks(CONCURRENT_UPLOADS) {
+    let objects: Vec<ObjectRef> = chunks.iter().flat_map(Chunk::objects).cloned().collect();
+    for group in objects.chunks(CONCURRENT_UPLOADS) {
         let started_at = Instant::now();
-        let results = join_all(group.iter().map(|chunk| store.get(&chunk.object))).await;
+        let results = join_all(group.iter().map(|object| store.get(object))).await;
         if let Some(error) = results.into_iter().find_map(Result::err) {
             probes::rare("backup: a chunk of an unchanged fragment is unreadable");
             tracing::warn!(%error, "could not reuse a chunk of the previous backup; reading its fragment again");

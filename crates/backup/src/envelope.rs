@@ -4,10 +4,10 @@
 
 use atoll_model::{Error, ErrorKind, Result};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-use std::io::Read as _;
+use std::io::{self, Read};
 
 const MAGIC: &[u8] = b"ATOLLBAK";
-const COMPRESSION_LEVEL: i32 = 1;
+pub(crate) const COMPRESSION_LEVEL: i32 = 1;
 
 /// The limit on the uncompressed size of an object. It exceeds the size of any row.
 const MAX_PAYLOAD_BYTES: u64 = 4 << 30;
@@ -48,8 +48,11 @@ pub(crate) fn compress(payload: &[u8]) -> Result<Vec<u8>> {
 }
 
 pub(crate) fn decompress(frame: &[u8]) -> Result<Vec<u8>> {
+    read_payload(zstd::Decoder::with_buffer(frame))
+}
+
+pub(crate) fn read_payload(decoder: io::Result<impl Read>) -> Result<Vec<u8>> {
     let mut payload = vec![];
-    let decoder = zstd::Decoder::with_buffer(frame);
     match decoder.and_then(|decoder| decoder.take(MAX_PAYLOAD_BYTES + 1).read_to_end(&mut payload)) {
         Ok(length) if length as u64 <= MAX_PAYLOAD_BYTES => Ok(payload),
         _ => Err(corrupted("it cannot be decompressed")),

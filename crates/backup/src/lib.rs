@@ -18,6 +18,7 @@ pub mod blobs;
 mod chunk;
 mod claims;
 mod create;
+mod delta;
 mod encryption;
 pub mod envelope;
 pub mod feed;

@@ -1,17 +1,18 @@
 //! The descriptions of a backup, and the names of its objects.
 //!
-//! Invariant: a manifest lists all chunks of its backup, including reused ones, so no backup depends on another.
+//! Invariant: a manifest lists all objects of its backup, including reused ones, so no backup depends on another.
 
+use crate::delta;
 use crate::envelope::corrupted;
 use atoll_model::{Catalog, ClusterId, FragmentId, RelationId, Result, Table};
 use atoll_ports::change_log::LogPosition;
 use atoll_ports::cluster::FragmentVersion;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// The format of summaries, manifests and chunks. A manifest's envelope has the format of its catalog instead.
+/// The format of summaries, manifests and chunks. A manifest's envelope has [`Manifest::format`] instead.
 pub(crate) const BACKUP_FORMAT: u32 = 1;
 
 /// The prefix of the names of summaries.
@@ -87,8 +88,30 @@ impl Manifest {
         self.catalog.tables().get(&id).ok_or_else(|| corrupted(format!("the catalog of the backup has no table {id}")))
     }
 
+    /// Returns the oldest catalog format whose readers understand this manifest.
+    pub(crate) fn format(&self) -> u32 {
+        let has_deltas = self.tables.values().flatten().any(|chunk| chunk.base.is_some());
+        self.catalog.format().max(if has_deltas { delta::MANIFEST_FORMAT } else { 0 })
+    }
+
+    /// Returns the names of the objects that store the chunks.
     pub(crate) fn into_chunk_names(self) -> impl Iterator<Item = String> {
-        self.tables.into_values().flatten().map(|chunk| chunk.object.name)
+        let chunks = self.tables.into_values().flatten();
+        chunks.flat_map(|chunk| chunk.base.into_iter().chain([chunk.object])).map(|object| object.name)
+    }
+
+    /// Returns the bases for the deltas of a fragment in the next backup, by the hash of their chunk's first key.
+    pub(crate) fn bases(&self, table: RelationId, fragment: FragmentId) -> HashMap<u64, ObjectRef> {
+        let mut bases = HashMap::new();
+        for chunk in self.tables.get(&table).into_iter().flatten().filter(|chunk| chunk.fragment == fragment) {
+            let whole = chunk.base.as_ref().unwrap_or(&chunk.object);
+            if let Some(first_key) = chunk.first_key
+                && delta::can_be_base(whole.bytes)
+            {
+                bases.insert(first_key, whole.clone());
+            }
+        }
+        bases
     }
 
     /// Returns the chunks of a fragment, if a scan of the given version through `table` would return their rows.
@@ -115,8 +138,26 @@ pub struct Chunk {
     pub fragment: FragmentId,
     /// The number of rows.
     pub rows: u64,
-    /// The object that stores them.
+    /// The object that stores them, or their difference from `base`.
     pub object: ObjectRef,
+    /// The whole chunk of an earlier backup that `object` needs, if it is a delta.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<ObjectRef>,
+    /// The hash of the first row's key. Only the next backup needs it, to find a base.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_key: Option<u64>,
+}
+
+impl Chunk {
+    /// Returns the objects that are needed to read the rows.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.base.iter().chain([&self.object])
+    }
+
+    /// Returns the size of those objects.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.objects().map(|object| object.bytes).sum()
+    }
 }
 
 /// Returns the prefix of the names of a cluster's chunks and manifests.

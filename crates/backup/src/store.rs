@@ -6,7 +6,7 @@
 use crate::job::blocking;
 use crate::keys::Key;
 use crate::manifest::{BACKUP_FORMAT, BackupSummary, Chunk, Manifest, ObjectRef, SUMMARIES, sha256, time_of_id};
-use crate::{chunk, envelope};
+use crate::{chunk, delta, envelope};
 use atoll_model::{CATALOG_FORMAT, Error, ErrorKind, Result, Row, Table};
 use atoll_ports::join::join_all;
 use atoll_ports::objects::{ObjectEntry, ObjectStore};
@@ -185,10 +185,27 @@ impl RepositoryStore {
 
     /// Reads the rows of a chunk. `table` is the definition in the manifest's catalog.
     pub async fn rows(&self, table: &Arc<Table>, chunk: &Chunk) -> Result<Vec<Row>> {
+        let base = match &chunk.base {
+            Some(base) => Some(self.payload(base).await?),
+            None => None,
+        };
         let object = self.get(&chunk.object).await?;
         let table = table.clone();
         let count = chunk.rows;
-        self.decode(&chunk.object.name, move || chunk::decode(&table, count, &object)).await
+        let decode = move || {
+            let payload = match base {
+                Some(base) => delta::apply(&base, &object)?,
+                None => envelope::decompress(&object)?,
+            };
+            chunk::decode(&table, count, &payload)
+        };
+        self.decode(&chunk.object.name, decode).await
+    }
+
+    /// Reads and decompresses a whole chunk.
+    pub(crate) async fn payload(&self, chunk: &ObjectRef) -> Result<Vec<u8>> {
+        let frame = self.get(chunk).await?;
+        self.decode(&chunk.name, move || envelope::decompress(&frame)).await
     }
 
     /// Runs a decoder on the blocking pool, and adds the object's name to a report of damage.

@@ -254,7 +254,7 @@ fn newer_format_is_not_reported_as_damage() -> Result<()> {
 }
 
 #[test]
-fn mutated_chunks_are_decoded_or_rejected() -> Result<()> {
+fn mutated_chunks_are_decoded_or_rejected() {
     let table = table();
     let mut random = StdRng::seed_from_u64(2);
     let mut accepted = 0;
@@ -262,11 +262,10 @@ fn mutated_chunks_are_decoded_or_rejected() -> Result<()> {
         let mut payload = [3, 5, 3, b'a', b'b', 0];
         payload[random.random_range(0..6_usize)] = random.random();
         let count = [2, 2, 1, u64::MAX][random.random_range(0..4_usize)];
-        match chunk::decode(&table, count, &envelope::compress(&payload)?) {
+        match chunk::decode(&table, count, &payload) {
             Ok(rows) => accepted += usize::from(rows.len() == 2),
             Err(error) => assert_eq!(error.kind(), ErrorKind::DataCorrupted),
         }
     }
     assert!((100..1000).contains(&accepted), "{accepted}");
-    Ok(())
 }

@@ -90,7 +90,7 @@ struct Verifier<'a> {
     store: &'a RepositoryStore,
     progress: &'a Progress,
     /// The chunks that earlier backups share with this one need no second check.
-    intact_chunks: HashSet<(RelationId, String)>,
+    intact_chunks: HashSet<(RelationId, Vec<String>)>,
     /// The time up to which each change log has been checked.
     logs: BTreeMap<Stamp, i64>,
     reported: Vec<String>,
@@ -119,10 +119,10 @@ impl Verifier<'_> {
                 let results = join_all(group.iter().map(|chunk| self.check_chunk(&manifest, *table, chunk))).await;
                 for (chunk, result) in group.iter().zip(results) {
                     if self.record(&subject, result)?.is_some() {
-                        self.intact_chunks.insert((*table, chunk.object.name.clone()));
+                        self.intact_chunks.insert((*table, object_names(chunk)));
                     }
-                    self.objects += 1;
-                    self.progress.advance(chunk.rows, chunk.object.bytes);
+                    self.objects += chunk.objects().count() as u64;
+                    self.progress.advance(chunk.rows, chunk.stored_bytes());
                 }
             }
         }
@@ -165,7 +165,7 @@ impl Verifier<'_> {
     }
 
     fn is_intact(&self, table: RelationId, chunk: &Chunk) -> bool {
-        self.intact_chunks.contains(&(table, chunk.object.name.clone()))
+        self.intact_chunks.contains(&(table, object_names(chunk)))
     }
 
     async fn check_blobs(&mut self, backup: &BackupSummary, manifest: &Manifest) -> Result<()> {
@@ -205,6 +205,10 @@ impl Verifier<'_> {
             result => result.map(Some),
         }
     }
+}
+
+fn object_names(chunk: &Chunk) -> Vec<String> {
+    chunk.objects().map(|object| object.name.clone()).collect()
 }
 
 async fn check_blob(store: &RepositoryStore, cluster: ClusterId, blob: &Blob) -> Result<()> {

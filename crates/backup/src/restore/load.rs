@@ -103,7 +103,7 @@ impl TableLoader {
                     rows.retain(|row| !images.supersedes(table, row));
                     let position = table.fragment_position(chunk.fragment).filter(|_| self.input.keeps_placement);
                     writer.write(rows, position.map(|position| table.fragments[position].name.as_str())).await?;
-                    self.target.progress.advance(0, chunk.object.bytes);
+                    self.target.progress.advance(0, chunk.stored_bytes());
                 }
             }
         }

@@ -10,6 +10,7 @@ use atoll_backup::log::check_own_log;
 use atoll_backup::{BackupOptions, BackupSummary, Progress, RepositoryStore};
 use atoll_model::{Error, ErrorKind, Repository, Result, probes};
 use atoll_ports::backup::{BackupSource, JobStore};
+use atoll_ports::cluster::Release;
 use atoll_ports::session::Notice;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +121,9 @@ struct BackupRun<'a> {
 
 impl BackupRun<'_> {
     async fn attempt(&self) -> Result<BackupSummary> {
-        let options = BackupOptions { id: Some(self.reserve_id().await?), full: self.full, salvage: None };
+        let allows_deltas = self.engine.cluster.maintenance().all_nodes_run(Release::V0_6);
+        let options =
+            BackupOptions { id: Some(self.reserve_id().await?), full: self.full, allows_deltas, salvage: None };
         self.progress.set_phase("waiting for transactions that change definitions");
         let snapshot = self.source.snapshot().await?;
         let blobs = self.engine.blob_stores();

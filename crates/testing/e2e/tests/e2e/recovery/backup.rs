@@ -200,6 +200,49 @@ fn backup_skips_exactly_the_fragments_that_have_not_changed() -> TestResult {
 }
 
 #[test]
+fn scattered_updates_are_stored_as_deltas_that_outlast_their_first_backup() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    create_repository(client, directory.path(), "");
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, n int, v text)");
+    run(client, "INSERT INTO t SELECT g, 0, md5(g::text) || md5((-g)::text) FROM generate_series(1, 4000) g");
+    // Returns the percentage of the backup that it has written, after a test of its restore.
+    let back_up = |client: &mut Client| -> Result<u32, std::num::ParseIntError> {
+        run(client, "BACKUP TO r");
+        run(client, "RESTORE TABLE t AS restored FROM r");
+        let contents = |name: &str| format!("SELECT md5(string_agg(x::text, '' ORDER BY id)) FROM {name} x");
+        assert_eq!(rows(client, &contents("restored")), rows(client, &contents("t")));
+        run(client, "DROP TABLE restored");
+        rows(client, "SELECT 100 * written_bytes / bytes FROM atoll.backups ORDER BY backup DESC LIMIT 1")[0].parse()
+    };
+    assert_eq!(back_up(client)?, 100);
+    let data = directory.path().join("data");
+    let base = files(&data)?.into_iter().max_by_key(|file| fs::metadata(file).map_or(0, |own| own.len()));
+    let base = base.ok_or("the backup should have objects")?;
+
+    run(client, "UPDATE t SET n = 1000 WHERE id % 400 = 0; DELETE FROM t WHERE id = 2222");
+    assert!(back_up(client)? < 10);
+    run(client, "ALTER REPOSITORY r OPTIONS (keep '1 second')");
+    run(client, "UPDATE t SET v = 'new' WHERE id % 700 = 0; SELECT pg_sleep(1.1)");
+    assert!(back_up(client)? < 10);
+    run(client, "ALTER REPOSITORY r OPTIONS (DROP keep)");
+    assert_eq!(rows(client, "SELECT count(*) FROM atoll.backups WHERE written_bytes = bytes"), ["0"]);
+    run(client, "VERIFY BACKUP ALL IN r");
+
+    // The fragment has not changed, but the next backup must not rely on the damaged base.
+    let mut damaged = fs::read(&base)?;
+    damaged[1000] ^= 1;
+    fs::write(&base, damaged)?;
+    assert_eq!(expect_sql_error(client, "VERIFY BACKUP IN r").0, "XX001");
+    assert_eq!(back_up(client)?, 100);
+
+    run(client, "UPDATE t SET v = md5(v) || md5(v || 'x')");
+    assert_eq!(back_up(client)?, 100, "a large change should need no base");
+    Ok(())
+}
+
+#[test]
 fn backup_reads_a_fragment_that_has_changed_before_a_crash() -> TestResult {
     let directory = tempfile::tempdir()?;
     let mut atoll = Atoll::start();
