@@ -3,8 +3,8 @@
 //! It first times the current writers, which delays nobody. It then stops new writers at the
 //! [gates](crate::concurrency::writer_gate) for about twice that time, or until the others have ended.
 //!
-//! Invariant: new writers wait for at most [`MAX_HOLD`] before the locks are requested, or for [`BRIEF_HOLD`] if the
-//! drain is [brief](Drain::brief).
+//! Invariant: new writers wait for at most [`MAX_HOLD`] before the locks are requested, or for [`MAX_BRIEF_HOLD`] if
+//! the drain is [brief](Drain::brief).
 
 use crate::cluster::term::NodeRequest;
 use crate::concurrency::deadlocks::ClusterTxnId;
@@ -25,8 +25,11 @@ use tokio::time::{Instant, sleep, timeout};
 const MIN_HOLD: Duration = Duration::from_secs(2);
 const MAX_HOLD: Duration = Duration::from_secs(60);
 
-/// The time that they get from a change that `split_threshold` has caused. Such a change is never urgent.
+/// The time that they first get from a change that `split_threshold` has caused. Such a change is never urgent.
 pub(super) const BRIEF_HOLD: Duration = Duration::from_millis(500);
+
+/// The most time that they get from its later attempts. Writers that always overlap would otherwise prevent the change.
+const MAX_BRIEF_HOLD: Duration = Duration::from_secs(5);
 
 /// The pause after a failed attempt, as a multiple of the time for which it has stopped writers.
 const PAUSE_FACTOR: u32 = 4;
@@ -53,7 +56,7 @@ pub(super) struct Drain {
 }
 
 impl Drain {
-    /// Returns a drain that stops writers for at most [`BRIEF_HOLD`], even if it therefore never succeeds.
+    /// Returns a drain that stops writers for at most [`MAX_BRIEF_HOLD`], even if it therefore never succeeds.
     pub(super) fn brief() -> Drain {
         Drain { is_brief: true, ..Drain::default() }
     }
@@ -106,7 +109,11 @@ impl Drain {
 
     /// Returns the time for which new writers are stopped, if earlier ones took `duration`.
     fn hold(&self, duration: Duration) -> Duration {
-        if self.is_brief { BRIEF_HOLD } else { hold_time(duration) }
+        if !self.is_brief {
+            return hold_time(duration);
+        }
+        let is_worth_more = self.attempts > 0 && duration <= MAX_BRIEF_HOLD;
+        if is_worth_more { hold_time(duration).min(MAX_BRIEF_HOLD) } else { BRIEF_HOLD }
     }
 
     /// Counts an attempt that has stopped the writers for `held`, and returns the pause before the next one.
@@ -206,10 +213,12 @@ mod tests {
     }
 
     #[test]
-    fn brief_drain_backs_off_instead_of_stopping_writers_for_longer() {
+    fn brief_drain_backs_off_and_waits_longer_only_for_medium_writers() {
         let mut drain = Drain::brief();
-        assert_eq!(drain.hold(Duration::from_secs(50)), BRIEF_HOLD);
+        let holds = |drain: &Drain| [1, 3, 50].map(|seconds| drain.hold(Duration::from_secs(seconds)).as_millis());
+        assert_eq!(holds(&drain), [500; 3]);
         let pauses = [BRIEF_HOLD; 6].map(|held| drain.record_attempt(held).as_secs());
         assert_eq!(pauses, [2, 4, 8, 16, 32, 32]);
+        assert_eq!(holds(&drain), [4000, 5000, 500]);
     }
 }

@@ -213,6 +213,27 @@ fn spreading_by_split_threshold_shows_what_it_waits_for() -> TestResult {
 }
 
 #[test]
+fn table_spreads_by_split_threshold_between_overlapping_writers_of_a_second() {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    run(client, "CREATE TABLE t (id serial PRIMARY KEY, pad text)");
+    run(client, "INSERT INTO t (pad) SELECT repeat('x', 100) FROM generate_series(1, 300)");
+    let writers = [1.0, 1.1, 1.2, 1.3, 1.4, 1.5]
+        .map(|seconds| format!("DO $$ BEGIN INSERT INTO t (pad) VALUES (''); PERFORM pg_sleep({seconds}); END $$"));
+    let statements: Vec<(usize, &str)> = (1..=3).cycle().zip(writers.iter().map(String::as_str)).collect();
+    let runs = repeat_during(&cluster, &statements, || {
+        client.query("ALTER CLUSTER SET split_threshold = '20kB'")?;
+        // The start and the switch each take several attempts.
+        let changes = "SELECT 1 FROM atoll.layout_changes WHERE table_name = 't'";
+        cluster.eventually("the table has begun to spread", |client| {
+            Ok(!client.query(changes)?.rows.is_empty() || client.query(&shape_query("t"))?.scalar() == Some(SPREAD))
+        })?;
+        Ok(await_spread(&cluster, "t")?)
+    });
+    assert_eq!(rows(client, "SELECT count(*) - 300 FROM t"), [runs.to_string()]);
+}
+
+#[test]
 fn large_loads_spread_their_empty_tables_first() -> TestResult {
     let cluster = Cluster::start(3);
     let client = &mut connect(cluster.node(2));
