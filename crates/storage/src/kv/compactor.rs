@@ -16,6 +16,7 @@ use lsm_tree::MemtableId;
 use lsm_tree::compaction::{CompactionStrategy, MoveDown, PullDown};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::panic;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -205,6 +206,32 @@ impl Compactor {
         }
     }
 
+    /// Adds `fillers` to level 0, and merges that into the top in about `pieces` files. There must be more fillers than
+    /// pieces. Returns false, and adds nothing, if the tree is busy or has no such [step](Levels::split_top).
+    pub(super) fn split_top(&self, keyspace: &Keyspace, fillers: &Tables, pieces: u64) -> fjall::Result<bool> {
+        let turn = self.turn(keyspace);
+        let _turn = turn.lock();
+        // A run that joined level 0 before the job has chosen its input could be cut into countless tiny files.
+        let flushes = keyspace.tree.get_flush_lock();
+        let ingestions = self.level_0.lock();
+        if is_compacting(keyspace) {
+            return Ok(false);
+        }
+        let Some(step) = Levels::of(keyspace).split_top(pieces) else { return Ok(false) };
+        fillers.install(keyspace).inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
+        thread::scope(|scope| -> fjall::Result<bool> {
+            let builder = thread::Builder::new().name("atoll-compact".into());
+            let job = builder.spawn_scoped(scope, move || self.compact(keyspace, step))?;
+            while !job.is_finished() && !is_compacting(keyspace) {
+                thread::sleep(FLUSH_INTERVAL);
+            }
+            drop(ingestions);
+            drop(flushes);
+            job.join().unwrap_or_else(|payload| panic::resume_unwind(payload))?;
+            Ok(true)
+        })
+    }
+
     /// Runs a job for which the engine excludes the tree's other compactions. Parking must not wait for such a job in
     /// the engine, because it holds locks that flushes and the committer need.
     pub(super) fn exclusively<T>(&self, keyspace: &Keyspace, job: impl FnOnce() -> T) -> T {
@@ -261,6 +288,11 @@ fn strategy_of(step: Step) -> Arc<dyn CompactionStrategy> {
         Step::DrainUpper => leveled(3, &[1.0]),
         // Every level in use exceeds its limit infinitely, and the last of them is chosen.
         Step::DrainDeepest => leveled(0, &[1.0]),
+        // The last level never counts as full, so the engine adds no level above the top.
+        Step::SplitTop(file_bytes) => {
+            let strategy = Leveled::default().with_l0_threshold(1).with_level_ratio_policy(vec![f32::INFINITY]);
+            Arc::new(strategy.with_table_target_size(file_bytes))
+        }
     }
 }
 

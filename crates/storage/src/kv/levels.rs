@@ -29,6 +29,9 @@ const HUGE_BYTES: u64 = 512 << 20;
 /// slice to 50 files of the next level, which is a little less.
 pub(super) const SLICE_BYTES: u64 = 4 << 30;
 
+/// The most bytes for which a cleanup rewrites the last level in one job.
+const MAX_REWRITE_BYTES: u64 = 1 << 30;
+
 /// The number of level-0 runs above which deeper levels have to wait.
 pub(super) const MAX_RELAXED_L0_RUNS: usize = 4;
 
@@ -61,6 +64,8 @@ pub(super) enum Step {
     DrainUpper,
     /// A slice of the deepest level in use above the last.
     DrainDeepest,
+    /// Merges level 0 into the top, in files of this size. Level 0 must have more files than the top would fill.
+    SplitTop(u64),
 }
 
 /// The shape of a tree.
@@ -108,10 +113,30 @@ impl Levels {
     /// so no new file can sink. The engine could otherwise move one into a gap that the job's output covers. It ignores
     /// such a second run when it drops tombstones, and deleted keys would return.
     ///
-    /// Level 0 is not compacted during the job, so there is no such step for levels that are larger than a slice.
+    /// Level 0 is not compacted during the job, so there is no such step unless the tree [is small](Levels::is_small).
     pub(super) fn rewrite_last_level(&self) -> Option<Step> {
-        let is_small = self.bytes[LAST_LEVEL - 1] + self.bytes[LAST_LEVEL] <= SLICE_BYTES;
-        self.top().filter(|top| *top == LAST_LEVEL - 1 && is_small).map(Step::MergeDown)
+        self.top().filter(|top| *top == LAST_LEVEL - 1 && self.is_small()).map(Step::MergeDown)
+    }
+
+    /// Returns true if one job may rewrite the last two levels.
+    pub(super) fn is_small(&self) -> bool {
+        self.bytes[LAST_LEVEL - 1] + self.bytes[LAST_LEVEL] <= MAX_REWRITE_BYTES
+    }
+
+    /// Returns the step that splits the top into about `pieces` files, if it is the level above the last.
+    pub(super) fn split_top(&self, pieces: u64) -> Option<Step> {
+        let top = self.top().filter(|top| *top == LAST_LEVEL - 1)?;
+        let bytes = self.bytes[0] + self.bytes[top];
+        (bytes <= SLICE_BYTES).then(|| Step::SplitTop(bytes.div_ceil(pieces)))
+    }
+
+    /// Returns the next step that drains those pieces. Flushes go to the level above, because a merge with them would
+    /// join the pieces again.
+    pub(super) fn drain_pieces(&self) -> Option<Step> {
+        if self.top() == Some(LAST_LEVEL - 1) && self.level_0_runs > 0 {
+            return Some(Step::MergeLevel0(LAST_LEVEL - 2));
+        }
+        (self.bytes[LAST_LEVEL - 1] > 0).then_some(Step::DrainDeepest)
     }
 
     /// Returns the step toward fewer levels, if the tree has more than it needs.
@@ -158,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn last_level_is_rewritten_only_up_to_the_size_of_a_slice() {
+    fn last_level_is_rewritten_only_in_a_small_tree() {
         let rewrite = |top: u64, last: u64| levels(0, [0, 0, 0, 0, 0, top, last]).rewrite_last_level();
-        assert_eq!(rewrite(96, 4000), Some(Step::MergeDown(5)));
-        assert_eq!([rewrite(97, 4000), rewrite(60, 20_000), rewrite(20_000, 60)], [None; 3]);
+        assert_eq!(rewrite(24, 1000), Some(Step::MergeDown(5)));
+        assert_eq!([rewrite(25, 1000), rewrite(60, 20_000), rewrite(20_000, 60)], [None; 3]);
     }
 
     #[test]
@@ -171,7 +196,8 @@ mod tests {
         for _ in 0..2000 {
             let runs = rng.random_range(0..7);
             let tree = levels(runs, std::array::from_fn(|_| [0, 0, 1, 300, 9000][rng.random_range(0..5_usize)]));
-            for step in [tree.park(), Some(tree.catch_up()), tree.clear_level_0(), tree.flatten()] {
+            for step in [tree.park(), Some(tree.catch_up()), tree.clear_level_0(), tree.flatten(), tree.drain_pieces()]
+            {
                 let Some(Step::Park(level) | Step::MergeLevel0(level)) = step else { continue };
                 assert!(level > 0 && tree.bytes[1..=level].iter().all(|bytes| *bytes == 0), "{step:?} in {tree:?}");
                 assert!(matches!(step, Some(Step::MergeLevel0(_))) || runs == 1, "{step:?} in {tree:?}");

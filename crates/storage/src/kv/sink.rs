@@ -1,55 +1,154 @@
 //! Compacts a tree of any size into its last level, where tombstones end and take the deleted values with them. It
 //! works in slices, so the tree's other compactions continue, and it needs little free space.
 //!
-//! The engine cannot slice a file that reaches beyond the last level, or spans more of it than a slice. If the tree is
-//! too large to be rewritten in one job, such a file keeps its tombstones until later writes have split it.
+//! The engine cannot slice a file that reaches beyond the last level, or spans more of it than a slice. One file holds
+//! millions of tombstones, so most files of a large delete are *stuck* in that way. A small tree is then rewritten in
+//! one job. In a large one, the stuck files are split into narrow *pieces*, of which only the outermost remain stuck.
 //!
-//! Invariant: it changes no value, and ends however busy the tree is. Test: `sinking_frees_deleted_keys`.
+//! The engine splits files only when it merges level 0 into them, and only into as many as level 0 has. Level 0
+//! therefore first gets that many *fillers*: files with one tombstone, for a key that never has a value.
+//!
+//! Invariant: it changes no value, and ends however busy the tree is.
+//! Tests: `sinking_frees_deleted_keys`, `stuck_tombstones_sink_in_pieces_between_writes`.
 
 use super::compactor::{Compactor, wait_for_other_compaction};
 use super::levels::{LAST_LEVEL, Levels, SLICE_BYTES, Step};
-use fjall::{AbstractTree as _, Keyspace};
+use super::stamped::RESERVED_KEY;
+use super::tables::{TableWriter, Tables};
+use fjall::{AbstractTree as _, Keyspace, Slice};
+use lsm_tree::Table;
 
 /// The most steps of one kind, for each file of the tree and in addition.
 const STEPS_PER_FILE: usize = 8;
 const MIN_STEPS: usize = 16;
 
+/// The bytes of the last level that a piece should span, and the fewest pieces. There are at most 255, because the
+/// engine takes cubic time in their number to choose a slice.
+const SPAN_BYTES: u64 = 512 << 20;
+const MIN_PIECES: u8 = 32;
+
+/// The stuck files are split again while they have more than this fraction of the tombstones (1/8), and more than a few
+/// blocks of them. Each split may cause a rewrite of the last level.
+const STUCK_DIVISOR: u64 = 8;
+const MIN_STUCK_TOMBSTONES: u64 = 1024;
+const MAX_SPLITS: usize = 3;
+
+/// The key of the first filler. It precedes the keys of all fragments, and is too short for one.
+const LOW_FILLER_KEY: &[u8] = &[0, 0];
+
 /// Sinks a tree. It stops early unless `may_write` returns true for the bytes that the next step may need.
 pub(super) fn sink(compactor: &Compactor, keyspace: &Keyspace, may_write: impl Fn(u64) -> bool) -> fjall::Result<()> {
-    let tombstones = keyspace.tree.tombstone_count();
-    // Takes steps until `choose` returns none, or they change nothing.
-    let repeat = |choose: &dyn Fn(&Levels) -> Option<Step>| -> fjall::Result<()> {
-        for _ in 0..MIN_STEPS + STEPS_PER_FILE * keyspace.table_count() {
-            if choose(&Levels::of(keyspace)).is_none() || !may_write(keyspace.disk_space().min(SLICE_BYTES)) {
-                break;
-            }
-            if !compactor.step(keyspace, choose)? && !wait_for_other_compaction(keyspace) {
+    let sink = Sink { compactor, keyspace, may_write: &may_write, tombstones: keyspace.tree.tombstone_count() };
+    sink.drain()?;
+    if Levels::of(keyspace).is_small() { sink.rewrite() } else { sink.drain_in_pieces() }
+}
+
+struct Sink<'a> {
+    compactor: &'a Compactor,
+    keyspace: &'a Keyspace,
+    may_write: &'a dyn Fn(u64) -> bool,
+    /// The number of tombstones that the tree had at the start.
+    tombstones: u64,
+}
+
+impl Sink<'_> {
+    /// Compacts all files that are not stuck into the last level, and the others into the level above it.
+    fn drain(&self) -> fjall::Result<()> {
+        self.repeat(&Levels::clear_level_0)?;
+        self.repeat(&|_| Some(Step::DrainUpper))?;
+        self.merge_upper_levels()?;
+        self.repeat(&|levels| (levels.bytes[LAST_LEVEL - 1] > 0).then_some(Step::DrainDeepest))
+    }
+
+    fn merge_upper_levels(&self) -> fjall::Result<()> {
+        for level in 1..LAST_LEVEL - 1 {
+            self.repeat(&|levels| (levels.bytes[level] > 0).then_some(Step::MergeDown(level)))?;
+        }
+        Ok(())
+    }
+
+    /// Merges the stuck files with the whole last level.
+    fn rewrite(&self) -> fjall::Result<()> {
+        let keyspace = self.keyspace;
+        let is_worthwhile =
+            || keyspace.tree.tombstone_count() > self.tombstones / 2 && (self.may_write)(keyspace.disk_space());
+        for _ in (0..MIN_STEPS).take_while(|_| is_worthwhile()) {
+            if self.compactor.step(keyspace, Levels::rewrite_last_level)? || !wait_for_other_compaction(keyspace) {
                 break;
             }
         }
         Ok(())
-    };
-    repeat(&Levels::clear_level_0)?;
-    repeat(&|_| Some(Step::DrainUpper))?;
-    for level in 1..LAST_LEVEL - 1 {
-        repeat(&|levels| (levels.bytes[level] > 0).then_some(Step::MergeDown(level)))?;
     }
-    let has_upper_files = |levels: &Levels| levels.bytes[LAST_LEVEL - 1] > 0;
-    repeat(&|levels| has_upper_files(levels).then_some(Step::DrainDeepest))?;
-    // Only a rewrite of the whole last level takes in the files that cannot be sliced.
-    let is_worth_a_rewrite = || keyspace.tree.tombstone_count() > tombstones / 2 && may_write(keyspace.disk_space());
-    for _ in (0..MIN_STEPS).take_while(|_| is_worth_a_rewrite()) {
-        if compactor.step(keyspace, Levels::rewrite_last_level)? || !wait_for_other_compaction(keyspace) {
-            break;
+
+    fn drain_in_pieces(&self) -> fjall::Result<()> {
+        let tolerated = MIN_STUCK_TOMBSTONES.max(self.tombstones / STUCK_DIVISOR);
+        for _ in 0..MAX_SPLITS {
+            if self.stuck_tombstones() <= tolerated || !self.split()? {
+                break;
+            }
+            self.repeat(&Levels::drain_pieces)?;
         }
+        Ok(())
     }
-    Ok(())
+
+    fn stuck_tombstones(&self) -> u64 {
+        let version = self.keyspace.tree.current_version();
+        let Some(level) = version.level(LAST_LEVEL - 1) else { return 0 };
+        level.iter().flat_map(|run| run.iter()).map(Table::tombstone_count).sum()
+    }
+
+    /// Splits the stuck files into pieces. Returns false if it must stop, or the tree stays busy.
+    fn split(&self) -> fjall::Result<bool> {
+        let spans = Levels::of(self.keyspace).bytes[LAST_LEVEL] / SPAN_BYTES;
+        let pieces = u8::try_from(spans).unwrap_or(u8::MAX).max(MIN_PIECES);
+        let fillers = write_fillers(self.keyspace, pieces)?;
+        for _ in (0..MIN_STEPS).take_while(|_| self.may_write_slice()) {
+            self.merge_upper_levels()?;
+            if self.compactor.split_top(self.keyspace, &fillers, u64::from(pieces))? {
+                return Ok(true);
+            }
+            wait_for_other_compaction(self.keyspace);
+        }
+        Ok(false)
+    }
+
+    /// Takes steps until `choose` returns none, or they change nothing.
+    fn repeat(&self, choose: &dyn Fn(&Levels) -> Option<Step>) -> fjall::Result<()> {
+        let keyspace = self.keyspace;
+        for _ in 0..MIN_STEPS + STEPS_PER_FILE * keyspace.table_count() {
+            if choose(&Levels::of(keyspace)).is_none() || !self.may_write_slice() {
+                break;
+            }
+            if !self.compactor.step(keyspace, choose)? && !wait_for_other_compaction(keyspace) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn may_write_slice(&self) -> bool {
+        (self.may_write)(self.keyspace.disk_space().min(SLICE_BYTES))
+    }
+}
+
+/// Writes one filler below all fragments, and `count` above them. Together they overlap every stuck file.
+fn write_fillers(keyspace: &Keyspace, count: u8) -> fjall::Result<Tables> {
+    let high_keys = (0..count).map(|number| Slice::from([RESERVED_KEY, &[number][..]].concat()));
+    let mut fillers = Tables::default();
+    for key in high_keys.chain([Slice::new(LOW_FILLER_KEY)]) {
+        // Recovery would skip the journal up to a higher sequence number.
+        let mut writer = TableWriter::new(keyspace, 0);
+        writer.write(key, None)?;
+        fillers.append(writer.finish()?);
+    }
+    Ok(fillers)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use fjall::{Database, KeyspaceCreateOptions};
+    use std::cell::Cell;
 
     #[test]
     fn sinking_frees_deleted_keys() -> fjall::Result<()> {
@@ -72,6 +171,53 @@ mod tests {
             assert_eq!(keyspace.approximate_len(), 1000 + deleted.len());
             sink(&compactor, &keyspace, |_| true)?;
             assert_eq!([keyspace.approximate_len(), keyspace.len()?], [500; 2], "{deleted:?}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn stuck_tombstones_sink_in_pieces_between_writes() -> fjall::Result<()> {
+        const KEYS: u128 = 60_000;
+        const DELETED: usize = KEYS as usize / 2;
+        for is_busy in [false, true] {
+            let dir = tempfile::tempdir()?;
+            let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
+            let keyspace = db.keyspace("main", KeyspaceCreateOptions::default)?;
+            let compactor = Compactor::new(db.clone());
+            let mut values = keyspace.start_ingestion()?;
+            (0..KEYS).try_for_each(|key| values.write(key.to_be_bytes(), "old"))?;
+            values.finish()?;
+            assert!(compactor.step(&keyspace, |_| Some(Step::Balance))?);
+            let mut tombstones = keyspace.start_ingestion()?;
+            (0..KEYS).step_by(2).try_for_each(|key| tombstones.write_tombstone(key.to_be_bytes()))?;
+            tombstones.write_tombstone(RESERVED_KEY)?;
+            tombstones.finish()?;
+            assert!(compactor.step(&keyspace, |_| Some(Step::MergeLevel0(5)))?);
+            let idle =
+                Sink { compactor: &compactor, keyspace: &keyspace, may_write: &|_| true, tombstones: DELETED as u64 };
+            idle.drain()?;
+            assert!(idle.stuck_tombstones() > DELETED as u64);
+
+            // Before each step, a busy tree gets one of the deleted keys again.
+            let reinserted = Cell::new(KEYS / 2);
+            let reinsert = |_: u64| {
+                let key = reinserted.replace(reinserted.get() + 2);
+                let mut run = keyspace.start_ingestion().expect("the ingestion should start");
+                run.write(key.to_be_bytes(), "new").expect("the key should be written");
+                run.finish().expect("the ingestion should end");
+                true
+            };
+            let sink = if is_busy { Sink { may_write: &reinsert, ..idle } } else { idle };
+            sink.drain_in_pieces()?;
+
+            let entries = keyspace.approximate_len();
+            assert!(entries < DELETED + DELETED / 3, "{entries} entries, busy: {is_busy}");
+            let reinserted = KEYS / 2..reinserted.get();
+            assert_eq!(reinserted.is_empty(), !is_busy);
+            for key in 0..KEYS {
+                let expected = if key % 2 == 1 { Some("old") } else { reinserted.contains(&key).then_some("new") };
+                assert_eq!(keyspace.get(key.to_be_bytes())?, expected.map(Slice::from), "{key}");
+            }
         }
         Ok(())
     }
