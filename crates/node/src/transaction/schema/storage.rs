@@ -92,7 +92,8 @@ impl StorageChange<'_> {
                     )
                     .hint("Retry after older transactions have ended."));
                 }
-                if old.is_none() && fragment.adopted.is_empty() && self.defines_on_first_write(next, site).await? {
+                let is_new = old.is_none() || fragment.id.0 >= previous.next_id();
+                if is_new && fragment.adopted.is_empty() && self.defines_on_first_write(next, site).await? {
                     continue;
                 }
                 let replica = route::replica(table, fragment_index, site)?;

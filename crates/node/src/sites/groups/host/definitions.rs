@@ -1,9 +1,9 @@
 //! Compares the table definitions in a replica group's log with the catalog. This runs whenever the group's driver (the
 //! task that orders its log) starts, before the first leader serves.
 //!
-//! Apart from a [postponed change of columns](ColumnsVersion), the two disagree only if the members or the catalog were
-//! restored from a backup. If the catalog is older, it would reuse the IDs of the members' newer fragments and write
-//! rows with the wrong columns, so the group stays unavailable.
+//! Apart from [changes that are logged later or never](ColumnsVersion), the two disagree only if the members or the
+//! catalog were restored from a backup. If the catalog is older, it would reuse the IDs of the members' newer fragments
+//! and write rows with the wrong columns, so the group stays unavailable.
 //! After an operator accepts data loss, the members' tables are changed to match the catalog, whichever side is older.
 //!
 //! Invariant: a definition is committed in the log only after it is committed in the catalog.

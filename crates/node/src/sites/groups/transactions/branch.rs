@@ -16,6 +16,7 @@ use super::votes::sole_vote;
 use crate::sites::groups::embedded::decisions;
 use crate::sites::groups::embedded::write_time::WriteTime;
 use crate::sites::groups::log::clock::{Awaited, Scope, row_hash};
+use crate::sites::groups::log::columns_version::can_read_rows_of;
 use crate::sites::groups::log::entry::{Image, Lock, Op};
 use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::check::{self, MemberSnapshots};
@@ -203,8 +204,15 @@ impl GroupBranch {
         Ok(())
     }
 
-    /// Records and performs an operation on a whole fragment. First waits for in-flight commits, because a commit whose
-    /// client has timed out no longer holds a table lock.
+    /// Waits for the in-flight commits to a fragment. A commit whose client has timed out no longer holds a table lock.
+    async fn wait_for_commits(&self, fragment: FragmentId) -> Result<()> {
+        let mut footprint = Footprint::default();
+        footprint.add_fragment(fragment, LockMode::Exclusive);
+        self.leader()?.wait_for_conflicts(footprint, self.options).await.map(drop)
+    }
+
+    /// Performs an operation on a whole fragment, and records it unless it concerns neither rows nor a logged
+    /// definition. DDL on a table that has never had rows thus commits without the group.
     async fn write_whole_fragment(
         &self,
         fragment: FragmentId,
@@ -212,11 +220,19 @@ impl GroupBranch {
         call: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         self.check_not_exported()?;
-        let mut footprint = Footprint::default();
-        footprint.add_fragment(fragment, LockMode::Exclusive);
-        drop(self.leader()?.wait_for_conflicts(footprint, self.options).await?);
-        self.record.lock().work.claim_fragment(fragment);
-        self.write(add, call).await
+        self.wait_for_commits(fragment).await?;
+        let record = |work: &mut Record| {
+            work.claim_fragment(fragment);
+            add(work);
+        };
+        if !self.leader()?.awaits_first_write(fragment) {
+            return self.write(record, call).await;
+        }
+        self.write(|_| (), call).await?;
+        if self.branch.has_writes() {
+            record(&mut self.record.lock().work);
+        }
+        Ok(())
     }
 
     /// Records an operation on a whole fragment.
@@ -498,6 +514,9 @@ impl Branch for GroupBranch {
     async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
         let member = &self.handle.member;
         let fragment = replica.fragment;
+        if self.handle.driver.uses_node_log && before.is_some_and(|before| can_read_rows_of(before, &replica.table)) {
+            return self.wait_for_commits(fragment).await;
+        }
         let table = encode_table(&replica.table)?;
         if before.is_none()
             && replica.table.fragments.iter().any(|f| f.id == fragment && f.adopted.contains_key(&replica.site))
@@ -715,7 +734,12 @@ impl IndexSteps for GroupBranch {
                 self.write_whole_fragment(replica.fragment, |work| work.add_written(replica, 0, false), call).await?;
             }
             IndexStep::Write { is_first: false } => {
-                self.write(|work| work.add_written(replica, 0, false), call).await?
+                let add = |work: &mut Record| {
+                    // The first step may have had nothing to record.
+                    work.claim_fragment(replica.fragment);
+                    work.add_written(replica, 0, false);
+                };
+                self.write(add, call).await?;
             }
             IndexStep::Merge { entries, .. } => {
                 self.check_free_space(replica)?;

@@ -461,7 +461,11 @@ impl StagedCommit {
                 return Ok(timestamp);
             }
             Some(Err(error)) => self.handle.depose(&error),
-            None => probes::rare("groups: a logged commit needs no local commit on this leader"),
+            None => {
+                probes::rare("groups: a logged commit needs no local commit on this leader");
+                // The earlier local commit may have ended after this leader read the definitions.
+                leader.record_definitions(&self.work);
+            }
         }
         Ok(wall_clock())
     }

@@ -1,8 +1,8 @@
 //! Moves a transaction's encoded keys and values between the leader's branch and the node log.
 //!
-//! A fragment's definition is logged with its first write and with each change of its table, or with the first write
-//! after a [change of its columns](ColumnsVersion). Members do not need it to apply entries. It shows which fragments
-//! belong to the group, and whether the catalog matches them.
+//! A fragment's definition is logged with its first write, and then with each change of its indexes or stored types, or
+//! with the first write after a [change of its columns](ColumnsVersion). Members do not need it to apply entries. It
+//! shows which fragments belong to the group, and whether the catalog matches them.
 //!
 //! Invariants:
 //! - Every fragment that has rows has a definition.
@@ -185,6 +185,11 @@ impl Leader {
         }
         drop(defined);
         tables.into_iter().map(|(fragment, table)| Ok((fragment, encode_table(table)?))).collect()
+    }
+
+    /// Returns true if the node log has no definition of a fragment. Only a branch's own writes can be in it then.
+    pub(super) fn awaits_first_write(&self, fragment: FragmentId) -> bool {
+        self.handle.driver.uses_node_log && !self.defined.lock().contains_key(&fragment)
     }
 
     /// Records the definitions of a commit. An inherited one lacks its tables, so the next write logs them again.
